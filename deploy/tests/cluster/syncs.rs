@@ -7,6 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Traces the syncs of one process.
 struct Trace {
+    pid: u64,
     strace: Child,
     file: PathBuf,
 }
@@ -14,13 +15,23 @@ struct Trace {
 impl Trace {
     fn attach(pid: u64, file: PathBuf) -> Trace {
         let strace = Command::new("strace")
-            .args(["-f", "-ttt", "-T", "-e", "trace=fsync,fdatasync", "-p", &pid.to_string()])
+            // With `-z` each call is one line, whatever other threads do meanwhile.
+            .args([
+                "-f",
+                "-z",
+                "-ttt",
+                "-T",
+                "-e",
+                "trace=fsync,fdatasync,pwrite64",
+                "-p",
+                &pid.to_string(),
+            ])
             .arg("-o")
             .arg(&file)
             .stderr(Stdio::null())
             .spawn()
             .expect("strace is installed by `make setup`");
-        let trace = Trace { strace, file };
+        let trace = Trace { pid, strace, file };
         eventually("strace is attached", || {
             // Every thread is traced once the tracer of the last one is known.
             let tasks = format!("/proc/{pid}/task");
@@ -34,7 +45,16 @@ impl Trace {
     /// Times, in seconds, at which a sync ended well.
     fn ends(&self) -> Vec<f64> {
         let text = std::fs::read_to_string(&self.file).unwrap_or_default();
-        text.lines().filter_map(end_of_sync).collect()
+        text.lines().filter_map(|line| end_of_sync(line, |fd| self.syncs_writes(fd))).collect()
+    }
+
+    /// Whether the kernel says that a file was opened with `O_DSYNC`.
+    fn syncs_writes(&self, fd: &str) -> bool {
+        const O_DSYNC: u32 = 0o10000;
+        let info =
+            std::fs::read_to_string(format!("/proc/{}/fdinfo/{fd}", self.pid)).unwrap_or_default();
+        let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
+        flags.is_some_and(|flags| u32::from_str_radix(flags.trim(), 8).unwrap() & O_DSYNC != 0)
     }
 }
 
@@ -50,14 +70,15 @@ fn is_traced(task: &Path) -> bool {
     status.lines().any(|line| line.starts_with("TracerPid:") && !line.ends_with("\t0"))
 }
 
-/// `1234 1700000000.000001 fdatasync(7) = 0 <0.001234>`, also when it was resumed.
-fn end_of_sync(line: &str) -> Option<f64> {
+/// `1234 1700000000.000001 fdatasync(7) = 0 <0.001234>`, or a write to a file that syncs each.
+fn end_of_sync(line: &str, syncs_writes: impl Fn(&str) -> bool) -> Option<f64> {
     let mut words = line.split_whitespace();
     let begun: f64 = words.nth(1)?.parse().ok()?;
-    let (_, result) = line.rsplit_once("= 0 <")?;
-    let took: f64 = result.trim_end_matches('>').parse().ok()?;
-    // A resumed line carries the time of its end.
-    Some(if line.contains("resumed>") { begun } else { begun + took })
+    let (call, fd) = words.next()?.trim_end_matches(',').split_once('(')?;
+    let (result, took) = line.rsplit_once("= ")?.1.split_once(" <")?;
+    let took: f64 = took.trim_end_matches('>').parse().ok()?;
+    let synced = result.parse::<u64>().is_ok() && (call != "pwrite64" || syncs_writes(fd));
+    synced.then_some(begun + took)
 }
 
 fn now() -> f64 {
@@ -92,8 +113,13 @@ fn a_lone_write_is_synced_on_two_nodes_before_its_reply() {
 
 #[test]
 fn lines_of_strace_are_understood() {
+    let end_of_sync = |line| end_of_sync(line, |fd| fd == "8");
     assert_eq!(end_of_sync("12 100.5 fdatasync(7) = 0 <0.25>"), Some(100.75));
-    assert_eq!(end_of_sync("12 100.5 <... fsync resumed>) = 0 <0.25>"), Some(100.5));
+    assert_eq!(
+        end_of_sync(r#"12 100.5 pwrite64(8, "= "..., 4096, 0) = 4096 <0.25>"#),
+        Some(100.75)
+    );
+    assert_eq!(end_of_sync(r#"12 100.5 pwrite64(7, "= "..., 4096, 0) = 4096 <0.25>"#), None);
     assert_eq!(end_of_sync("12 100.5 fdatasync(7 <unfinished ...>"), None);
     assert_eq!(end_of_sync("12 100.5 fdatasync(7) = -1 EIO (x) <0.25>"), None);
 }

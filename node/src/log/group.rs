@@ -4,6 +4,7 @@
 //! durable in the same order. So whoever reads sees what was appended last, and whoever needs
 //! durability waits for the callback.
 
+use super::files::Engine;
 use super::record::{Record, StoredIndex};
 use super::tail::Tail;
 use super::writer::{Job, KEY_CUT, KEY_PURGED, KEY_VOTE, NO_CUT, Shared, Work};
@@ -12,7 +13,6 @@ use crate::codec::{Decoder, Encoder};
 use bytes::Bytes;
 use flotilla_topology::ids::{GroupId, LogId};
 use parking_lot::Mutex;
-use raft_engine::Engine;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};

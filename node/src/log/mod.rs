@@ -13,6 +13,7 @@
 //!
 //! Not here: what an entry means (`crate::raft`, `crate::group`), when to purge (`crate::group`).
 
+mod files;
 mod group;
 mod memory;
 mod record;

@@ -1,11 +1,12 @@
 //! The node's log store: the engine, its writer thread, and its upkeep thread.
 
+use super::files::{Engine, Files};
 use super::group::GroupLog;
 use super::writer::{self, Shared};
 use super::{LogConfig, LogError};
 use flotilla_topology::ids::GroupId;
 use parking_lot::{Condvar, Mutex};
-use raft_engine::{Engine, ReadableSize, RecoveryMode};
+use raft_engine::{ReadableSize, RecoveryMode};
 use rustix::fs::Advice;
 use std::collections::HashMap;
 use std::fs::{File, TryLockError};
@@ -54,7 +55,7 @@ impl LogStore {
         let io_error = |source| LogError::Io { dir: dir.display().to_string(), source };
         std::fs::create_dir_all(dir).map_err(io_error)?;
         wait_until_free(&dir.join(LOCK), LOCKED_MAX).map_err(io_error)?;
-        let engine = Engine::open(engine_config(dir, config))
+        let engine = Engine::open_with_file_system(engine_config(dir, config), Arc::new(Files))
             .map_err(|error| io_error(io::Error::other(error)))?;
         let engine = Arc::new(engine);
         let opened_bytes = engine.get_used_size() as u64;

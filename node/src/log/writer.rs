@@ -8,6 +8,7 @@
 //! It must not fail: whatever goes wrong here ends the process, because callers have been promised
 //! an order and a durability that nobody could restore.
 
+use super::files::Engine;
 use super::group::GroupInner;
 use super::record::{Record, Stored, StoredIndex};
 use super::{Flushed, LogConfig};
@@ -15,7 +16,7 @@ use crate::threads::set_nice;
 use bytes::Bytes;
 use flotilla_topology::ids::{GroupId, LogId};
 use parking_lot::{Condvar, Mutex};
-use raft_engine::{Command, Engine, LogBatch};
+use raft_engine::{Command, LogBatch};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -145,8 +146,8 @@ impl Shared {
     }
 
     /// Wakes the writer when the runtime of this thread, if it is one's, has run what is ready to run: at
-    /// once, it would take the processor from the thread that is about to bring more. That is after 61
-    /// polls at the latest (Tokio's `event_interval`), and also if the runtime ends before.
+    /// once, it would take the processor from the thread that is about to bring more. That is after Tokio's
+    /// `event_interval` of polls at the latest, and also if the runtime ends before.
     fn wake_behind_this_turn(self: &Arc<Self>) {
         let wake = Wake(self.clone());
         if let Ok(runtime) = Handle::try_current() {
