@@ -30,6 +30,7 @@ mod recv_snapshot;
 mod registry;
 mod send_snapshot;
 mod server;
+mod spare;
 mod status;
 mod storage;
 mod types;

@@ -145,7 +145,8 @@ impl News {
         self.held.as_ref().map(|(_, due)| *due)
     }
 
-    fn is_wanted(&self, told: &Told) -> bool {
+    /// Whether somebody waits to hear of more than this stream has told.
+    pub(super) fn is_wanted(&self, told: &Told) -> bool {
         self.told.is_some_and(|said| convert::log_id(said.as_ref()).index < told.wanted())
     }
 
