@@ -58,9 +58,14 @@ pub struct Config {
     /// Raft timing. Default: what suits the largest round trip between voters, as `rtt_ms` says.
     #[serde(default)]
     pub raft: RaftTiming,
-    /// Threads that serve clients. Default: one for each core.
+    /// Threads that serve clients. Default: one for each core. Of one or two, Raft shares the first; beside more it has
+    /// its own.
     #[serde(default)]
     pub threads: Option<usize>,
+    /// How many milliseconds a write may wait for those that left this node before it, so that many leave together;
+    /// 0: not at all. Default: see [`Config::wave_wait_ms`].
+    #[serde(default)]
+    pub wave_wait_ms: Option<u64>,
     /// How the kernel treats the process's threads.
     #[serde(default)]
     pub scheduling: Scheduling,
@@ -118,6 +123,10 @@ impl Default for Limits {
         }
     }
 }
+
+/// About twice what a wave of fifty writes takes on two busy processors.
+const WAVE_WAIT_MS: u64 = 5;
+const WAVE_WAIT_MS_MAX: u64 = 100;
 
 /// Write buffers that `disk_reserve` has room for, at least. A node that was killed and started again while writes
 /// were refused took 35 at most (`flotilla chaos --scenario disk-full`).
@@ -227,6 +236,7 @@ impl Config {
             limits: Limits::default(),
             raft: RaftTiming::default(),
             threads: None,
+            wave_wait_ms: None,
             scheduling: Scheduling::default(),
             partitions: None,
         }
@@ -304,6 +314,7 @@ impl Config {
             self.raft.park_after_ms <= PARK_AFTER_MS_MAX,
             "raft.park_after_ms must be 0 (never) to 86400000 (a day)",
         );
+        check(self.wave_wait_ms() <= WAVE_WAIT_MS_MAX, "wave_wait_ms must be 0 (no waves) to 100");
         problems.extend(self.storage.problems(self.memory_bytes()));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
     }
@@ -327,6 +338,8 @@ impl Config {
             ("snapshot-bytes-per-second", self.raft.snapshot_bytes_per_second),
             ("catch-up-bytes-per-second", self.raft.catch_up_bytes_per_second),
             ("memory", memory),
+            ("threads", self.command_threads() as u64),
+            ("wave-wait-ms", self.wave_wait_ms()),
         ];
         all.extend(self.storage.settings(memory));
         let scheduling = match self.scheduling {
@@ -335,6 +348,19 @@ impl Config {
         };
         let numbers = all.into_iter().map(|(name, value)| (name.to_owned(), value.to_string()));
         numbers.chain([("scheduling".to_owned(), scheduling.to_owned())]).collect()
+    }
+
+    /// `threads`, or one for each core.
+    pub fn command_threads(&self) -> usize {
+        self.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
+    }
+
+    /// `wave_wait_ms`, or its default. Waves save CPU for up to a round trip of latency, so they are for nodes with one
+    /// or two threads whose voters are less than a millisecond apart.
+    pub fn wave_wait_ms(&self) -> u64 {
+        let pays =
+            self.command_threads() <= crate::threads::TURNS_THREADS_MAX && self.raft.rtt_ms < 1.0;
+        self.wave_wait_ms.unwrap_or(if pays { WAVE_WAIT_MS } else { 0 })
     }
 
     /// The memory budget in bytes.
@@ -383,6 +409,19 @@ mod tests {
         let text = config.validate(true).unwrap_err().to_string();
         assert!(text.contains("disk_reserve must be at least 125829120"), "{text}");
         assert!(text.contains("write_buffer_bytes"), "{text}");
+    }
+
+    #[test]
+    fn waves_are_for_small_nodes_that_are_near_each_other_unless_told_otherwise() {
+        let mut config = Config::standalone("/tmp/x".into(), 7000);
+        for (threads, rtt_ms, told, wait) in
+            [(2, 0.2, None, 5), (8, 0.2, None, 0), (2, 2.0, None, 0), (8, 2.0, Some(101), 101)]
+        {
+            (config.threads, config.raft.rtt_ms, config.wave_wait_ms) =
+                (Some(threads), rtt_ms, told);
+            assert_eq!(config.wave_wait_ms(), wait);
+            assert_eq!(config.validate(true).is_ok(), told.is_none());
+        }
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub struct NodeService {
     raft: RaftGroups,
     /// Full states that syncers read.
     cuts: Arc<Cuts>,
-    /// Everything but Raft, and what is answered where it is read, runs here, so that it never delays a
+    /// Everything but Raft, commands, and what is answered where it is read, runs here, so that it never delays a
     /// heartbeat.
     runtime: Handle,
 }
@@ -71,7 +71,7 @@ impl NodeService {
         };
         let commands = request.commands;
         if commands.iter().all(|command| !command.spec.is_write()) {
-            self.runtime.spawn(async move {
+            self.places.workers.spawn(async move {
                 reply.send(Ok(encode_outcomes(&read_here(&group, &commands).await)));
             });
             return Ok(());
@@ -83,7 +83,7 @@ impl NodeService {
             reply.send(Ok(encode_outcomes(&refused)));
             return Ok(());
         }
-        self.runtime.spawn(async move {
+        self.places.workers.spawn(async move {
             let outcomes = outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown; count]);
             reply.send(Ok(encode_outcomes(&outcomes)));
         });

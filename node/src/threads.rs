@@ -1,7 +1,108 @@
 //! The process's threads: how they are scheduled, and what may hold those of a runtime up.
 
+mod turns;
+
+use parking_lot::{Mutex, MutexGuard};
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use turns::Turns;
+
+/// With so many threads for commands, or fewer, these take turns with Raft on one of them.
+pub(crate) const TURNS_THREADS_MAX: usize = 2;
+/// Threads of Raft's own otherwise: more threads than work wake each other in vain.
+const RAFT_THREADS_MAX: usize = 2;
+/// How long threads that are told to end are waited for: a command may be under way.
+const STOP_WAIT: Duration = Duration::from_secs(1);
+
+/// Where a node's Raft and its commands run. The threads end with this.
+pub(crate) struct NodeThreads(Layout);
+
+enum Layout {
+    Turns(Arc<Turns>),
+    /// Commands run on the runtime that started the node.
+    Apart(RaftThreads, Handle),
+}
+
+impl NodeThreads {
+    /// For a node with so many threads for commands.
+    pub(crate) fn start(threads: usize) -> io::Result<NodeThreads> {
+        Ok(NodeThreads(match threads {
+            ..=TURNS_THREADS_MAX => Layout::Turns(Turns::start(threads.max(1))?),
+            _ => Layout::Apart(
+                RaftThreads::start((threads / 2).min(RAFT_THREADS_MAX))?,
+                Handle::current(),
+            ),
+        }))
+    }
+
+    /// For Raft. What runs there must not block.
+    pub(crate) fn raft(&self) -> Handle {
+        match &self.0 {
+            Layout::Turns(turns) => turns.handle.clone(),
+            Layout::Apart(raft, _) => raft.handle(),
+        }
+    }
+
+    /// Ends the threads, and waits a moment until their tasks have let go of what they hold: the stores are not to be
+    /// closed while the process exits.
+    pub(crate) async fn stop(&self) {
+        if let Layout::Turns(turns) = &self.0 {
+            turns.close();
+            let _ = tokio::time::timeout(STOP_WAIT, turns.ended.cancelled()).await;
+        }
+    }
+
+    /// For commands.
+    pub(crate) fn workers(&self) -> Workers {
+        match &self.0 {
+            Layout::Turns(turns) => {
+                Workers { runtime: turns.handle.clone(), turns: Some(turns.clone()) }
+            }
+            Layout::Apart(_, runtime) => Workers { runtime: runtime.clone(), turns: None },
+        }
+    }
+}
+
+impl Drop for NodeThreads {
+    fn drop(&mut self) {
+        if let Layout::Turns(turns) = &self.0 {
+            turns.close();
+        }
+    }
+}
+
+/// Runs the tasks that carry out commands: however long they take, they delay no heartbeat. What they give to
+/// `tokio::spawn` may run beside Raft, and must not block.
+#[derive(Clone)]
+pub struct Workers {
+    runtime: Handle,
+    turns: Option<Arc<Turns>>,
+}
+
+impl Workers {
+    /// The threads of the caller's runtime.
+    ///
+    /// # Panics
+    /// Outside of a Tokio runtime.
+    pub fn current() -> Workers {
+        Workers { runtime: Handle::current(), turns: None }
+    }
+
+    /// Where their sockets belong.
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    /// Runs a task.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        match &self.turns {
+            Some(turns) => turns.spawn(Box::pin(task)),
+            None => drop(self.runtime.spawn(task)),
+        }
+    }
+}
 
 /// Threads of their own for Raft. They end with this; tokio's `Runtime` would wait for them, and panic where
 /// waiting is not allowed, as in a process that fails to start.
@@ -16,11 +117,12 @@ impl RaftThreads {
     }
 
     /// To run something on them.
-    ///
-    /// # Panics
-    /// Never: they are there as long as this is.
     pub fn handle(&self) -> Handle {
-        self.0.as_ref().expect("it is taken by drop only").handle().clone()
+        self.runtime().handle().clone()
+    }
+
+    fn runtime(&self) -> &Runtime {
+        self.0.as_ref().expect("it is taken by drop only")
     }
 }
 
@@ -32,7 +134,7 @@ impl Drop for RaftThreads {
     }
 }
 
-/// Bytes of rows or entries that are decoded and written on the spot. More of them take so long that it
+/// Bytes of rows that are written on the spot. More of them take so long that it
 /// is worth giving the thread to others.
 pub(crate) const INLINE_BYTES_MAX: usize = 64 << 10;
 
@@ -41,8 +143,14 @@ pub(crate) const INLINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) fn may_block<T>(what: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(what),
-        _ => what(), // a test's runtime of one thread, or none: there is nobody else to hold up
+        _ => turns::blocking(what),
     }
+}
+
+/// Takes a lock that is held for microseconds as a rule, and now and then by who waits for the disk.
+pub(crate) fn lock_patiently<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
+    const USUALLY: Duration = Duration::from_micros(200);
+    lock.try_lock_for(USUALLY).unwrap_or_else(|| may_block(|| lock.lock()))
 }
 
 /// Has the kernel schedule this thread, and those that it starts from now on, as batch work: see

@@ -2,6 +2,7 @@
 //! (a test compares them with a running one); what a command means between clusters is ours.
 
 use super::spec::{Family, Flags, KeySpec, Place, Spec, Split};
+use quick_cache::DefaultHashBuilder;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
@@ -289,7 +290,7 @@ commands! {
     Cluster "cluster" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N nodes", SERVER, "Where the slots of the namespace lie (cluster port).";
 }
 
-static BY_NAME: LazyLock<HashMap<&'static [u8], &'static Spec>> =
+static BY_NAME: LazyLock<HashMap<&'static [u8], &'static Spec, DefaultHashBuilder>> =
     LazyLock::new(|| TABLE.iter().map(|spec| (spec.name.as_bytes(), spec)).collect());
 
 /// The command of that name, in upper or lower case.

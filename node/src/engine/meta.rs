@@ -36,6 +36,15 @@ pub struct GroupMeta {
 }
 
 impl GroupMeta {
+    /// Becomes a copy of a later one. The members are copied only if they differ, which is rare.
+    pub fn follow(&mut self, later: &GroupMeta) {
+        let membership = match self.membership == later.membership {
+            true => std::mem::take(&mut self.membership),
+            false => later.membership.clone(),
+        };
+        *self = GroupMeta { membership, ..*later };
+    }
+
     /// A group that has applied nothing.
     pub fn new(tablet: TabletId, replica: ReplicaId) -> GroupMeta {
         GroupMeta {

@@ -25,4 +25,6 @@ pub mod rows;
 
 pub mod snapshot;
 
+pub mod stage;
+
 pub mod tuning;

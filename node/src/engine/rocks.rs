@@ -9,9 +9,12 @@
 //!   group to its tablet, so a snapshot fills a new tablet and becomes current with one row.
 //! * Every iterator has an upper bound inside its tablet.
 
+mod applied;
+
 use crate::codec::{DecodeError, Decoder, Encoder};
 use crate::engine::meta::GroupMeta;
-use crate::engine::row_cache::{Change, RowCache};
+use crate::engine::row_cache::RowCache;
+use crate::engine::stage::Stage;
 use crate::engine::tuning::{EngineConfig, level0_waits, start_compaction_threads};
 use crate::threads::{INLINE_BYTES_MAX, may_block};
 use bytes::Bytes;
@@ -36,6 +39,9 @@ const NEXT_TABLET: &[u8] = b"\0next-tablet";
 pub struct TabletId(pub u32);
 
 impl TabletId {
+    /// Its bytes in front of each row key.
+    pub const BYTES: usize = 4;
+
     /// The key of a row in `data`.
     pub fn key(self, row_key: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(4 + row_key.len());
@@ -82,6 +88,11 @@ pub type StoredRow = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 pub struct Engine {
     db: DB,
     rows: RowCache,
+    stage: Stage,
+    /// What the stage may hold goes by it.
+    write_buffer_bytes: usize,
+    /// A thread writes what the stage has gathered.
+    settling: AtomicBool,
     /// The number of the next tablet. Held while it is written down, so that numbers are written in order.
     next_tablet: Mutex<u32>,
     disk_scarce: AtomicBool,
@@ -107,7 +118,15 @@ impl Engine {
             })?;
         let rows = RowCache::new(config.row_cache_bytes);
         let (next_tablet, disk_scarce) = (Mutex::new(1), AtomicBool::new(false));
-        let engine = Arc::new(Engine { db, rows, next_tablet, disk_scarce });
+        let engine = Arc::new(Engine {
+            db,
+            rows,
+            stage: Stage::default(),
+            write_buffer_bytes: config.write_buffer_bytes,
+            settling: AtomicBool::new(false),
+            next_tablet,
+            disk_scarce,
+        });
         let owned = engine.groups()?.iter().map(|(_, meta)| meta.tablet.0).collect();
         let next = engine.first_free_tablet(&owned)?;
         *engine.next_tablet.lock() = next;
@@ -153,6 +172,7 @@ impl Engine {
 
     /// Deletes all rows of a tablet.
     pub fn drop_tablet(&self, tablet: TabletId) -> Result<(), EngineError> {
+        self.seal(tablet)?;
         let (from, to) = tablet.bounds();
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(self.data(), from, to);
@@ -161,6 +181,11 @@ impl Engine {
 
     /// What is known of a group, or `None` if this node never carried it.
     pub fn group(&self, group: GroupId) -> Result<Option<GroupMeta>, EngineError> {
+        self.settle_group(group)?;
+        self.group_as_settled(group)
+    }
+
+    fn group_as_settled(&self, group: GroupId) -> Result<Option<GroupMeta>, EngineError> {
         let bytes = self.db.get_cf(self.meta(), group.0.to_be_bytes())?;
         bytes.map(|bytes| decode_meta(group, &bytes)).transpose()
     }
@@ -173,7 +198,7 @@ impl Engine {
         bytes.map(|bytes| decode_meta(group, &bytes)).transpose()
     }
 
-    /// All groups that this node carries.
+    /// All groups that this node carries, each as it stood when its tablet was last settled.
     pub fn groups(&self) -> Result<Vec<(GroupId, GroupMeta)>, EngineError> {
         let mut groups = Vec::new();
         for row in self.db.iterator_cf(self.meta(), IteratorMode::Start) {
@@ -196,21 +221,12 @@ impl Engine {
 
     /// Forgets a group and drops its rows.
     pub fn drop_group(&self, group: GroupId, tablet: TabletId) -> Result<(), EngineError> {
+        self.seal(tablet)?;
         let mut batch = WriteBatch::default();
         batch.delete_cf(self.meta(), group.0.to_be_bytes());
         self.write(batch)?;
         self.flush()?;
         self.drop_tablet(tablet)
-    }
-
-    /// Writes a batch that changes these rows of `data`, by their full keys and each of them once.
-    pub fn write_rows(&self, batch: WriteBatch, changes: Vec<Change>) -> Result<(), EngineError> {
-        self.rows.write(changes, || self.write(batch))
-    }
-
-    /// Writes a batch that deletes ranges of rows.
-    pub fn write_ranges(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        self.rows.write_ranges(|| self.write(batch))
     }
 
     /// Writes a batch of rows that nobody reads at the time: of `meta`, of a tablet that is new, or of
@@ -237,6 +253,7 @@ impl Engine {
 
     /// Makes everything written so far durable. Blocks until it is.
     pub fn flush(&self) -> Result<(), EngineError> {
+        self.settle_from(0)?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.db.flush_cfs_opt(&[self.data(), self.meta()], &options)?;
@@ -285,7 +302,10 @@ impl Engine {
             return Ok(row);
         }
         let note = self.rows.note(key);
-        let row = self.db.get_pinned_cf(self.data(), key)?.map(|v| Bytes::copy_from_slice(&v));
+        let row = match self.stage.get(key) {
+            Some(row) => row,
+            None => self.db.get_pinned_cf(self.data(), key)?.map(|v| Bytes::copy_from_slice(&v)),
+        };
         self.rows.fill(key, row.as_ref(), note);
         Ok(row)
     }

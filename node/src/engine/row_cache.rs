@@ -136,25 +136,20 @@ impl RowCache {
         }
     }
 
-    /// Changes rows by `write`, in the store, each of them once. Rows that were known are known
-    /// afterwards.
-    pub fn write<T, E>(
-        &self,
-        changes: Vec<Change>,
-        write: impl FnOnce() -> Result<T, E>,
-    ) -> Result<T, E> {
-        let known: Vec<bool> = changes.iter().map(|(key, _)| self.begin(key)).collect();
-        let number = self.emptied.begin(&changes);
+    /// Changes rows by `write`, in the store, in this order. Rows that were known are known afterwards.
+    pub fn write<T>(&self, changes: &[Change], write: impl FnOnce() -> T) -> T {
+        let hashes: Vec<u64> = changes.iter().map(|(key, _)| self.hash(key)).collect();
+        // From the end: of several writes of a row the last one finds it, and brings it back.
+        let known: Vec<bool> = hashes.iter().rev().map(|hash| self.begin(*hash)).collect();
+        let number = self.emptied.begin(changes);
         let written = write();
         self.emptied.end(number);
-        for ((key, value), known) in changes.into_iter().zip(known) {
-            let hash = self.hash(&key);
+        for (((key, value), hash), known) in changes.iter().zip(hashes).zip(known.into_iter().rev())
+        {
             let mut stripe = self.stripe(hash).lock();
             stripe.under_way -= 1;
-            // What failed may have changed the store or not.
-            let kept = known && written.is_ok();
-            if kept && value.as_ref().is_none_or(|value| value.len() <= VALUE_BYTES_MAX) {
-                self.rows.insert(hash, Row::new(&key, value.as_ref()));
+            if known && value.as_ref().is_none_or(|value| value.len() <= VALUE_BYTES_MAX) {
+                self.rows.insert(hash, Row::new(key, value.as_ref()));
             }
         }
         written
@@ -186,8 +181,7 @@ impl RowCache {
     }
 
     /// A row is about to be written; whether it was known.
-    fn begin(&self, key: &[u8]) -> bool {
-        let hash = self.hash(key);
+    fn begin(&self, hash: u64) -> bool {
         let mut stripe = self.stripe(hash).lock();
         stripe.begun += 1;
         stripe.under_way += 1;
@@ -212,12 +206,7 @@ mod tests {
     }
 
     fn written(cache: &RowCache, key: &str, value: Option<Bytes>, meanwhile: impl FnOnce()) {
-        let changes = vec![(key.as_bytes().to_vec(), value)];
-        let done: Result<(), ()> = cache.write(changes, || {
-            meanwhile();
-            Ok(())
-        });
-        assert_eq!(done, Ok(()));
+        cache.write(&[(key.as_bytes().to_vec(), value)], meanwhile);
     }
 
     #[test]
@@ -232,8 +221,11 @@ mod tests {
         assert_eq!(cache.get(b"a"), Some(value("2")));
         written(&cache, "a", None, || {});
         assert_eq!(cache.get(b"a"), Some(None), "known to be gone");
-        let failed: Result<(), ()> = cache.write(vec![(b"a".to_vec(), value("3"))], || Err(()));
-        assert_eq!((failed, cache.get(b"a")), (Err(()), None));
+        let large = Some(Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
+        for (last, known) in [(value("4"), Some(value("4"))), (large, None)] {
+            cache.write(&[(b"a".to_vec(), value("3")), (b"a".to_vec(), last)], || {});
+            assert_eq!(cache.get(b"a"), known, "the last write counts");
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use crate::engine::keys::behind;
 use crate::engine::meta::GroupMeta;
 use crate::engine::rocks::{Engine, StoredRow, TabletId};
 use crate::engine::snapshot::OwnedSnapshot;
+use crate::engine::stage::Kinds;
 use crate::engine::view::{RowIter, Rows};
 use bytes::Bytes;
 use flotilla_topology::ids::GroupId;
@@ -11,9 +12,6 @@ use rocksdb::perf::{PerfContext, PerfMetric};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// Bytes of the tablet number in front of each row key.
-const TABLET_BYTES: usize = 4;
 
 /// A scan that has stepped over so many deleted rows to find its first one, which takes some 50 us, is not to do so
 /// again. Time does not tell: who waits for the disk would drive out what is known of busy queues.
@@ -44,7 +42,7 @@ impl TabletRows {
 
 fn strip(row: StoredRow) -> io::Result<(Bytes, Bytes)> {
     let (key, value) = row.map_err(io::Error::other)?;
-    Ok((Bytes::from(key).slice(TABLET_BYTES..), Bytes::from(value)))
+    Ok((Bytes::from(key).slice(TabletId::BYTES..), Bytes::from(value)))
 }
 
 impl Rows for TabletRows {
@@ -53,6 +51,9 @@ impl Rows for TabletRows {
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
+        if let Err(error) = self.engine.settle(self.tablet, Kinds::within(&range)) {
+            return Box::new(std::iter::once(Err(error.into())));
+        }
         let Range { start, end } = self.full(&range);
         Box::new(self.engine.iterate(self.engine.db(), (&start, &end), reverse).map(strip))
     }
@@ -70,6 +71,7 @@ impl FrozenRows {
     /// Freezes the rows of a group together with its meta row.
     pub fn of_group(engine: &Arc<Engine>, group: GroupId) -> io::Result<(FrozenRows, GroupMeta)> {
         let note = engine.row_cache().emptied.note();
+        engine.settle_group(group)?;
         let snapshot = OwnedSnapshot::take(engine);
         let meta = snapshot.with_dependent(|engine, snapshot| engine.group_at(snapshot, group))?;
         let meta = meta.ok_or_else(|| io::Error::other(format!("group {group} has no state")))?;
@@ -78,10 +80,11 @@ impl FrozenRows {
     }
 
     /// Freezes the rows of a tablet.
-    pub fn new(engine: &Arc<Engine>, tablet: TabletId) -> FrozenRows {
+    pub fn new(engine: &Arc<Engine>, tablet: TabletId) -> io::Result<FrozenRows> {
         let note = engine.row_cache().emptied.note();
         let live = TabletRows::new(engine, tablet);
-        FrozenRows { snapshot: OwnedSnapshot::take(engine), live, note }
+        engine.settle(tablet, Kinds::ALL)?;
+        Ok(FrozenRows { snapshot: OwnedSnapshot::take(engine), live, note })
     }
 
     /// Rows between two full keys.
@@ -140,7 +143,7 @@ impl Rows for FrozenRows {
 mod tests {
     use super::*;
     use crate::engine::tuning::EngineConfig;
-    use rocksdb::WriteBatch;
+    use flotilla_topology::ids::ReplicaId;
 
     fn row(key: u8) -> Bytes {
         Bytes::copy_from_slice(&[7, key])
@@ -152,12 +155,8 @@ mod tests {
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
         let tablet = engine.new_tablet().unwrap();
         let write = |key, put: bool| {
-            let (mut batch, full) = (WriteBatch::default(), tablet.key(&row(key)));
-            match put {
-                true => batch.put_cf(engine.data(), &full, b""),
-                false => batch.delete_cf(engine.data(), &full),
-            }
-            engine.write_rows(batch, vec![(full, put.then(Bytes::new))]).unwrap();
+            let change = (tablet.key(&row(key)), put.then(Bytes::new));
+            engine.write_rows(GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)), &[change]);
         };
         let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
         let shows = |rows: &FrozenRows, keys: Range<u8>| {
@@ -171,13 +170,13 @@ mod tests {
                 assert_eq!(found, wanted);
             }
         };
-        let mut older = FrozenRows::new(&engine, tablet);
+        let mut older = FrozenRows::new(&engine, tablet).unwrap();
         for last in 0..100 {
             write(last, true);
             if last >= 3 {
                 write(last - 3, false);
             }
-            let now = FrozenRows::new(&engine, tablet);
+            let now = FrozenRows::new(&engine, tablet).unwrap();
             shows(&now, last.saturating_sub(2)..last + 1);
             if last < 3 {
                 let (emptied, all) = (&engine.row_cache().emptied, now.live.full(&all));

@@ -36,7 +36,7 @@ self_cell::self_cell!(
 );
 
 impl OwnedSnapshot {
-    /// The state of all groups as of now.
+    /// What RocksDB holds now: whoever wants all that is applied has it settled first ([`Engine::settle`]).
     pub fn take(engine: &Arc<Engine>) -> OwnedSnapshot {
         OwnedSnapshot::new(engine.clone(), |engine| engine.db().snapshot())
     }
@@ -55,6 +55,7 @@ pub struct RowStream {
 impl RowStream {
     /// A cut of a group, and its meta row as of that cut. `None` if the group has no state.
     pub fn cut(engine: &Arc<Engine>, group: GroupId) -> io::Result<Option<(GroupMeta, RowStream)>> {
+        engine.settle_group(group)?;
         let snapshot = OwnedSnapshot::take(engine);
         let meta = snapshot.with_dependent(|engine, snapshot| engine.group_at(snapshot, group))?;
         let Some(meta) = meta else { return Ok(None) };
@@ -212,10 +213,17 @@ impl SnapshotSink for TabletSink {
 
 impl Drop for TabletSink {
     fn drop(&mut self) {
-        if let Some(tablet) = self.tablet.take()
-            && let Err(error) = self.engine.drop_tablet(tablet)
-        {
-            tracing::warn!(%error, "rows of an aborted snapshot stay until the next start");
+        let Some(tablet) = self.tablet.take() else { return };
+        let engine = self.engine.clone();
+        let drop_rows = move || {
+            if let Err(error) = engine.drop_tablet(tablet) {
+                tracing::warn!(%error, "rows of an aborted snapshot stay until the next start");
+            }
+        };
+        // This may be Raft's thread, and the store may hold writes back.
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn_blocking(drop_rows)),
+            Err(_) => drop_rows(),
         }
     }
 }

@@ -1,22 +1,21 @@
-//! Applying committed entries: one RocksDB batch for a chunk of entries, without reads.
+//! Applying committed entries: a chunk of entries in one step, without reads.
 //!
 //! Invariants:
 //! * An entry takes effect only if the fence admits it; replicas and syncers share that rule.
 //! * The applied position, the fence and the clock stand in the same batch as the rows.
-//! * Within a chunk the last write of a row wins and rows are written in key order; a range delete
-//!   comes before the rows that were written after it.
+//! * Within a chunk the last write of a row wins; a range delete comes before the rows that were written after it.
 //! * An entry that cannot be decoded stops the replica: going on would let it differ silently.
 
 use crate::engine::keys;
 use crate::engine::meta::GroupMeta;
 use crate::engine::rocks::{Engine, EngineError, TabletId};
-use crate::engine::row_cache::Change;
 use crate::engine::snapshot::{RowStream, TabletSink};
 use crate::group::entry::{Entry, Fence, RowOp};
 use crate::group::synced;
 use crate::raft::{
     Applied, Body, Committed, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine,
 };
+use bytes::Bytes;
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use rocksdb::WriteBatch;
@@ -85,6 +84,33 @@ impl Machine {
         Ok((Machine { engine, group, home, meta, since, bytes: 0, published }, watch))
     }
 
+    /// Writes rows, and where the group stands behind them.
+    fn write(&self, ops: Vec<RowOp>) -> Result<(), EngineError> {
+        let Machine { engine, group, meta, .. } = self;
+        let full = |key: Bytes| meta.tablet.key(&key);
+        if !ops.iter().any(|op| matches!(op, RowOp::DeleteRange { .. })) {
+            let changes = ops.into_iter().filter_map(|op| match op {
+                RowOp::Put { key, value, .. } => Some((full(key), Some(value))),
+                RowOp::Delete { key } => Some((full(key), None)),
+                RowOp::DeleteRange { .. } => None,
+            });
+            engine.write_rows(*group, meta, &changes.collect::<Vec<_>>());
+            return Ok(());
+        }
+        let (mut batch, data) = (WriteBatch::default(), engine.data());
+        for op in ops {
+            match op {
+                RowOp::Put { key, value, .. } => batch.put_cf(data, full(key), value),
+                RowOp::Delete { key } => batch.delete_cf(data, full(key)),
+                RowOp::DeleteRange { from, to } => {
+                    batch.delete_range_cf(data, full(from), full(to))
+                }
+            }
+        }
+        engine.put_group(&mut batch, *group, meta);
+        engine.write_ranges(meta.tablet, batch)
+    }
+
     fn position(&self) -> Applied {
         Applied { log_id: self.meta.applied, membership: self.meta.membership.clone() }
     }
@@ -147,73 +173,13 @@ impl GroupMeta {
     }
 }
 
-/// Rows of a chunk on their way into a batch.
-struct Rows<'a> {
-    engine: &'a Engine,
-    tablet: TabletId,
-    rows: Vec<Change>,
-    batch: WriteBatch,
-    /// What is in the batch beside ranges.
-    changes: Vec<Change>,
-    ranges: bool,
-}
-
-impl Rows<'_> {
-    fn push(&mut self, op: RowOp) {
-        match op {
-            RowOp::Put { key, value, .. } => self.rows.push((self.tablet.key(&key), Some(value))),
-            RowOp::Delete { key } => self.rows.push((self.tablet.key(&key), None)),
-            RowOp::DeleteRange { from, to } => {
-                self.settle();
-                self.ranges = true;
-                let (from, to) = (self.tablet.key(&from), self.tablet.key(&to));
-                self.batch.delete_range_cf(self.engine.data(), from, to);
-            }
-        }
-    }
-
-    /// Moves the collected rows into the batch: sorted, since sorted inserts are cheaper, and only
-    /// the last write of each.
-    fn settle(&mut self) {
-        self.rows.sort_by(|a, b| a.0.cmp(&b.0)); // stable: later writes stay behind earlier ones
-        let mut rows = std::mem::take(&mut self.rows).into_iter().peekable();
-        while let Some((key, value)) = rows.next() {
-            if rows.peek().is_some_and(|(next, _)| *next == key) {
-                continue;
-            }
-            match &value {
-                Some(value) => self.batch.put_cf(self.engine.data(), &key, value),
-                None => self.batch.delete_cf(self.engine.data(), &key),
-            }
-            self.changes.push((key, value));
-        }
-    }
-
-    /// Writes all rows, and where the group stands behind them.
-    fn write(mut self, group: GroupId, meta: &GroupMeta) -> Result<(), EngineError> {
-        self.settle();
-        self.engine.put_group(&mut self.batch, group, meta);
-        match self.ranges {
-            true => self.engine.write_ranges(self.batch),
-            false => self.engine.write_rows(self.batch, self.changes),
-        }
-    }
-}
-
 impl StateMachine for Machine {
     fn applied(&mut self) -> io::Result<Applied> {
         Ok(self.position())
     }
 
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>> {
-        let mut rows = Rows {
-            engine: &self.engine,
-            tablet: self.meta.tablet,
-            rows: Vec::with_capacity(entries.len() * 4),
-            batch: WriteBatch::default(),
-            changes: Vec::new(),
-            ranges: false,
-        };
+        let mut all = Vec::new();
         let mut outcomes = Vec::with_capacity(entries.len());
         for committed in entries {
             if let Body::Normal(bytes) = &committed.body {
@@ -227,12 +193,21 @@ impl StateMachine for Machine {
                 tracing::info!(group = %self.group, stamp = %since, "sync is switched on");
                 self.since = Some(since);
             }
-            ops.into_iter().for_each(|op| rows.push(op));
+            all.extend(ops);
             outcomes.push(outcome);
         }
-        rows.write(self.group, &self.meta)?;
+        self.write(all)?;
         self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
         Ok(outcomes)
+    }
+
+    fn may_wait(&self, entries: &[Committed]) -> bool {
+        let ranges = |entry: &Committed| matches!(&entry.body, Body::Normal(bytes) if Entry::deletes_ranges(bytes));
+        self.engine.is_full() || entries.iter().any(ranges)
+    }
+
+    fn make_room(&mut self) -> io::Result<()> {
+        Ok(self.engine.make_room()?)
     }
 
     fn durable(&mut self) -> io::Result<Applied> {

@@ -196,6 +196,15 @@ impl RowOp {
 }
 
 impl Entry {
+    /// Whether an encoded entry deletes ranges, by a look at its first operation.
+    pub fn deletes_ranges(entry: &[u8]) -> bool {
+        let mut input = Decoder::new(entry);
+        let header = input.version(ENTRY_VERSION).and_then(|_| Header::decode(&mut input));
+        header.is_ok()
+            && input.varint().is_ok_and(|ops| ops > 0)
+            && input.u8() == Ok(OP_DELETE_RANGE)
+    }
+
     /// Its bytes: version, header, operations, crc32c.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::with_capacity(128 + self.ops.len() * 64);
@@ -262,6 +271,16 @@ mod tests {
         assert_eq!(hex, include_str!("entry.v1.hex").trim());
         assert_eq!(Entry::decode(&entry().encode()).unwrap(), entry());
         assert_eq!(Header::peek(&entry().encode()).unwrap(), entry().header);
+    }
+
+    #[test]
+    fn range_deletes_are_seen_without_decoding() {
+        let mut entry = entry();
+        assert!(Entry::deletes_ranges(&entry.encode()));
+        while !entry.ops.is_empty() {
+            entry.ops.remove(0);
+            assert!(!Entry::deletes_ranges(&entry.encode()));
+        }
     }
 
     #[test]

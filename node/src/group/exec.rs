@@ -45,12 +45,17 @@ pub struct ExecRequest {
 impl ExecRequest {
     /// The payload of an RPC of kind 20.
     pub fn encode(&self) -> Bytes {
-        let size: usize = self.commands.iter().map(Command::size).sum();
+        ExecRequest::encode_of(self.group, &self.commands)
+    }
+
+    /// The same of commands that the caller keeps.
+    pub fn encode_of(group: GroupId, commands: &[Command]) -> Bytes {
+        let size: usize = commands.iter().map(Command::size).sum();
         let mut out = Encoder::with_capacity(size + 16);
         out.put_u8(EXEC_VERSION);
-        out.put_group(self.group);
-        out.put_varint(self.commands.len() as u64);
-        for command in &self.commands {
+        out.put_group(group);
+        out.put_varint(commands.len() as u64);
+        for command in commands {
             command.to_wire(&mut out);
         }
         out.into_bytes()

@@ -89,6 +89,7 @@ use crate::group::transaction::Ask;
 use crate::group::wait::{Told, Wait};
 use crate::model::Synced;
 use crate::raft::{ChangeError, Completions, Membership, RaftGroup, RaftRole, RaftStatus, Stopped};
+use crate::threads::Workers;
 use flotilla_topology::api::PeerCluster;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin, ReplicaId};
 use flotilla_topology::slot::SlotRange;
@@ -159,15 +160,15 @@ pub struct Group {
 }
 
 impl Group {
-    /// Puts the parts together and starts the evaluator on the current runtime.
+    /// Puts the parts together and starts the evaluator.
     pub fn start(
         context: Arc<GroupContext>,
         engine: Arc<Engine>,
         replica: ReplicaId,
-        raft: RaftGroup,
+        (raft, completions): (RaftGroup, Completions),
         applied: watch::Receiver<AppliedState>,
-        completions: Completions,
         clocks: Arc<dyn Clocks>,
+        workers: &Workers,
     ) -> Arc<Group> {
         let (work, queue) = mpsc::channel(WORK_QUEUE_MAX);
         let (handovers, asked) = mpsc::channel(1);
@@ -181,7 +182,7 @@ impl Group {
             completions,
             (clocks, skew.clone()),
         );
-        tokio::spawn(evaluator.drive());
+        workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanMarks::default();
         Arc::new(Group {

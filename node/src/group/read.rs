@@ -100,7 +100,7 @@ impl Group {
         let rows: Box<dyn Rows> = if single {
             Box::new(TabletRows::new(&self.engine, applied.tablet))
         } else {
-            Box::new(FrozenRows::new(&self.engine, applied.tablet))
+            Box::new(FrozenRows::new(&self.engine, applied.tablet)?)
         };
         // Before the switch one row says all that there is to say of its key.
         let synced = match self.context.synced_since(applied.since) {

@@ -187,7 +187,8 @@ impl GroupKeeper {
             max_skew_ms: MAX_SKEW_MS,
         });
         let (engine, clocks) = (self.engine.clone(), self.places.clone());
-        let group = Group::start(context, engine, replica.id, raft, applied, completions, clocks);
+        let (raft, workers) = ((raft, completions), &self.places.workers);
+        let group = Group::start(context, engine, replica.id, raft, applied, clocks, workers);
         if group.is_unborn() && info.birth.iter().any(|born| born.id == replica.id) {
             group.raft.initialize(&birth(info)).await?;
         }

@@ -20,7 +20,7 @@ use crate::raft::{Pace, RaftGroups};
 use crate::router::{FORWARD_DEADLINE, Places, Router};
 use crate::rpc::{self, NodeService};
 use crate::server::{Door, Server, ServerConfig, ServerConfigError};
-use crate::threads::RaftThreads;
+use crate::threads::NodeThreads;
 use crate::tls::{Tls, TlsError};
 use crate::transport;
 use flotilla_topology::api::{NodeAddresses, NodeInfo};
@@ -32,9 +32,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Threads of the Raft runtime, at most, and one for each two of the machine's: what may take long there
-/// gives its thread to others first, and more threads than work wake each other in vain.
-const RAFT_THREADS_MAX: usize = 2;
 /// How long clients' running commands may take to end when the node stops. What changes something may take until its
 /// leader must have answered ([`FORWARD_DEADLINE`]).
 const CLIENT_GRACE: Duration = Duration::from_secs(2);
@@ -96,7 +93,7 @@ pub struct Node {
     rpc: Option<transport::Server>,
     http: Option<Http>,
     stop: CancellationToken,
-    _raft_runtime: RaftThreads,
+    threads: NodeThreads,
 }
 
 impl Node {
@@ -111,19 +108,20 @@ impl Node {
             identity::open(&config.dir, config.cluster, &config.name, config.partitions)?;
         let tls = load_tls(&config, standalone)?;
         let (engine, logs) = open_stores(&config).await?;
-        let raft_runtime = RaftThreads::start(raft_threads()).map_err(StartError::Threads)?;
-        let raft_handle = raft_runtime.handle();
+        let threads = NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?;
+        let raft_handle = threads.raft();
         let places = Places::new(
             config.name.clone(),
             config.datacenter.clone(),
             config.cluster,
             tls.clone(),
             raft_handle.clone(),
+            threads.workers(),
             Pace::new(config.raft.catch_up_bytes_per_second),
         );
         let raft = RaftGroups::default();
-        let router = Router::new(places.clone(), config.limits.clone(), config.settings());
-        let server = Server::new(router.clone(), server_config(&config))?;
+        let router = Router::new(places.clone(), &config);
+        let server = Server::new(router.clone(), server_config(&config))?.on(threads.workers());
         let listen = &config.listen;
         let resp = listen_on(&server, Door::Plain, &listen.resp).await?;
         let cluster_resp = listen_on(&server, Door::Cluster, &listen.cluster_resp).await?;
@@ -164,8 +162,7 @@ impl Node {
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"
         );
-        let (http, _raft_runtime) = (Some(http), raft_runtime);
-        Ok(Node { addresses, keeper, server, rpc, http, stop, _raft_runtime })
+        Ok(Node { addresses, keeper, server, rpc, http: Some(http), stop, threads })
     }
 
     /// Where it listens.
@@ -188,6 +185,7 @@ impl Node {
         if let Some(http) = self.http.take() {
             http.shutdown().await;
         }
+        self.threads.stop().await;
         tracing::info!("node stopped");
     }
 }
@@ -196,11 +194,6 @@ impl Drop for Node {
     fn drop(&mut self) {
         self.stop.cancel();
     }
-}
-
-fn raft_threads() -> usize {
-    let machine = std::thread::available_parallelism().map_or(1, usize::from);
-    (machine / 2).clamp(1, RAFT_THREADS_MAX)
 }
 
 fn load_tls(config: &Config, standalone: bool) -> Result<Option<Tls>, StartError> {

@@ -1,15 +1,13 @@
 //! The library's view of a [`StateMachine`].
 //!
-//! Its calls may block on the disk. They run on the task that the library gives to the state
-//! machine, after telling the runtime ([`may_block`]): a write stall may last seconds, and other
-//! groups' heartbeats wait in the same thread's queue. Telling it costs two switches of threads, so a
-//! small chunk of entries is applied without: its write tells it if it has to wait.
+//! Its calls may block on the disk, for seconds, and other groups' heartbeats wait for the same thread. So they run on
+//! a thread of their own. That costs two switches of threads: a small chunk of entries is applied on the spot, unless
+//! the state machine says that it may have to wait.
 
 use super::config::{C, RaftLogId, SnapshotMeta, StoredMembership};
 use super::convert::{self, invalid};
 use super::machine::{SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine};
 use super::types::{Applied, Body};
-use crate::threads::{INLINE_BYTES_MAX, may_block};
 use flotilla_topology::ids::LogId;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
@@ -20,9 +18,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, watch};
 
-/// Entries and bytes that are applied as one batch, at most: one RocksDB write of sorted keys.
+/// Entries and bytes that are applied as one batch, at most.
 const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 4 << 20;
+/// Bytes of entries that are applied on the spot, which takes less than a millisecond.
+const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// What is known about the state machine outside its task.
 pub(super) struct Progress {
@@ -45,8 +45,8 @@ pub(super) enum SnapshotData {
 
 /// A state machine in the library's hands.
 pub(super) struct Machine {
-    // The mutex is never contended: it makes the type shareable, as the library demands.
-    inner: Mutex<Box<dyn StateMachine>>,
+    // The mutex is never contended: one call ends before the next begins.
+    inner: Arc<Mutex<Box<dyn StateMachine>>>,
     progress: Arc<Progress>,
     /// Tells the log how far it was applied.
     log: Box<dyn Fn(LogId) + Send + Sync>,
@@ -65,16 +65,20 @@ impl Machine {
             blank_term: AtomicU64::new(0),
             began: Notify::new(),
         });
-        let machine = Machine { inner: Mutex::new(inner), progress: progress.clone(), log };
+        let machine =
+            Machine { inner: Arc::new(Mutex::new(inner)), progress: progress.clone(), log };
         Ok((machine, progress, receiver))
     }
 
-    fn call<T>(&mut self, call: impl FnOnce(&mut dyn StateMachine) -> T) -> T {
-        let inner = self.inner.get_mut().as_mut();
-        may_block(|| call(inner))
+    async fn call<T: Send + 'static>(
+        &mut self,
+        call: impl FnOnce(&mut dyn StateMachine) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let inner = self.inner.clone();
+        tokio::task::spawn_blocking(move || call(inner.lock().as_mut())).await?
     }
 
-    fn apply_chunk(&mut self, chunk: Vec<EntryResponder<C>>, bytes: usize) -> io::Result<()> {
+    async fn apply_chunk(&mut self, chunk: Vec<EntryResponder<C>>, bytes: usize) -> io::Result<()> {
         let mut entries = Vec::with_capacity(chunk.len());
         let mut waiting: Vec<Option<ApplyResponder<C>>> = Vec::with_capacity(chunk.len());
         let mut blank_term = None;
@@ -88,9 +92,12 @@ impl Machine {
         }
         let Some(last) = entries.last().map(|entry| entry.log_id) else { return Ok(()) };
         let count = entries.len();
-        let outcomes = match bytes > INLINE_BYTES_MAX {
-            true => self.call(|inner| inner.apply(entries))?,
-            false => self.inner.get_mut().apply(entries)?,
+        let takes_long = bytes > INLINE_BYTES_MAX || self.inner.lock().may_wait(&entries);
+        let outcomes = match takes_long {
+            true => {
+                self.call(|inner| inner.make_room().and_then(|()| inner.apply(entries))).await?
+            }
+            false => self.inner.lock().apply(entries)?,
         };
         assert_eq!(outcomes.len(), count, "apply gives one outcome per entry");
         if let Some(term) = blank_term {
@@ -120,7 +127,7 @@ impl RaftStateMachine<C> for Machine {
     type SnapshotBuilder = Mark;
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
-        let Applied { log_id, membership } = self.call(|inner| inner.applied())?;
+        let Applied { log_id, membership } = self.call(|inner| inner.applied()).await?;
         let membership = convert::stored_membership(&membership).map_err(invalid)?;
         Ok((convert::raft_log_id(log_id), membership))
     }
@@ -142,14 +149,14 @@ impl RaftStateMachine<C> for Machine {
                 bytes += entry_bytes(&next);
                 chunk.push(next);
             }
-            self.apply_chunk(chunk, bytes)?;
+            self.apply_chunk(chunk, bytes).await?;
         }
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> Mark {
         // Taken here, where nothing is applied meanwhile; building runs beside the applying.
-        Mark(Some(self.call(|inner| inner.durable())))
+        Mark(Some(self.call(|inner| inner.durable()).await))
     }
 
     async fn install_snapshot(
@@ -159,12 +166,14 @@ impl RaftStateMachine<C> for Machine {
     ) -> Result<(), io::Error> {
         let sink = match snapshot {
             SnapshotData::Received(sink) => sink,
-            SnapshotData::Cut(cut) => self.call(|inner| pump(cut, inner.receiver().as_ref()))?,
+            SnapshotData::Cut(cut) => {
+                self.call(|inner| pump(cut, inner.receiver().as_ref())).await?
+            }
             SnapshotData::Mark => return Err(io::Error::other("a mark holds no data")),
         };
         let applied = convert::applied(meta);
         let log_id = applied.log_id;
-        self.call(|inner| inner.install(applied, sink))?;
+        self.call(|inner| inner.install(applied, sink)).await?;
         self.progress.applied.send_replace(log_id);
         Ok(())
     }
@@ -177,10 +186,10 @@ impl RaftStateMachine<C> for Machine {
         Option<Snapshot<CommittedLeaderId, u64, super::types::Member, SnapshotData>>,
         io::Error,
     > {
-        if self.call(|inner| inner.applied())?.log_id.index == 0 {
+        if self.call(|inner| inner.applied()).await?.log_id.index == 0 {
             return Ok(None);
         }
-        let cut = self.call(|inner| inner.snapshot())?;
+        let cut = self.call(|inner| inner.snapshot()).await?;
         let meta = convert::snapshot_meta(&cut.applied)?;
         Ok(Some(Snapshot { meta, snapshot: SnapshotData::Cut(cut) }))
     }

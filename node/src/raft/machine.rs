@@ -25,6 +25,17 @@ pub trait StateMachine: Send + 'static {
     /// here for good: a replica that alone fails to apply must not go on.
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>>;
 
+    /// Whether applying these may have to wait for the disk. If not, [`StateMachine::apply`] may be called on a thread
+    /// that must not block, as this is.
+    fn may_wait(&self, _entries: &[Committed]) -> bool {
+        false
+    }
+
+    /// Waits until it can take more entries. Called before those that it may wait for.
+    fn make_room(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// The applied state that survives a crash of the machine. The log is purged only up to there. To
     /// flush here would hold up all other work of the group.
     fn durable(&mut self) -> io::Result<Applied>;

@@ -194,8 +194,8 @@ impl Router {
         let Some(client) = self.places.client(Role::Node, node) else {
             return Tried::Elsewhere(None);
         };
-        let payload = ExecRequest { group, commands: commands.to_vec() }.encode();
-        metrics::counter!("flotilla_forwarded_total").increment(commands.len() as u64);
+        let payload = ExecRequest::encode_of(group, commands);
+        self.forwarded.increment(commands.len() as u64);
         let called = client.call(Class::Forward, kinds::EXEC, payload, FORWARD_DEADLINE).await;
         let reads = commands.iter().all(|command| !command.spec.is_write());
         match called {

@@ -24,18 +24,20 @@ mod split;
 mod tests;
 mod transact;
 mod wait;
+mod waves;
 
 pub use exec::FORWARD_DEADLINE;
 pub use places::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 
 use crate::command::{Command, Flags, Place};
-use crate::config::Limits;
+use crate::config::{Config, Limits};
 use crate::group::transaction::{Transaction, Watch};
 use crate::resp::Reply;
 use crate::router::barrier::Barriers;
 use crate::router::count::KeyCount;
 use crate::router::split::{Part, Plan, Work};
+use crate::router::waves::Waves;
 use crate::server::{Backend, Door, Patience, SessionView};
 use bytes::Bytes;
 use flotilla_topology::api::ClusterMap;
@@ -80,6 +82,9 @@ pub struct Router {
     /// What CONFIG GET and INFO show of the node's configuration.
     settings: Vec<(String, String)>,
     barriers: Barriers,
+    waves: Waves,
+    /// Commands that went on to another node.
+    forwarded: metrics::Counter,
     /// What clients may write as long as the disk is as full as it is: a [`Room`].
     room: AtomicU8,
     /// Which group RANDOMKEY asks first.
@@ -91,15 +96,26 @@ pub struct Router {
 
 impl Router {
     /// A router over the groups and nodes of `places`.
-    pub fn new(
-        places: Arc<Places>,
-        limits: Limits,
-        settings: Vec<(String, String)>,
-    ) -> Arc<Router> {
+    pub fn new(places: Arc<Places>, config: &Config) -> Arc<Router> {
+        let (limits, settings) = (config.limits.clone(), config.settings());
         let barriers = Barriers::new(places.clone());
+        let waves =
+            Waves::new(places.workers.clone(), Duration::from_millis(config.wave_wait_ms()));
+        let forwarded = metrics::counter!("flotilla_forwarded_total");
         let (room, turn) = (AtomicU8::new(Room::Enough as u8), AtomicUsize::new(0));
         let (polls_forwarded, keys) = (AtomicUsize::new(0), Arc::default());
-        Arc::new(Router { places, limits, settings, barriers, room, turn, polls_forwarded, keys })
+        Arc::new(Router {
+            places,
+            limits,
+            settings,
+            barriers,
+            waves,
+            forwarded,
+            room,
+            turn,
+            polls_forwarded,
+            keys,
+        })
     }
 
     /// The disk has so many bytes left, of which `reserve` are not for what clients write.
@@ -163,6 +179,10 @@ impl Router {
     }
 
     async fn run(self: Arc<Self>, session: SessionView, commands: Vec<Command>) -> Vec<Reply> {
+        let _wave = match commands.iter().any(|command| command.spec.is_write()) {
+            true => self.waves.join(commands.iter().map(Command::size).sum()).await,
+            false => None,
+        };
         let Some(map) = self.places.map() else {
             let reply =
                 Reply::error("TRYAGAIN this node has no partition map yet: is PD reachable?");
@@ -196,7 +216,7 @@ impl Router {
             plan.collect(answers);
         }
         for (index, command) in whole {
-            plan.answer(index, self.clone().over_keyspace(session, &map, command).await);
+            plan.answer(index, Box::pin(self.clone().over_keyspace(session, &map, command)).await);
         }
         plan.replies()
     }

@@ -4,12 +4,14 @@ use crate::clock;
 use crate::group::Group;
 use crate::group::skew::Clocks;
 use crate::raft::{Member, Network, Pace, Peer};
+use crate::threads::Workers;
 use crate::tls::Tls;
 use crate::transport::{Class, Client, Expect};
 use arc_swap::ArcSwapOption;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId, Role};
 use parking_lot::{Mutex, RwLock};
+use quick_cache::DefaultHashBuilder;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -35,28 +37,26 @@ pub struct Places {
     tls: Option<Tls>,
     /// Raft's connections live on this runtime, so that client load never delays a heartbeat.
     raft: Handle,
-    /// All others live on this one, where clients are served.
-    runtime: Handle,
+    /// Where commands are carried out, and all other connections live.
+    pub workers: Workers,
     /// For entries that other nodes lack because they were away.
     catch_up: Pace,
     map: ArcSwapOption<ClusterMap>,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
-    clients: Mutex<HashMap<(Role, String), Client>>,
+    clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
 }
 
 impl Places {
     /// An address book without a map. Without `tls` there are no other nodes. Raft's connections to them
-    /// live on the runtime `raft`, all others on the caller's. What a node lacks that was away is sent at
+    /// live on the runtime `raft`, all others with the `workers`. What a node lacks that was away is sent at
     /// the pace `catch_up`.
-    ///
-    /// # Panics
-    /// Outside of a Tokio runtime.
     pub fn new(
         node: String,
         datacenter: String,
         cluster: ClusterId,
         tls: Option<Tls>,
         raft: Handle,
+        workers: Workers,
         catch_up: Pace,
     ) -> Arc<Places> {
         Arc::new(Places {
@@ -65,7 +65,7 @@ impl Places {
             cluster,
             tls,
             raft,
-            runtime: Handle::current(),
+            workers,
             catch_up,
             map: ArcSwapOption::empty(),
             groups: RwLock::default(),
@@ -132,19 +132,19 @@ impl Places {
         let addr = match role {
             Role::Node => {
                 let node = map.nodes.iter().find(|node| node.name == name)?;
-                node.addresses_from(&self.datacenter).rpc.clone()
+                &node.addresses_from(&self.datacenter).rpc
             }
-            Role::Syncer => map.syncers.iter().find(|syncer| syncer.name == name)?.rpc.clone(),
+            Role::Syncer => &map.syncers.iter().find(|syncer| syncer.name == name)?.rpc,
             Role::Pd | Role::Client => return None,
         };
         let mut clients = self.clients.lock();
-        let key = (role, name.to_owned());
-        if let Some(client) = clients.get(&key).filter(|client| client.addr() == addr) {
+        let clients = clients.entry(role).or_default();
+        if let Some(client) = clients.get(name).filter(|client| client.addr() == addr) {
             return Some(client.clone());
         }
         let expect = Expect { cluster: self.cluster, role, name: Some(name.to_owned()) };
-        let client = Client::on_two(&self.raft, &self.runtime, addr, tls, expect);
-        clients.insert(key, client.clone());
+        let client = Client::on_two(&self.raft, self.workers.runtime(), addr.clone(), tls, expect);
+        clients.insert(name.to_owned(), client.clone());
         Some(client)
     }
 

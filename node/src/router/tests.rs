@@ -4,6 +4,7 @@ use super::*;
 use crate::group::transaction::Since;
 use crate::raft::Pace;
 use crate::resp::Protocol;
+use crate::threads::Workers;
 use flotilla_topology::api::GroupInfo;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
@@ -14,7 +15,8 @@ use tokio::runtime::Handle;
 fn leaderless() -> Arc<Router> {
     let (node, datacenter) = ("n1".to_owned(), "east".to_owned());
     let handle = Handle::current();
-    let places = Places::new(node, datacenter, ClusterId(1), None, handle, Pace::new(0));
+    let places =
+        Places::new(node, datacenter, ClusterId(1), None, handle, Workers::current(), Pace::new(0));
     let group = GroupInfo {
         former: Vec::new(),
         id: GroupId(1),
@@ -28,7 +30,7 @@ fn leaderless() -> Arc<Router> {
     };
     let map = ClusterMap { groups: vec![group], ..ClusterMap::new(ClusterId(1), "east") };
     places.set_map(Arc::new(map));
-    Router::new(places, Limits::default(), Vec::new())
+    Router::new(places, &Config::standalone("unused".into(), 7000))
 }
 
 fn session() -> SessionView {

@@ -9,6 +9,10 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
+/// After so many reads and batches others go first. A client whose socket is never empty would keep its thread: Tokio's
+/// own budget does not count where commands take turns with Raft.
+const TURN_STEPS: usize = 128;
+
 /// Serves one client until it leaves or has to.
 pub(super) async fn serve<S>(stream: S, session: Session, charge: Charge, stop: CancellationToken)
 where
@@ -38,7 +42,12 @@ struct Connection<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn run(&mut self, stop: &CancellationToken) -> End {
+        let mut steps = 0;
         loop {
+            steps = (steps + 1) % TURN_STEPS;
+            if steps == 0 {
+                tokio::task::yield_now().await;
+            }
             match self.step(stop).await {
                 Ok(()) => {}
                 Err(End::Full) => {

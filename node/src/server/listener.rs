@@ -9,6 +9,7 @@ use super::line::linger;
 use super::memory::{Budget, Charge};
 use super::session::Session;
 use super::stats::Stats;
+use crate::threads::Workers;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -75,6 +76,7 @@ pub struct Server {
     shared: Arc<Shared>,
     stop: CancellationToken,
     tasks: TaskTracker,
+    workers: Option<Workers>,
 }
 
 impl Server {
@@ -85,7 +87,18 @@ impl Server {
     ) -> Result<Server, ServerConfigError> {
         config.validate()?;
         let shared = Arc::new(Shared::new(backend, config));
-        Ok(Server { shared, stop: CancellationToken::new(), tasks: TaskTracker::new() })
+        Ok(Server {
+            shared,
+            stop: CancellationToken::new(),
+            tasks: TaskTracker::new(),
+            workers: None,
+        })
+    }
+
+    /// Serves clients there, and not on the runtime of who opens a door.
+    pub fn on(mut self, workers: Workers) -> Server {
+        self.workers = Some(workers);
+        self
     }
 
     /// Opens a door at `address` (`host:port`; port 0 picks a free one) and tells where it is.
@@ -93,14 +106,19 @@ impl Server {
         let listener = TcpListener::bind(address).await?;
         let local = listener.local_addr()?;
         self.shared.ports.lock()[door as usize] = local.port();
+        let workers = self.workers.clone().unwrap_or_else(Workers::current);
+        let _inside = workers.runtime().enter();
+        let listener = TcpListener::from_std(listener.into_std()?)?;
         let accept = accept(
             listener,
             door,
             self.shared.clone(),
             self.stop.child_token(),
             self.tasks.clone(),
+            workers.clone(),
         );
-        self.tasks.spawn(accept);
+        // A socket belongs to the runtime that accepts it.
+        self.tasks.spawn_on(accept, workers.runtime());
         Ok(local)
     }
 
@@ -140,6 +158,7 @@ async fn accept(
     shared: Arc<Shared>,
     stop: CancellationToken,
     tasks: TaskTracker,
+    workers: Workers,
 ) {
     loop {
         let accepted = tokio::select! {
@@ -155,7 +174,13 @@ async fn accept(
                 };
                 // A token of its own: all that wait on one share a lock, and take it at each read.
                 let stop = stop.child_token();
-                tasks.spawn(client(stream, peer, place, shared.clone(), stop));
+                workers.spawn(tasks.track_future(client(
+                    stream,
+                    peer,
+                    place,
+                    shared.clone(),
+                    stop,
+                )));
             }
             Err(error) => {
                 tracing::warn!(door = door.as_str(), %error, "cannot accept a client");

@@ -18,6 +18,7 @@ use crate::tls::Tls;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
+use quick_cache::DefaultHashBuilder;
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
@@ -77,7 +78,7 @@ struct State {
     phase: Phase,
     backoff: Duration,
     next_id: u64,
-    calls: HashMap<u64, Call>,
+    calls: HashMap<u64, Call, DefaultHashBuilder>,
     queue: VecDeque<Frame>,
     queue_bytes: usize,
     /// Pings and pongs: they pass the queue and its limits.
@@ -106,7 +107,7 @@ impl Lane {
                 phase: Phase::Idle,
                 backoff: RECONNECT_MIN,
                 next_id: 0,
-                calls: HashMap::new(),
+                calls: HashMap::default(),
                 queue: VecDeque::new(),
                 queue_bytes: 0,
                 pulses: VecDeque::new(),

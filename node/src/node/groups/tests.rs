@@ -6,6 +6,7 @@ use crate::node::{StartError, open_stores, standalone};
 use crate::pd_client::PdClient;
 use crate::pd_client::tests::{map as map_of_pd, play, tls};
 use crate::raft::Pace;
+use crate::threads::Workers;
 use crate::tls::dev::Authority;
 use crate::transport::Server;
 use flotilla_topology::api::{NodeInfo, PdRequest, PdResponse};
@@ -33,8 +34,15 @@ impl Home {
     fn keeper(&self) -> Arc<GroupKeeper> {
         let (config, raft) = (&self.config, Handle::current());
         let (name, datacenter) = (config.name.clone(), config.datacenter.clone());
-        let places =
-            Places::new(name, datacenter, config.cluster, None, raft.clone(), Pace::new(0));
+        let places = Places::new(
+            name,
+            datacenter,
+            config.cluster,
+            None,
+            raft.clone(),
+            Workers::current(),
+            Pace::new(0),
+        );
         let (engine, logs) = (self.engine.clone(), self.logs.clone());
         GroupKeeper::new(config, places, RaftGroups::default(), engine, logs, raft)
     }

@@ -21,6 +21,7 @@ impl Whole {
         let any = || "127.0.0.1:0".to_owned();
         (config.listen.resp, config.listen.cluster_resp) = (any(), any());
         config.listen.http = any();
+        config.threads = Some(4); // Raft apart: processes on a small machine have it take turns
         let node = Node::start(config, true).await.unwrap();
         let plain = node.addresses().resp.parse().unwrap();
         Whole { node, plain, _dir: dir }

@@ -1,0 +1,406 @@
+//! Raft and commands take turns on one thread, for as long as that keeps up.
+//!
+//! A write changes hands between a connection, an evaluator and Raft several times at each node. With one or two
+//! processors, waking another thread for that costs more than the work does. Yet no command may hold up a heartbeat.
+//! So the tasks that carry out commands are not the runtime's, and it is free while one of them runs:
+//!
+//! ```text
+//! home thread   the runtime: sockets, timers, Raft -> commands, for a SLICE -> the runtime -> ...
+//! stand-in      runs the runtime while a command keeps the home thread away from it
+//! helpers       carry out commands meanwhile, and whenever these wait for too long
+//! ```
+//!
+//! However long commands take and however many wait, the runtime has its turn within two [`LOOK`]s. Its own tasks must
+//! not block: nobody can stand in for those.
+
+use super::RaftThreads;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
+use std::time::{Duration, Instant};
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio_util::sync::CancellationToken;
+
+/// After so long the home thread begins no further command before the runtime has had its turn, and a helper is
+/// called for those that wait.
+const SLICE: Duration = Duration::from_micros(300);
+/// How often the stand-in looks whether the home thread has been at the runtime.
+const LOOK: Duration = Duration::from_millis(10);
+/// Helpers while the home thread is kept away: so many long commands more hold up no short one.
+const HELPERS_MAX: usize = 4;
+/// Helpers beyond those, in place of threads that wait for the disk: half of Tokio's threads for what blocks.
+const BLOCKED_MAX: usize = 256;
+/// Tasks that the runtime polls before it looks at its sockets and lets those go on who yielded. More than a turn has
+/// as a rule, so that what it sends leaves together.
+const EVENT_INTERVAL: u32 = 512;
+
+/// See the module.
+pub(super) struct Turns {
+    pub(super) handle: Handle,
+    /// Held by whoever polls a task: timers panic once it is gone.
+    runtime: Weak<Running>,
+    /// Threads that carry out commands when many wait, the home thread included.
+    threads: usize,
+    queue: Mutex<Queue>,
+    /// Counted up when the home thread leaves the runtime and when it comes back: odd while it is away.
+    moves: AtomicU64,
+    stand_in: OnceLock<Thread>,
+    stand_in_sleeps: AtomicBool,
+    closed: AtomicBool,
+    /// The runtime and its tasks are gone.
+    pub(super) ended: CancellationToken,
+}
+
+/// The runtime, for as long as a thread needs it.
+struct Running {
+    runtime: RaftThreads,
+    turns: Arc<Turns>,
+}
+
+impl Drop for Running {
+    /// The end of the runtime wakes the tasks that wait for it: these end, too, and those that they wake.
+    fn drop(&mut self) {
+        self.runtime = RaftThreads(None);
+        self.turns.set_stuck(false);
+        let next = || self.turns.queue.lock().ready.pop_front();
+        while let Some(task) = next() {
+            drop(task.future.lock().take());
+        }
+        self.turns.ended.cancel();
+    }
+}
+
+/// A task is in it once at most.
+#[derive(Default)]
+struct Queue {
+    ready: VecDeque<Arc<Task>>,
+    /// Ready once the runtime has had its turn.
+    yielded: Vec<Arc<Task>>,
+    /// The home thread, while it waits for a task.
+    home: Option<Waker>,
+    helpers: usize,
+    /// Threads in [`blocking`].
+    blocked: usize,
+    /// The home thread is kept away.
+    stuck: bool,
+}
+
+struct Task {
+    turns: Arc<Turns>,
+    future: Mutex<Option<BoxFuture<'static, ()>>>,
+    /// Wakes that no poll has ended behind. Above 0 it is queued or being polled, or has ended.
+    wakes: AtomicUsize,
+}
+
+impl Wake for Task {
+    fn wake(self: Arc<Task>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Task>) {
+        if self.wakes.fetch_add(1, SeqCst) == 0 {
+            self.turns.push(self.clone(), false);
+        }
+    }
+}
+
+impl Task {
+    /// One that is woken meanwhile has yielded. A panic ends the task, as in Tokio.
+    fn poll(self: Arc<Task>) {
+        let (wakes, waker) = (self.wakes.load(SeqCst), Waker::from(self.clone()));
+        let Some(mut future) = self.future.lock().take() else { return };
+        let poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
+        if let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(poll)) {
+            *self.future.lock() = Some(future);
+            if self.wakes.fetch_sub(wakes, SeqCst) > wakes {
+                self.turns.push(self.clone(), true);
+            }
+        }
+    }
+}
+
+thread_local! {
+    /// Whose commands this thread carries out, or did last.
+    static CURRENT: RefCell<Weak<Turns>> = const { RefCell::new(Weak::new()) };
+}
+
+/// Does what may wait for the disk: another helper may come meanwhile, so that what needs no disk goes on.
+pub(super) fn blocking<T>(what: impl FnOnce() -> T) -> T {
+    let Some(turns) = CURRENT.with_borrow(Weak::upgrade) else { return what() };
+    turns.queue.lock().blocked += 1;
+    let done = what();
+    turns.queue.lock().blocked -= 1;
+    done
+}
+
+impl Turns {
+    /// Starts the home thread and its stand-in, which run until [`Turns::close`].
+    pub(super) fn start(threads: usize) -> io::Result<Arc<Turns>> {
+        let mut builder = Builder::new_current_thread();
+        builder.event_interval(EVENT_INTERVAL).thread_name("flotilla-help").enable_all();
+        let runtime = RaftThreads(Some(builder.build()?));
+        let running = Arc::new_cyclic(|running| {
+            let turns = Arc::new(Turns {
+                handle: runtime.handle(),
+                runtime: running.clone(),
+                threads,
+                queue: Mutex::default(),
+                moves: AtomicU64::new(0),
+                stand_in: OnceLock::new(),
+                stand_in_sleeps: AtomicBool::new(false),
+                closed: AtomicBool::new(false),
+                ended: CancellationToken::new(),
+            });
+            Running { runtime, turns }
+        });
+        let turns = running.turns.clone();
+        let start = |name: &str, body: fn(&Arc<Turns>, &Runtime)| {
+            let (turns, running) = (turns.clone(), running.clone());
+            std::thread::Builder::new()
+                .name(name.to_owned())
+                .spawn(move || body(&turns, running.runtime.runtime()))
+        };
+        let stand_in = start("flotilla-stand", Turns::stand_by)?;
+        turns.stand_in.get_or_init(|| stand_in.thread().clone());
+        start("flotilla-home", Turns::take_turns).inspect_err(|_| turns.close())?;
+        Ok(turns)
+    }
+
+    /// Runs a task that carries out commands.
+    pub(super) fn spawn(self: &Arc<Turns>, future: BoxFuture<'static, ()>) {
+        let (future, wakes) = (Mutex::new(Some(future)), AtomicUsize::new(1));
+        self.push(Arc::new(Task { turns: self.clone(), future, wakes }), false);
+    }
+
+    /// The threads end behind the commands that they are at, and the runtime with the last of them.
+    pub(super) fn close(&self) {
+        self.closed.store(true, SeqCst);
+        let home = self.queue.lock().home.take();
+        home.into_iter().for_each(Waker::wake);
+        self.wake_stand_in();
+    }
+
+    fn wake_stand_in(&self) {
+        self.stand_in.get().into_iter().for_each(Thread::unpark);
+    }
+
+    fn push(self: &Arc<Turns>, task: Arc<Task>, yielded: bool) {
+        let mut queue = self.queue.lock();
+        let (home, stuck) = (queue.home.take(), queue.stuck);
+        match yielded && !stuck {
+            true => queue.yielded.push(task),
+            false => queue.ready.push_back(task),
+        }
+        drop(queue);
+        match home {
+            Some(home) => home.wake(),
+            None if stuck => self.call_helper(),
+            None => {}
+        }
+    }
+
+    /// The home thread.
+    fn take_turns(self: &Arc<Turns>, runtime: &Runtime) {
+        let _inside = self.handle.enter();
+        CURRENT.set(Arc::downgrade(self));
+        while !self.closed.load(SeqCst) {
+            runtime.block_on(async {
+                // What commands have woken runs, and then what yielded to it: that sends, and has the log written.
+                tokio::task::yield_now().await;
+                tokio::task::yield_now().await;
+                poll_fn(|cx| self.poll_ready(cx)).await;
+            });
+            self.moves.fetch_add(1, SeqCst);
+            if self.stand_in_sleeps.load(SeqCst) {
+                self.wake_stand_in();
+            }
+            self.run_slice();
+            self.moves.fetch_add(1, SeqCst);
+        }
+    }
+
+    fn poll_ready(&self, cx: &Context<'_>) -> Poll<()> {
+        let queue = &mut *self.queue.lock();
+        queue.ready.extend(queue.yielded.drain(..));
+        if queue.ready.is_empty() && !self.closed.load(SeqCst) {
+            queue.home = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+
+    fn run_slice(self: &Arc<Turns>) {
+        let end = Instant::now() + SLICE;
+        while Instant::now() < end {
+            let Some(task) = self.queue.lock().ready.pop_front() else { return };
+            task.poll();
+        }
+        self.call_helper();
+    }
+
+    fn helpers_max(&self, queue: &Queue) -> usize {
+        match queue.stuck {
+            _ if self.closed.load(SeqCst) => 0,
+            true => HELPERS_MAX + queue.blocked.min(BLOCKED_MAX),
+            false => self.threads - 1,
+        }
+    }
+
+    /// One more helps, if it may, until nothing is ready or it is one too many.
+    fn call_helper(self: &Arc<Turns>) {
+        let mut queue = self.queue.lock();
+        if queue.helpers >= self.helpers_max(&queue) || queue.ready.is_empty() {
+            return;
+        }
+        queue.helpers += 1;
+        drop(queue);
+        let turns = self.clone();
+        self.handle.spawn_blocking(move || {
+            let Some(_runtime) = turns.runtime.upgrade() else { return };
+            CURRENT.set(Arc::downgrade(&turns));
+            while let Some(task) = turns.next_for_helper() {
+                task.poll();
+            }
+        });
+    }
+
+    fn next_for_helper(&self) -> Option<Arc<Task>> {
+        let mut queue = self.queue.lock();
+        let stays = queue.helpers <= self.helpers_max(&queue);
+        let next = queue.ready.pop_front_if(|_| stays);
+        queue.helpers -= usize::from(next.is_none());
+        next
+    }
+
+    /// The stand-in. It sleeps while there are no commands.
+    fn stand_by(self: &Arc<Turns>, runtime: &Runtime) {
+        while !self.closed.load(SeqCst) {
+            let seen = self.moves.load(SeqCst);
+            let stays = || self.moves.load(SeqCst) == seen && !self.closed.load(SeqCst);
+            std::thread::sleep(LOOK);
+            if seen.is_multiple_of(2) {
+                self.stand_in_sleeps.store(true, SeqCst);
+                while stays() {
+                    std::thread::park();
+                }
+                self.stand_in_sleeps.store(false, SeqCst);
+            } else if stays() {
+                self.set_stuck(true);
+                runtime.block_on(async {
+                    while stays() {
+                        self.call_helper();
+                        tokio::time::sleep(SLICE).await;
+                    }
+                });
+                self.set_stuck(false);
+            }
+        }
+    }
+
+    fn set_stuck(&self, stuck: bool) {
+        let queue = &mut *self.queue.lock();
+        queue.stuck = stuck;
+        queue.ready.extend(queue.yielded.drain(..));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::threads::NodeThreads;
+    use std::sync::mpsc;
+
+    const PATIENCE: Duration = Duration::from_secs(30);
+
+    /// Has a command block its thread until the sender is dropped; tells when it has begun.
+    fn long_command(threads: &NodeThreads) -> (mpsc::Sender<()>, mpsc::Receiver<()>) {
+        let ((hold, held), (tell, begun)) = (mpsc::channel(), mpsc::channel());
+        threads.workers().spawn(async move {
+            let _ = (tell.send(()), held.recv());
+        });
+        (hold, begun)
+    }
+
+    fn assert_raft_runs(threads: &NodeThreads) {
+        let (tell, told) = mpsc::channel();
+        threads.raft().spawn(async move {
+            tokio::time::sleep(3 * LOOK).await;
+            tell.send(())
+        });
+        told.recv_timeout(PATIENCE).expect("a timer of the runtime");
+    }
+
+    #[test]
+    fn long_commands_hold_up_neither_raft_nor_the_next_command() {
+        let threads = NodeThreads::start(1).unwrap();
+        for _ in 0..3 {
+            assert_raft_runs(&threads); // and the stand-in falls asleep
+            let mut held = Vec::new();
+            for _ in 0..=HELPERS_MAX {
+                let (hold, begun) = long_command(&threads);
+                begun.recv_timeout(PATIENCE).expect("a thread for it");
+                held.push(hold);
+            }
+            let (_hold, begun) = long_command(&threads);
+            assert_raft_runs(&threads);
+            assert!(begun.try_recv().is_err(), "helpers are limited");
+            drop(held);
+            begun.recv_timeout(PATIENCE).unwrap();
+        }
+    }
+
+    #[test]
+    fn many_commands_that_wait_for_the_disk_hold_up_no_other() {
+        let (threads, disk) = (NodeThreads::start(1).unwrap(), Arc::new(Mutex::new(())));
+        let _stalled = disk.lock();
+        for disk in vec![disk.clone(); 5 * HELPERS_MAX] {
+            threads.workers().spawn(async move { drop(crate::threads::lock_patiently(&disk)) });
+        }
+        long_command(&threads).1.recv_timeout(PATIENCE).expect("a thread for it");
+    }
+
+    #[test]
+    fn raft_has_its_turn_among_commands_that_never_rest_and_no_wake_is_lost() {
+        let threads = NodeThreads::start(2).unwrap();
+        let (stop, (tell, told)) = (Arc::new(AtomicBool::new(false)), mpsc::channel());
+        let shared = Arc::new(tokio::sync::Semaphore::new(10));
+        for _ in 0..100 {
+            let (stop, tell, shared) = (stop.clone(), tell.clone(), shared.clone());
+            threads.workers().spawn(async move {
+                while !stop.load(SeqCst) {
+                    let _permit = shared.acquire().await;
+                    std::thread::sleep(SLICE / 5);
+                    tokio::task::yield_now().await;
+                }
+                tell.send(()).unwrap();
+            });
+        }
+        (0..10).for_each(|_| assert_raft_runs(&threads));
+        stop.store(true, SeqCst);
+        (0..100).for_each(|_| told.recv_timeout(PATIENCE).unwrap());
+    }
+
+    #[test]
+    fn a_panic_ends_its_task_and_the_owner_ends_all() {
+        let threads = NodeThreads::start(1).unwrap();
+        threads.workers().spawn(async { panic!("on purpose") });
+        long_command(&threads).1.recv_timeout(PATIENCE).unwrap();
+        let (held, dropped) = mpsc::channel::<()>();
+        let endless = threads.raft().spawn(std::future::pending::<()>());
+        threads.workers().spawn(async move {
+            let _held = held;
+            let _ = endless.await;
+        });
+        drop(threads);
+        assert_eq!(dropped.recv_timeout(PATIENCE), Err(mpsc::RecvTimeoutError::Disconnected));
+    }
+}
