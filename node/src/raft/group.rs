@@ -327,7 +327,6 @@ impl RaftGroup {
         }
         let matched = status.matched(to);
         if matched < status.last_index {
-            self.hasten(status.last_index); // it may be spare
             return Err(ChangeError::Refused(format!(
                 "replica {to} has {matched} of {} entries: stop proposing, and try again",
                 status.last_index

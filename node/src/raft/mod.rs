@@ -30,7 +30,6 @@ mod recv_snapshot;
 mod registry;
 mod send_snapshot;
 mod server;
-mod spare;
 mod status;
 mod storage;
 mod types;

@@ -14,7 +14,6 @@ use super::peer::Network;
 use super::promises::Promises;
 use super::purge::Transfers;
 use super::send_snapshot;
-use super::spare::{Answers, Spare};
 use super::types::{Member, Settings};
 use super::wire::{self, Address, Append};
 use crate::codec::DecodeError;
@@ -53,7 +52,6 @@ pub(super) struct Links {
     pub(super) network: Arc<dyn Network>,
     pub(super) told: Told,
     pub(super) promises: Promises,
-    pub(super) answers: Answers,
     pub(super) transfers: Transfers,
 }
 
@@ -68,7 +66,6 @@ impl Links {
             settings: self.settings.clone(),
             told: self.told.clone(),
             promises: self.promises.clone(),
-            answers: self.answers.clone(),
             transfers: self.transfers.clone(),
             not_before: None,
         }
@@ -100,7 +97,6 @@ pub(super) struct Link {
     pub(super) settings: Settings,
     told: Told,
     promises: Promises,
-    answers: Answers,
     transfers: Transfers,
     /// No entries leave before: what left last was old (see [`super::Pace`]), whatever stream it was of.
     not_before: Option<Instant>,
@@ -202,14 +198,12 @@ struct Pipeline<'s, S> {
     /// The answer that ends the stream, behind one that is told first.
     end: Option<AppendAnswer>,
     news: News,
-    spare: Spare,
 }
 
 impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     fn new(link: &'s mut Link, input: S) -> Pipeline<'s, S> {
         // A learner works on what is committed, as a syncer does.
         let news = News::new(link.member.role == Role::Node);
-        let spare = Spare::new(link.answers.clone(), link.address.to.0);
         Pipeline {
             link,
             input,
@@ -221,7 +215,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             input_ended: false,
             end: None,
             news,
-            spare,
         }
     }
 
@@ -278,11 +271,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             self.sent_old(len, &answer);
         }
         let bytes = answer.map_err(rpc_error)?;
-        let answer = wire::decode_append_answer(&bytes).map_err(garbage)?;
-        if let Ok(matching) = &answer {
-            self.spare.answered(convert::log_id(matching.as_ref()), len, Instant::now());
-        }
-        Ok(answer)
+        wire::decode_append_answer(&bytes).map_err(garbage)
     }
 
     /// Of answers that are here already the last one says what those before it say: the library's core hears of
@@ -311,20 +300,16 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
                 && self.bytes < self.link.settings.append_window_bytes
                 && !self.input_ended;
             let told = self.link.told.clone();
-            let pauses = self.spare.until().is_some();
-            let news_due = self.spare.until().or(self.news.due());
+            let news_due = self.news.due();
             // Taken before it is looked what is wanted, so that nothing is missed.
             let more_wanted = news_due.map(|_| told.more_wanted());
-            if self.spare.ends_pause(self.news.is_wanted(&told), Instant::now()) {
-                continue;
-            }
-            if !pauses && let Some(news) = self.news.release(&told, Instant::now()) {
+            if let Some(news) = self.news.release(&told, Instant::now()) {
                 self.send(news);
                 continue;
             }
             let news_due = news_due.map(|due| tokio::time::sleep_until(due.into()));
             let due = self.link.not_before.map(|due| tokio::time::sleep_until(due.into()));
-            let held = due.is_some() || pauses;
+            let held = due.is_some();
             tokio::select! {
                 biased;
                 Some(answered) = self.in_flight.next() => {

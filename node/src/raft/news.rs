@@ -145,8 +145,7 @@ impl News {
         self.held.as_ref().map(|(_, due)| *due)
     }
 
-    /// Whether somebody waits to hear of more than this stream has told.
-    pub(super) fn is_wanted(&self, told: &Told) -> bool {
+    fn is_wanted(&self, told: &Told) -> bool {
         self.told.is_some_and(|said| convert::log_id(said.as_ref()).index < told.wanted())
     }
 

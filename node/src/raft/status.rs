@@ -5,7 +5,6 @@ use super::config::{C, StoredMembership};
 use super::convert;
 use super::parking::Rest;
 use super::promises::{Moment, Promises};
-use super::spare::Answers;
 use super::types::{Membership, RaftRole, RaftStatus};
 use flotilla_topology::ids::{LogId, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -116,7 +115,6 @@ pub(super) fn follow(
     raft: &openraft::Raft<C, Machine>,
     progress: Arc<Progress>,
     promises: Promises,
-    answers: Answers,
 ) -> (Arc<Reader>, watch::Receiver<RaftStatus>) {
     let (metrics, mut server) = (raft.metrics(), raft.server_metrics());
     let epoch = Epoch { theirs: TokioInstant::now(), ours: Instant::now() };
@@ -132,7 +130,6 @@ pub(super) fn follow(
                 () = follower.progress.began.notified() => true,
             };
             let open = open && catch_up(&mut metrics, &mut server).await;
-            answers.set_voters(metrics.borrow_watched().membership_config.get_joint_config());
             let now = follower.status();
             let role = if open { now.role } else { RaftRole::Stopped };
             tell.send_replace(RaftStatus { role, ..now });

@@ -13,7 +13,6 @@ use crate::raft::peer::Network;
 use crate::raft::promises::Promises;
 use crate::raft::purge::Transfers;
 use crate::raft::server::{Door, Gate};
-use crate::raft::spare::Answers;
 use crate::raft::status;
 use crate::raft::storage::{self, Storage};
 use crate::raft::types::Settings;
@@ -81,7 +80,7 @@ pub(super) async fn start<L: Log>(
         .await
         .map_err(|error| storage_error(error.to_string()))?;
     let (told, promises) = (Told::default(), Promises::default());
-    let (transfers, answered) = (Transfers::default(), Answers::default());
+    let transfers = Transfers::default();
     let links = Links {
         group,
         me,
@@ -89,14 +88,13 @@ pub(super) async fn start<L: Log>(
         network: network.clone(),
         told: told.clone(),
         promises: promises.clone(),
-        answers: answered.clone(),
         transfers: transfers.clone(),
     };
     let raft = Raft::new(me.0, library, links, Storage::new(log), machine)
         .await
         .map_err(|error| storage_error(error.to_string()))?;
     let (answers, queue) = mpsc::unbounded_channel();
-    let (reader, status) = status::follow(&raft, progress.clone(), promises, answered);
+    let (reader, status) = status::follow(&raft, progress.clone(), promises);
     let ticks = raft.clone();
     let parking = Arc::new(Parking::new(move |runs| ticks.runtime_config().tick(runs)));
     let freshness = Arc::new(Freshness::new(reader.clone(), settings.lease()));
