@@ -138,10 +138,11 @@ impl Filler {
             if free >= reserve {
                 had_enough = Instant::now();
             }
+            // As of when it is asked: a write that was rightly taken may be slow.
+            let age = had_enough.elapsed();
             match self.write(&mut line).await {
                 Said::Full(line) => return Ok(line),
-                Said::Done if had_enough.elapsed() > LOOKS_WITHIN => {
-                    let age = had_enough.elapsed();
+                Said::Done if age > LOOKS_WITHIN => {
                     return Err(format!(
                         "{address} takes writes with {free} bytes free, {age:.1?} after it had its reserve"
                     ));
