@@ -2,24 +2,27 @@
 //! were certainly not applied.
 
 use crate::command::Command;
-use crate::group::exec::{Barrier, ExecRequest, Outcome, decode_outcomes};
+use crate::group::exec::{Barrier, Outcome};
 use crate::group::{Group, ReadError};
 use crate::resp::Reply;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Door, SessionView};
-use crate::transport::{Class, RpcError, kinds};
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{GroupId, Role};
+use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-/// How long a leader on another node may take to answer: longer than its own deadline, after which it says
-/// "unknown" itself.
-pub const FORWARD_DEADLINE: Duration = Duration::from_secs(8);
 /// Barriers and ticks that one run of reads asks for at most before it is tried elsewhere.
 const TICKS_MAX: usize = 8;
+
+/// Which try it is. Only the first goes with a wave: what was refused for the sake of others' commands is not again.
+enum Try {
+    First,
+    /// At the leader that the last answer named, if it did.
+    Again(Option<String>),
+}
 
 /// What one try came to.
 enum Tried {
@@ -54,7 +57,7 @@ impl Router {
     ) -> Vec<Reply> {
         let mut deadline = Instant::now() + RETRY_DEADLINE;
         let mut pause = RETRY_PAUSE_MIN;
-        let mut hint: Option<String> = None;
+        let mut next = Try::First;
         let mut replies = Vec::with_capacity(commands.len());
         let mut left = commands;
         loop {
@@ -62,7 +65,8 @@ impl Router {
                 replies.extend(left.iter().map(|_| too_large()));
                 return replies;
             }
-            let tried = self.try_in_group(session, map, group, &left, hint.take()).await;
+            let tried = self.try_in_group(session, map, group, &left, next).await;
+            let mut hint = None;
             match tried {
                 Tried::Moved(to) => {
                     let moved = left.iter().map(|command| moved(command, &to));
@@ -111,6 +115,7 @@ impl Router {
                 // A wrong hint must not make two nodes send a command to and fro at full speed.
                 tokio::time::sleep(RETRY_PAUSE_MIN).await;
             }
+            next = Try::Again(hint);
         }
     }
 
@@ -120,7 +125,7 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         commands: &[Command],
-        hint: Option<String>,
+        which: Try,
     ) -> Tried {
         let reads = commands.iter().all(|command| !command.spec.is_write());
         let local = self.places.group(group);
@@ -135,11 +140,16 @@ impl Router {
                 Err(_) => Tried::Elsewhere(None),
             };
         }
+        let (with_wave, hint) = match which {
+            Try::First => (!reads && self.waves.takes(commands), None),
+            Try::Again(hint) => (false, hint),
+        };
         match self.places.leader(map, group, hint.as_deref()) {
             Target::Unknown => Tried::Elsewhere(None),
+            Target::Node(node) if session.door == Door::Cluster => self.moved_to(map, &node),
+            _ if with_wave => Tried::Outcomes(self.waves.join(group, commands).await),
             Target::Local(leader) if reads => self.read_at_leader(&leader, commands).await,
             Target::Local(leader) => Tried::Outcomes(leader.exec(commands.to_vec()).await),
-            Target::Node(node) if session.door == Door::Cluster => self.moved_to(map, &node),
             Target::Node(node) => match local {
                 Some(local) if reads => self.read_at_replica(&local, &node, commands).await,
                 _ => self.forward(group, &node, commands).await,
@@ -191,23 +201,7 @@ impl Router {
     }
 
     async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> Tried {
-        let Some(client) = self.places.client(Role::Node, node) else {
-            return Tried::Elsewhere(None);
-        };
-        let payload = ExecRequest::encode_of(group, commands);
-        self.forwarded.increment(commands.len() as u64);
-        let called = client.call(Class::Forward, kinds::EXEC, payload, FORWARD_DEADLINE).await;
-        let reads = commands.iter().all(|command| !command.spec.is_write());
-        match called {
-            Ok(answer) => match decode_outcomes(&answer) {
-                Ok(outcomes) if outcomes.len() == commands.len() => Tried::Outcomes(outcomes),
-                _ => Tried::Outcomes(vec![Outcome::Unknown; commands.len()]),
-            },
-            Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => Tried::Elsewhere(None),
-            // A read that got lost did no harm: ask again.
-            Err(_) if reads => Tried::Elsewhere(None),
-            Err(_) => Tried::Outcomes(vec![Outcome::Unknown; commands.len()]),
-        }
+        Tried::Outcomes(self.leaders.forward(group, node, commands).await)
     }
 
     fn moved_to(&self, map: &ClusterMap, node: &str) -> Tried {

@@ -18,6 +18,7 @@ mod barrier;
 mod count;
 mod exec;
 mod keyspace;
+mod leaders;
 mod places;
 mod split;
 #[cfg(test)]
@@ -26,7 +27,7 @@ mod transact;
 mod wait;
 mod waves;
 
-pub use exec::FORWARD_DEADLINE;
+pub use leaders::FORWARD_DEADLINE;
 pub use places::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 
@@ -36,6 +37,7 @@ use crate::group::transaction::{Transaction, Watch};
 use crate::resp::Reply;
 use crate::router::barrier::Barriers;
 use crate::router::count::KeyCount;
+use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
 use crate::router::waves::Waves;
 use crate::server::{Backend, Door, Patience, SessionView};
@@ -82,9 +84,8 @@ pub struct Router {
     /// What CONFIG GET and INFO show of the node's configuration.
     settings: Vec<(String, String)>,
     barriers: Barriers,
-    waves: Waves,
-    /// Commands that went on to another node.
-    forwarded: metrics::Counter,
+    waves: Waves<Leaders>,
+    leaders: Leaders,
     /// What clients may write as long as the disk is as full as it is: a [`Room`].
     room: AtomicU8,
     /// Which group RANDOMKEY asks first.
@@ -99,9 +100,9 @@ impl Router {
     pub fn new(places: Arc<Places>, config: &Config) -> Arc<Router> {
         let (limits, settings) = (config.limits.clone(), config.settings());
         let barriers = Barriers::new(places.clone());
-        let waves =
-            Waves::new(places.workers.clone(), Duration::from_millis(config.wave_wait_ms()));
-        let forwarded = metrics::counter!("flotilla_forwarded_total");
+        let leaders = Leaders::new(places.clone());
+        let wave_wait = Duration::from_millis(config.wave_wait_ms());
+        let waves = Waves::new(leaders.clone(), places.workers.clone(), wave_wait);
         let (room, turn) = (AtomicU8::new(Room::Enough as u8), AtomicUsize::new(0));
         let (polls_forwarded, keys) = (AtomicUsize::new(0), Arc::default());
         Arc::new(Router {
@@ -110,7 +111,7 @@ impl Router {
             settings,
             barriers,
             waves,
-            forwarded,
+            leaders,
             room,
             turn,
             polls_forwarded,
@@ -179,10 +180,6 @@ impl Router {
     }
 
     async fn run(self: Arc<Self>, session: SessionView, commands: Vec<Command>) -> Vec<Reply> {
-        let _wave = match commands.iter().any(|command| command.spec.is_write()) {
-            true => self.waves.join(commands.iter().map(Command::size).sum()).await,
-            false => None,
-        };
         let Some(map) = self.places.map() else {
             let reply =
                 Reply::error("TRYAGAIN this node has no partition map yet: is PD reachable?");

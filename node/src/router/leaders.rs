@@ -1,0 +1,63 @@
+//! One request to a group's leader. Nothing is tried again here.
+
+use crate::command::Command;
+use crate::group::exec::{ExecRequest, Outcome, decode_outcomes};
+use crate::router::waves::Carrier;
+use crate::router::{Places, Target};
+use crate::transport::{Class, RpcError, kinds};
+use flotilla_topology::ids::{GroupId, Role};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a leader on another node may take to answer: longer than its own deadline, after which it says
+/// "unknown" itself.
+pub const FORWARD_DEADLINE: Duration = Duration::from_secs(8);
+
+/// The way to groups' leaders.
+#[derive(Clone)]
+pub struct Leaders {
+    places: Arc<Places>,
+    /// Commands that went on to another node.
+    forwarded: metrics::Counter,
+}
+
+impl Leaders {
+    /// Those of the groups of `places`.
+    pub fn new(places: Arc<Places>) -> Leaders {
+        Leaders { places, forwarded: metrics::counter!("flotilla_forwarded_total") }
+    }
+
+    /// Has another node execute commands; one outcome for each.
+    pub async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> Vec<Outcome> {
+        let Some(client) = self.places.client(Role::Node, node) else {
+            return not_applied(commands);
+        };
+        let payload = ExecRequest::encode_of(group, commands);
+        self.forwarded.increment(commands.len() as u64);
+        match client.call(Class::Forward, kinds::EXEC, payload, FORWARD_DEADLINE).await {
+            Ok(answer) => match decode_outcomes(&answer) {
+                Ok(outcomes) if outcomes.len() == commands.len() => outcomes,
+                _ => vec![Outcome::Unknown; commands.len()],
+            },
+            Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => not_applied(commands),
+            // A read that got lost did no harm: ask again.
+            Err(_) if commands.iter().all(|one| !one.spec.is_write()) => not_applied(commands),
+            Err(_) => vec![Outcome::Unknown; commands.len()],
+        }
+    }
+}
+
+impl Carrier for Leaders {
+    /// To who leads now, not when the commands began to wait.
+    async fn carry(&self, group: GroupId, commands: Vec<Command>) -> Vec<Outcome> {
+        match self.places.map().map(|map| self.places.leader(&map, group, None)) {
+            Some(Target::Local(leader)) => leader.exec(commands).await,
+            Some(Target::Node(node)) => self.forward(group, &node, &commands).await,
+            Some(Target::Unknown) | None => not_applied(&commands),
+        }
+    }
+}
+
+fn not_applied(commands: &[Command]) -> Vec<Outcome> {
+    vec![Outcome::NotApplied { leader: None }; commands.len()]
+}
