@@ -1,7 +1,7 @@
 //! A cluster that is away for so long that the others give it up by themselves, together; and how it
 //! comes back, with its data.
 
-use super::outage::Away;
+use super::overrun::Away;
 use super::trial::Trial;
 use super::world;
 use crate::checkers::Violation;

@@ -17,8 +17,10 @@ pub(super) const SHIPPED_BYTES: &str = "flotilla_link_sent_bytes_total";
 pub(super) const LOGGED_BYTES: &str = "flotilla_log_bytes_total";
 /// Bytes of snapshots that nodes have taken from others.
 pub(super) const SNAPSHOT_BYTES: &str = "flotilla_raft_snapshot_received_bytes_total";
-const COUNTERS: [&str; 5] =
-    [MERGED_ROWS, MERGED_BYTES, SHIPPED_BYTES, LOGGED_BYTES, SNAPSHOT_BYTES];
+/// How often nodes began to tell a syncer that their log does not reach back to it.
+pub(super) const SYNCER_SNAPSHOTS: &str = "flotilla_syncer_snapshots_total";
+const COUNTERS: [&str; 6] =
+    [MERGED_ROWS, MERGED_BYTES, SHIPPED_BYTES, LOGGED_BYTES, SNAPSHOT_BYTES, SYNCER_SNAPSHOTS];
 /// Logs on disk just now.
 pub(super) const LOG_DISK: &str = "flotilla_log_disk_bytes";
 /// What RocksDB would compact just now.

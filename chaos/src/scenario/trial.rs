@@ -7,7 +7,7 @@
 //! run.
 
 use super::crossing;
-use super::outage::Overrun;
+use super::overrun::Overrun;
 use super::probes::Probes;
 use super::report::{Report, SERVES};
 use super::world::{self, World};

@@ -421,6 +421,9 @@ impl RaftNetworkV2<C> for Link {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         let at = convert::log_id(snapshot.meta.last_log_id.as_ref()).index;
+        if self.member.role == Role::Syncer {
+            metrics::counter!("flotilla_syncer_snapshots_total").increment(1);
+        }
         let transfer = self.transfers.begin(self.address.to, at);
         let sent = tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
