@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 /// Bytes of entries that are applied on the spot, which takes less than a millisecond.
-const INLINE_BYTES_MAX: usize = 256 << 10;
+const APPLY_INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// What is known about the state machine outside its task.
 pub(super) struct Progress {
@@ -92,7 +92,7 @@ impl Machine {
         }
         let Some(last) = entries.last().map(|entry| entry.log_id) else { return Ok(()) };
         let count = entries.len();
-        let takes_long = bytes > INLINE_BYTES_MAX || self.inner.lock().may_wait(&entries);
+        let takes_long = bytes > APPLY_INLINE_BYTES_MAX || self.inner.lock().may_wait(&entries);
         let outcomes = match takes_long {
             true => {
                 self.call(|inner| inner.make_room().and_then(|()| inner.apply(entries))).await?
