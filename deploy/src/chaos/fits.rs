@@ -14,7 +14,11 @@ pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Resul
             let fits = one.fits(&world::members_of(&layout), layout.backlog.is_some());
             (!fits).then_some(one.needs())
         }
-        (None, Some(LOCAL_NEVER_WAITS | JOIN | OUTAGE | SYNCER_TAKEOVER)) => {
+        // The namespace of a cluster that begins alone is not synced: the newcomer would wait in vain.
+        (None, Some(JOIN)) => {
+            (layout.clusters.len() < 3).then_some("two linked clusters, and one that joins")
+        }
+        (None, Some(LOCAL_NEVER_WAITS | OUTAGE | SYNCER_TAKEOVER)) => {
             (layout.clusters.len() < 2).then_some("two linked clusters or more")
         }
         _ => None,
@@ -49,6 +53,7 @@ mod tests {
             "fence-return --mode stretched",
             "cut-one-way --datacenters east",
             "outage --datacenters east",
+            "join --datacenters east,west",
             "local-never-waits --mode stretched",
         ] {
             let told = said(line).unwrap_err();
@@ -57,9 +62,15 @@ mod tests {
         for one in Scenario::ALL.into_iter().filter(|one| *one != Scenario::KillDatacenter) {
             assert_eq!(said(one.name()), Ok(()));
         }
-        for line in
-            ["kill-datacenter --mode stretched", "outage", "storm", "each", "large", "flood"]
-        {
+        for line in [
+            "kill-datacenter --mode stretched",
+            "outage",
+            "join",
+            "storm",
+            "each",
+            "large",
+            "flood",
+        ] {
             assert_eq!(said(line), Ok(()), "{line}");
         }
     }
