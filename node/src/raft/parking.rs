@@ -154,6 +154,8 @@ impl Parking {
     pub(super) fn woken(&self) {
         let mut state = self.state.lock();
         if matches!(*state, State::Waking { .. }) {
+            // It may have woken as a follower, whose clock waits for a round, and been elected since.
+            (self.tick)(true);
             self.set(&mut state, State::Awake { rest: None, not_before: None });
         }
     }

@@ -185,3 +185,13 @@ fn a_message_wakes_either() {
     let leader = Leader::parked();
     assert!(!leader.parking.follow(Duration::ZERO, &settings, start) && leader.runs());
 }
+
+#[test]
+fn a_parked_follower_that_is_made_leader_and_used_within_a_round_has_its_clock_back() {
+    let (parking, runs) = replica();
+    assert!(parking.listed(OTHERS[0], true, MS, Instant::now()));
+    parking.hear();
+    assert!(parking.note_use() && !runs.load(Ordering::SeqCst));
+    parking.woken();
+    assert!(runs.load(Ordering::SeqCst), "it would never send a heartbeat, nor stand for election");
+}
