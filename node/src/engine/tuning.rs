@@ -15,13 +15,13 @@ const LEVEL0_WAITS_SCARCE: Level0Waits = Level0Waits { slowdown: 10, stop: 12 };
 const WRITE_BUFFERS: i32 = 8;
 /// One partition of a filter or an index: what a point read that misses the cache reads of it.
 const PARTITION_BYTES: usize = 4096;
-/// Bytes that flushes and compactions write a second at most, unless the configuration says otherwise. What counts
-/// is its twentieth: RocksDB falls to that after one quiet second and rises by 5 % a second (`util/rate_limiter.cc`),
-/// so writes that come faster stall for a long time.
-const BACKGROUND_BYTES_PER_SECOND: u64 = 1 << 30;
+/// Bytes that flushes and compactions write a second at most, unless the configuration says otherwise.
+const BACKGROUND_BYTES_PER_SECOND: u64 = 256 << 20;
 /// What may be written in a second is given out in parts, one each so many microseconds: a sync of the
-/// log that comes in between waits for one part at most.
-const RATE_PERIOD_US: i64 = 10_000;
+/// log that comes in between waits for one part at most. It is also how fast the rate follows a burst: RocksDB falls
+/// to a twentieth when it is idle, and rises by 5 % each hundred parts (`util/rate_limiter.cc`), so it doubles in 3.5 s.
+/// With parts of 10 ms writes stalled for half a minute.
+const RATE_PERIOD_US: i64 = 2_500;
 /// One time in so many a compaction goes before a flush.
 const RATE_FAIRNESS: i32 = 10;
 /// How nice a compaction is: of a processor that others want, too, it gets a tenth of what a thread that
