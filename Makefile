@@ -114,7 +114,7 @@ instructions: build ## counts a node's instructions per SET and GET, by thread (
 	@command -v callgrind_control >/dev/null || .ci/setup valgrind
 	@.ci/instructions $(BINARY)
 
-profile: setup ## measures which code a node runs, for the compiler to optimise by; keep .ci/rustc-*.profdata
+profile: setup ## measures which code a node runs, for the compiler to optimise by; keep .ci/rustc-*.profdata.gz
 	@.ci/profile measure '$(CARGO_TARGET_DIR)'
 
 fmt: ## formats the code
