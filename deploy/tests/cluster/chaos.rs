@@ -1,6 +1,7 @@
 //! A short run of every scenario, as `flotilla chaos` does it.
 
-use crate::harness::{Process, alone, eventually, flotilla, said};
+use crate::harness::{FLOTILLA, Process, alone, eventually, flotilla, said};
+use std::os::unix::fs::PermissionsExt;
 
 #[test]
 fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
@@ -10,6 +11,30 @@ fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
     args.extend(["--fault", "1s", "--long-cut", "3s", "--settle", "90"]);
     let output = flotilla(&args);
     assert!(output.status.success(), "{}", said(&output));
+}
+
+/// Small and large nodes lay their threads out differently, and all other tests have only what fits this machine.
+#[test]
+fn nodes_of_one_two_and_four_threads_survive_the_loss_of_a_leader_together() {
+    let _alone = alone();
+    let dir = tempfile::tempdir().unwrap();
+    let (program, run) = (dir.path().join("program"), dir.path().join("run"));
+    let script = format!(
+        r#"#!/bin/sh
+case $3 in *-n1.toml) n=4 ;; *-n2.toml) n=2 ;; *) n=1 ;; esac
+[ "$1" != node ] || sed -i -e "1i threads = $n" -e '/^threads =/d' "$3"
+exec '{FLOTILLA}' "$@"
+"#
+    );
+    std::fs::write(&program, script).unwrap();
+    std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
+    let mut args = vec!["chaos", "--datacenters", "east", "--scenario", "kill-leader"];
+    args.extend(["--program", program.to_str().unwrap(), "--dir", run.to_str().unwrap()]);
+    args.extend(["--seed", "1", "--fault", "1s"]);
+    let output = flotilla(&args);
+    assert!(output.status.success(), "{}", said(&output));
+    let config = std::fs::read_to_string(run.join("config/east-n1.toml")).unwrap();
+    assert!(config.starts_with("threads = 4"), "{config}");
 }
 
 #[test]
