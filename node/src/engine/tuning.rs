@@ -18,10 +18,8 @@ const PARTITION_BYTES: usize = 4096;
 /// Bytes that flushes and compactions write a second at most, unless the configuration says otherwise.
 const BACKGROUND_BYTES_PER_SECOND: u64 = 256 << 20;
 /// What may be written in a second is given out in parts, one each so many microseconds: a sync of the
-/// log that comes in between waits for one part at most. It is also how fast the rate follows a burst: RocksDB falls
-/// to a twentieth when it is idle, and rises by 5 % each hundred parts (`util/rate_limiter.cc`), so it doubles in 3.5 s.
-/// With parts of 10 ms writes stalled for half a minute.
-const RATE_PERIOD_US: i64 = 2_500;
+/// log that comes in between waits for one part at most.
+const RATE_PERIOD_US: i64 = 10_000;
 /// One time in so many a compaction goes before a flush.
 const RATE_FAIRNESS: i32 = 10;
 /// How nice a compaction is: of a processor that others want, too, it gets a tenth of what a thread that
