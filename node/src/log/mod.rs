@@ -123,7 +123,7 @@ pub struct LogConfig {
     /// Files are reclaimed once they exceed this together; what is still needed of idle groups
     /// is copied forward then.
     pub reclaim_bytes: u64,
-    /// Files of this size together are written with zeros when a store is opened, since syncing
+    /// Files of this size together are written with zeros when a store is created, since syncing
     /// into blocks that exist is several times cheaper than growing a file.
     pub prefill_bytes: u64,
     /// Recent entries kept in memory, of all groups together.

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::num::NonZeroU64;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -33,7 +33,8 @@ const LOCK: &str = "LOCK";
 /// How long the directory may still be another's when it is opened, and how often that is looked at.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
 const LOCKED_LOOK: Duration = Duration::from_millis(2);
-/// How the engine ends the names of files that it has not begun to use.
+/// How the engine ends the names of files that hold entries, and of those that it has not begun to use.
+const USED: &str = "raftlog";
 const UNUSED: &str = "raftlog.reserved";
 
 /// The logs of all groups of this process. Dropping it writes and syncs what waits.
@@ -55,6 +56,12 @@ impl LogStore {
         let io_error = |source| LogError::Io { dir: dir.display().to_string(), source };
         std::fs::create_dir_all(dir).map_err(io_error)?;
         wait_until_free(&dir.join(LOCK), LOCKED_MAX).map_err(io_error)?;
+        let is_new = files_named(dir, USED).map_err(io_error)?.is_empty();
+        let prefill_bytes = match is_new || config.prefill_bytes == 0 {
+            true => config.prefill_bytes,
+            false => prefill_as_it_is(dir, config).map_err(io_error)?,
+        };
+        let config = &LogConfig { prefill_bytes, ..config.clone() };
         let engine = Engine::open_with_file_system(engine_config(dir, config), Arc::new(Files))
             .map_err(|error| io_error(io::Error::other(error)))?;
         let engine = Arc::new(engine);
@@ -74,7 +81,7 @@ impl LogStore {
             let (groups, stop) = (groups.clone(), stop.clone());
             let dir = dir.to_owned();
             let body = move || {
-                if let Err(error) = write_zeros_back(&dir, &stop) {
+                if is_new && let Err(error) = write_zeros_back(&dir, &stop) {
                     tracing::debug!(%error, "the kernel will write new log files when it likes");
                 }
                 upkeep(&engine, &shared, &groups, &stop);
@@ -177,6 +184,21 @@ fn wait_until_free(lock: &Path, patience: Duration) -> io::Result<()> {
     }
 }
 
+fn files_named(dir: &Path, ending: &str) -> io::Result<Vec<PathBuf>> {
+    let paths = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.to_string_lossy().ends_with(ending));
+    Ok(paths)
+}
+
+/// The prefill with which the engine makes no unused file, and deletes one at most. A node that starts again has
+/// its groups waiting, and either holds up syncs on its disk: 25 to 50 ms a file where it was measured.
+fn prefill_as_it_is(dir: &Path, config: &LogConfig) -> io::Result<u64> {
+    let unused = files_named(dir, UNUSED)?.len() as u64;
+    // It keeps half as many again as it is told, rounded down.
+    Ok((2 * unused + 1) / 3 * config.file_bytes)
+}
+
 fn engine_config(dir: &Path, config: &LogConfig) -> raft_engine::Config {
     raft_engine::Config {
         dir: dir.display().to_string(),
@@ -204,11 +226,7 @@ fn stopped(stop: &(Mutex<bool>, Condvar), within: Duration) -> bool {
 
 /// Has the kernel write the zeros of files that are not in use yet.
 fn write_zeros_back(dir: &Path, stop: &(Mutex<bool>, Condvar)) -> io::Result<()> {
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        if !path.to_string_lossy().ends_with(UNUSED) {
-            continue;
-        }
+    for path in files_named(dir, UNUSED)? {
         let file = File::open(&path)?;
         for piece in 0..file.metadata()?.len().div_ceil(ZEROS_PIECE) {
             // Begins to write what is dirty, and waits for nothing.
@@ -457,5 +475,17 @@ mod tests {
         });
         assert!(LogStore::open(dir.path(), &small()).is_ok());
         child.join().unwrap();
+    }
+
+    #[test]
+    fn only_a_new_store_fills_files_with_zeros_and_later_starts_keep_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let unused_behind = |prefill_bytes| {
+            let config = LogConfig { prefill_bytes, reclaim_bytes: 32 << 20, ..small() };
+            drop(LogStore::open(dir.path(), &config).unwrap());
+            files_named(dir.path(), UNUSED).unwrap().len()
+        };
+        assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [6; 3]);
+        assert_eq!(unused_behind(0), 0, "the disk has little room");
     }
 }
