@@ -4,11 +4,12 @@ use crate::engine::keys::behind;
 use crate::engine::meta::GroupMeta;
 use crate::engine::rocks::{Engine, StoredRow, TabletId};
 use crate::engine::snapshot::OwnedSnapshot;
-use crate::engine::stage::Kinds;
+use crate::engine::stage::{Kinds, Version};
 use crate::engine::view::{RowIter, Rows};
 use bytes::Bytes;
 use flotilla_topology::ids::GroupId;
 use rocksdb::perf::{PerfContext, PerfMetric};
+use std::cell::Cell;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -56,6 +57,48 @@ impl Rows for TabletRows {
         }
         let Range { start, end } = self.full(&range);
         Box::new(self.engine.iterate(self.engine.db(), (&start, &end), reverse).map(strip))
+    }
+}
+
+/// Reads rows of a tablet as of one moment during the call. `read` may be called twice.
+///
+/// It is tried optimistically first, through the row cache and the stage. Only if it scans, or the tablet is written
+/// meanwhile, it is given a snapshot, for which the stage must be written into RocksDB.
+pub fn read_consistently<T>(
+    engine: &Arc<Engine>,
+    tablet: TabletId,
+    read: impl Fn(&dyn Rows) -> T,
+) -> io::Result<T> {
+    let (live, version) = (TabletRows::new(engine, tablet), engine.version(tablet));
+    let rows = OptimisticRows { live, version, given_up: Cell::new(false) };
+    match Some(read(&rows)).filter(|_| !rows.given_up.get()) {
+        Some(found) => Ok(found),
+        None => Ok(read(&FrozenRows::new(engine, tablet)?)),
+    }
+}
+
+/// Single rows of one moment. Anything else is an error, so its reader never sees rows that do not belong together.
+struct OptimisticRows {
+    live: TabletRows,
+    version: Version,
+    given_up: Cell<bool>,
+}
+
+impl OptimisticRows {
+    fn give_up<T>(&self) -> io::Result<T> {
+        self.given_up.set(true);
+        Err(io::ErrorKind::Interrupted.into())
+    }
+}
+
+impl Rows for OptimisticRows {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        let row = self.live.get(key);
+        if self.version.is_current() { row } else { self.give_up() }
+    }
+
+    fn scan<'a>(&'a self, _range: Range<Bytes>, _reverse: bool) -> RowIter<'a> {
+        Box::new(std::iter::once(self.give_up()))
     }
 }
 
@@ -149,11 +192,68 @@ mod tests {
         Bytes::copy_from_slice(&[7, key])
     }
 
-    #[test]
-    fn what_is_remembered_of_a_queue_hides_nothing_from_older_and_later_reads() {
+    fn open() -> (tempfile::TempDir, Arc<Engine>, TabletId) {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
         let tablet = engine.new_tablet().unwrap();
+        (dir, engine, tablet)
+    }
+
+    /// Gives the rows 1 and 2 one value, or deletes them as a range.
+    fn write_both(engine: &Arc<Engine>, tablet: TabletId, value: Option<Bytes>) {
+        if value.is_some() {
+            let changes = [1, 2].map(|key| (tablet.key(&row(key)), value.clone()));
+            return engine.write_rows(GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)), &changes);
+        }
+        let mut batch = rocksdb::WriteBatch::default();
+        batch.delete_range_cf(engine.data(), tablet.key(&row(1)), tablet.key(&row(3)));
+        engine.write_ranges(tablet, batch).unwrap();
+    }
+
+    /// Their value. They are never seen to differ, not even by a try that does not count.
+    fn read_both(engine: &Arc<Engine>, tablet: TabletId, between: impl Fn()) -> Option<Bytes> {
+        let read = |rows: &dyn Rows| {
+            let first = rows.get(&row(1))?;
+            between();
+            assert_eq!(rows.get(&row(2))?, first);
+            io::Result::Ok(first)
+        };
+        read_consistently(engine, tablet, read).unwrap().unwrap()
+    }
+
+    #[test]
+    fn only_a_read_that_scans_or_meets_a_write_takes_a_snapshot() {
+        let (_dir, engine, tablet) = open();
+        write_both(&engine, tablet, Some(row(0)));
+        assert_eq!(read_both(&engine, tablet, || ()), Some(row(0)));
+        assert!(engine.groups().unwrap().is_empty(), "all is still in the stage");
+        let count = |rows: &dyn Rows| rows.scan(row(0)..row(9), false).flatten().count();
+        assert_eq!(read_consistently(&engine, tablet, count).unwrap(), 2);
+        for value in [Some(row(5)), None, Some(row(6))] {
+            let write = || write_both(&engine, tablet, value.clone());
+            assert_eq!(read_both(&engine, tablet, write), value);
+        }
+        assert_eq!(read_both(&engine, tablet, || engine.drop_tablet(tablet).unwrap()), None);
+    }
+
+    #[test]
+    fn rows_that_another_thread_writes_together_are_read_together() {
+        let (_dir, engine, tablet) = open();
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for number in 0..100_000_u32 {
+                    write_both(&engine, tablet, (number % 500 > 0).then(|| row(number as u8)));
+                }
+            });
+            while !writer.is_finished() {
+                read_both(&engine, tablet, || ());
+            }
+        });
+    }
+
+    #[test]
+    fn what_is_remembered_of_a_queue_hides_nothing_from_older_and_later_reads() {
+        let (_dir, engine, tablet) = open();
         let write = |key, put: bool| {
             let change = (tablet.key(&row(key)), put.then(Bytes::new));
             engine.write_rows(GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)), &[change]);

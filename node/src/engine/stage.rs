@@ -3,7 +3,7 @@
 //! A few rows cost several microseconds each in a memtable, whose skip list is not in the processor's cache, and a
 //! reply would wait for that. Here they are appended to a buffer of their tablet; thousands go on together, sorted, from
 //! another thread. Like a memtable it is lost in a crash, and the Raft log has it. Invariants:
-//! * A row can be read here until RocksDB has it; whoever needs more than one row has its tablet *settled* first.
+//! * A row can be read here until RocksDB has it; whoever needs a range or a snapshot has its tablet *settled* first.
 //! * What a tablet has gathered is written as one batch, with where its group stands behind it, and one batch at a
 //!   time: RocksDB always holds a prefix of the group's log.
 //! * Who adds rows or reads one never waits for RocksDB.
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::BuildHasher;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// What a row takes beside its key and its value, about.
 const ROW_OVERHEAD_BYTES: usize = 48;
@@ -129,6 +129,18 @@ struct Tablet {
     layers: RwLock<Layers>,
     /// Held by who writes them.
     writer: Mutex<()>,
+    /// A sequence lock: it has changed before a write can be read, and is odd while one goes past the stage.
+    version: AtomicU64,
+}
+
+/// The rows of a tablet as they were at one moment, for as long as they stay so.
+pub(super) struct Version(Arc<Tablet>, u64);
+
+impl Version {
+    /// Whether all that was read of the tablet since that moment is of that moment.
+    pub(super) fn is_current(&self) -> bool {
+        self.1.is_multiple_of(2) && self.0.version.load(Ordering::SeqCst) == self.1
+    }
 }
 
 /// See the module.
@@ -148,14 +160,35 @@ impl Stage {
         self.tablets.read().get(&id).cloned()
     }
 
+    fn tablet_or_new(&self, id: TabletId) -> Arc<Tablet> {
+        self.tablet(id).unwrap_or_else(|| self.tablets.write().entry(id).or_default().clone())
+    }
+
+    /// That of now.
+    pub(super) fn version(&self, id: TabletId) -> Version {
+        let tablet = self.tablet_or_new(id);
+        let number = tablet.version.load(Ordering::SeqCst);
+        Version(tablet, number)
+    }
+
+    /// Changes rows of a tablet by `write`, in RocksDB itself.
+    pub(super) fn bypass<T>(&self, id: TabletId, write: impl FnOnce() -> T) -> T {
+        let tablet = self.tablet_or_new(id);
+        tablet.version.fetch_add(1, Ordering::SeqCst);
+        let written = write();
+        tablet.version.fetch_add(1, Ordering::SeqCst);
+        written
+    }
+
     /// Takes what a group has applied; how many bytes its tablet has gathered by that.
     pub(super) fn add(&self, group: GroupId, meta: &GroupMeta, changes: &[Change]) -> usize {
-        let new = || self.tablets.write().entry(meta.tablet).or_default().clone();
-        let tablet = self.tablet(meta.tablet).unwrap_or_else(new);
+        let tablet = self.tablet_or_new(meta.tablet);
         let mut layers = tablet.layers.write();
         if layers.sealed {
             return 0;
         }
+        // Who sees this number waits for the lock, and so finds all of these rows.
+        tablet.version.fetch_add(2, Ordering::SeqCst);
         let layer = layers.open.get_or_insert_with(|| Layer::new(group, meta.clone()));
         layer.meta.follow(meta);
         let before = layer.size();
@@ -208,7 +241,9 @@ impl Stage {
     /// Takes no more rows of a tablet that is given up. A group that has stopped may still be applying a last chunk,
     /// which would bring it back.
     pub(super) fn seal(&self, id: TabletId) {
-        self.tablets.write().entry(id).or_default().layers.write().sealed = true;
+        let tablet = self.tablet_or_new(id);
+        tablet.layers.write().sealed = true;
+        tablet.version.fetch_or(1, Ordering::SeqCst); // its rows are about to be deleted
     }
 }
 

@@ -6,7 +6,7 @@
 //! next leader's clock may be slower, and a key must not come back.
 
 use crate::command::{Command, Family};
-use crate::engine::rows::{FrozenRows, TabletRows};
+use crate::engine::rows::{TabletRows, read_consistently};
 use crate::engine::view::{Overlay, Rows, View};
 use crate::eval::{self, Txn};
 use crate::group::exec::{Barrier, REPLY_BYTES_MAX};
@@ -96,17 +96,29 @@ impl Group {
     ) -> Result<Vec<Reply>, ReadError> {
         // One row is consistent with itself, and commands of a run may be read one after the other; one
         // that reads more is read from one moment.
-        let single = commands.iter().all(is_of_one_row);
-        let rows: Box<dyn Rows> = if single {
-            Box::new(TabletRows::new(&self.engine, applied.tablet))
-        } else {
-            Box::new(FrozenRows::new(&self.engine, applied.tablet)?)
-        };
-        // Before the switch one row says all that there is to say of its key.
-        let synced = match self.context.synced_since(applied.since) {
-            Synced::No if !single => self.context.synced_in(rows.as_ref())?,
-            known => known,
-        };
+        let known = self.context.synced_since(applied.since);
+        if commands.iter().all(is_of_one_row) {
+            // Before the switch one row says all that there is to say of its key.
+            let rows = TabletRows::new(&self.engine, applied.tablet);
+            return self.evaluate_in(&rows, known, commands, applied, now_ms);
+        }
+        read_consistently(&self.engine, applied.tablet, |rows| {
+            let synced = match known {
+                Synced::No => self.context.synced_in(rows)?,
+                known => known,
+            };
+            self.evaluate_in(rows, synced, commands, applied, now_ms)
+        })?
+    }
+
+    fn evaluate_in(
+        &self,
+        rows: &dyn Rows,
+        synced: Synced,
+        commands: &[Command],
+        applied: AppliedState,
+        now_ms: u64,
+    ) -> Result<Vec<Reply>, ReadError> {
         let mut overlay = Overlay::new();
         let mut replies = Vec::with_capacity(commands.len());
         let mut bytes = 0;
@@ -117,7 +129,7 @@ impl Group {
             let applied_ms = applied.clock.ms();
             let mut context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, applied_ms);
             context.chance = rand::random();
-            let view = View::new(rows.as_ref(), &mut overlay);
+            let view = View::new(rows, &mut overlay);
             let mut txn = Txn::new(view, context).with_marks(&self.scans);
             let reply = eval::command(&mut txn, command)?;
             bytes += reply.size();

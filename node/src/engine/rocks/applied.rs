@@ -3,7 +3,7 @@
 use super::{Engine, EngineError, TabletId};
 use crate::engine::meta::GroupMeta;
 use crate::engine::row_cache::Change;
-use crate::engine::stage::Kinds;
+use crate::engine::stage::{Kinds, Version};
 use flotilla_topology::ids::GroupId;
 use rocksdb::WriteBatch;
 use std::sync::Arc;
@@ -43,7 +43,12 @@ impl Engine {
     /// Writes a batch that deletes ranges of a tablet's rows, behind all that was written there.
     pub fn write_ranges(&self, tablet: TabletId, batch: WriteBatch) -> Result<(), EngineError> {
         self.settle(tablet, Kinds::ALL)?;
-        self.rows.write_ranges(|| self.write(batch))
+        self.stage.bypass(tablet, || self.rows.write_ranges(|| self.write(batch)))
+    }
+
+    /// What tells later whether a tablet was written since now.
+    pub(in crate::engine) fn version(&self, tablet: TabletId) -> Version {
+        self.stage.version(tablet)
     }
 
     /// Whether [`Engine::make_room`] must come before further rows: RocksDB takes them slower than they are applied.
