@@ -24,8 +24,8 @@ use crate::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, ReplicaInfo, ReplicaStatus};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Origin, ReplicaId, Role};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -34,6 +34,9 @@ pub use join::join;
 
 /// How often the map is compared with what is here, besides when it changes.
 const KEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// While the map stays the same, parked groups are looked at one time in so many: with a thousand of them that was a
+/// quarter of an idle node's CPU.
+const PARKED_ROUNDS: u32 = 8;
 /// A leadership that the map prefers elsewhere is handed over when it is so old, and at most this often
 /// per group.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
@@ -103,24 +106,38 @@ impl GroupKeeper {
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
         let mut tick = tokio::time::interval(KEEP_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
+        let mut last = Weak::new();
+        for round in (0..PARKED_ROUNDS).cycle() {
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = tick.tick() => {}
             }
-            if let Some(map) = self.places.map() {
+            let Some(map) = self.places.map() else { continue };
+            if round == 0 || last.as_ptr() != Arc::as_ptr(&map) {
+                last = Arc::downgrade(&map);
                 self.reconcile(&map).await;
+            } else {
+                self.reconcile_but(&map, |group| group.raft.is_parked()).await;
             }
         }
     }
 
     async fn reconcile(&self, map: &ClusterMap) {
         self.mind_life(map);
+        self.reconcile_but(map, |_| false).await;
+        self.drop_gone(map).await;
+    }
+
+    /// Starts, ends and leads groups as the map says, but for those that run and `can_wait`.
+    async fn reconcile_but(&self, map: &ClusterMap, can_wait: fn(&Group) -> bool) {
         let (mut led, mut not_started) = (Vec::new(), BTreeSet::new());
         for info in &map.groups {
+            let running = self.places.group(info.id);
+            if running.as_deref().is_some_and(can_wait) {
+                continue;
+            }
             let mut mine = info.replicas.iter().chain(&info.former);
             let mine = mine.find(|replica| replica.node == self.places.node);
-            let running = self.places.group(info.id);
             if let Some(group) = &running
                 && mine.is_none_or(|mine| mine.id > group.replica)
             {
@@ -149,7 +166,6 @@ impl GroupKeeper {
         // All at once: a group without a majority takes its time, and many may have lost it together.
         let all: Vec<_> = led.iter().map(|(info, group)| self.lead(map, info, group)).collect();
         futures::future::join_all(all).await;
-        self.drop_gone(map).await;
     }
 
     async fn start_group(
