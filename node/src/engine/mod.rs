@@ -27,4 +27,6 @@ pub mod snapshot;
 
 pub mod stage;
 
+pub mod throttle;
+
 pub mod tuning;

@@ -10,12 +10,14 @@
 //! * Every iterator has an upper bound inside its tablet.
 
 mod applied;
+mod pressure;
 
 use crate::codec::{DecodeError, Decoder, Encoder};
 use crate::engine::meta::GroupMeta;
 use crate::engine::row_cache::RowCache;
 use crate::engine::stage::Stage;
-use crate::engine::tuning::{EngineConfig, level0_waits, start_compaction_threads};
+use crate::engine::throttle::Throttle;
+use crate::engine::tuning::{EngineConfig, start_compaction_threads};
 use crate::threads::{INLINE_BYTES_MAX, may_block};
 use bytes::Bytes;
 use flotilla_topology::ids::GroupId;
@@ -28,7 +30,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
 const DATA: &str = "data";
 const META: &str = "meta";
@@ -89,6 +91,7 @@ pub struct Engine {
     db: DB,
     rows: RowCache,
     stage: Stage,
+    throttle: Throttle,
     /// What the stage may hold goes by it.
     write_buffer_bytes: usize,
     /// A thread writes what the stage has gathered.
@@ -122,6 +125,7 @@ impl Engine {
             db,
             rows,
             stage: Stage::default(),
+            throttle: Throttle::new(config.write_buffer_bytes),
             write_buffer_bytes: config.write_buffer_bytes,
             settling: AtomicBool::new(false),
             next_tablet,
@@ -257,18 +261,6 @@ impl Engine {
         let mut options = FlushOptions::default();
         options.set_wait(true);
         self.db.flush_cfs_opt(&[self.data(), self.meta()], &options)?;
-        Ok(())
-    }
-
-    /// The disk has little room, or enough again. While it has little, writes wait sooner for compactions, so
-    /// that those stay small: each writes before it deletes.
-    pub fn set_disk_scarce(&self, scarce: bool) -> Result<(), EngineError> {
-        if self.disk_scarce.load(Ordering::Relaxed) != scarce {
-            let waits = level0_waits(scarce);
-            let options = waits.each_ref().map(|(name, value)| (*name, value.as_str()));
-            self.db.set_options_cf(self.data(), &options)?;
-            self.disk_scarce.store(scarce, Ordering::Relaxed); // behind it: what failed is tried again
-        }
         Ok(())
     }
 
@@ -444,27 +436,6 @@ mod tests {
         let engine = Engine::open(dir.path(), &config).unwrap();
         assert_eq!(engine.new_tablet().unwrap(), TabletId(901));
         assert_eq!(engine.get(&last.key(b"row")).unwrap(), None, "no group owns it");
-    }
-
-    #[test]
-    fn writes_wait_sooner_while_the_disk_is_scarce() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
-        // RocksDB writes down what it goes by, each time in a new file.
-        let stop = || {
-            let files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
-            let is_options =
-                |path: &std::path::PathBuf| path.to_string_lossy().contains("OPTIONS-");
-            let newest = std::fs::read_to_string(files.filter(is_options).max().unwrap()).unwrap();
-            let data = newest.split("[CFOptions \"data\"]").nth(1).unwrap();
-            let (_, stop) = data.split_once("level0_stop_writes_trigger=").unwrap();
-            stop.lines().next().unwrap().parse::<i32>().unwrap()
-        };
-        let usual = stop();
-        engine.set_disk_scarce(true).unwrap();
-        assert!(stop() < usual / 4, "{} of {usual}", stop());
-        engine.set_disk_scarce(false).unwrap();
-        assert_eq!(stop(), usual);
     }
 
     #[cfg(target_os = "linux")]

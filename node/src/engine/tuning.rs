@@ -7,12 +7,12 @@ use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, 
 /// and the base level have one size and a compaction between them is balanced.
 const LEVEL0_TRIGGER: i32 = 8;
 /// Files are small, and who catches up writes more of them than compactions keep up with.
-const LEVEL0_WAITS: Level0Waits = Level0Waits { slowdown: 64, stop: 96 };
+const LEVEL0: Pile = Pile { easy: 32, hard: 88, stall: 96 };
 /// On a disk that has little room: a compaction of level 0 takes all of it, and writes as much
 /// before it deletes anything.
-const LEVEL0_WAITS_SCARCE: Level0Waits = Level0Waits { slowdown: 10, stop: 12 };
-/// Write buffers of the rows, at most: one that is written to, and those that wait to be flushed.
-const WRITE_BUFFERS: i32 = 8;
+const LEVEL0_SCARCE: Pile = Pile { easy: LEVEL0_TRIGGER, hard: 12, stall: 12 };
+/// Write buffers of the rows that wait to be flushed.
+const WRITE_BUFFERS: Pile = Pile { easy: 3, hard: 8, stall: 8 };
 /// One partition of a filter or an index: what a point read that misses the cache reads of it.
 const PARTITION_BYTES: usize = 4096;
 /// Bytes that flushes and compactions write a second at most, unless the configuration says otherwise.
@@ -36,11 +36,21 @@ const FILE_SIZE_MULTIPLIER: i32 = 2;
 /// By so much of its size, at most, a node's write buffer is smaller by chance.
 const OUT_OF_STEP: f64 = 0.25;
 
-/// With so many files in level 0 writes are slowed down, and with so many they wait.
+/// Limits of something that piles up while writes come faster than the store digests them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Level0Waits {
-    slowdown: i32,
-    stop: i32,
+struct Pile {
+    /// Above this writes are throttled...
+    easy: i32,
+    /// ...from this on as hard as they can be...
+    hard: i32,
+    /// ...and at this RocksDB stalls them.
+    stall: i32,
+}
+
+impl Pile {
+    fn pressure(self, count: u64) -> f64 {
+        ((count as f64 - f64::from(self.easy)) / f64::from(self.hard - self.easy)).clamp(0.0, 1.0)
+    }
 }
 
 /// Sizes, all in bytes.
@@ -82,7 +92,7 @@ impl EngineConfig {
     /// that level, with what is flushed while writes wait, and the one below. Reckoned with that one at its
     /// target size: while compactions lag it is larger, and then `disk_reserve` has to do.
     pub fn compaction_bytes(&self) -> u64 {
-        let buffers = LEVEL0_WAITS.stop + WRITE_BUFFERS + LEVEL0_TRIGGER;
+        let buffers = LEVEL0.stall + WRITE_BUFFERS.stall + LEVEL0_TRIGGER;
         u64::from(buffers.unsigned_abs()) * self.write_buffer_bytes as u64
     }
 
@@ -122,10 +132,10 @@ impl EngineConfig {
         options.set_block_based_table_factory(&table);
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(self.write_buffer_bytes);
-        options.set_max_write_buffer_number(WRITE_BUFFERS);
+        options.set_max_write_buffer_number(WRITE_BUFFERS.stall);
         options.set_level_zero_file_num_compaction_trigger(LEVEL0_TRIGGER);
-        options.set_level_zero_slowdown_writes_trigger(LEVEL0_WAITS.slowdown);
-        options.set_level_zero_stop_writes_trigger(LEVEL0_WAITS.stop);
+        options.set_level_zero_slowdown_writes_trigger(LEVEL0.stall);
+        options.set_level_zero_stop_writes_trigger(LEVEL0.stall);
         options.set_target_file_size_base(self.write_buffer_bytes as u64);
         options.set_target_file_size_multiplier(FILE_SIZE_MULTIPLIER);
         let level_bytes = LEVEL0_TRIGGER.unsigned_abs() as u64 * self.write_buffer_bytes as u64;
@@ -135,14 +145,20 @@ impl EngineConfig {
     }
 }
 
-/// When writes wait for compactions of level 0, as RocksDB's options: on a disk that has little room they wait
-/// sooner.
-pub(super) fn level0_waits(scarce: bool) -> [(&'static str, String); 2] {
-    let waits = if scarce { LEVEL0_WAITS_SCARCE } else { LEVEL0_WAITS };
-    [
-        ("level0_slowdown_writes_trigger", waits.slowdown.to_string()),
-        ("level0_stop_writes_trigger", waits.stop.to_string()),
-    ]
+fn level0(scarce: bool) -> Pile {
+    if scarce { LEVEL0_SCARCE } else { LEVEL0 }
+}
+
+/// From 0 to 1, with so many files in level 0 and so many write buffers that wait to be flushed.
+pub(super) fn pressure(level0_files: u64, unflushed: u64, scarce: bool) -> f64 {
+    level0(scarce).pressure(level0_files).max(WRITE_BUFFERS.pressure(unflushed))
+}
+
+/// When writes stall for compactions of level 0, as RocksDB's options. It does not slow them down before: that begins
+/// at a rate which nobody reaches, and meanwhile it refuses flushes, which purging logs waits for.
+pub(super) fn level0_stall(scarce: bool) -> [(&'static str, String); 2] {
+    ["level0_slowdown_writes_trigger", "level0_stop_writes_trigger"]
+        .map(|name| (name, level0(scarce).stall.to_string()))
 }
 
 /// A thread is as nice as the one that starts it, and RocksDB starts those for compactions when it is told

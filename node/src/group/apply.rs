@@ -10,6 +10,7 @@ use crate::engine::keys;
 use crate::engine::meta::GroupMeta;
 use crate::engine::rocks::{Engine, EngineError, TabletId};
 use crate::engine::snapshot::{RowStream, TabletSink};
+use crate::engine::throttle::Writes;
 use crate::group::entry::{Entry, Fence, RowOp};
 use crate::group::synced;
 use crate::raft::{
@@ -21,6 +22,7 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 use rocksdb::WriteBatch;
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio::sync::watch;
 
 /// Where a replica's applied state is, for everyone who waits for it.
@@ -199,6 +201,15 @@ impl StateMachine for Machine {
         self.write(all)?;
         self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
         Ok(outcomes)
+    }
+
+    fn admit(&mut self, bytes: usize) -> bool {
+        let (throttle, now) = (self.engine.throttle(), Instant::now());
+        let may = throttle.wait(Writes::Followed, now).is_none_or(|wait| wait.is_zero());
+        if may {
+            throttle.charge(Writes::Followed, bytes, now);
+        }
+        may
     }
 
     fn may_wait(&self, entries: &[Committed]) -> bool {

@@ -13,6 +13,7 @@ use crate::group::GroupContext;
 use crate::group::apply::AppliedState;
 use crate::group::handover::{HandOver, LOOK_AGAIN_AFTER};
 use crate::group::leader::{Leader, LeaderClock, Work};
+use crate::group::queue::{Queued, pause_behind};
 use crate::group::run::{Run, Unproposed, Verdict};
 use crate::group::skew::{Clocks, SkewLimit, voters_clocks};
 use crate::raft::{self, ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
@@ -48,7 +49,7 @@ pub(crate) struct Evaluator {
     raft: RaftGroup,
     status: watch::Receiver<RaftStatus>,
     applied: watch::Receiver<AppliedState>,
-    work: mpsc::Receiver<Work>,
+    work: mpsc::Receiver<Queued>,
     completions: Completions,
     leader: Option<Leader>,
     rows: TabletRows,
@@ -63,6 +64,8 @@ pub(crate) struct Evaluator {
     handovers: mpsc::Receiver<HandOver>,
     /// The one that is under way: no work is taken.
     handing_over: Option<HandOver>,
+    /// No work is evaluated before: the store is throttled.
+    paused_until: Option<Instant>,
 }
 
 impl Evaluator {
@@ -71,7 +74,7 @@ impl Evaluator {
         engine: Arc<Engine>,
         raft: RaftGroup,
         applied: watch::Receiver<AppliedState>,
-        (work, handovers): (mpsc::Receiver<Work>, mpsc::Receiver<HandOver>),
+        (work, handovers): (mpsc::Receiver<Queued>, mpsc::Receiver<HandOver>),
         completions: Completions,
         (clocks, skew): (Arc<dyn Clocks>, Arc<Mutex<SkewLimit>>),
     ) -> Evaluator {
@@ -97,6 +100,7 @@ impl Evaluator {
             successor_by: None,
             handovers,
             handing_over: None,
+            paused_until: None,
         }
     }
 
@@ -107,12 +111,13 @@ impl Evaluator {
         loop {
             self.hand_over().await;
             self.follow_raft();
+            self.paused_until.take_if(|until| *until <= Instant::now());
             let takes = self.takes_work();
             let goes_on = self.handing_over.is_none();
             let look_again = (!goes_on).then(|| tokio::time::sleep(LOOK_AGAIN_AFTER));
             let due = self.leader.as_ref().filter(|_| goes_on).and_then(Leader::wait_due);
             let due = due.map(|due| tokio::time::sleep_until(due.into()));
-            let patience = self.waits_for_successor();
+            let patience = self.waits_for_successor().or(self.paused_until);
             let patience = patience.map(|until| tokio::time::sleep_until(until.into()));
             tokio::select! {
                 biased;
@@ -207,7 +212,9 @@ impl Evaluator {
     fn takes_work(&self) -> bool {
         match self.leader.as_ref().map(|leader| &leader.run) {
             _ if self.handing_over.is_some() => false,
-            Some(run) if !run.is_stopped() => run.can_take() || run.is_stuck(),
+            Some(run) if !run.is_stopped() => {
+                (run.can_take() && self.paused_until.is_none()) || run.is_stuck()
+            }
             _ if self.waits_for_successor().is_some() => false,
             Some(_) => true,
             None => !self.is_leader(),
@@ -260,18 +267,23 @@ impl Evaluator {
     /// Evaluates `first` and what else waits into one entry, or more if it is much, and proposes. What
     /// other connections bring in this turn of the runtime goes along: an entry costs what tens of
     /// commands do.
-    async fn take(&mut self, first: Work) {
+    async fn take(&mut self, first: Queued) {
         tokio::task::yield_now().await;
         let mut next = Some(first);
-        while let Some(work) = next.take() {
+        while let Some(queued) = next.take() {
             let run = self.leader.as_ref().map(|leader| &leader.run);
-            if run.is_some_and(|run| !run.is_stopped() && !run.is_stuck()) {
-                self.evaluate(work).await;
+            if run.is_none_or(|run| run.is_stopped() || run.is_stuck()) {
+                self.refuse(queued.work);
+            } else if queued.is_shed(self.engine.throttle(), Instant::now()) {
+                metrics::counter!("flotilla_storage_shed_requests_total").increment(1);
+                self.refuse(queued.work);
             } else {
-                self.refuse(work);
+                self.evaluate(queued.work).await;
             }
             let run = self.leader.as_ref().map(|leader| &leader.run);
-            if run.is_some_and(|run| run.can_take() && !run.is_entry_full()) {
+            if self.paused_until.is_none()
+                && run.is_some_and(|run| run.can_take() && !run.is_entry_full())
+            {
                 next = self.work.try_recv().ok();
             }
         }
@@ -328,6 +340,9 @@ impl Evaluator {
         let Some(leader) = &mut self.leader else { return };
         let term = leader.run.term;
         for proposal in leader.take_proposals() {
+            // A pause is not made longer: what the leader writes by itself would keep all work waiting.
+            let pause = pause_behind(proposal.bytes.len(), self.engine.throttle(), Instant::now());
+            self.paused_until = self.paused_until.or(pause);
             if let Err(stopped) = self.raft.propose(proposal.bytes, term, proposal.seq).await {
                 tracing::error!(group = %self.context.group, error = %stopped, "cannot propose");
                 leader.run.complete(proposal.seq, Verdict::Unknown);

@@ -58,6 +58,8 @@ pub(crate) mod transact;
 
 pub mod wait;
 
+mod queue;
+
 mod evaluator;
 
 pub mod handover;
@@ -81,6 +83,7 @@ use crate::group::evaluator::Evaluator;
 use crate::group::exec::{Barrier, BarrierAnswer, Outcome};
 use crate::group::handover::{ANSWER_MAX, HandOver};
 use crate::group::live::LiveSet;
+use crate::group::queue::Queued;
 use crate::group::remote::{Answer, LeaderIs, LinkFloor, RemoteAnswer, RemoteBatch};
 use crate::group::run::Verdict;
 use crate::group::skew::{Clocks, SkewLimit};
@@ -152,7 +155,7 @@ pub struct Group {
     status: watch::Receiver<RaftStatus>,
     applied: watch::Receiver<AppliedState>,
     skew: Arc<Mutex<SkewLimit>>,
-    work: mpsc::Sender<Work>,
+    work: mpsc::Sender<Queued>,
     handovers: mpsc::Sender<HandOver>,
     scans: ScanMarks,
     /// Until then reads do not wait for this replica: one had to wait for too long.
@@ -280,14 +283,14 @@ impl Group {
     /// Queues work without waiting, so that work is evaluated in the order of the calls. Refused
     /// when the queue is full; whoever waits for its answer then hears that there is none.
     pub fn submit(&self, work: Work) -> Result<(), QueueFull> {
-        self.work.try_send(work).map_err(|_| QueueFull)
+        self.work.try_send(work.into()).map_err(|_| QueueFull)
     }
 
     /// Evaluates commands here, if this replica leads.
     pub async fn exec(&self, commands: Vec<crate::command::Command>) -> Vec<Outcome> {
         let count = commands.len();
         let (answer, outcomes) = oneshot::channel();
-        if self.work.send(Work::Exec { commands, answer }).await.is_err() {
+        if self.work.send(Work::Exec { commands, answer }.into()).await.is_err() {
             return vec![Outcome::NotApplied { leader: None }; count];
         }
         // A dropped answer means that the evaluator went away with the commands in it.
@@ -297,7 +300,7 @@ impl Group {
     /// Watches keys or carries out a transaction here, if this replica leads.
     pub async fn ask(&self, ask: Ask) -> Outcome {
         let (answer, outcomes) = oneshot::channel();
-        if self.work.send(Work::Ask { ask, answer }).await.is_err() {
+        if self.work.send(Work::Ask { ask, answer }.into()).await.is_err() {
             return Outcome::NotApplied { leader: None };
         }
         let outcome = outcomes.await.ok().and_then(|mut outcomes| outcomes.pop());
@@ -307,7 +310,7 @@ impl Group {
     /// Waits for one of some keys, if this replica leads, until it is there or the time is up.
     pub async fn wait(&self, wait: Wait) -> Told {
         let (answer, told) = oneshot::channel();
-        if self.work.send(Work::Wait { wait, answer }).await.is_err() {
+        if self.work.send(Work::Wait { wait, answer }.into()).await.is_err() {
             return Told::NotLeader { leader: None };
         }
         told.await.unwrap_or_else(|_| Told::NotLeader { leader: self.leader() })
@@ -316,7 +319,7 @@ impl Group {
     /// Merges a batch of another cluster, if this replica leads.
     pub async fn merge(&self, batch: RemoteBatch) -> RemoteAnswer {
         let (answer, outcome) = oneshot::channel();
-        if self.work.send(Work::Remote { batch, answer }).await.is_err() {
+        if self.work.send(Work::Remote { batch, answer }.into()).await.is_err() {
             return self.not_leader();
         }
         outcome.await.unwrap_or_else(|_| self.not_leader())
@@ -325,7 +328,7 @@ impl Group {
     /// Takes a step of merging a full state, if this replica leads.
     pub async fn merge_state(&self, request: StateRequest) -> Answer<StateVerdict> {
         let (answer, outcome) = oneshot::channel();
-        if self.work.send(Work::State { request, answer }).await.is_err() {
+        if self.work.send(Work::State { request, answer }.into()).await.is_err() {
             return self.not_leader();
         }
         outcome.await.unwrap_or_else(|_| self.not_leader())
@@ -334,7 +337,7 @@ impl Group {
     /// Goes by this live set from now on, if this replica leads; whether it is committed.
     pub async fn set_live(&self, set: LiveSet) -> bool {
         let (answer, verdict) = oneshot::channel();
-        let sent = self.work.send(Work::Live { set, answer }).await;
+        let sent = self.work.send(Work::Live { set, answer }.into()).await;
         sent.is_ok() && matches!(verdict.await, Ok(Verdict::Applied(_)))
     }
 
@@ -347,7 +350,7 @@ impl Group {
     /// is committed. It may have to be asked again, see [`Group::synced`].
     pub async fn switch_on(&self) -> bool {
         let (answer, verdict) = oneshot::channel();
-        let sent = self.work.send(Work::SwitchOn { answer }).await;
+        let sent = self.work.send(Work::SwitchOn { answer }.into()).await;
         sent.is_ok() && matches!(verdict.await, Ok(Verdict::Applied(_)))
     }
 
@@ -372,7 +375,7 @@ impl Group {
     /// Keeps what a peer has acknowledged, if this replica leads.
     pub async fn write_floor(&self, floor: LinkFloor) -> Answer<()> {
         let (answer, verdict) = oneshot::channel();
-        if self.work.send(Work::LinkFloor { floor, answer }).await.is_err() {
+        if self.work.send(Work::LinkFloor { floor, answer }.into()).await.is_err() {
             return self.not_leader();
         }
         match verdict.await {
@@ -435,7 +438,7 @@ impl Group {
     /// Commits a stamp at or above `at_ms`, and answers as a barrier behind it.
     pub async fn tick(&self, at_ms: u64) -> Result<Barrier, Option<String>> {
         let (answer, verdict) = oneshot::channel();
-        if self.work.send(Work::Tick { at_ms, answer }).await.is_err() {
+        if self.work.send(Work::Tick { at_ms, answer }.into()).await.is_err() {
             return Err(None);
         }
         match verdict.await {

@@ -8,6 +8,7 @@
 //! may use their budgets at the same time. Only when its logs take more than that, or more than
 //! [`LOGS_BYTES_MIN`] of a disk that runs short, each group is held to an equal share: who keeps less, keeps it.
 
+use crate::engine::rocks::Engine;
 use crate::group::Group;
 use crate::group::live::LiveSet;
 use crate::node::backlog::Backlog;
@@ -23,6 +24,8 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// About what the fastest load takes to fill a write buffer.
+const PRESSURE_INTERVAL: Duration = Duration::from_millis(100);
 /// Entries kept behind the applied position, so that a replica that was away for a moment is
 /// served from the log and needs no snapshot, whoever leads then.
 const KEPT_ENTRIES: u64 = 10_000;
@@ -42,6 +45,7 @@ const LOGS_BYTES_MIN: u64 = 8 << 30;
 
 /// Starts upkeep; it ends with `stop`.
 pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: CancellationToken) {
+    tokio::spawn(stop.clone().run_until_cancelled_owned(follow_pressure(keeper.engine.clone())));
     tokio::spawn(async move {
         let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -90,6 +94,17 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             metrics::counter!("flotilla_storage_row_cache_misses_total").absolute(misses);
         }
     });
+}
+
+/// Throttles writes by the store's pressure. By itself: the rest of upkeep waits for flushes.
+async fn follow_pressure(engine: Arc<Engine>) {
+    let gauge = metrics::gauge!("flotilla_storage_pressure");
+    loop {
+        let pressure = engine.pressure();
+        engine.throttle().set(pressure, Instant::now());
+        gauge.set(pressure);
+        tokio::time::sleep(PRESSURE_INTERVAL).await;
+    }
 }
 
 fn tell_metrics(group: &Group) {

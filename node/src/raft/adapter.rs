@@ -7,7 +7,7 @@
 use super::config::{C, RaftLogId, SnapshotMeta, StoredMembership};
 use super::convert::{self, invalid};
 use super::machine::{SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine};
-use super::types::{Applied, Body};
+use super::types::{Applied, Body, RaftRole};
 use flotilla_topology::ids::LogId;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
@@ -15,7 +15,8 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// Entries and bytes that are applied as one batch, at most.
@@ -23,6 +24,8 @@ const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 4 << 20;
 /// Bytes of entries that are applied on the spot, which takes less than a millisecond.
 const APPLY_INLINE_BYTES_MAX: usize = 256 << 10;
+/// How often a state machine is asked again that does not [admit](StateMachine::admit) entries.
+const ADMIT_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// What is known about the state machine outside its task.
 pub(super) struct Progress {
@@ -31,6 +34,15 @@ pub(super) struct Progress {
     pub(super) blank_term: AtomicU64,
     /// Told when it changes.
     pub(super) began: Notify,
+    /// Whether applying may be put off: not at a leader, nor while the replica starts or stops.
+    follows: AtomicBool,
+}
+
+impl Progress {
+    pub(super) fn note_role(&self, role: RaftRole) {
+        let follows = matches!(role, RaftRole::Follower | RaftRole::Learner);
+        self.follows.store(follows, Ordering::Relaxed);
+    }
 }
 
 /// A snapshot in the library's hands, on either side.
@@ -64,6 +76,7 @@ impl Machine {
             // What a former life applied says nothing: leading again takes a new term.
             blank_term: AtomicU64::new(0),
             began: Notify::new(),
+            follows: AtomicBool::new(false),
         });
         let machine =
             Machine { inner: Arc::new(Mutex::new(inner)), progress: progress.clone(), log };
@@ -148,6 +161,9 @@ impl RaftStateMachine<C> for Machine {
                 let next = next?;
                 bytes += entry_bytes(&next);
                 chunk.push(next);
+            }
+            while self.progress.follows.load(Ordering::Relaxed) && !self.inner.lock().admit(bytes) {
+                tokio::time::sleep(ADMIT_AGAIN_AFTER).await;
             }
             self.apply_chunk(chunk, bytes).await?;
         }

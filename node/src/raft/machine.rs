@@ -25,6 +25,12 @@ pub trait StateMachine: Send + 'static {
     /// here for good: a replica that alone fails to apply must not go on.
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>>;
 
+    /// Whether a replica that does not lead may apply so many bytes of entries now. If not, they wait in the log, and
+    /// it is asked again. Must not block.
+    fn admit(&mut self, _bytes: usize) -> bool {
+        true
+    }
+
     /// Whether applying these may have to wait for the disk. If not, [`StateMachine::apply`] may be called on a thread
     /// that must not block, as this is.
     fn may_wait(&self, _entries: &[Committed]) -> bool {

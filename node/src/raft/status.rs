@@ -121,6 +121,7 @@ pub(super) fn follow(
     let (all, members) = (metrics.clone(), Mutex::default());
     let reader = Arc::new(Reader { metrics: all, progress, promises, epoch, members });
     let (tell, told) = watch::channel(reader.status());
+    reader.progress.note_role(reader.role());
     let follower = reader.clone();
     tokio::spawn(async move {
         let mut metrics = metrics;
@@ -132,6 +133,7 @@ pub(super) fn follow(
             let open = open && catch_up(&mut metrics, &mut server).await;
             let now = follower.status();
             let role = if open { now.role } else { RaftRole::Stopped };
+            follower.progress.note_role(role);
             tell.send_replace(RaftStatus { role, ..now });
             if role == RaftRole::Stopped || tell.is_closed() {
                 return;

@@ -270,6 +270,7 @@ pub(super) fn unknown_as(line: &'static str) -> Reply {
 pub(super) fn try_again() -> Reply {
     Reply::error(
         "TRYAGAIN not applied: no leader took it within 5 seconds; a majority of this group's \
-         replicas may be down, or its leader's clock runs ahead (see flotilla_clock_ahead_ms)",
+         replicas may be down, its leader's clock runs ahead (see flotilla_clock_ahead_ms), or writes \
+         come faster than its store takes them (see flotilla_storage_pressure)",
     )
 }

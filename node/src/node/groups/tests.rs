@@ -2,10 +2,14 @@
 
 use super::join::speak;
 use super::*;
+use crate::command::Command;
+use crate::engine::throttle::Writes;
+use crate::group::exec::Outcome;
 use crate::node::{StartError, open_stores, standalone};
 use crate::pd_client::PdClient;
 use crate::pd_client::tests::{map as map_of_pd, play, tls};
 use crate::raft::Pace;
+use crate::resp::Reply;
 use crate::threads::Workers;
 use crate::tls::dev::Authority;
 use crate::transport::Server;
@@ -258,4 +262,32 @@ async fn a_node_that_starts_waits_for_the_process_before_it_to_fall_silent() {
     let refused = join(keeper, client, home.info(), 1, stop).await;
     assert!(matches!(refused, Err(StartError::Refused(_))), "another directory stays another one");
     pd.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn under_pressure_writes_are_delayed_then_refused_and_reads_go_on() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(5, 2, 3)).await;
+    home.both_are_born().await;
+    let group = keeper.places.group(GroupId(1)).unwrap();
+    group.raft.watch().wait_for(|status| status.ready()).await.unwrap();
+    let command = |words: &[&[u8]]| {
+        vec![Command::parse(words.iter().map(|word| word.to_vec().into()).collect()).unwrap()]
+    };
+    let set = |bytes| group.exec(command(&[b"SET", b"b", &vec![7; bytes]]));
+    let (done, start) = ([Outcome::Done(Reply::Ok)], Instant::now());
+    home.engine.throttle().set(1.0, start); // 256 KiB a second at most
+    for _ in 0..6 {
+        assert_eq!(set(32 << 10).await, done);
+    }
+    assert!(start.elapsed() > Duration::from_millis(500));
+    home.engine.throttle().charge(Writes::Led, 1 << 30, start);
+    assert_eq!(set(1).await, [Outcome::NotApplied { leader: None }]);
+    let barrier = group.tick(1).await.unwrap();
+    let read = group.read(&command(&[b"STRLEN", b"b"]), barrier).await.unwrap();
+    assert_eq!(read, [Reply::Int(32 << 10)]);
+    home.engine.throttle().set(0.0, start);
+    assert_eq!(set(1).await, done);
+    keeper.stop().await;
 }

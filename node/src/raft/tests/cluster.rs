@@ -278,3 +278,22 @@ async fn a_replica_is_replaced() {
     cluster.settle(leader, &[id(4)]).await;
     assert_eq!(cluster.books[&id(4)].payloads().len(), 300);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_throttled_follower_keeps_entries_in_its_log_until_it_leads() {
+    let mut cluster = Cluster::of_three().await;
+    let first = cluster.leader().await;
+    cluster.books.values().for_each(|book| book.state().throttled = true);
+    cluster.write(first, 0..100).await;
+    let last = cluster.raft(first).applied();
+    for replica in cluster.books.keys().filter(|replica| **replica != first) {
+        until("it knows them committed", || cluster.status(*replica).committed >= last).await;
+        assert!(cluster.books[replica].payloads().is_empty());
+    }
+    cluster.stop(first).await;
+    let next = cluster.leader().await;
+    assert_eq!(cluster.books[&next].payloads().len(), 100);
+    let third = *cluster.nodes.keys().find(|replica| **replica != next).unwrap();
+    cluster.books[&third].state().throttled = false;
+    cluster.settle(next, &[third]).await;
+}

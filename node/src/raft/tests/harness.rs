@@ -50,6 +50,7 @@ pub(super) struct State {
     pub(super) installs: usize,
     pub(super) sinks_opened: usize,
     pub(super) keeps_no_data: bool,
+    pub(super) throttled: bool,
 }
 
 impl Book {
@@ -102,6 +103,10 @@ impl StateMachine for TestMachine {
             outcomes.push(outcome);
         }
         Ok(outcomes)
+    }
+
+    fn admit(&mut self, _bytes: usize) -> bool {
+        !self.book.state().throttled
     }
 
     fn durable(&mut self) -> io::Result<Applied> {
