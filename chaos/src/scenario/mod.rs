@@ -26,6 +26,7 @@ mod strike;
 mod takeover;
 mod trial;
 mod world;
+mod yardstick;
 
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use super::Report;
 use super::meters::{LOG_DISK, LOGGED_BYTES, Meters, SNAPSHOT_BYTES, UNCOMPACTED};
 use super::trial::{Settings, Trial};
 use super::world::{self, GroupView, World};
+use super::yardstick::Yardstick;
 use crate::bench::{Held, MixedLoad, Timeline, Times};
 use crate::checkers::Violation;
 use crate::resp::{Client, Value};
@@ -97,9 +98,13 @@ impl Trial<'_> {
         self.await_spread(cluster).await;
         let load = MixedLoad::new(&addresses, KEYS);
         load.fill().await?;
+        let mut yardstick = Yardstick::start()?;
         let maximum = load.maximum(MAXIMUM).await?;
         let rate = maximum / 2.0;
-        self.tell(format!("maximum {maximum:.0} a second; half of it from now on: {rate:.0}"));
+        let speed = yardstick.look();
+        self.tell(format!(
+            "maximum {maximum:.0} a second; half of it from now on: {rate:.0}{speed}"
+        ));
         let mut meters = Meters::new(self.world.census()).await;
         let logged = meters.total(LOGGED_BYTES, &nodes);
         let large = Large::start(&addresses, &self.mark);
@@ -107,7 +112,9 @@ impl Trial<'_> {
         let noted = timeline.clone();
         let duration = size.duration;
         let holding = tokio::spawn(async move { load.hold(rate, duration, &noted).await });
-        let held = self.watch(size, (cluster, &guest), (&timeline, holding), &mut meters).await?;
+        let held = self
+            .watch(size, (cluster, &guest), (&timeline, holding), &mut meters, yardstick)
+            .await?;
         meters.look().await;
         let large = large.stop();
         self.tell(format!(
@@ -129,6 +136,7 @@ impl Trial<'_> {
         (cluster, guest): (&str, &str),
         (timeline, holding): (&Timeline, JoinHandle<anyhow::Result<Held>>),
         meters: &mut Meters,
+        mut yardstick: Yardstick,
     ) -> anyhow::Result<Held> {
         let (began, mut told) = (Instant::now(), 0);
         let mut state = Guest::Here(began);
@@ -137,14 +145,16 @@ impl Trial<'_> {
             meters.look().await;
             // What is due in a part is answered a little later.
             while began.elapsed() > size.part() * (told + 1) + PERIOD {
-                self.tell_part(told as usize, timeline, size.part(), (guest, state), meters);
+                let machine = (&mut *meters, &mut yardstick);
+                self.tell_part(told as usize, timeline, size.part(), (guest, state), machine);
                 told += 1;
             }
             let ends = began + size.duration;
             state = self.move_guest(size, (cluster, guest), state, ends, meters).await;
         }
         while size.part() * (told + 1) <= size.duration {
-            self.tell_part(told as usize, timeline, size.part(), (guest, state), meters);
+            let machine = (&mut *meters, &mut yardstick);
+            self.tell_part(told as usize, timeline, size.part(), (guest, state), machine);
             told += 1;
         }
         if matches!(state, Guest::Away(_)) {
@@ -203,7 +213,7 @@ impl Trial<'_> {
         timeline: &Timeline,
         part: Duration,
         (guest, state): (&str, Guest),
-        meters: &mut Meters,
+        (meters, yardstick): (&mut Meters, &mut Yardstick),
     ) {
         let beside = match state {
             Guest::Here(_) => "here",
@@ -218,10 +228,10 @@ impl Trial<'_> {
             None => "nothing was answered".to_owned(),
         };
         let machine = meters.processors().map_or(String::new(), |shares| format!("; {shares}"));
-        let number = number + 1;
+        let (number, speed) = (number + 1, yardstick.look());
         self.tell(format!(
             "part {number} of {part:?}: {line}; {guest} is {beside}, {waits} MiB wait for \
-             compaction{machine}"
+             compaction{machine}{speed}"
         ));
     }
 
