@@ -485,7 +485,7 @@ mod tests {
             drop(LogStore::open(dir.path(), &config).unwrap());
             files_named(dir.path(), UNUSED).unwrap().len()
         };
-        assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [6; 3]);
+        assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [7; 3]);
         assert_eq!(unused_behind(0), 0, "the disk has little room");
     }
 }

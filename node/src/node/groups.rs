@@ -34,8 +34,7 @@ pub use join::join;
 
 /// How often the map is compared with what is here, besides when it changes.
 const KEEP_INTERVAL: Duration = Duration::from_millis(250);
-/// While the map stays the same, parked groups are looked at one time in so many: with a thousand of them that was a
-/// quarter of an idle node's CPU.
+/// While the map stays the same, parked groups are looked at one time in so many: there may be thousands.
 const PARKED_ROUNDS: u32 = 8;
 /// A leadership that the map prefers elsewhere is handed over when it is so old, and at most this often
 /// per group.
