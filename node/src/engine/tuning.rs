@@ -20,6 +20,10 @@ const BACKGROUND_BYTES_PER_SECOND: u64 = 256 << 20;
 /// What may be written in a second is given out in parts, one each so many microseconds: a sync of the
 /// log that comes in between waits for one part at most.
 const RATE_PERIOD_US: i64 = 10_000;
+/// Flushes and compactions write in pieces of this size, half of a part at the least default rate. RocksDB raises its
+/// rate only while nine of ten parts are used up, and none is while a piece is made: with its own pieces of 1 MiB a
+/// compaction stayed at the least rate, however much waited for it.
+const FILE_BUFFER_BYTES: u64 = 64 << 10;
 /// One time in so many a compaction goes before a flush.
 const RATE_FAIRNESS: i32 = 10;
 /// How nice a compaction is: of a processor that others want, too, it gets a tenth of what a thread that
@@ -106,6 +110,7 @@ impl EngineConfig {
         options.set_allow_concurrent_memtable_write(false);
         options.set_max_open_files(4096);
         options.set_bytes_per_sync(1 << 20);
+        options.set_writable_file_max_buffer_size(FILE_BUFFER_BYTES);
         options.set_keep_log_file_num(4);
         options.set_max_log_file_size(16 << 20);
         let rate = i64::try_from(self.background_bytes_per_second).unwrap_or(i64::MAX);
