@@ -1,7 +1,7 @@
 //! How fast the processors are from second to second: the CPU time of some work that is always the same.
 //!
-//! A virtual machine shares cores and caches with others, and may be half as fast for a minute although none of its
-//! time is stolen. Half of the maximum rate is then all of it. The work is what a server does most: to wake, to send
+//! A virtual machine shares cores and caches with others, and may be half as fast for a minute.
+//! Half of the maximum rate is then all of it. The work is what a server does most: to wake, to send
 //! and to receive. It also depends on what runs here beside it, so only seconds under like load compare.
 
 use rustix::time::{ClockId, clock_gettime};

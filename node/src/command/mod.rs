@@ -24,5 +24,7 @@ pub use markdown::markdown;
 pub use parse::{Command, CommandError};
 pub use refused::{BEYOND_REDIS, REDIS_COUNTED, REFUSED, Refused, refusal_of};
 pub use spec::{Family, Flags, KeySpec, Place, Spec, Split};
-pub use subcommands::{SUBCOMMANDS, Subcommand, named_subcommand, subcommand, subcommands_of};
+pub use subcommands::{
+    SUBCOMMANDS, Subcommand, is_container, named_subcommand, subcommand, subcommands_of,
+};
 pub use table::{Id, TABLE, lookup};

@@ -119,6 +119,19 @@ subcommands! {
     Cluster "cluster|slots" 2 Flags::STALE, "Ranges of slots with their nodes, the leader first.";
 }
 
+/// Whether a command has any. Asked of each that a client sends, so it does not search.
+pub fn is_container(id: Id) -> bool {
+    const CONTAINERS: [bool; 256] = {
+        let (mut all, mut at) = ([false; 256], 0);
+        while at < SUBCOMMANDS.len() {
+            all[SUBCOMMANDS[at].container as usize] = true;
+            at += 1;
+        }
+        all
+    };
+    CONTAINERS.get(id as usize) == Some(&true)
+}
+
 /// Those of a command; most have none.
 pub fn subcommands_of(container: Id) -> impl Iterator<Item = &'static Subcommand> {
     SUBCOMMANDS.iter().filter(move |sub| sub.container == container)

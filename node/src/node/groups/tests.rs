@@ -271,7 +271,9 @@ async fn under_pressure_writes_are_delayed_then_refused_and_reads_go_on() {
     keeper.reconcile(&home.map(5, 2, 3)).await;
     home.both_are_born().await;
     let group = keeper.places.group(GroupId(1)).unwrap();
-    group.raft.watch().wait_for(|status| status.ready()).await.unwrap();
+    let mut status = group.raft.watch();
+    let ready = status.wait_for(|status| status.ready());
+    tokio::time::timeout(Duration::from_secs(30), ready).await.expect("it leads").unwrap();
     let command = |words: &[&[u8]]| {
         vec![Command::parse(words.iter().map(|word| word.to_vec().into()).collect()).unwrap()]
     };

@@ -10,7 +10,7 @@ mod process;
 use super::backend::Door;
 use super::session::Session;
 use crate::command::{
-    Command, CommandError, Id, Place, named_subcommand, subcommand, subcommands_of,
+    Command, CommandError, Id, Place, is_container, named_subcommand, subcommand, subcommands_of,
 };
 use crate::resp::Reply;
 use bytes::Bytes;
@@ -75,7 +75,8 @@ fn container(session: &mut Session, command: &Command, answer: Answerer) -> Repl
 /// The name that CLIENT LIST shows, with the subcommand.
 pub(super) fn display_name(command: &Command) -> &'static str {
     let spec = command.spec;
-    let sub = command.args.get(1).and_then(|name| named_subcommand(spec.id, name));
+    let name = command.args.get(1).filter(|_| is_container(spec.id));
+    let sub = name.and_then(|name| named_subcommand(spec.id, name));
     sub.map_or(spec.name, |sub| sub.full_name)
 }
 
