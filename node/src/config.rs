@@ -11,6 +11,7 @@ use flotilla_topology::ids::ClusterId;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Longest key, in bytes. Redis allows 512 MiB; a key is in every row of its collection here.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
@@ -66,6 +67,10 @@ pub struct Config {
     /// 0: not at all. Default: see [`Config::wave_wait_ms`].
     #[serde(default)]
     pub wave_wait_ms: Option<u64>,
+    /// Milliseconds of the read leases that this node asks leaders for: so long it answers reads of a group that is
+    /// seldom written without asking, and so long a write to it may wait. 0: none. Default: see [`Config::read_lease`].
+    #[serde(default)]
+    pub read_lease_ms: Option<u64>,
     /// How the kernel treats the process's threads.
     #[serde(default)]
     pub scheduling: Scheduling,
@@ -127,6 +132,8 @@ impl Default for Limits {
 /// About twice what a wave of fifty writes takes on two busy processors.
 const WAVE_WAIT_MS: u64 = 5;
 const WAVE_WAIT_MS_MAX: u64 = 100;
+/// Some round trips between busy nodes of one datacenter.
+const READ_LEASE_MS: u64 = 5;
 
 /// Write buffers that `disk_reserve` has room for, at least. A node that was killed and started again while writes
 /// were refused took 35 at most (`flotilla chaos --scenario disk-full`).
@@ -237,6 +244,7 @@ impl Config {
             raft: RaftTiming::default(),
             threads: None,
             wave_wait_ms: None,
+            read_lease_ms: None,
             scheduling: Scheduling::default(),
             partitions: None,
         }
@@ -315,6 +323,10 @@ impl Config {
             "raft.park_after_ms must be 0 (never) to 86400000 (a day)",
         );
         check(self.wave_wait_ms() <= WAVE_WAIT_MS_MAX, "wave_wait_ms must be 0 (no waves) to 100");
+        check(
+            self.read_lease() <= crate::raft::READ_LEASE_MAX,
+            "read_lease_ms must be 0 (none) to 100",
+        );
         problems.extend(self.storage.problems(self.memory_bytes()));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
     }
@@ -340,6 +352,7 @@ impl Config {
             ("memory", memory),
             ("threads", self.command_threads() as u64),
             ("wave-wait-ms", self.wave_wait_ms()),
+            ("read-lease-ms", self.read_lease().as_millis() as u64),
         ];
         all.extend(self.storage.settings(memory));
         let scheduling = match self.scheduling {
@@ -361,6 +374,12 @@ impl Config {
         let pays =
             self.command_threads() <= crate::threads::TURNS_THREADS_MAX && self.raft.rtt_ms < 1.0;
         self.wave_wait_ms.unwrap_or(if pays { WAVE_WAIT_MS } else { 0 })
+    }
+
+    /// `read_lease_ms`, or its default: none where voters are apart, since it would end before it arrives.
+    pub fn read_lease(&self) -> Duration {
+        let default = if self.raft.rtt_ms < 1.0 { READ_LEASE_MS } else { 0 };
+        Duration::from_millis(self.read_lease_ms.unwrap_or(default))
     }
 
     /// The memory budget in bytes.

@@ -5,8 +5,8 @@ use crate::group::census;
 use crate::group::cursor;
 use crate::group::digest::{DigestAnswer, DigestCall, KeyPage};
 use crate::group::exec::{
-    ExecRequest, Outcome, decode_barrier_request, decode_barriers_request, encode_barrier,
-    encode_barriers, encode_outcomes,
+    ExecRequest, Outcome, decode_barrier_request, decode_barriers_request, decode_leases_request,
+    encode_barrier, encode_barriers, encode_outcomes,
 };
 use crate::group::handover::encode_applied;
 use crate::group::remote::{
@@ -127,10 +127,16 @@ impl NodeService {
     }
 
     /// Answers at once: what must wait is asked for alone.
-    fn barriers(&self, payload: &Bytes) -> Result<Bytes, RpcRefused> {
-        let groups = decode_barriers_request(payload).map_err(|e| bad_payload(&e))?;
+    fn barriers(&self, kind: u16, payload: &Bytes) -> Result<Bytes, RpcRefused> {
+        let request = match kind {
+            kinds::READ_LEASES => {
+                decode_leases_request(payload).map(|(groups, length)| (groups, Some(length)))
+            }
+            _ => decode_barriers_request(payload).map(|groups| (groups, None)),
+        };
+        let (groups, lease) = request.map_err(|e| bad_payload(&e))?;
         let answer = |id| match self.places.group(id) {
-            Some(group) => group.barrier_now(),
+            Some(group) => group.barrier_now(lease),
             None => Some(Err(None)),
         };
         Ok(encode_barriers(&groups.into_iter().map(answer).collect::<Vec<_>>()))
@@ -316,14 +322,15 @@ impl Service for NodeService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
         use kinds::{
             APPLIED, ASK, CENSUS, CURSORS, DIGEST, EXEC, FULL_STATE, LINK_FLOOR, LINK_SEED,
-            MERGE_STEP, RAFT_APPEND, RAFT_PARKED, READ_INDEX, READ_INDEXES, REMOTE_BATCH, TICK,
-            WAIT,
+            MERGE_STEP, RAFT_APPEND, RAFT_PARKED, READ_INDEX, READ_INDEXES, READ_LEASES,
+            REMOTE_BATCH, TICK, WAIT,
         };
         let allowed = match kind {
             RAFT_APPEND..=RAFT_PARKED
             | EXEC
             | READ_INDEX
             | READ_INDEXES
+            | READ_LEASES
             | TICK
             | ASK
             | WAIT
@@ -348,7 +355,7 @@ impl Service for NodeService {
                 }
                 return;
             }
-            READ_INDEXES => return reply.send(self.barriers(&payload)),
+            READ_INDEXES | READ_LEASES => return reply.send(self.barriers(kind, &payload)),
             APPLIED => return reply.send(self.applied(&payload)),
             READ_INDEX | TICK => self.barrier(&payload),
             ASK => self.ask(&payload),

@@ -1,7 +1,6 @@
 //! Syncers compare clusters all the time: they say nothing wrong under load, and find what was lost.
 
-use crate::harness::{Demo, Redis, alone, eventually, said};
-use flotilla_chaos::http;
+use crate::harness::{Demo, Redis, alone, eventually, metric, said};
 use flotilla_node::group::entry::Fence;
 use flotilla_node::group::remote::{
     Answer, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch, Verdict,
@@ -45,14 +44,9 @@ fn status(demo: &Demo, cluster: &str) -> ClusterStatus {
 
 /// The sum of a gauge over all syncers of a cluster.
 fn gauge(demo: &Demo, cluster: &str, name: &str) -> f64 {
-    let state = demo.cluster(cluster);
-    let address = state["syncers"][0]["http"].as_str().expect("an address").to_owned();
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let answer = runtime.block_on(http::get(&address, "/metrics", DEADLINE)).expect("metrics");
-    let text = String::from_utf8_lossy(&answer.body).into_owned();
-    let lines: Vec<&str> = text.lines().filter(|line| line.starts_with(name)).collect();
-    assert!(!lines.is_empty(), "no {name}");
-    lines.iter().filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    let values = metric(&demo.cluster(cluster)["syncers"][0], name);
+    assert!(!values.is_empty(), "no {name}");
+    values.iter().sum()
 }
 
 /// Waits until every group of a cluster was compared as a whole, in a pass that began after `since`.

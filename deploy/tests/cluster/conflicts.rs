@@ -1,8 +1,7 @@
 //! What clients learn of each other's writes when two clusters could not, and what a node does whose
 //! clock is wrong; and what nodes tell of what they hold.
 
-use crate::harness::{Demo, Redis, alone, eventually, said};
-use flotilla_chaos::http;
+use crate::harness::{Demo, Redis, alone, eventually, metric, said};
 use flotilla_node::clock;
 use flotilla_node::group::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
 use flotilla_node::group::remote::{Answer, Outcome};
@@ -82,15 +81,8 @@ fn digests_are_told(demo: &Demo, group: &Json, key: &'static str) {
     });
 }
 
-fn metric(node: &Json, name: &str) -> f64 {
-    let address = node["http"].as_str().expect("an address").to_owned();
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let asked = http::get(&address, "/metrics", Duration::from_secs(5));
-    let answer = runtime.block_on(asked).expect("metrics");
-    let text = String::from_utf8_lossy(&answer.body);
-    let values = text.lines().filter(|line| line.starts_with(name));
-    let values = values.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-    values.fold(0.0, f64::max)
+fn highest(node: &Json, name: &str) -> f64 {
+    metric(node, name).into_iter().fold(0.0, f64::max)
 }
 
 /// A conflict's fields by name; RESP2 shows them flat.
@@ -149,7 +141,7 @@ fn a_leader_whose_clock_is_ahead_is_held_back() {
     };
     shift("3000");
     eventually("the node sees that its clock is ahead", || {
-        let ahead_ms = metric(&leading, "flotilla_clock_ahead_ms");
+        let ahead_ms = highest(&leading, "flotilla_clock_ahead_ms");
         if ahead_ms > 2_500.0 { Ok(()) } else { Err(ahead_ms.to_string()) }
     });
     // Stamped by the others' clocks and the limit: nobody parks it, and it ends when it should.

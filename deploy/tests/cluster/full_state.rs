@@ -1,20 +1,10 @@
 //! What two clusters do about state as a whole: merging it, and forgetting what was deleted.
 
-use crate::harness::{Demo, alone, eventually, said};
-use flotilla_chaos::http;
-use std::time::Duration;
+use crate::harness::{Demo, alone, eventually, metric, said};
 
 /// A counter of a syncer, over all its labels.
 fn counted(demo: &Demo, cluster: &str, name: &str) -> u64 {
-    let state = demo.cluster(cluster);
-    let address = state["syncers"][0]["http"].as_str().expect("an address").to_owned();
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let asked = http::get(&address, "/metrics", Duration::from_secs(5));
-    let answer = runtime.block_on(asked).expect("metrics");
-    let text = String::from_utf8_lossy(&answer.body);
-    let lines = text.lines().filter(|line| line.starts_with(name));
-    let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-    values.sum::<f64>() as u64
+    metric(&demo.cluster(cluster)["syncers"][0], name).iter().sum::<f64>() as u64
 }
 
 /// Waits until what was deleted or has ended is forgotten in both clusters.

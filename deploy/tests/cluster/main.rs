@@ -13,6 +13,7 @@ mod internal_ports;
 mod link_ops;
 mod oracle;
 mod parked;
+mod read_leases;
 mod replaced;
 mod returns;
 mod standalone;

@@ -1,5 +1,5 @@
 //! Commands on their way to a group's leader and their outcomes on the way back: inside a node and
-//! as RPC kinds 20 (exec), 21 (read index), 22 (tick) and 25 (read indexes of several groups).
+//! as RPC kinds 20 (exec), 21 (read index), 22 (tick), 25 (read indexes of several groups) and 26 (with leases).
 
 use crate::codec::{DecodeError, Decoder, Encoder};
 use crate::command::Command;
@@ -7,6 +7,7 @@ use crate::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use crate::transport::PAYLOAD_BYTES_MAX;
 use bytes::Bytes;
 use flotilla_topology::ids::{GroupId, LogId};
+use std::time::Duration;
 
 const EXEC_VERSION: u8 = 1;
 /// Commands of one request: a connection's batch.
@@ -78,6 +79,8 @@ const DONE: u8 = 0;
 const NOT_APPLIED: u8 = 1;
 const UNKNOWN: u8 = 2;
 const ASK_ALONE: u8 = 3;
+/// A barrier with a read lease.
+const LEASED: u8 = 4;
 
 /// The payload of the answer to an exec.
 pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
@@ -149,6 +152,8 @@ pub struct Barrier {
     pub log_id: LogId,
     /// The group's clock in milliseconds, which decides what has expired.
     pub clock_ms: u64,
+    /// Whether the read lease is granted that was asked for with it.
+    pub leased: bool,
 }
 
 /// What a leader answers to a barrier: it, or the leader as far as it knows.
@@ -177,24 +182,47 @@ pub fn decode_barrier(payload: &Bytes) -> Result<BarrierAnswer, DecodeError> {
 
 /// The payload of RPC kind 25: groups, [`BARRIERS_MAX`] at most.
 pub fn encode_barriers_request(groups: &[GroupId]) -> Bytes {
-    let mut out = Encoder::with_capacity(4 + 2 * groups.len());
-    out.put_u8(EXEC_VERSION);
-    out.put_varint(groups.len() as u64);
-    groups.iter().for_each(|group| out.put_group(*group));
-    out.into_bytes()
+    begin_with_groups(groups).into_bytes()
 }
 
 /// Reads it.
 pub fn decode_barriers_request(payload: &Bytes) -> Result<Vec<GroupId>, DecodeError> {
     let mut input = Decoder::shared(payload);
-    input.version(EXEC_VERSION)?;
-    let count = input.count(BARRIERS_MAX, 1)?;
-    let groups = (0..count).map(|_| input.group()).collect::<Result<_, _>>()?;
+    let groups = take_groups(&mut input)?;
     input.finish()?;
     Ok(groups)
 }
 
-/// The payload of the answer to RPC kind 25: of each group, in the order of the request, what could be
+/// The payload of RPC kind 26: that of kind 25, and the length of the leases in milliseconds.
+pub fn encode_leases_request(groups: &[GroupId], length: Duration) -> Bytes {
+    let mut out = begin_with_groups(groups);
+    out.put_varint(length.as_millis() as u64);
+    out.into_bytes()
+}
+
+/// Reads it.
+pub fn decode_leases_request(payload: &Bytes) -> Result<(Vec<GroupId>, Duration), DecodeError> {
+    let mut input = Decoder::shared(payload);
+    let request = (take_groups(&mut input)?, Duration::from_millis(input.varint()?));
+    input.finish()?;
+    Ok(request)
+}
+
+fn begin_with_groups(groups: &[GroupId]) -> Encoder {
+    let mut out = Encoder::with_capacity(4 + 2 * groups.len());
+    out.put_u8(EXEC_VERSION);
+    out.put_varint(groups.len() as u64);
+    groups.iter().for_each(|group| out.put_group(*group));
+    out
+}
+
+fn take_groups(input: &mut Decoder<'_>) -> Result<Vec<GroupId>, DecodeError> {
+    input.version(EXEC_VERSION)?;
+    let count = input.count(BARRIERS_MAX, 1)?;
+    (0..count).map(|_| input.group()).collect()
+}
+
+/// The payload of the answer to RPC kinds 25 and 26: of each group, in the order of the request, what could be
 /// said at once, or none: ask for that group alone.
 pub fn encode_barriers(answers: &[Option<BarrierAnswer>]) -> Bytes {
     let mut out = Encoder::with_capacity(4 + 24 * answers.len());
@@ -222,7 +250,7 @@ pub fn decode_barriers(payload: &Bytes) -> Result<Vec<Option<BarrierAnswer>>, De
 fn put_barrier(out: &mut Encoder, answer: &BarrierAnswer) {
     match answer {
         Ok(barrier) => {
-            out.put_u8(DONE);
+            out.put_u8(if barrier.leased { LEASED } else { DONE });
             out.put_log_id(barrier.log_id);
             out.put_varint(barrier.clock_ms);
         }
@@ -234,9 +262,12 @@ fn put_barrier(out: &mut Encoder, answer: &BarrierAnswer) {
 }
 
 fn barrier(input: &mut Decoder<'_>) -> Result<Option<BarrierAnswer>, DecodeError> {
-    let error = input.error("a barrier (0), a leader (1), or neither (3)");
+    let error = input.error("a barrier (0, 4), a leader (1), or neither (3)");
     Ok(match input.u8()? {
-        DONE => Some(Ok(Barrier { log_id: input.log_id()?, clock_ms: input.varint()? })),
+        tag @ (DONE | LEASED) => {
+            let (log_id, clock_ms) = (input.log_id()?, input.varint()?);
+            Some(Ok(Barrier { log_id, clock_ms, leased: tag == LEASED }))
+        }
         NOT_APPLIED => Some(Err(decode_name(input)?)),
         ASK_ALONE => None,
         _ => return Err(error),
@@ -260,8 +291,13 @@ mod tests {
         for end in 0..bytes.len() {
             assert!(decode_outcomes(&bytes.slice(..end)).is_err());
         }
-        let barrier = Barrier { log_id: LogId { term: 3, index: 90 }, clock_ms: 12 };
-        for answer in [Ok(barrier), Err(None), Err(Some("n2".to_owned()))] {
+        let barrier = Barrier { log_id: LogId { term: 3, index: 90 }, clock_ms: 12, leased: false };
+        for answer in [
+            Ok(barrier),
+            Ok(Barrier { leased: true, ..barrier }),
+            Err(None),
+            Err(Some("n2".to_owned())),
+        ] {
             assert_eq!(decode_barrier(&encode_barrier(&answer)).unwrap(), answer);
         }
         let several = vec![Some(Ok(barrier)), None, Some(Err(None)), Some(Err(Some("n2".into())))];

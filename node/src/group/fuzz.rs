@@ -305,8 +305,9 @@ fn commands() -> Vec<Target> {
     outcomes.push(exec::Outcome::NotApplied { leader: Some("east-n1".into()) });
     outcomes.push(exec::Outcome::NotApplied { leader: None });
     outcomes.push(exec::Outcome::Unknown);
-    let barrier = Barrier { log_id: AT, clock_ms: 300 };
-    let barriers = vec![Ok(barrier), Err(None), Err(Some("n2".to_owned()))];
+    let barrier = Barrier { log_id: AT, clock_ms: 300, leased: false };
+    let leased = Barrier { leased: true, ..barrier };
+    let barriers = vec![Ok(barrier), Ok(leased), Err(None), Err(Some("n2".to_owned()))];
     let several = barriers.iter().cloned().map(Some).chain([None]).collect::<Vec<_>>();
     vec![
         Target::new("exec request", vec![exec], ExecRequest::decode, ExecRequest::encode),
@@ -327,6 +328,12 @@ fn commands() -> Vec<Target> {
             vec![vec![GROUP], vec![GROUP; 3]],
             exec::decode_barriers_request,
             |groups| exec::encode_barriers_request(groups),
+        ),
+        Target::new(
+            "leases request",
+            vec![(vec![GROUP; 3], crate::raft::READ_LEASE_MAX)],
+            exec::decode_leases_request,
+            |(groups, length)| exec::encode_leases_request(groups, *length),
         ),
         Target::new("barriers answer", vec![several], exec::decode_barriers, |answers| {
             exec::encode_barriers(answers)

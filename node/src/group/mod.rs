@@ -2,7 +2,7 @@
 //! and read.
 //!
 //! [`Group`] is the handle that the router, the RPC service and maintenance use. Everything that
-//! writes goes through its evaluator's queue; everything that reads waits for a [`Barrier`] first.
+//! writes goes through its evaluator's queue; everything that reads waits for a [`exec::Barrier`] first.
 
 pub mod cursor;
 
@@ -66,6 +66,8 @@ pub mod handover;
 
 mod apply;
 
+mod barrier;
+
 mod read;
 
 pub(crate) mod fuzz;
@@ -80,7 +82,7 @@ use crate::engine::rows::TabletRows;
 use crate::engine::view::{Overlay, Rows, View};
 use crate::eval::ScanMarks;
 use crate::group::evaluator::Evaluator;
-use crate::group::exec::{Barrier, BarrierAnswer, Outcome};
+use crate::group::exec::Outcome;
 use crate::group::handover::{ANSWER_MAX, HandOver};
 use crate::group::live::LiveSet;
 use crate::group::queue::Queued;
@@ -100,17 +102,11 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Work that waits for a group's evaluator, at most: one batch of each of many connections.
 pub const WORK_QUEUE_MAX: usize = 4096;
-/// So long a read waits at a replica that does not lead; then the leader answers it.
-const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
-/// Then for so long none waits there.
-const CATCH_UP_PAUSE: Duration = Duration::from_secs(1);
-/// How long a replica waits for its state to reach a barrier before it gives the read back.
-const APPLY_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What everything inside a group needs to know of it.
 pub struct GroupContext {
@@ -389,93 +385,5 @@ impl Group {
         let status = self.raft.status();
         let node = status.leader.map(|(_, member)| member.name);
         Answer::NotLeader(LeaderIs { node, term: status.term })
-    }
-
-    /// The barrier that a linearizable read anywhere must wait for, and that is applied here. Leader
-    /// only; the error names the leader, if one is known.
-    pub async fn barrier(&self) -> BarrierAnswer {
-        let index = match self.raft.leased_index() {
-            Some(index) => index,
-            None => match self.raft.read_index().await {
-                Ok(log_id) => log_id.index,
-                Err(not) => return Err(not.leader.map(|(_, member)| member.name)),
-            },
-        };
-        self.wait_applied(index).await.map_err(|_| None)?;
-        Ok(self.barrier_behind(self.applied()))
-    }
-
-    /// The barrier for a read of another replica, if it can be told at once: by the lease. It need not
-    /// be applied here yet.
-    pub fn barrier_now(&self) -> Option<BarrierAnswer> {
-        let Some(index) = self.raft.leased_index() else {
-            // A majority is asked, unless another replica leads.
-            let leader = self.status.borrow().leader.clone();
-            let (_, other) = leader.filter(|(replica, _)| *replica != self.replica)?;
-            return Some(Err(Some(other.name)));
-        };
-        let mut barrier = self.barrier_behind(self.applied());
-        if barrier.log_id.index < index {
-            // Applied is its term's first entry at least, since there is a lease.
-            barrier.log_id.index = index;
-        }
-        self.raft.hasten(barrier.log_id.index);
-        Some(Ok(barrier))
-    }
-
-    /// The barrier for a read of another replica: behind a tick at `at_ms`, unless that is 0.
-    pub async fn barrier_elsewhere(&self, at_ms: u64) -> BarrierAnswer {
-        let barrier = if at_ms == 0 { self.barrier().await } else { self.tick(at_ms).await }?;
-        self.raft.hasten(barrier.log_id.index);
-        Ok(barrier)
-    }
-
-    fn barrier_behind(&self, applied: AppliedState) -> Barrier {
-        let wall_ms = self.skew.lock().limited_ms(crate::clock::wall_ms(), Instant::now());
-        Barrier { log_id: applied.log_id, clock_ms: applied.clock.ms().max(wall_ms) }
-    }
-
-    /// Commits a stamp at or above `at_ms`, and answers as a barrier behind it.
-    pub async fn tick(&self, at_ms: u64) -> Result<Barrier, Option<String>> {
-        let (answer, verdict) = oneshot::channel();
-        if self.work.send(Work::Tick { at_ms, answer }.into()).await.is_err() {
-            return Err(None);
-        }
-        match verdict.await {
-            Ok(Verdict::Applied(log_id)) => {
-                let clock_ms = self.applied().clock.ms().max(at_ms);
-                Ok(Barrier { log_id, clock_ms })
-            }
-            _ => Err(self.leader()),
-        }
-    }
-
-    /// Whether this replica has applied the entry at `index`, or does within moments. Where that took too long a
-    /// moment ago it is not waited for: it may be sent its data, or be far behind.
-    pub async fn catches_up(&self, index: u64) -> bool {
-        let reached = self.applied().log_id.index >= index;
-        if reached || self.lags_until.lock().is_some_and(|until| Instant::now() < until) {
-            return reached;
-        }
-        let caught_up = self.reaches(index, CATCH_UP_WAIT).await;
-        if !caught_up {
-            *self.lags_until.lock() = Some(Instant::now() + CATCH_UP_PAUSE);
-        }
-        caught_up
-    }
-
-    /// Waits until this replica has applied the entry at `index`.
-    pub async fn wait_applied(&self, index: u64) -> Result<(), ReadError> {
-        self.reaches(index, APPLY_DEADLINE).await.then_some(()).ok_or(ReadError::Behind)
-    }
-
-    /// Whether this replica has applied the entry at `index`, or does so `within` this time.
-    async fn reaches(&self, index: u64, within: Duration) -> bool {
-        if self.applied().log_id.index >= index {
-            return true;
-        }
-        let mut applied = self.applied.clone();
-        let reached = applied.wait_for(|state| state.log_id.index >= index);
-        matches!(tokio::time::timeout(within, reached).await, Ok(Ok(_)))
     }
 }

@@ -5,7 +5,7 @@
 //! is due by that clock and has not passed in applied state is answered only after a tick: the
 //! next leader's clock may be slower, and a key must not come back.
 
-use crate::command::{Command, Family};
+use crate::command::{Command, Family, Id};
 use crate::engine::rows::{TabletRows, read_consistently};
 use crate::engine::view::{Overlay, Rows, View};
 use crate::eval::{self, Txn};
@@ -60,6 +60,16 @@ impl Group {
     ) -> Result<Vec<Reply>, ReadError> {
         self.wait_applied(barrier.log_id.index).await?;
         self.read_applied(commands, barrier.clock_ms)
+    }
+
+    /// As [`Group::read`] at once, by the barrier of a read lease, whose clock is ahead of the leader's. None if that
+    /// could be told from a reply, since a key is due by it or a command says how much time is left; or if it fails.
+    pub fn read_leased(&self, commands: &[Command], barrier: Barrier) -> Option<Vec<Reply>> {
+        let tells_time = |command: &Command| matches!(command.spec.id, Id::Ttl | Id::Pttl);
+        if self.applied().log_id.index < barrier.log_id.index || commands.iter().any(tells_time) {
+            return None;
+        }
+        self.read_applied(commands, barrier.clock_ms).ok()
     }
 
     /// Whether this replica votes and does not lead, and its state is young enough for those who allow for some

@@ -1,5 +1,6 @@
 //! The types that the Raft library is built over, and its settings.
 
+use super::grants::Hold;
 use super::types::{Completion, Member, Outcome, Settings, Verdict};
 use bytes::Bytes;
 use flotilla_topology::ids::ReplicaId;
@@ -68,11 +69,17 @@ pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<C>;
 pub(super) struct Answer<T> {
     tag: u64,
     queue: Option<mpsc::UnboundedSender<(u64, Option<T>)>>,
+    /// No read lease is granted before the entry is applied here.
+    _hold: Hold,
 }
 
 impl<T> Answer<T> {
-    pub(super) fn new(tag: u64, queue: mpsc::UnboundedSender<(u64, Option<T>)>) -> Answer<T> {
-        Answer { tag, queue: Some(queue) }
+    pub(super) fn new(
+        tag: u64,
+        queue: mpsc::UnboundedSender<(u64, Option<T>)>,
+        hold: Hold,
+    ) -> Answer<T> {
+        Answer { tag, queue: Some(queue), _hold: hold }
     }
 }
 

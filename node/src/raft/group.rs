@@ -4,6 +4,7 @@ use super::adapter::{Machine, Progress};
 use super::config::{Answer, AnswerSender, C, Completions, Payload};
 use super::convert;
 use super::freshness::Freshness;
+use super::grants::Grants;
 use super::machine::StateMachine;
 use super::news::Told;
 use super::parking::Parking;
@@ -59,6 +60,7 @@ struct Inner {
     status: watch::Receiver<RaftStatus>,
     /// The term in which this replica has handed its leadership over; 0 for none.
     handed_over: AtomicU64,
+    grants: Grants,
     told: Told,
     transfers: Transfers,
     parking: Arc<Parking>,
@@ -110,17 +112,18 @@ impl RaftGroup {
         }
     }
 
-    /// Proposes an entry that was evaluated in `term`. Returns when it is queued; what becomes of
+    /// Proposes an entry that was evaluated in `term`. Returns when it is queued, after any read lease; what becomes of
     /// it comes out of [`Completions`] under `tag`. To be called from one task, which must not
     /// drop the future half way: the order of calls is the order in the log.
     pub async fn propose(&self, bytes: Bytes, term: u64, tag: u64) -> Result<(), Stopped> {
         if self.inner.parking.note_use() {
             self.rise().await;
         }
+        let hold = self.inner.grants.hold().await;
         self.inner
             .raft
             .write(Payload(bytes))
-            .responder(Answer::new(tag, self.inner.answers.clone()))
+            .responder(Answer::new(tag, self.inner.answers.clone(), hold))
             .with_leader(term)
             .await
             .map_err(|fatal| stopped(&fatal))
@@ -167,9 +170,19 @@ impl RaftGroup {
         if self.inner.parking.note_use() && self.inner.parking.is_parked() {
             return None;
         }
-        let term = self.inner.reader.leads_since(Moment::now().before(PROMISE))?;
-        let may = self.inner.reader.has_begun(term) && !self.has_handed_over(term);
-        may.then(|| self.inner.told.index())
+        self.leads_until(Moment::now()).then(|| self.inner.told.index())
+    }
+
+    /// Whether another replica is granted a read lease (see `grants`): all that was written is applied here, and
+    /// nothing more will be for `length` from now on, [`READ_LEASE_MAX`](super::READ_LEASE_MAX) at most.
+    pub fn grant_read_lease(&self, length: Duration) -> bool {
+        let now = Moment::now();
+        self.inner.grants.grant(length, now, || self.leads_until(now.after(length)))
+    }
+
+    fn leads_until(&self, end: Moment) -> bool {
+        let term = self.inner.reader.leads_since(end.before(PROMISE));
+        term.is_some_and(|term| self.inner.reader.has_begun(term) && !self.has_handed_over(term))
     }
 
     /// Leader only: another replica waits until it knows that `index` is committed. Without this it hears so
@@ -293,7 +306,11 @@ impl RaftGroup {
             self.rise().await;
         }
         let (raft, runtime) = (self.inner.raft.clone(), &self.inner.runtime);
-        let changed = runtime.spawn(async move { raft.change_membership(changes, false).await });
+        let hold = self.inner.grants.hold().await;
+        let changed = runtime.spawn(async move {
+            let _hold = hold;
+            raft.change_membership(changes, false).await
+        });
         let Ok(changed) = tokio::time::timeout(CHANGE_WAIT, changed).await else {
             let why = format!("not committed within {CHANGE_WAIT:?}, it goes on");
             return Err(ChangeError::Refused(why));
@@ -316,6 +333,7 @@ impl RaftGroup {
         if self.inner.parking.note_use() {
             self.rise().await;
         }
+        let _hold = self.inner.grants.hold().await;
         // Read after the group has risen: it may have got another leader meanwhile, or be in a later term.
         let status = self.status();
         if status.role != RaftRole::Leader {

@@ -16,6 +16,7 @@ mod config;
 mod convert;
 mod freshness;
 pub(crate) mod fuzz;
+mod grants;
 mod group;
 mod herd;
 mod machine;
@@ -39,12 +40,14 @@ mod wire;
 mod tests;
 
 pub use config::Completions;
+pub use grants::READ_LEASE_MAX;
 pub use group::{RaftGroup, Start, StartError};
 pub use machine::{
     CHUNK_BYTES_MAX, SnapshotCut, SnapshotReceiver, SnapshotSink, SnapshotSource, StateMachine,
 };
 pub use pace::Pace;
 pub use peer::{Network, Peer};
+pub(crate) use promises::Moment;
 pub use purge::Lags;
 pub use registry::RaftGroups;
 pub use types::{

@@ -20,10 +20,10 @@ pub(super) const PROMISE: Duration = Duration::from_millis(Timing::NEAR.election
 
 /// Time since the machine was started, with that in which it slept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Moment(Duration);
+pub(crate) struct Moment(Duration);
 
 impl Moment {
-    pub(super) fn now() -> Moment {
+    pub(crate) fn now() -> Moment {
         // It is never before 0.
         Moment(clock_gettime(ClockId::Boottime).try_into().unwrap_or_default())
     }
@@ -31,6 +31,15 @@ impl Moment {
     /// So long before; the start of the machine if that was later.
     pub(super) fn before(self, by: Duration) -> Moment {
         Moment(self.0.saturating_sub(by))
+    }
+
+    pub(crate) fn after(self, by: Duration) -> Moment {
+        Moment(self.0.saturating_add(by))
+    }
+
+    /// Zero if `earlier` is not.
+    pub(super) fn since(self, earlier: Moment) -> Duration {
+        self.0.saturating_sub(earlier.0)
     }
 }
 

@@ -10,6 +10,7 @@ use super::adapter::Machine;
 use super::config::C;
 use super::convert;
 use super::freshness::Freshness;
+use super::grants::Grants;
 use super::machine::SnapshotReceiver;
 use super::parking::{Ballot, Parking};
 use super::recv_snapshot::{self, Part};
@@ -57,18 +58,25 @@ pub(super) struct Door {
 pub(super) struct Gate {
     settings: Settings,
     parking: Arc<Parking>,
+    grants: Grants,
     /// Until then it gives no votes.
     silent_until: Instant,
 }
 
 impl Gate {
-    /// Gives no votes for `silence`, and none against a leader whose group is parked.
+    /// Gives no votes for `silence`, none against a leader whose group is parked, and none during its read leases.
     pub(super) fn new(
         settings: Settings,
         parking: Arc<Parking>,
+        grants: Grants,
         silence: Option<Duration>,
     ) -> Gate {
-        Gate { settings, parking, silent_until: Instant::now() + silence.unwrap_or_default() }
+        Gate {
+            settings,
+            parking,
+            grants,
+            silent_until: Instant::now() + silence.unwrap_or_default(),
+        }
     }
 }
 
@@ -141,9 +149,13 @@ impl Door {
                 if let Some(reason) = self.refusal(address.from, request.leadership_transfer) {
                     return Err((reply, reason.to_owned()));
                 }
+                let grants = self.gate.grants.clone();
                 self.runtime.spawn(async move {
                     let response = match kind {
-                        kinds::RAFT_VOTE => raft.vote(request).await,
+                        kinds::RAFT_VOTE => {
+                            let _hold = grants.hold().await;
+                            raft.vote(request).await
+                        }
                         _ => raft.pre_vote(request).await,
                     };
                     reply.send(response.map(|r| wire::encode_vote_answer(&r)).map_err(refused));
@@ -170,7 +182,7 @@ impl Door {
 
     /// Why a vote is refused before the library hears of it. Refusing one is always safe.
     fn refusal(&self, from: ReplicaId, transfer: bool) -> Option<&'static str> {
-        let Gate { settings, parking, silent_until } = &self.gate;
+        let Gate { settings, parking, silent_until, .. } = &self.gate;
         if transfer {
             parking.hear();
             return None;

@@ -5,10 +5,14 @@
 //! one after it, whatever their groups. It asks for what the node can tell at once. Of a group that has
 //! no lease just then a majority must be asked, which others need not wait for: such a group is asked
 //! for alone, again one request at a time.
+//!
+//! A barrier may come with a read lease (`leases`), which is renewed for as long as it is used.
 
-use crate::group::exec::{self, BARRIERS_MAX, BarrierAnswer};
+use crate::group::exec::{self, BARRIERS_MAX, Barrier, BarrierAnswer};
+use crate::raft::Moment;
 use crate::router::Places;
-use crate::transport::{Class, kinds};
+use crate::router::leases::Leases;
+use crate::transport::{Class, RpcError, RpcRefused, kinds};
 use bytes::Bytes;
 use flotilla_topology::ids::{GroupId, Role};
 use parking_lot::Mutex;
@@ -21,6 +25,8 @@ use tokio::sync::oneshot;
 
 /// A leader that does not answer a barrier within this is asked again, or another one is.
 const BARRIER_DEADLINE: Duration = Duration::from_secs(1);
+/// Leases are renewed so many times in their length: timers and answers may be late.
+const RENEWALS: u32 = 3;
 
 type Waiters = Vec<oneshot::Sender<BarrierAnswer>>;
 
@@ -36,19 +42,28 @@ struct Shared {
     waiting: Mutex<HashMap<String, BTreeMap<GroupId, Waiters>>>,
     /// The same of groups that are asked for alone.
     alone: Mutex<HashMap<(GroupId, String), Waiters>>,
+    /// Of the leases that are asked for; zero for none.
+    lease_length: Duration,
+    /// [`renew`] runs while there are any.
+    leases: Mutex<Leases>,
 }
 
 impl Barriers {
-    /// None under way.
-    pub fn new(places: Arc<Places>) -> Barriers {
-        let (waiting, alone) = (Mutex::default(), Mutex::default());
-        Barriers { shared: Arc::new(Shared { places, waiting, alone }) }
+    /// None under way. It asks for leases of this length, unless that is zero.
+    pub fn new(places: Arc<Places>, lease_length: Duration) -> Barriers {
+        let (waiting, alone, leases) = Default::default();
+        Barriers { shared: Arc::new(Shared { places, waiting, alone, lease_length, leases }) }
+    }
+
+    /// The barrier of a lease that holds now. Its clock is ahead: see [`Leases::barrier`].
+    pub(super) fn leased(&self, group: GroupId) -> Option<Barrier> {
+        self.shared.leases.lock().barrier(group, Moment::now())
     }
 
     /// A barrier of `group` from `node`, asked for after this call began.
     pub async fn from(&self, group: GroupId, node: &str) -> BarrierAnswer {
         let (tell, answer) = oneshot::channel();
-        self.shared.join(group, node, tell);
+        self.shared.join(group, node, Some(tell));
         answer.await.unwrap_or(Err(None))
     }
 
@@ -63,14 +78,27 @@ async fn serve(shared: Arc<Shared>, node: String) {
     let some = |groups: &mut BTreeMap<_, _>| (!groups.is_empty()).then(|| take_some(groups));
     while let Some(mut groups) = next(&shared.waiting, &node, some) {
         let asked: Vec<GroupId> = groups.keys().copied().collect();
+        let left = Moment::now();
         let answers = shared.ask_for(&asked, &node).await;
         for (group, answer) in asked.into_iter().zip(answers) {
             let waiters = groups.remove(&group).unwrap_or_default();
+            if let Some(Ok(barrier @ Barrier { leased: true, .. })) = answer {
+                shared.keep_lease(group, &node, barrier, left);
+            }
             match answer {
                 Some(answer) => tell(waiters, &answer),
                 None => shared.ask_alone(group, &node, waiters),
             }
         }
+    }
+}
+
+/// Renews the leases that are used, those of one leader together, until none is left.
+async fn renew(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(shared.lease_length / RENEWALS).await;
+        let Some(used) = shared.leases.lock().renewals(Moment::now()) else { return };
+        used.into_iter().for_each(|(group, node)| shared.join(group, &node, None));
     }
 }
 
@@ -107,19 +135,44 @@ fn tell(waiters: Waiters, answer: &BarrierAnswer) {
 
 impl Shared {
     /// Joins the next request to a node, and begins it if none is under way.
-    fn join(self: &Arc<Shared>, group: GroupId, node: &str, tell: oneshot::Sender<BarrierAnswer>) {
+    fn join(
+        self: &Arc<Shared>,
+        group: GroupId,
+        node: &str,
+        tell: Option<oneshot::Sender<BarrierAnswer>>,
+    ) {
         let mut waiting = self.waiting.lock();
         if let Some(groups) = waiting.get_mut(node) {
-            return groups.entry(group).or_default().push(tell);
+            return groups.entry(group).or_default().extend(tell);
         }
-        waiting.insert(node.to_owned(), BTreeMap::from([(group, vec![tell])]));
+        waiting.insert(node.to_owned(), BTreeMap::from([(group, Vec::from_iter(tell))]));
         tokio::spawn(serve(self.clone(), node.to_owned()));
+    }
+
+    fn keep_lease(self: &Arc<Shared>, group: GroupId, node: &str, barrier: Barrier, asked: Moment) {
+        metrics::counter!("flotilla_read_leases_total").increment(1);
+        let mut leases = self.leases.lock();
+        if leases.is_empty() {
+            tokio::spawn(renew(self.clone()));
+        }
+        leases.keep(group, node, barrier, asked, self.lease_length);
+    }
+
+    /// Asks with leases, unless they are not wanted or the node is older than they are.
+    async fn call_for(&self, groups: &[GroupId], node: &str) -> Result<Bytes, RpcError> {
+        if !self.lease_length.is_zero() {
+            let payload = exec::encode_leases_request(groups, self.lease_length);
+            match self.call(node, kinds::READ_LEASES, payload).await {
+                Err(RpcError::Refused(refused)) if refused.code == RpcRefused::UNKNOWN_KIND => {}
+                answer => return answer,
+            }
+        }
+        self.call(node, kinds::READ_INDEXES, exec::encode_barriers_request(groups)).await
     }
 
     /// One answer for each group; none where it must be asked for alone.
     async fn ask_for(&self, groups: &[GroupId], node: &str) -> Vec<Option<BarrierAnswer>> {
-        let payload = exec::encode_barriers_request(groups);
-        let answers = self.call(node, kinds::READ_INDEXES, payload).await;
+        let answers = self.call_for(groups, node).await.ok();
         let answers = answers.and_then(|answer| exec::decode_barriers(&answer).ok());
         let answers = answers.filter(|answers| answers.len() == groups.len());
         answers.unwrap_or_else(|| vec![Some(Err(None)); groups.len()])
@@ -145,13 +198,14 @@ impl Shared {
     async fn ask(&self, group: GroupId, node: &str, tick_ms: u64) -> BarrierAnswer {
         let kind = if tick_ms == 0 { kinds::READ_INDEX } else { kinds::TICK };
         let payload = exec::encode_barrier_request(group, tick_ms);
-        let answer = self.call(node, kind, payload).await.ok_or(None)?;
+        let answer = self.call(node, kind, payload).await.map_err(|_| None)?;
         exec::decode_barrier(&answer).unwrap_or(Err(None))
     }
 
-    async fn call(&self, node: &str, kind: u16, payload: Bytes) -> Option<Bytes> {
-        let client = self.places.client(Role::Node, node)?;
-        client.call(Class::Forward, kind, payload, BARRIER_DEADLINE).await.ok()
+    async fn call(&self, node: &str, kind: u16, payload: Bytes) -> Result<Bytes, RpcError> {
+        let unknown = || RpcError::Unreachable("the map has no such node".into());
+        let client = self.places.client(Role::Node, node).ok_or_else(unknown)?;
+        client.call(Class::Forward, kind, payload, BARRIER_DEADLINE).await
     }
 }
 

@@ -177,6 +177,10 @@ impl Router {
 
     async fn read_at_replica(&self, local: &Group, leader: &str, commands: &[Command]) -> Tried {
         let group = local.context.group;
+        let leased = self.barriers.leased(group);
+        if let Some(replies) = leased.and_then(|barrier| local.read_leased(commands, barrier)) {
+            return done(replies);
+        }
         let mut barrier: Barrier = match self.barriers.from(group, leader).await {
             Ok(barrier) => barrier,
             Err(hint) => return Tried::Elsewhere(hint),

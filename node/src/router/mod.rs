@@ -19,6 +19,7 @@ mod count;
 mod exec;
 mod keyspace;
 mod leaders;
+mod leases;
 mod places;
 mod split;
 #[cfg(test)]
@@ -99,7 +100,7 @@ impl Router {
     /// A router over the groups and nodes of `places`.
     pub fn new(places: Arc<Places>, config: &Config) -> Arc<Router> {
         let (limits, settings) = (config.limits.clone(), config.settings());
-        let barriers = Barriers::new(places.clone());
+        let barriers = Barriers::new(places.clone(), config.read_lease());
         let leaders = Leaders::new(places.clone());
         let wave_wait = Duration::from_millis(config.wave_wait_ms());
         let waves = Waves::new(leaders.clone(), places.workers.clone(), wave_wait);

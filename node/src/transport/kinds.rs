@@ -26,6 +26,8 @@ pub const READ_INDEX: u16 = 21;
 pub const TICK: u16 = 22;
 /// Ask a node for read indexes and group clocks of several groups that it leads.
 pub const READ_INDEXES: u16 = 25;
+/// The same, with read leases where they are granted.
+pub const READ_LEASES: u16 = 26;
 /// Ask the leader to watch keys, or to carry out a transaction.
 pub const ASK: u16 = 23;
 /// Ask the leader to tell when a key is there.

@@ -5,6 +5,7 @@ use crate::log::Log;
 use crate::raft::adapter::Machine;
 use crate::raft::config::{self, Completions};
 use crate::raft::freshness::Freshness;
+use crate::raft::grants::Grants;
 use crate::raft::machine::StateMachine;
 use crate::raft::network::Links;
 use crate::raft::news::Told;
@@ -80,7 +81,7 @@ pub(super) async fn start<L: Log>(
         .await
         .map_err(|error| storage_error(error.to_string()))?;
     let (told, promises) = (Told::default(), Promises::default());
-    let transfers = Transfers::default();
+    let (transfers, grants) = (Transfers::default(), Grants::default());
     let links = Links {
         group,
         me,
@@ -98,7 +99,7 @@ pub(super) async fn start<L: Log>(
     let ticks = raft.clone();
     let parking = Arc::new(Parking::new(move |runs| ticks.runtime_config().tick(runs)));
     let freshness = Arc::new(Freshness::new(reader.clone(), settings.lease()));
-    let gate = Gate::new(settings.clone(), parking.clone(), silence);
+    let gate = Gate::new(settings.clone(), parking.clone(), grants.clone(), silence);
     let inward = (receiver, freshness.clone());
     let door = Door::new(group, me, raft.clone(), inward, runtime.clone(), gate);
     if let Some(silence) = silence {
@@ -108,7 +109,6 @@ pub(super) async fn start<L: Log>(
             raft.runtime_config().elect(true);
         });
     }
-    let handed_over = AtomicU64::new(0);
     let inner = Inner {
         group,
         me,
@@ -119,7 +119,8 @@ pub(super) async fn start<L: Log>(
         answers,
         reader,
         status,
-        handed_over,
+        handed_over: AtomicU64::new(0),
+        grants,
         told,
         transfers,
         parking,

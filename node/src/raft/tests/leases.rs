@@ -1,8 +1,12 @@
 //! Who may answer reads alone, and how old a state may be taken to be.
 
-use super::harness::{Book, Cluster, id, payload, until};
-use crate::raft::{Member, Settings};
+use super::harness::{Book, Cluster, id, member, payload, until};
+use crate::raft::config::Vote;
+use crate::raft::wire::{Address, encode_vote_request};
+use crate::raft::{Member, READ_LEASE_MAX, RaftGroup, Settings};
+use crate::transport::{Class, kinds};
 use flotilla_topology::ids::ReplicaId;
+use openraft::raft::VoteRequest;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -92,4 +96,61 @@ async fn who_hears_only_a_leader_that_lost_its_majority_gets_older() {
     cluster.net.heal();
     cluster.settle(new, &[learner]).await;
     until("it is up to date again", || young(&cluster)).await;
+}
+
+/// Asks until a read lease is granted; it lasts until then at least.
+async fn read_lease(leader: &RaftGroup) -> Instant {
+    let mut asked = Instant::now();
+    until("a read lease is granted", || {
+        asked = Instant::now();
+        leader.leased_index().is_some() && leader.grant_read_lease(READ_LEASE_MAX)
+    })
+    .await;
+    asked + READ_LEASE_MAX
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_changes_of_members_and_transfers_wait_for_a_read_lease() {
+    let mut cluster = Cluster::of_three_in_memory().await;
+    let leader = cluster.leader().await;
+    let raft = cluster.raft(leader).clone();
+    let end = read_lease(&raft).await;
+    cluster.write(leader, 0..1).await;
+    assert!(Instant::now() >= end, "written");
+    let end = read_lease(&raft).await;
+    raft.set_learners(&BTreeMap::from([(id(9), Member::syncer("s1"))])).await.unwrap();
+    assert!(Instant::now() >= end, "changed");
+    let next = cluster.follower_with_all(leader).await;
+    let end = read_lease(&raft).await;
+    raft.transfer_leader(next).await.unwrap();
+    assert!(Instant::now() >= end, "handed over");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vote_waits_for_a_read_lease() {
+    let cluster = Cluster::of_three_in_memory().await;
+    let leader = cluster.leader().await;
+    let (raft, from) = (cluster.raft(leader), others(leader)[0]);
+    let vote = VoteRequest::new(Vote::new(raft.status().term + 1, from.0), None);
+    let vote = encode_vote_request(&Address { group: raft.group(), from, to: leader }, &vote);
+    let peer = cluster.raft(from).peer(leader, &member(leader)).unwrap();
+    let end = read_lease(raft).await;
+    peer.call(Class::Control, kinds::RAFT_VOTE, vote, Duration::from_secs(10)).await.unwrap();
+    assert!(Instant::now() >= end);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_cut_off_grants_no_read_lease_that_outlasts_its_own() {
+    let cluster = Cluster::of_three_in_memory().await;
+    let leader = cluster.leader().await;
+    let raft = cluster.raft(leader);
+    read_lease(raft).await;
+    cluster.net.isolate(leader, &others(leader));
+    let promised = Instant::now() + Settings::default().lease();
+    until("its own has ended", || {
+        let end = Instant::now() + READ_LEASE_MAX;
+        assert!(!raft.grant_read_lease(READ_LEASE_MAX) || end <= promised);
+        Instant::now() > promised
+    })
+    .await;
 }

@@ -1,0 +1,50 @@
+//! Nodes that answer reads by a lease, without asking the leader, never answer anything old.
+
+use crate::harness::{Demo, Redis, alone, eventually, metric};
+
+const ROUNDS: u32 = 10;
+
+/// Reads `value` at every node in turn, until one of them has got a new lease.
+fn read_until_leased(demo: &Demo, doors: &mut [Redis], value: &str) {
+    let cluster = demo.cluster("east");
+    let of = |node: usize| metric(&cluster["nodes"][node], "flotilla_read_leases_total");
+    let leases = || (0..3).flat_map(of).sum::<f64>();
+    std::thread::scope(|scope| {
+        let watcher = scope.spawn(|| {
+            let before = leases();
+            let more = || (leases() > before).then_some(()).ok_or(format!("{before} so far"));
+            eventually("a lease is granted", more);
+        });
+        while !watcher.is_finished() {
+            doors.iter_mut().for_each(|door| assert_eq!(door.call(&["GET", "key"]), value));
+        }
+    });
+}
+
+#[test]
+fn a_write_is_read_at_once_at_nodes_that_held_a_lease() {
+    let _alone = alone();
+    let demo = Demo::start(&["--datacenters", "east"]);
+    let mut doors: Vec<Redis> = (0..3).map(|node| demo.redis("east", node)).collect();
+    assert_eq!(doors[0].call(&["CONFIG", "GET", "read-lease-ms"]), "read-lease-ms 5");
+    for round in 0..ROUNDS {
+        let (value, door) = (round.to_string(), &mut doors[round as usize % 3]);
+        eventually("a write is acknowledged", || door.try_call(&["SET", "key", &value]));
+        read_until_leased(&demo, &mut doors, &value);
+    }
+    // Nor does a key end sooner or later than it should, though a lease's clock is not the leader's.
+    let now = flotilla_node::clock::wall_ms;
+    for door in &mut doors {
+        let end = now() + 500;
+        door.call(&["SET", "key", "there", "PXAT", &end.to_string()]);
+        let mut asked = now();
+        while door.call(&["GET", "key"]) == "there" {
+            assert!(asked <= end, "it is there {} ms after its end", asked - end);
+            let left: i64 = door.call(&["PTTL", "key"]).parse().expect("a number");
+            asked = now();
+            assert!(asked + left.max(0).unsigned_abs() >= end, "{left} ms are too few");
+        }
+        assert!(now() >= end, "it ended early");
+    }
+    demo.stop();
+}

@@ -1,0 +1,83 @@
+//! Read leases that this node holds of groups that others lead: barriers that serve later reads, too.
+//!
+//! A lease counts from before it was asked for, so it ends here before it does at its leader.
+
+use crate::group::exec::Barrier;
+use crate::raft::Moment;
+use flotilla_topology::ids::GroupId;
+use std::collections::HashMap;
+use std::time::Duration;
+
+/// One part in so many of a lease is not used: the leader's clock may run that much faster than ours.
+const DRIFT_PARTS: u32 = 10;
+
+struct Lease {
+    barrier: Barrier,
+    leader: String,
+    until: Moment,
+    /// Whether its group was read since the last renewal.
+    used: bool,
+}
+
+/// At most one of each group.
+#[derive(Default)]
+pub(super) struct Leases(HashMap<GroupId, Lease>);
+
+impl Leases {
+    /// Keeps one of this `length` that was `asked` for at that moment.
+    pub(super) fn keep(
+        &mut self,
+        group: GroupId,
+        leader: &str,
+        mut barrier: Barrier,
+        asked: Moment,
+        length: Duration,
+    ) {
+        barrier.clock_ms = barrier.clock_ms.saturating_add(length.as_millis() as u64);
+        let until = asked.after(length - length / DRIFT_PARTS);
+        self.0.insert(group, Lease { barrier, leader: leader.to_owned(), until, used: false });
+    }
+
+    /// The barrier for a read that began before `now`. Its clock is the leader's at the end of the lease: a key that
+    /// is not due by then is not now, and of one that is the leader must be asked.
+    pub(super) fn barrier(&mut self, group: GroupId, now: Moment) -> Option<Barrier> {
+        let lease = self.0.get_mut(&group).filter(|lease| now < lease.until)?;
+        lease.used = true;
+        Some(lease.barrier)
+    }
+
+    /// Forgets those that have ended and tells which to renew, and where; none if no lease is left.
+    pub(super) fn renewals(&mut self, now: Moment) -> Option<Vec<(GroupId, String)>> {
+        self.0.retain(|_, lease| now < lease.until);
+        let used = self.0.iter_mut().filter_map(|(group, lease)| {
+            std::mem::take(&mut lease.used).then(|| (*group, lease.leader.clone()))
+        });
+        Some(used.collect()).filter(|_| !self.is_empty())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::ids::LogId;
+
+    #[test]
+    fn a_lease_ends_early_goes_by_the_clock_of_its_end_and_is_renewed_if_used() {
+        let (mut leases, asked) = (Leases::default(), Moment::now());
+        let at = |ms| asked.after(Duration::from_millis(ms));
+        let barrier = Barrier { log_id: LogId { term: 1, index: 7 }, clock_ms: 500, leased: true };
+        for group in [1, 2].map(GroupId) {
+            leases.keep(group, "n2", barrier, asked, Duration::from_millis(10));
+        }
+        assert_eq!(leases.barrier(GroupId(1), at(8)), Some(Barrier { clock_ms: 510, ..barrier }));
+        assert_eq!(leases.barrier(GroupId(3), at(8)), None);
+        assert_eq!(leases.renewals(at(8)), Some(vec![(GroupId(1), "n2".to_owned())]));
+        assert_eq!(leases.renewals(at(8)), Some(Vec::new()));
+        assert_eq!(leases.barrier(GroupId(1), at(9)), None);
+        assert_eq!(leases.renewals(at(9)), None);
+    }
+}
