@@ -18,7 +18,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Duration;
 
 /// What memory, place and length of a direct write are multiples of: enough for disks with sectors of 4 KiB.
 const BLOCK: usize = 4096;
@@ -29,12 +30,25 @@ const DIRECT_BYTES_MAX: usize = 512 << 10;
 const AHEAD_BYTES: usize = 256 << 10;
 /// A larger write takes none along: too few others would gain by them.
 const SMALL_BYTES_MAX: usize = AHEAD_BYTES / 16;
+/// Between two files that are deleted. A disk that discards their blocks holds up syncs meanwhile, 0.6 ms for each MiB
+/// where it was measured, and all replicas drop what they kept for a returning one at the same moment.
+const DELETE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The log engine over these files.
 pub(super) type Engine = raft_engine::Engine<Files>;
 
 /// See the module.
-pub(super) struct Files;
+#[derive(Default)]
+pub(super) struct Files {
+    pauses: AtomicU32,
+}
+
+impl Files {
+    /// The next so many deletions pause first; 0 ends that.
+    pub(super) fn pace_deletions(&self, count: u32) {
+        self.pauses.store(count, Ordering::Relaxed);
+    }
+}
 
 /// One of them.
 pub(super) struct LogFile {
@@ -94,6 +108,10 @@ impl FileSystem for Files {
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
+        let fewer = |left: u32| left.checked_sub(1);
+        if self.pauses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok() {
+            std::thread::sleep(DELETE_PAUSE);
+        }
         std::fs::remove_file(path)
     }
 
@@ -271,8 +289,22 @@ mod tests {
     use proptest::prelude::*;
 
     fn new_file(dir: &tempfile::TempDir) -> (Arc<LogFile>, Appender) {
-        let file = Arc::new(Files.create(dir.path().join("log")).unwrap());
-        (file.clone(), Files.new_writer(file).unwrap())
+        let file = Arc::new(Files::default().create(dir.path().join("log")).unwrap());
+        (file.clone(), Files::default().new_writer(file).unwrap())
+    }
+
+    #[test]
+    fn so_many_deletions_pause_as_were_paced() {
+        let (dir, files) = (tempfile::tempdir().unwrap(), Files::default());
+        let began = std::time::Instant::now();
+        files.pace_deletions(2);
+        for left in [1, 0, 0] {
+            let (file, _) = new_file(&dir);
+            files.delete(&file.path).unwrap();
+            assert!(!file.path.exists());
+            assert_eq!(files.pauses.load(Ordering::Relaxed), left);
+        }
+        assert!(began.elapsed() >= 2 * DELETE_PAUSE);
     }
 
     proptest! {
@@ -298,7 +330,7 @@ mod tests {
                         out.truncate(len).unwrap();
                     }
                     3 => {
-                        out = Files.new_writer(file.clone()).unwrap();
+                        out = Files::default().new_writer(file.clone()).unwrap();
                         out.seek(SeekFrom::Start(wanted.len() as u64)).unwrap();
                     }
                     _ => {
@@ -314,7 +346,7 @@ mod tests {
                     }
                 }
                 let mut found = vec![1; len + 1];
-                let read = Files.new_reader(file.clone()).unwrap().read(&mut found).unwrap();
+                let read = Files::default().new_reader(file.clone()).unwrap().read(&mut found).unwrap();
                 prop_assert_eq!(read, len);
                 prop_assert!(found.starts_with(&wanted));
                 prop_assert!(found[wanted.len()..len].iter().all(|byte| *byte == 0));

@@ -23,6 +23,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// How often files that nobody needs are reclaimed.
 const RECLAIM_EVERY: Duration = Duration::from_secs(5);
+/// So many of them are deleted with pauses each time, 5 s in all; then it is more urgent to have the room.
+const PACED_DELETIONS_MAX: u32 = 50;
 
 /// The zeros of a new file are handed to the disk in pieces, with pauses: all of them at once would hold up
 /// every sync on that disk, half a minute after the start, when the kernel finds them.
@@ -40,6 +42,7 @@ const UNUSED: &str = "raftlog.reserved";
 /// The logs of all groups of this process. Dropping it writes and syncs what waits.
 pub struct LogStore {
     engine: Arc<Engine>,
+    files: Arc<Files>,
     shared: Arc<Shared>,
     groups: Arc<Mutex<HashMap<GroupId, GroupLog>>>,
     writer: Option<JoinHandle<()>>,
@@ -62,7 +65,8 @@ impl LogStore {
             false => prefill_as_it_is(dir, config).map_err(io_error)?,
         };
         let config = &LogConfig { prefill_bytes, ..config.clone() };
-        let engine = Engine::open_with_file_system(engine_config(dir, config), Arc::new(Files))
+        let files = Arc::<Files>::default();
+        let engine = Engine::open_with_file_system(engine_config(dir, config), files.clone())
             .map_err(|error| io_error(io::Error::other(error)))?;
         let engine = Arc::new(engine);
         let opened_bytes = engine.get_used_size() as u64;
@@ -79,17 +83,17 @@ impl LogStore {
         let upkeep = {
             let (engine, shared) = (engine.clone(), shared.clone());
             let (groups, stop) = (groups.clone(), stop.clone());
-            let dir = dir.to_owned();
+            let (dir, files) = (dir.to_owned(), files.clone());
             let body = move || {
                 if is_new && let Err(error) = write_zeros_back(&dir, &stop) {
                     tracing::debug!(%error, "the kernel will write new log files when it likes");
                 }
-                upkeep(&engine, &shared, &groups, &stop);
+                upkeep(&engine, &files, &shared, &groups, &stop);
             };
             spawn("flotilla-upkeep", Box::new(body))?
         };
         let (writer, upkeep) = (Some(writer), Some(upkeep));
-        Ok(Arc::new(LogStore { engine, shared, groups, writer, upkeep, stop, opened_bytes }))
+        Ok(Arc::new(LogStore { engine, files, shared, groups, writer, upkeep, stop, opened_bytes }))
     }
 
     /// The log of a group: what is there of it, or an empty one.
@@ -158,6 +162,7 @@ impl Drop for LogStore {
         self.shared.close();
         *self.stop.0.lock() = true;
         self.stop.1.notify_all();
+        self.files.pace_deletions(0);
         for thread in [self.writer.take(), self.upkeep.take()].into_iter().flatten() {
             let _ = thread.join();
         }
@@ -242,6 +247,7 @@ fn write_zeros_back(dir: &Path, stop: &(Mutex<bool>, Condvar)) -> io::Result<()>
 
 fn upkeep(
     engine: &Engine,
+    files: &Files,
     shared: &Shared,
     groups: &Mutex<HashMap<GroupId, GroupLog>>,
     stop: &(Mutex<bool>, Condvar),
@@ -259,6 +265,7 @@ fn upkeep(
         metrics::gauge!("flotilla_log_tail_bytes").set(tail_bytes as f64);
         metrics::gauge!("flotilla_log_disk_bytes").set(engine.get_used_size() as f64);
         if reclaimed.elapsed() >= RECLAIM_EVERY && is_worth_reclaiming(engine, shared) {
+            files.pace_deletions(PACED_DELETIONS_MAX);
             reclaim(engine, shared);
             reclaimed = Instant::now();
         }
@@ -289,203 +296,4 @@ fn reclaim(engine: &Engine, shared: &Shared) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::log::tests::{signal, small};
-    use crate::log::{Log, LogState, Record, RecordKind};
-    use bytes::Bytes;
-    use flotilla_topology::ids::LogId;
-    use tempfile::TempDir;
-
-    /// A store of small files in a new directory.
-    fn open() -> (TempDir, Arc<LogStore>) {
-        let dir = tempfile::tempdir().unwrap();
-        let store = LogStore::open(dir.path(), &small()).unwrap();
-        (dir, store)
-    }
-
-    /// The same, and group 1 has twenty entries.
-    async fn open_with_twenty() -> (TempDir, Arc<LogStore>) {
-        let (dir, store) = open();
-        for index in 1..=20 {
-            append(&store, 1, index, 10).await;
-        }
-        (dir, store)
-    }
-
-    fn open_again(dir: &TempDir, store: Arc<LogStore>) -> Arc<LogStore> {
-        drop(store);
-        LogStore::open(dir.path(), &small()).unwrap()
-    }
-
-    async fn append(store: &LogStore, group: u32, index: u64, len: usize) -> GroupLog {
-        append_at(store, group, LogId { term: 1, index }, len).await
-    }
-
-    async fn append_at(store: &LogStore, group: u32, id: LogId, len: usize) -> GroupLog {
-        let record = Record { id, kind: RecordKind::Normal, payload: Bytes::from(vec![7; len]) };
-        let (tell, told) = tokio::sync::oneshot::channel();
-        let log = store.group(GroupId(group)).unwrap();
-        log.append(vec![record], signal(tell)).await;
-        told.await.unwrap();
-        log
-    }
-
-    /// Group 2 fills files, and they are reclaimed: what others have in them is copied forward.
-    async fn pass_files(store: &LogStore) {
-        let last = store.group(GroupId(2)).unwrap().state().last.index;
-        for index in last + 1..=last + 100 {
-            append(store, 2, index, 100 << 10).await.purge(LogId { term: 1, index });
-        }
-        let before = store.disk_bytes();
-        reclaim(&store.engine, &store.shared);
-        assert!(store.disk_bytes() <= before / 2, "{} of {before}", store.disk_bytes());
-    }
-
-    #[tokio::test]
-    async fn what_was_purged_stays_so_when_its_files_are_gone() {
-        let (dir, store) = open_with_twenty().await;
-        pass_files(&store).await;
-        append(&store, 1, 21, 10).await.purge(LogId { term: 1, index: 10 });
-        append(&store, 1, 22, 10).await;
-        pass_files(&store).await;
-        let store = open_again(&dir, store);
-        let log = store.group(GroupId(1)).unwrap();
-        let state = log.state();
-        assert_eq!((state.purged.index, state.first, state.last.index), (10, 11, 22));
-        append(&store, 1, 23, 10).await;
-        assert_eq!(log.read(11, 23, 1 << 20).await.unwrap().len(), 12);
-        assert_eq!(store.engine.first_index(1), Some(11), "the engine knows it again");
-    }
-
-    #[tokio::test]
-    async fn a_log_goes_on_behind_a_snapshot_when_older_entries_come_back() {
-        let (dir, store) = open_with_twenty().await;
-        pass_files(&store).await;
-        let snapshot = LogId { term: 2, index: 100 };
-        store.group(GroupId(1)).unwrap().purge(snapshot);
-        pass_files(&store).await;
-        let store = open_again(&dir, store);
-        assert_eq!(store.group(GroupId(1)).unwrap().state(), LogState::behind(snapshot));
-        let log = append_at(&store, 1, LogId { term: 2, index: 101 }, 10).await;
-        assert_eq!(log.read(101, 102, 1).await.unwrap().len(), 1);
-    }
-
-    #[tokio::test]
-    async fn a_truncation_of_long_ago_cuts_nothing_off() {
-        let (dir, store) = open_with_twenty().await;
-        store.group(GroupId(1)).unwrap().truncate_after(10);
-        pass_files(&store).await;
-        for index in 11..=30 {
-            append_at(&store, 1, LogId { term: 2, index }, 10).await;
-        }
-        pass_files(&store).await;
-        let store = open_again(&dir, store);
-        let log = store.group(GroupId(1)).unwrap();
-        assert_eq!(log.state().last, LogId { term: 2, index: 30 });
-    }
-
-    #[tokio::test]
-    async fn what_was_overwritten_does_not_come_back_behind_a_purge() {
-        let (dir, store) = open_with_twenty().await;
-        pass_files(&store).await;
-        store.group(GroupId(1)).unwrap().truncate_after(10);
-        let last = LogId { term: 2, index: 11 };
-        append_at(&store, 1, last, 10).await.purge(last);
-        pass_files(&store).await;
-        let store = open_again(&dir, store);
-        assert_eq!(store.group(GroupId(1)).unwrap().state(), LogState::behind(last));
-        let log = append_at(&store, 1, LogId { term: 2, index: 12 }, 10).await;
-        assert_eq!(log.read(12, 21, 1 << 20).await.unwrap().len(), 1);
-    }
-
-    #[tokio::test]
-    async fn purged_files_are_reclaimed_and_an_idle_group_survives_it() {
-        let (dir, store) = open();
-        append(&store, 1, 1, 10).await; // idle from now on
-        for index in 1..=100 {
-            let log = append(&store, 2, index, 100 << 10).await;
-            log.purge(LogId { term: 1, index });
-        }
-        let before = store.disk_bytes();
-        assert!(before > 8 << 20, "{before}");
-        reclaim(&store.engine, &store.shared);
-        assert!(store.disk_bytes() <= 4 << 20, "{} of {before}", store.disk_bytes());
-        let store = open_again(&dir, store);
-        let idle = store.group(GroupId(1)).unwrap();
-        assert_eq!(idle.read(1, 2, 1).await.unwrap()[0].payload, &[7; 10][..]);
-        assert_eq!(store.group(GroupId(2)).unwrap().state().purged.index, 100);
-    }
-
-    #[tokio::test]
-    async fn who_holds_old_files_is_named_until_it_is_purged() {
-        let (_dir, store) = open();
-        for index in 1..=100 {
-            append(&store, 1, index, 10).await;
-        }
-        for index in 1..=100 {
-            append(&store, 2, index, 100 << 10).await.purge(LogId { term: 1, index });
-        }
-        let before = store.disk_bytes();
-        reclaim(&store.engine, &store.shared);
-        assert_eq!(store.take_in_the_way(), [GroupId(1)]);
-        assert_eq!(store.take_in_the_way(), []);
-        assert!(store.disk_bytes() > 8 << 20, "{} of {before}", store.disk_bytes());
-        append(&store, 1, 101, 10).await.purge(LogId { term: 1, index: 100 });
-        append(&store, 1, 102, 10).await; // the purge is written when this is
-        reclaim(&store.engine, &store.shared);
-        assert_eq!(store.take_in_the_way(), []);
-        assert!(store.disk_bytes() <= 4 << 20, "{} of {before}", store.disk_bytes());
-    }
-
-    #[tokio::test]
-    async fn what_is_kept_on_purpose_is_not_copied() {
-        let dir = tempfile::tempdir().unwrap();
-        // The engine counts whole files: half of this is four.
-        let config = LogConfig { reclaim_bytes: 8 << 20, ..small() };
-        let store = LogStore::open(dir.path(), &config).unwrap();
-        for index in 1..=100 {
-            append(&store, 1, index, 100 << 10).await;
-        }
-        let worth = |store: &LogStore| is_worth_reclaiming(&store.engine, &store.shared);
-        assert!(worth(&store), "nobody said that it is kept");
-        store.set_kept(100 * (100 << 10), false);
-        assert!(!worth(&store));
-        drop(store);
-        let store = LogStore::open(dir.path(), &config).unwrap();
-        store.set_kept(0, true);
-        assert!(!worth(&store), "it is from before this start");
-        store.set_kept(0, false);
-        assert!(worth(&store));
-    }
-
-    #[test]
-    fn a_lock_that_is_given_up_soon_is_waited_for_and_another_is_told_of() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(LOCK);
-        let held = File::create(&path).unwrap();
-        held.lock().unwrap();
-        let error = wait_until_free(&path, Duration::from_millis(20)).unwrap_err();
-        assert!(error.to_string().contains("stop that one first"), "{error}");
-        let inherited = held.try_clone().unwrap(); // as a child has it
-        drop(held);
-        let child = std::thread::spawn(move || {
-            std::thread::sleep(Duration::from_millis(50));
-            drop(inherited);
-        });
-        assert!(LogStore::open(dir.path(), &small()).is_ok());
-        child.join().unwrap();
-    }
-
-    #[test]
-    fn only_a_new_store_fills_files_with_zeros_and_later_starts_keep_them() {
-        let dir = tempfile::tempdir().unwrap();
-        let unused_behind = |prefill_bytes| {
-            let config = LogConfig { prefill_bytes, reclaim_bytes: 32 << 20, ..small() };
-            drop(LogStore::open(dir.path(), &config).unwrap());
-            files_named(dir.path(), UNUSED).unwrap().len()
-        };
-        assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [7; 3]);
-        assert_eq!(unused_behind(0), 0, "the disk has little room");
-    }
-}
+mod tests;
