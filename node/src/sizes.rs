@@ -16,7 +16,7 @@ pub struct Storage {
     /// MiB.
     pub write_buffer_bytes: Option<u64>,
     /// What flushes and compactions write a second, at most. While they have little to do they go slower
-    /// by themselves, down to a twentieth. Default: 256 MiB.
+    /// by themselves, down to a twentieth. Default: 640 MiB.
     pub background_bytes_per_second: Option<u64>,
     /// One file of the log. Default: 1/16 of `memory`, from 8 to 64 MiB.
     pub log_file_bytes: Option<u64>,

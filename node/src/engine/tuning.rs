@@ -16,14 +16,17 @@ const WRITE_BUFFERS: Pile = Pile { easy: 3, hard: 8, stall: 8 };
 /// One partition of a filter or an index: what a point read that misses the cache reads of it.
 const PARTITION_BYTES: usize = 4096;
 /// Bytes that flushes and compactions write a second at most, unless the configuration says otherwise.
-const BACKGROUND_BYTES_PER_SECOND: u64 = 256 << 20;
+/// What counts is a twentieth of it. RocksDB goes faster only while nine of ten parts are used up, which a nice thread
+/// does not manage on busy processors: with 13 MiB a second a bulk load fell to a fifth of its rate.
+const BACKGROUND_BYTES_PER_SECOND: u64 = 640 << 20;
 /// What may be written in a second is given out in parts, one each so many microseconds: a sync of the
 /// log that comes in between waits for one part at most.
 const RATE_PERIOD_US: i64 = 10_000;
-/// Flushes and compactions write in pieces of this size, half of a part at the least default rate. RocksDB raises its
-/// rate only while nine of ten parts are used up, and none is while a piece is made: with its own pieces of 1 MiB a
-/// compaction stayed at the least rate, however much waited for it.
+/// Flushes and compactions write in pieces of this size, much less than a part: they compute for a moment in each
+/// period, not for a mebibyte at once.
 const FILE_BUFFER_BYTES: u64 = 64 << 10;
+/// And they are handed to the disk in pieces of this size: a sync of the log may have to wait for one.
+const WRITEBACK_BYTES: u64 = 256 << 10;
 /// One time in so many a compaction goes before a flush.
 const RATE_FAIRNESS: i32 = 10;
 /// How nice a compaction is: of a processor that others want, too, it gets a tenth of what a thread that
@@ -109,7 +112,7 @@ impl EngineConfig {
         options.set_max_background_jobs(2);
         options.set_allow_concurrent_memtable_write(false);
         options.set_max_open_files(4096);
-        options.set_bytes_per_sync(1 << 20);
+        options.set_bytes_per_sync(WRITEBACK_BYTES);
         options.set_writable_file_max_buffer_size(FILE_BUFFER_BYTES);
         options.set_keep_log_file_num(4);
         options.set_max_log_file_size(16 << 20);
