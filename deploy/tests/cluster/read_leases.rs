@@ -4,19 +4,22 @@ use crate::harness::{Demo, Redis, alone, eventually, metric};
 
 const ROUNDS: u32 = 10;
 
-/// Reads `value` at every node in turn, until one of them has got a new lease.
+/// Reads `value` at every node in turn, until a lease has served that.
 fn read_until_leased(demo: &Demo, doors: &mut [Redis], value: &str) {
+    let mut read =
+        || doors.iter_mut().for_each(|door| assert_eq!(door.call(&["GET", "key"]), value));
+    read(); // at once: a former lease would still hold
     let cluster = demo.cluster("east");
-    let of = |node: usize| metric(&cluster["nodes"][node], "flotilla_read_leases_total");
+    let of = |node: usize| metric(&cluster["nodes"][node], "flotilla_leased_reads_total");
     let leases = || (0..3).flat_map(of).sum::<f64>();
     std::thread::scope(|scope| {
         let watcher = scope.spawn(|| {
             let before = leases();
             let more = || (leases() > before).then_some(()).ok_or(format!("{before} so far"));
-            eventually("a lease is granted", more);
+            eventually("a lease is used", more);
         });
         while !watcher.is_finished() {
-            doors.iter_mut().for_each(|door| assert_eq!(door.call(&["GET", "key"]), value));
+            read();
         }
     });
 }
@@ -40,9 +43,12 @@ fn a_write_is_read_at_once_at_nodes_that_held_a_lease() {
         let mut asked = now();
         while door.call(&["GET", "key"]) == "there" {
             assert!(asked <= end, "it is there {} ms after its end", asked - end);
-            let left: i64 = door.call(&["PTTL", "key"]).parse().expect("a number");
+            // Not near the end, where it would bring the leader's clock.
+            if asked + 100 < end {
+                let left: i64 = door.call(&["PTTL", "key"]).parse().expect("a number");
+                assert!(now() + left.max(0).unsigned_abs() >= end, "{left} ms are too few");
+            }
             asked = now();
-            assert!(asked + left.max(0).unsigned_abs() >= end, "{left} ms are too few");
         }
         assert!(now() >= end, "it ended early");
     }

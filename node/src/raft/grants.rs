@@ -13,11 +13,17 @@ use std::time::Duration;
 /// The longest read lease.
 pub const READ_LEASE_MAX: Duration = Duration::from_millis(100);
 const _: () = assert!(READ_LEASE_MAX.as_millis() < PROMISE.as_millis());
-/// A group must have been read and not written for so many leases before the first is granted. So writes are held
-/// for a twentieth of the time at most, and those of a group that is often written never.
+/// For so many leases before one is granted its group must have been read and not written, and nothing of any group of
+/// this process may have waited for one. So writes are held here for about a twentieth of the time at most, and those
+/// of a group that is often written never.
 const QUIET_LEASES: u32 = 20;
 /// That time begins anew if nobody asks for so many leases: who reads a key and then writes it does not wait.
 const GAP_LEASES: u32 = 4;
+
+/// When something last waited for a read lease, of all groups of a process. Else a client that writes to many quiet
+/// groups in turn would wait at each, and so keep them quiet.
+#[derive(Clone, Default)]
+pub struct LeaseWaits(Arc<Mutex<Option<Moment>>>);
 
 /// What one replica has granted.
 #[derive(Clone, Default)]
@@ -30,12 +36,17 @@ struct State {
     holds: usize,
     /// The first and the last request since the last hold or gap.
     asked: Option<(Moment, Moment)>,
+    waits: LeaseWaits,
 }
 
 /// While one exists no lease is granted.
 pub(super) struct Hold(Grants);
 
 impl Grants {
+    pub(super) fn new(waits: LeaseWaits) -> Grants {
+        Grants(Arc::new(Mutex::new(State { waits, ..State::default() })))
+    }
+
     /// Whether a lease of this `length` is granted from `now` on. `leads` says whether the replica leads until its
     /// end; no hold begins or ends while it is asked.
     pub(super) fn grant(
@@ -51,7 +62,8 @@ impl Grants {
         let streak = state.asked.filter(|(_, last)| now.since(*last) <= length * GAP_LEASES);
         let first = streak.map_or(now, |(first, _)| first);
         state.asked = Some((first, now));
-        let granted = now.since(first) >= length * QUIET_LEASES && leads();
+        let quiet = state.waits.0.lock().map_or(first, |waited| waited.max(first));
+        let granted = now.since(quiet) >= length * QUIET_LEASES && leads();
         if granted {
             state.until = state.until.max(Some(now.after(length)));
         }
@@ -65,6 +77,9 @@ impl Grants {
             state.holds += 1;
             state.asked = None;
             state.until.take_if(|until| *until <= Moment::now());
+            if state.until.is_some() {
+                *state.waits.0.lock() = state.until;
+            }
             (Hold(self.clone()), state.until)
         };
         if let Some(until) = until {
@@ -113,5 +128,14 @@ mod tests {
             drop(hold);
         }
         assert_eq!(first_granted(&grants, 1, true), Some(QUIET_LEASES));
+    }
+
+    #[tokio::test]
+    async fn a_wait_in_one_group_ends_the_quiet_of_all() {
+        let waits = LeaseWaits::default();
+        let [written, other] = [waits.clone(), waits].map(Grants::new);
+        written.0.lock().until = Some(Moment::now().after(Duration::from_secs(60)));
+        assert!(futures::FutureExt::now_or_never(written.hold()).is_none());
+        assert_eq!(first_granted(&other, 1, true), None);
     }
 }

@@ -361,12 +361,6 @@ impl RaftGroup {
         self.inner.door.handle(kind, payload, reply);
     }
 
-    /// Asks for an election now, for tests and for operators.
-    pub async fn campaign(&self) -> Result<(), Stopped> {
-        self.inner.parking.hear();
-        self.inner.raft.trigger().elect(false).await.map_err(|fatal| stopped(&fatal))
-    }
-
     /// Whether this replica is parked: its group has nothing to do, so nobody sends or waits for heartbeats.
     pub fn is_parked(&self) -> bool {
         self.inner.parking.is_parked()

@@ -40,7 +40,7 @@ mod wire;
 mod tests;
 
 pub use config::Completions;
-pub use grants::READ_LEASE_MAX;
+pub use grants::{LeaseWaits, READ_LEASE_MAX};
 pub use group::{RaftGroup, Start, StartError};
 pub use machine::{
     CHUNK_BYTES_MAX, SnapshotCut, SnapshotReceiver, SnapshotSink, SnapshotSource, StateMachine,

@@ -1,6 +1,7 @@
 //! How messages reach other members: the small part of the transport that Raft needs, as a trait,
 //! so that tests may cut, hold and lose messages.
 
+use super::grants::LeaseWaits;
 use super::pace::Pace;
 use super::types::Member;
 use crate::transport::{Class, Client, RpcError};
@@ -46,5 +47,10 @@ pub trait Network: Send + Sync + 'static {
     /// How fast old entries may leave, of all groups together; `None`: as fast as it goes.
     fn catch_up(&self) -> Option<&Pace> {
         None
+    }
+
+    /// What all groups share that grant read leases; by default each is on its own.
+    fn lease_waits(&self) -> LeaseWaits {
+        LeaseWaits::default()
     }
 }

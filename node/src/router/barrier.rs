@@ -8,8 +8,11 @@
 //!
 //! A barrier may come with a read lease (`leases`), which is renewed for as long as it is used.
 
+use crate::command::Command;
+use crate::group::Group;
 use crate::group::exec::{self, BARRIERS_MAX, Barrier, BarrierAnswer};
 use crate::raft::Moment;
+use crate::resp::Reply;
 use crate::router::Places;
 use crate::router::leases::Leases;
 use crate::transport::{Class, RpcError, RpcRefused, kinds};
@@ -34,6 +37,7 @@ type Waiters = Vec<oneshot::Sender<BarrierAnswer>>;
 #[derive(Clone)]
 pub struct Barriers {
     shared: Arc<Shared>,
+    leased_reads: metrics::Counter,
 }
 
 struct Shared {
@@ -52,12 +56,19 @@ impl Barriers {
     /// None under way. It asks for leases of this length, unless that is zero.
     pub fn new(places: Arc<Places>, lease_length: Duration) -> Barriers {
         let (waiting, alone, leases) = Default::default();
-        Barriers { shared: Arc::new(Shared { places, waiting, alone, lease_length, leases }) }
+        let leased_reads = metrics::counter!("flotilla_leased_reads_total");
+        Barriers {
+            shared: Arc::new(Shared { places, waiting, alone, lease_length, leases }),
+            leased_reads,
+        }
     }
 
-    /// The barrier of a lease that holds now. Its clock is ahead: see [`Leases::barrier`].
-    pub(super) fn leased(&self, group: GroupId) -> Option<Barrier> {
-        self.shared.leases.lock().barrier(group, Moment::now())
+    /// Answers reads from the `local` replica without asking, if a lease holds and is enough for them.
+    pub(super) fn read_leased(&self, local: &Group, commands: &[Command]) -> Option<Vec<Reply>> {
+        let barrier = self.shared.leases.lock().barrier(local.context.group, Moment::now())?;
+        let replies = local.read_leased(commands, barrier)?;
+        self.leased_reads.increment(replies.len() as u64);
+        Some(replies)
     }
 
     /// A barrier of `group` from `node`, asked for after this call began.
@@ -150,7 +161,6 @@ impl Shared {
     }
 
     fn keep_lease(self: &Arc<Shared>, group: GroupId, node: &str, barrier: Barrier, asked: Moment) {
-        metrics::counter!("flotilla_read_leases_total").increment(1);
         let mut leases = self.leases.lock();
         if leases.is_empty() {
             tokio::spawn(renew(self.clone()));

@@ -177,8 +177,7 @@ impl Router {
 
     async fn read_at_replica(&self, local: &Group, leader: &str, commands: &[Command]) -> Tried {
         let group = local.context.group;
-        let leased = self.barriers.leased(group);
-        if let Some(replies) = leased.and_then(|barrier| local.read_leased(commands, barrier)) {
+        if let Some(replies) = self.barriers.read_leased(local, commands) {
             return done(replies);
         }
         let mut barrier: Barrier = match self.barriers.from(group, leader).await {

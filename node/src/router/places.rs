@@ -3,7 +3,7 @@
 use crate::clock;
 use crate::group::Group;
 use crate::group::skew::Clocks;
-use crate::raft::{Member, Network, Pace, Peer};
+use crate::raft::{LeaseWaits, Member, Network, Pace, Peer};
 use crate::threads::Workers;
 use crate::tls::Tls;
 use crate::transport::{Class, Client, Expect};
@@ -41,6 +41,7 @@ pub struct Places {
     pub workers: Workers,
     /// For entries that other nodes lack because they were away.
     catch_up: Pace,
+    lease_waits: LeaseWaits,
     map: ArcSwapOption<ClusterMap>,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
@@ -67,6 +68,7 @@ impl Places {
             raft,
             workers,
             catch_up,
+            lease_waits: LeaseWaits::default(),
             map: ArcSwapOption::empty(),
             groups: RwLock::default(),
             clients: Mutex::default(),
@@ -196,6 +198,10 @@ impl Clocks for Places {
 }
 
 impl Network for Places {
+    fn lease_waits(&self) -> LeaseWaits {
+        self.lease_waits.clone()
+    }
+
     fn catch_up(&self) -> Option<&Pace> {
         Some(&self.catch_up)
     }

@@ -81,7 +81,7 @@ pub(super) async fn start<L: Log>(
         .await
         .map_err(|error| storage_error(error.to_string()))?;
     let (told, promises) = (Told::default(), Promises::default());
-    let (transfers, grants) = (Transfers::default(), Grants::default());
+    let (transfers, grants) = (Transfers::default(), Grants::new(network.lease_waits()));
     let links = Links {
         group,
         me,

@@ -154,3 +154,19 @@ async fn a_leader_that_is_cut_off_grants_no_read_lease_that_outlasts_its_own() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_read_lease_is_granted_while_an_entry_is_in_flight() {
+    let cluster = Cluster::of_three_in_memory().await;
+    let leader = cluster.leader().await;
+    let raft = cluster.raft(leader);
+    let before = raft.status();
+    for other in others(leader) {
+        cluster.net.answer_late(other, Duration::from_millis(500));
+    }
+    raft.propose(payload(0), before.term, 0).await.unwrap();
+    let length = Duration::from_millis(10);
+    until("one is granted", || raft.leased_index().is_some() && raft.grant_read_lease(length))
+        .await;
+    assert!(raft.applied().index > before.last_index);
+}
