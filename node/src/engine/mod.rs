@@ -27,6 +27,8 @@ pub mod snapshot;
 
 pub mod stage;
 
+mod rests;
+
 pub mod throttle;
 
 pub mod tuning;

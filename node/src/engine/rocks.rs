@@ -14,6 +14,7 @@ mod pressure;
 
 use crate::codec::{DecodeError, Decoder, Encoder};
 use crate::engine::meta::GroupMeta;
+use crate::engine::rests::Rests;
 use crate::engine::row_cache::RowCache;
 use crate::engine::stage::Stage;
 use crate::engine::throttle::Throttle;
@@ -92,6 +93,7 @@ pub struct Engine {
     rows: RowCache,
     stage: Stage,
     throttle: Throttle,
+    rests: Rests,
     /// What the stage may hold goes by it.
     write_buffer_bytes: usize,
     /// A thread writes what the stage has gathered.
@@ -108,8 +110,9 @@ impl Engine {
         start_compaction_threads();
         let config = config.out_of_step();
         let cache = Cache::new_lru_cache(config.block_cache_bytes);
+        let rests = Rests::default();
         let families = [DATA, META]
-            .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache)));
+            .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache, &rests)));
         let db =
             DB::open_cf_descriptors(&config.store_options(), dir, families).map_err(|error| {
                 // RocksDB has no kind for it, and names the lock's file in other errors, too.
@@ -125,6 +128,7 @@ impl Engine {
             db,
             rows,
             stage: Stage::default(),
+            rests,
             throttle: Throttle::new(config.write_buffer_bytes),
             write_buffer_bytes: config.write_buffer_bytes,
             settling: AtomicBool::new(false),

@@ -1,5 +1,6 @@
 //! How RocksDB is set up: sizes, levels, filters, and what runs beside those who are served.
 
+use crate::engine::rests::Rests;
 use crate::threads::set_nice;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, Options};
 
@@ -17,7 +18,7 @@ const WRITE_BUFFERS: Pile = Pile { easy: 3, hard: 8, stall: 8 };
 const PARTITION_BYTES: usize = 4096;
 /// Bytes that flushes and compactions write a second at most, unless the configuration says otherwise.
 /// What counts is a twentieth of it. RocksDB goes faster only while nine of ten parts are used up, which a nice thread
-/// does not manage on busy processors: with 13 MiB a second a bulk load fell to a fifth of its rate.
+/// does not manage on busy processors: 13 MiB a second were too little for a bulk load.
 const BACKGROUND_BYTES_PER_SECOND: u64 = 640 << 20;
 /// What may be written in a second is given out in parts, one each so many microseconds: a sync of the
 /// log that comes in between waits for one part at most.
@@ -33,6 +34,12 @@ const RATE_FAIRNESS: i32 = 10;
 /// serves gets, so that those who wait for an answer hardly notice it. It must not be starved: writes wait
 /// for it in the end.
 pub(super) const COMPACTION_NICE: i32 = 10;
+/// A compaction that has just become due works one part in so many of the time...
+const REST_PARTS: u32 = 16;
+/// ...and twice as much for each so many files more in level 0: all the time from 24 on, before there is pressure.
+const REST_HALVED_BY_FILES: u64 = 4;
+/// It does not rest either while more than so many write buffers' worth of bytes wait in all levels.
+const REST_BACKLOG_MAX: u64 = 64;
 /// Threads for compactions. One is used: see `max_background_jobs`.
 const COMPACTION_THREADS: i32 = 2;
 /// Files of a level are twice as large as those of the level above, from one write buffer on. Each is compacted
@@ -126,7 +133,7 @@ impl EngineConfig {
     /// Filters and indexes are in partitions: that of a whole file takes a mebibyte and more, and a
     /// cache that cannot hold those of all files would read and check one for each missing row
     /// (57 % of a node's CPU with 128 MiB of memory and a gibibyte of rows).
-    pub(super) fn family_options(&self, cache: &Cache) -> Options {
+    pub(super) fn family_options(&self, cache: &Cache, rests: &Rests) -> Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(cache);
         table.set_bloom_filter(10.0, false);
@@ -138,6 +145,7 @@ impl EngineConfig {
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
         let mut options = Options::default();
         options.set_block_based_table_factory(&table);
+        options.set_compaction_filter_factory(rests.clone());
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(self.write_buffer_bytes);
         options.set_max_write_buffer_number(WRITE_BUFFERS.stall);
@@ -160,6 +168,17 @@ fn level0(scarce: bool) -> Pile {
 /// From 0 to 1, with so many files in level 0 and so many write buffers that wait to be flushed.
 pub(super) fn pressure(level0_files: u64, unflushed: u64, scarce: bool) -> f64 {
     level0(scarce).pressure(level0_files).max(WRITE_BUFFERS.pressure(unflushed))
+}
+
+/// How many times as long as it has worked a compaction [rests](Rests), with so many files in level 0 and a `backlog` of
+/// so many write buffers.
+pub(super) fn rest_stints(level0_files: u64, backlog: u64, scarce: bool) -> u32 {
+    if scarce || backlog > REST_BACKLOG_MAX {
+        return 0;
+    }
+    let more = level0_files.saturating_sub(LEVEL0_TRIGGER.unsigned_abs().into());
+    let halved = (more / REST_HALVED_BY_FILES).min(REST_PARTS.ilog2().into());
+    (REST_PARTS >> halved) - 1
 }
 
 /// When writes stall for compactions of level 0, as RocksDB's options. It does not slow them down before: that begins

@@ -96,12 +96,13 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
     });
 }
 
-/// Throttles writes by the store's pressure. By itself: the rest of upkeep waits for flushes.
+/// Throttles writes by the store's pressure, and paces compactions. By itself: the rest of upkeep waits for flushes.
 async fn follow_pressure(engine: Arc<Engine>) {
     let gauge = metrics::gauge!("flotilla_storage_pressure");
     loop {
         let pressure = engine.pressure();
         engine.throttle().set(pressure, Instant::now());
+        engine.pace_compactions();
         gauge.set(pressure);
         tokio::time::sleep(PRESSURE_INTERVAL).await;
     }

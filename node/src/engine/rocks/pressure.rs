@@ -2,7 +2,7 @@
 
 use super::{Engine, EngineError};
 use crate::engine::throttle::Throttle;
-use crate::engine::tuning::{level0_stall, pressure};
+use crate::engine::tuning::{level0_stall, pressure, rest_stints};
 use std::sync::atomic::Ordering;
 
 impl Engine {
@@ -11,6 +11,14 @@ impl Engine {
         let level0 = self.property("rocksdb.num-files-at-level0");
         let unflushed = self.property("rocksdb.num-immutable-mem-table");
         pressure(level0, unflushed, self.disk_scarce.load(Ordering::Relaxed))
+    }
+
+    /// Has compactions go as slowly as what waits for them now allows. Takes RocksDB's lock.
+    pub fn pace_compactions(&self) {
+        let level0 = self.property("rocksdb.num-files-at-level0");
+        let backlog = self.property("rocksdb.estimate-pending-compaction-bytes");
+        let backlog = backlog / self.write_buffer_bytes as u64;
+        self.rests.set(rest_stints(level0, backlog, self.disk_scarce.load(Ordering::Relaxed)));
     }
 
     /// What keeps writes from stalling it.
