@@ -68,9 +68,10 @@ pub struct Config {
     #[serde(default)]
     pub wave_wait_ms: Option<u64>,
     /// Milliseconds of the read leases that this node asks leaders for: so long it answers reads of a group that is
-    /// seldom written without asking, and so long a write to it may wait. 0: none. Default: see [`Config::read_lease`].
+    /// seldom written without asking, and so long a write to it may wait. 0, the default: none, since a node whose
+    /// clocks were paused with its machine, however briefly, would answer old values until its lease ends.
     #[serde(default)]
-    pub read_lease_ms: Option<u64>,
+    pub read_lease_ms: u64,
     /// How the kernel treats the process's threads.
     #[serde(default)]
     pub scheduling: Scheduling,
@@ -132,8 +133,6 @@ impl Default for Limits {
 /// About twice what a wave of fifty writes takes on two busy processors.
 const WAVE_WAIT_MS: u64 = 5;
 const WAVE_WAIT_MS_MAX: u64 = 100;
-/// Some round trips between busy nodes of one datacenter.
-const READ_LEASE_MS: u64 = 5;
 
 /// Write buffers that `disk_reserve` has room for, at least. A node that was killed and started again while writes
 /// were refused took 35 at most (`flotilla chaos --scenario disk-full`).
@@ -244,7 +243,7 @@ impl Config {
             raft: RaftTiming::default(),
             threads: None,
             wave_wait_ms: None,
-            read_lease_ms: None,
+            read_lease_ms: 0,
             scheduling: Scheduling::default(),
             partitions: None,
         }
@@ -352,7 +351,7 @@ impl Config {
             ("memory", memory),
             ("threads", self.command_threads() as u64),
             ("wave-wait-ms", self.wave_wait_ms()),
-            ("read-lease-ms", self.read_lease().as_millis() as u64),
+            ("read-lease-ms", self.read_lease_ms),
         ];
         all.extend(self.storage.settings(memory));
         let scheduling = match self.scheduling {
@@ -376,10 +375,9 @@ impl Config {
         self.wave_wait_ms.unwrap_or(if pays { WAVE_WAIT_MS } else { 0 })
     }
 
-    /// `read_lease_ms`, or its default: none where voters are apart, since it would end before it arrives.
+    /// `read_lease_ms`; zero for none.
     pub fn read_lease(&self) -> Duration {
-        let default = if self.raft.rtt_ms < 1.0 { READ_LEASE_MS } else { 0 };
-        Duration::from_millis(self.read_lease_ms.unwrap_or(default))
+        Duration::from_millis(self.read_lease_ms)
     }
 
     /// The memory budget in bytes.

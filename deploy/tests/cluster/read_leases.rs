@@ -24,12 +24,27 @@ fn read_until_leased(demo: &Demo, doors: &mut [Redis], value: &str) {
     });
 }
 
+/// Restarts each node with leases, which it must not have had.
+fn opt_in(demo: &Demo) {
+    for node in 0..3 {
+        let setting = || demo.redis("east", node).try_call(&["CONFIG", "GET", "read-lease-ms"]);
+        assert_eq!(setting().unwrap(), "read-lease-ms 0", "by default they weaken nothing");
+        let name = format!("east-n{}", node + 1);
+        let file = demo.config(&name);
+        let config = std::fs::read_to_string(&file).unwrap();
+        std::fs::write(file, format!("read_lease_ms = 5\n{config}")).unwrap();
+        demo.ctl(&["kill", &name]);
+        demo.ctl(&["restart", &name]);
+        assert_eq!(eventually("it is back", setting), "read-lease-ms 5");
+    }
+}
+
 #[test]
 fn a_write_is_read_at_once_at_nodes_that_held_a_lease() {
     let _alone = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
+    opt_in(&demo);
     let mut doors: Vec<Redis> = (0..3).map(|node| demo.redis("east", node)).collect();
-    assert_eq!(doors[0].call(&["CONFIG", "GET", "read-lease-ms"]), "read-lease-ms 5");
     for round in 0..ROUNDS {
         let (value, door) = (round.to_string(), &mut doors[round as usize % 3]);
         eventually("a write is acknowledged", || door.try_call(&["SET", "key", &value]));
