@@ -14,6 +14,7 @@ fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
 }
 
 /// Small and large nodes lay their threads out differently, and all other tests have only what fits this machine.
+/// These ask for read leases, too, which no other scenario's do.
 #[test]
 fn nodes_of_one_two_and_four_threads_survive_the_loss_of_a_leader_together() {
     let _alone = alone();
@@ -22,7 +23,7 @@ fn nodes_of_one_two_and_four_threads_survive_the_loss_of_a_leader_together() {
     let script = format!(
         r#"#!/bin/sh
 case $3 in *-n1.toml) n=4 ;; *-n2.toml) n=2 ;; *) n=1 ;; esac
-[ "$1" != node ] || sed -i -e "1i threads = $n" -e '/^threads =/d' "$3"
+[ "$1" != node ] || grep -q '^threads =' "$3" || sed -i "1i threads = $n\nread_lease_ms = 5" "$3"
 exec '{FLOTILLA}' "$@"
 "#
     );
@@ -34,7 +35,7 @@ exec '{FLOTILLA}' "$@"
     let output = flotilla(&args);
     assert!(output.status.success(), "{}", said(&output));
     let config = std::fs::read_to_string(run.join("config/east-n1.toml")).unwrap();
-    assert!(config.starts_with("threads = 4"), "{config}");
+    assert!(config.starts_with("threads = 4\nread_lease_ms = 5\n"), "{config}");
 }
 
 #[test]
