@@ -46,7 +46,7 @@ impl RaftTypeConfig for C {
         <Self::LeaderId as RaftLeaderId>::Committed,
         <Self as RaftTypeConfig>::Payload,
     >;
-    type AsyncRuntime = openraft::TokioRuntime;
+    type AsyncRuntime = super::runtime::Runtime;
     type Responder<T>
         = Answer<T>
     where

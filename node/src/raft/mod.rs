@@ -29,6 +29,7 @@ mod promises;
 mod purge;
 mod recv_snapshot;
 mod registry;
+mod runtime;
 mod send_snapshot;
 mod server;
 mod status;
