@@ -44,6 +44,11 @@ const OLD_ENTRIES: u64 = 128;
 /// Pause before a transfer that did not leave is said again.
 const TRANSFER_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
+/// Pause after a member was found to be still away; it doubles up to [`AWAY_PAUSE_MAX`].
+const AWAY_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// So late, and the library's own first pause later, a member that is back may be sent its entries.
+const AWAY_PAUSE_MAX: Duration = Duration::from_millis(300);
+
 /// Makes the clients of one group.
 pub(super) struct Links {
     pub(super) group: GroupId,
@@ -68,6 +73,7 @@ impl Links {
             promises: self.promises.clone(),
             transfers: self.transfers.clone(),
             not_before: None,
+            away: None,
         }
     }
 }
@@ -100,6 +106,8 @@ pub(super) struct Link {
     transfers: Transfers,
     /// No entries leave before: what left last was old (see [`super::Pace`]), whatever stream it was of.
     not_before: Option<Instant>,
+    /// The last append could not be delivered: the next pause of [`Link::probe`].
+    away: Option<Duration>,
 }
 
 fn rpc_error(error: RpcError) -> RPCError<C> {
@@ -135,6 +143,21 @@ impl Link {
                 futures::future::ready(Err(RpcError::Unreachable(reason.into()))).boxed()
             }
         }
+    }
+
+    /// Fails, after a pause, if the member was away and still is. The library would read a mebibyte of entries from
+    /// the disk for each try. An empty message finds out as much: whoever is there refuses it.
+    async fn probe(&mut self) -> Result<(), RpcError> {
+        let Some(pause) = self.away else { return Ok(()) };
+        let within = Duration::from_millis(self.settings.append_stall_ms);
+        let answer = self.call(self.class, kinds::RAFT_APPEND, Bytes::new(), within).await;
+        if let Err(error @ RpcError::Unreachable(_)) = answer {
+            tokio::time::sleep(pause).await;
+            self.away = Some((pause * 2).min(AWAY_PAUSE_MAX));
+            return Err(error);
+        }
+        self.away = None;
+        Ok(())
     }
 
     /// Votes and transfers go over the control connection, whichever client they are asked of.
@@ -270,6 +293,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         if old {
             self.sent_old(len, &answer);
         }
+        if let Err(RpcError::Unreachable(_)) = answer {
+            self.link.away = Some(AWAY_PAUSE_MIN);
+        }
         let bytes = answer.map_err(rpc_error)?;
         wire::decode_append_answer(&bytes).map_err(garbage)
     }
@@ -294,6 +320,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     async fn next(&mut self) -> Option<AppendAnswer> {
         if let Some(end) = self.end.take() {
             return Some(end);
+        }
+        if let Err(error) = self.link.probe().await {
+            return Some(Err(rpc_error(error)));
         }
         loop {
             let room = self.in_flight.len() < WINDOW_MESSAGES_MAX

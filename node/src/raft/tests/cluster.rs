@@ -65,6 +65,24 @@ async fn a_group_outlives_its_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_entries_are_read_for_a_member_that_is_still_away() {
+    let mut cluster = Cluster::of_three().await;
+    let leader = cluster.leader().await;
+    let away = cluster.follower_with_all(leader).await;
+    cluster.stop(away).await;
+    cluster.write(leader, 0..1000).await;
+    let after_more_tries = async || {
+        let (tries, _) = cluster.net.undelivered();
+        until("it is tried again", || cluster.net.undelivered().0 >= tries + 3).await;
+        cluster.net.undelivered().1
+    };
+    assert_eq!(after_more_tries().await, after_more_tries().await);
+    cluster.start(away).await;
+    cluster.settle(leader, &[away]).await;
+    assert_eq!(cluster.books[&away].payloads(), (0..1000).map(payload).collect::<Vec<_>>());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn who_was_away_is_sent_old_entries_at_a_pace() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;

@@ -24,6 +24,8 @@ pub(super) struct TestNet {
 struct NetState {
     /// Messages of groups that are not parked.
     carried: AtomicUsize,
+    /// Of messages that could not be delivered: how many on the connections for entries, and their bytes.
+    undelivered: Mutex<(usize, usize)>,
     nodes: Mutex<HashMap<ReplicaId, RaftGroups>>,
     cut: Mutex<HashSet<(ReplicaId, ReplicaId)>>,
     /// Who takes no listings of parked groups.
@@ -99,6 +101,11 @@ impl TestNet {
     /// How many messages were delivered, without listings of parked groups.
     pub(super) fn carried(&self) -> usize {
         self.inner.carried.load(Ordering::SeqCst)
+    }
+
+    /// How many messages for entries' connections could not be delivered, and their bytes.
+    pub(super) fn undelivered(&self) -> (usize, usize) {
+        *self.inner.undelivered.lock()
     }
 
     /// This process knows nothing of parked groups.
@@ -181,7 +188,13 @@ impl TestNet {
         let Delivery { kind, payload, deadline, answer } = delivery;
         let groups = match self.passes(from, to, class) {
             Ok(groups) => groups,
-            Err(error) => return drop(answer.send(Err(error))),
+            Err(error) => {
+                if class == Class::Data {
+                    let (count, bytes) = &mut *self.inner.undelivered.lock();
+                    (*count, *bytes) = (*count + 1, *bytes + payload.len());
+                }
+                return drop(answer.send(Err(error)));
+            }
         };
         if kind == kinds::TRANSFER_LEADER && self.holds_transfer() {
             return drop(answer.send(Err(RpcError::Unreachable("held by the test".into()))));
