@@ -120,14 +120,16 @@ impl NodeService {
         }))
     }
 
-    fn barrier(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+    fn barrier(&self, node: String, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let (group, at_ms) = decode_barrier_request(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;
-        Ok(Box::pin(async move { Ok(encode_barrier(&group.barrier_elsewhere(at_ms).await)) }))
+        Ok(Box::pin(
+            async move { Ok(encode_barrier(&group.barrier_elsewhere(&node, at_ms).await)) },
+        ))
     }
 
     /// Answers at once: what must wait is asked for alone.
-    fn barriers(&self, kind: u16, payload: &Bytes) -> Result<Bytes, RpcRefused> {
+    fn barriers(&self, node: &str, kind: u16, payload: &Bytes) -> Result<Bytes, RpcRefused> {
         let request = match kind {
             kinds::READ_LEASES => {
                 decode_leases_request(payload).map(|(groups, length)| (groups, Some(length)))
@@ -136,7 +138,7 @@ impl NodeService {
         };
         let (groups, lease) = request.map_err(|e| bad_payload(&e))?;
         let answer = |id| match self.places.group(id) {
-            Some(group) => group.barrier_now(lease),
+            Some(group) => group.barrier_now(node, lease),
             None => Some(Err(None)),
         };
         Ok(encode_barriers(&groups.into_iter().map(answer).collect::<Vec<_>>()))
@@ -355,9 +357,11 @@ impl Service for NodeService {
                 }
                 return;
             }
-            READ_INDEXES | READ_LEASES => return reply.send(self.barriers(kind, &payload)),
+            READ_INDEXES | READ_LEASES => {
+                return reply.send(self.barriers(&peer.name, kind, &payload));
+            }
             APPLIED => return reply.send(self.applied(&payload)),
-            READ_INDEX | TICK => self.barrier(&payload),
+            READ_INDEX | TICK => self.barrier(peer.name.clone(), &payload),
             ASK => self.ask(&payload),
             WAIT => self.wait(&payload),
             REMOTE_BATCH => self.remote(&payload),

@@ -28,9 +28,9 @@ impl Group {
         Ok(self.barrier_behind(self.applied()))
     }
 
-    /// The barrier for a read of another replica, if it can be told at once: by the lease. It need not
+    /// The barrier for a read of the replica on `node`, if it can be told at once: by the lease. It need not
     /// be applied here yet. A `read_lease` of that length comes with it, if it is granted.
-    pub fn barrier_now(&self, read_lease: Option<Duration>) -> Option<BarrierAnswer> {
+    pub fn barrier_now(&self, node: &str, read_lease: Option<Duration>) -> Option<BarrierAnswer> {
         let Some(index) = self.raft.leased_index() else {
             // A majority is asked, unless another replica leads.
             let leader = self.status.borrow().leader.clone();
@@ -44,14 +44,14 @@ impl Group {
             // Applied is its term's first entry at least, since there is a lease.
             barrier.log_id.index = index;
         }
-        self.raft.hasten(barrier.log_id.index);
+        self.raft.hasten(node, barrier.log_id.index);
         Some(Ok(barrier))
     }
 
-    /// The barrier for a read of another replica: behind a tick at `at_ms`, unless that is 0.
-    pub async fn barrier_elsewhere(&self, at_ms: u64) -> BarrierAnswer {
+    /// The barrier for a read of the replica on `node`: behind a tick at `at_ms`, unless that is 0.
+    pub async fn barrier_elsewhere(&self, node: &str, at_ms: u64) -> BarrierAnswer {
         let barrier = if at_ms == 0 { self.barrier().await } else { self.tick(at_ms).await }?;
-        self.raft.hasten(barrier.log_id.index);
+        self.raft.hasten(node, barrier.log_id.index);
         Ok(barrier)
     }
 

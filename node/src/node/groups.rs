@@ -268,7 +268,7 @@ impl GroupKeeper {
         node: &str,
     ) -> Result<(), ChangeError> {
         let (goal, start) = (group.applied().log_id.index, Instant::now());
-        group.raft.hasten(goal);
+        group.raft.hasten(node, goal);
         loop {
             let applied = self.applied_by(group.context.group, node).await?;
             if applied >= goal {

@@ -185,10 +185,10 @@ impl RaftGroup {
         term.is_some_and(|term| self.inner.reader.has_begun(term) && !self.has_handed_over(term))
     }
 
-    /// Leader only: another replica waits until it knows that `index` is committed. Without this it hears so
+    /// Leader only: the replica on `node` waits until it knows that `index` is committed. Without this it hears so
     /// with the next entries, or some milliseconds later.
-    pub fn hasten(&self, index: u64) {
-        self.inner.told.want(index);
+    pub fn hasten(&self, node: &str, index: u64) {
+        self.inner.told.want(node, index);
     }
 
     /// Leader only: how far a replica must have applied to answer a read that begins now. Answered

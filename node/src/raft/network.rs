@@ -9,7 +9,7 @@
 use super::adapter::SnapshotData;
 use super::config::{C, Vote};
 use super::convert;
-use super::news::{News, Told};
+use super::news::{News, Told, Wanted};
 use super::peer::Network;
 use super::promises::Promises;
 use super::purge::Transfers;
@@ -70,6 +70,7 @@ impl Links {
             class,
             settings: self.settings.clone(),
             told: self.told.clone(),
+            wanted: self.told.wanted_by(&member.name),
             promises: self.promises.clone(),
             transfers: self.transfers.clone(),
             not_before: None,
@@ -102,6 +103,7 @@ pub(super) struct Link {
     class: Class,
     pub(super) settings: Settings,
     told: Told,
+    wanted: Arc<Wanted>,
     promises: Promises,
     transfers: Transfers,
     /// No entries leave before: what left last was old (see [`super::Pace`]), whatever stream it was of.
@@ -248,7 +250,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     }
 
     fn take(&mut self, request: AppendEntriesRequest<C>) {
-        if let Some(request) = self.news.pass(request, &self.link.told, Instant::now()) {
+        if let Some(request) = self.news.pass(request, &self.link.wanted, Instant::now()) {
             self.send(request);
         }
     }
@@ -328,11 +330,11 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             let room = self.in_flight.len() < WINDOW_MESSAGES_MAX
                 && self.bytes < self.link.settings.append_window_bytes
                 && !self.input_ended;
-            let told = self.link.told.clone();
+            let wanted = self.link.wanted.clone();
             let news_due = self.news.due();
             // Taken before it is looked what is wanted, so that nothing is missed.
-            let more_wanted = news_due.map(|_| told.more_wanted());
-            if let Some(news) = self.news.release(&told, Instant::now()) {
+            let more_wanted = news_due.map(|_| wanted.more());
+            if let Some(news) = self.news.release(&wanted, Instant::now()) {
                 self.send(news);
                 continue;
             }

@@ -2,10 +2,10 @@
 //!
 //! The library tells each member of each commit: with the next entries, or by an append of its own if there
 //! are none; half of all appends under load. A voter needs to know soon only if somebody reads from it, and
-//! whoever does asks the leader first how far it must have applied ([`Told::want`]). So news waits, for
-//! [`NEWS_WAIT`] or [`NEWS_BYTES_MAX`] at most: an append without entries is not sent, one with entries says
-//! what was said before. What has become committed meanwhile is then applied in one go, where an apply for
-//! each entry costs a turn of two tasks and a batch of its own.
+//! whoever does asks the leader first how far it must have applied ([`Told::want`]). So news waits: for
+//! [`NEWS_WAIT`] or [`NEWS_BYTES_MAX`] entries say what was said before, and then the next ones carry it. What has
+//! become committed meanwhile is applied in one go, where an apply for each entry costs a turn of two tasks and a batch
+//! of its own. Only if no entries come for [`NEWS_ALONE_WAIT`] does it take an append of its own.
 //!
 //! To drop an append without entries is safe: an answer acknowledges everything up to where the member's log
 //! agrees. To say less is: Raft asks only that a member hears of nothing that is not committed.
@@ -13,14 +13,19 @@
 use super::config::{C, RaftLogId};
 use super::convert;
 use openraft::raft::AppendEntriesRequest;
-use std::sync::Arc;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
-use tokio::sync::futures::OwnedNotified;
+use tokio::sync::futures::Notified;
 
-/// How long it waits at most.
-pub(super) const NEWS_WAIT: Duration = Duration::from_millis(10);
+/// How long it waits before entries carry it.
+const NEWS_WAIT: Duration = Duration::from_millis(10);
+/// How long it waits for such entries, at most. Were it [`NEWS_WAIT`] the timer would always come before them, and each
+/// group that is written would send each voter a hundred appends a second more.
+const NEWS_ALONE_WAIT: Duration = Duration::from_millis(50);
 
 /// Bytes of entries that a member may hold without knowing that they are committed, for that reason: it applies
 /// them in one go, and its Raft thread does nothing else then.
@@ -33,15 +38,15 @@ fn committed(request: &Request) -> u64 {
 }
 
 /// Up to which index this replica, as leader, has told others that the log is committed, and up to where
-/// somebody waits to be told.
+/// each of them waits to be told.
 #[derive(Clone, Default)]
 pub(super) struct Told(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     told: AtomicU64,
-    wanted: AtomicU64,
-    hasten: Arc<Notify>,
+    /// By the names of the members that entries are sent to.
+    wanted: Mutex<BTreeMap<String, Weak<Wanted>>>,
     /// See [`Told::note_round`].
     rounds_alone: AtomicU32,
 }
@@ -69,20 +74,39 @@ impl Told {
         self.0.rounds_alone.load(Ordering::Relaxed) > 1
     }
 
-    /// A replica waits until it knows that `index` is committed: what says so leaves now.
-    pub(super) fn want(&self, index: u64) {
-        if self.0.wanted.fetch_max(index, Ordering::AcqRel) < index {
-            self.0.hasten.notify_waiters();
+    /// A member waits until it knows that `index` is committed: what says so leaves now, to that member only.
+    pub(super) fn want(&self, member: &str, index: u64) {
+        let wanted = self.0.wanted.lock().get(member).and_then(Weak::upgrade);
+        wanted.inspect(|wanted| wanted.raise(index));
+    }
+
+    /// What [`Told::want`] says of a member, for as long as this is held.
+    pub(super) fn wanted_by(&self, member: &str) -> Arc<Wanted> {
+        let mut all = self.0.wanted.lock();
+        all.retain(|_, wanted| wanted.strong_count() > 0);
+        let wanted = all.get(member).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(member.to_owned(), Arc::downgrade(&wanted));
+        wanted
+    }
+}
+
+/// Up to which index one member waits to be told that the log is committed.
+#[derive(Default)]
+pub(super) struct Wanted {
+    index: AtomicU64,
+    raised: Notify,
+}
+
+impl Wanted {
+    fn raise(&self, index: u64) {
+        if self.index.fetch_max(index, Ordering::AcqRel) < index {
+            self.raised.notify_waiters();
         }
     }
 
-    fn wanted(&self) -> u64 {
-        self.0.wanted.load(Ordering::Acquire)
-    }
-
     /// Ends when more is wanted than when this was called.
-    pub(super) fn more_wanted(&self) -> OwnedNotified {
-        self.0.hasten.clone().notified_owned()
+    pub(super) fn more(&self) -> Notified<'_> {
+        self.raised.notified()
     }
 }
 
@@ -93,7 +117,7 @@ pub(super) struct News {
     told: Option<Option<RaftLogId>>,
     /// Bytes of entries that it has carried since.
     bytes: usize,
-    /// What would tell the rest.
+    /// What would tell the rest, and since when that waits.
     held: Option<(Request, Instant)>,
 }
 
@@ -107,31 +131,30 @@ impl News {
     pub(super) fn pass(
         &mut self,
         mut request: Request,
-        told: &Told,
+        wanted: &Wanted,
         now: Instant,
     ) -> Option<Request> {
         self.bytes += request.entries.iter().map(convert::entry_bytes).sum::<usize>();
-        let due = self.held.take().map_or(now + NEWS_WAIT, |(_, due)| due);
-        let may_wait = self.waits && due > now && self.bytes <= NEWS_BYTES_MAX;
+        let since = self.held.take().map_or(now, |(_, since)| since);
+        let wait = if request.entries.is_empty() { NEWS_ALONE_WAIT } else { NEWS_WAIT };
+        let may_wait = self.waits && now < since + wait && self.bytes <= NEWS_BYTES_MAX;
         let Some(said) = self.told.filter(|said| may_wait && *said < request.leader_commit) else {
             return Some(self.sent(request));
         };
-        if self.is_wanted(told) {
+        if self.is_wanted(wanted) {
             return Some(self.sent(request));
         }
         let end = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let (vote, leader_commit) = (request.vote, request.leader_commit);
         let news = Request { vote, prev_log_id: end, leader_commit, entries: Vec::new() };
-        self.held = Some((news, due));
+        self.held = Some((news, since));
         request.leader_commit = said;
         (!request.entries.is_empty()).then_some(request)
     }
 
     /// What waited, if its time has come or somebody wants it.
-    pub(super) fn release(&mut self, told: &Told, now: Instant) -> Option<Request> {
-        let wanted = self.is_wanted(told);
-        let (request, _) = self.held.take_if(|(_, due)| wanted || *due <= now)?;
-        Some(self.sent(request))
+    pub(super) fn release(&mut self, wanted: &Wanted, now: Instant) -> Option<Request> {
+        if self.due()? <= now || self.is_wanted(wanted) { self.end() } else { None }
     }
 
     /// What waited: nothing else will come.
@@ -142,11 +165,12 @@ impl News {
 
     /// Until when something waits.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.held.as_ref().map(|(_, due)| *due)
+        self.held.as_ref().map(|(_, since)| *since + NEWS_ALONE_WAIT)
     }
 
-    fn is_wanted(&self, told: &Told) -> bool {
-        self.told.is_some_and(|said| convert::log_id(said.as_ref()).index < told.wanted())
+    fn is_wanted(&self, wanted: &Wanted) -> bool {
+        let wanted = wanted.index.load(Ordering::Acquire);
+        self.told.is_some_and(|said| convert::log_id(said.as_ref()).index < wanted)
     }
 
     fn sent(&mut self, request: Request) -> Request {
@@ -189,94 +213,109 @@ mod tests {
     }
 
     /// A stream that has told up to 3.
-    fn open(told: &Told, now: Instant) -> News {
+    fn open(wanted: &Wanted, now: Instant) -> News {
         let mut news = News::new(true);
-        assert_eq!(index(news.pass(append(None, 2), told, now)), Some(2), "nothing to go with yet");
-        assert_eq!(index(news.pass(append(Some(4), 3), told, now)), Some(3));
+        assert_eq!(
+            index(news.pass(append(None, 2), wanted, now)),
+            Some(2),
+            "nothing to go with yet"
+        );
+        assert_eq!(index(news.pass(append(Some(4), 3), wanted, now)), Some(3));
         news
     }
 
     #[test]
     fn news_waits_and_entries_take_its_place() {
-        let (told, now) = (Told::default(), Instant::now());
-        let mut news = open(&told, now);
-        assert_eq!(index(news.pass(append(None, 4), &told, now)), None);
-        assert_eq!(news.due(), Some(now + NEWS_WAIT));
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
+        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT));
         let later = now + NEWS_WAIT / 2;
-        let passed = news.pass(append(Some(5), 4), &told, later);
+        let passed = news.pass(append(Some(5), 4), &wanted, later);
         assert_eq!(index(passed), Some(3), "entries say what was said before");
-        assert_eq!(index(news.pass(append(Some(6), 5), &told, later)), Some(3));
-        assert_eq!(news.due(), Some(now + NEWS_WAIT), "and so the news goes on waiting");
-        assert_eq!(index(news.pass(append(Some(7), 6), &told, now + NEWS_WAIT)), Some(6));
+        assert_eq!(index(news.pass(append(Some(6), 5), &wanted, later)), Some(3));
+        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT), "and so the news goes on waiting");
+        assert_eq!(index(news.pass(append(None, 6), &wanted, now + NEWS_WAIT)), None);
+        assert_eq!(index(news.release(&wanted, now + NEWS_WAIT)), None, "not by itself");
+        assert_eq!(index(news.pass(append(Some(7), 6), &wanted, now + NEWS_WAIT)), Some(6));
         assert_eq!((news.due(), index(news.end())), (None, None), "until entries may carry it");
     }
 
     #[test]
     fn news_behind_entries_is_of_their_end() {
-        let (told, now) = (Told::default(), Instant::now());
-        let mut news = open(&told, now);
-        assert_eq!(index(news.pass(append(Some(5), 4), &told, now)), Some(3));
-        let news = news.release(&told, now + NEWS_WAIT).unwrap();
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        assert_eq!(index(news.pass(append(Some(5), 4), &wanted, now)), Some(3));
+        let news = news.release(&wanted, now + NEWS_ALONE_WAIT).unwrap();
         assert_eq!((committed(&news), news.entries.len()), (4, 0));
         assert_eq!(convert::log_id(news.prev_log_id.as_ref()).index, 5);
     }
 
     #[test]
     fn a_member_holds_no_more_than_it_may_without_knowing_that_it_is_committed() {
-        let (told, now) = (Told::default(), Instant::now());
-        let mut news = open(&told, now);
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
         let half = || append_of(Some(5), 4, NEWS_BYTES_MAX / 2);
         for said in [3, 4, 4] {
-            assert_eq!(index(news.pass(half(), &told, now)), Some(said));
+            assert_eq!(index(news.pass(half(), &wanted, now)), Some(said));
         }
-        assert_eq!(index(news.pass(append(Some(6), 5), &told, now)), Some(4));
+        assert_eq!(index(news.pass(append(Some(6), 5), &wanted, now)), Some(4));
     }
 
     #[test]
     fn news_leaves_when_its_time_has_come_or_the_stream_ends() {
-        let (told, now) = (Told::default(), Instant::now());
-        let mut news = open(&told, now);
-        assert_eq!(index(news.pass(append(None, 4), &told, now)), None);
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
         let later = now + NEWS_WAIT / 2;
-        assert_eq!(index(news.pass(append(None, 5), &told, later)), None);
-        assert_eq!(news.due(), Some(now + NEWS_WAIT), "newer news waits no longer than older");
-        assert_eq!(index(news.release(&told, later)), None);
-        assert_eq!(index(news.release(&told, now + NEWS_WAIT)), Some(5));
-        assert_eq!(index(news.pass(append(None, 6), &told, later)), None);
+        assert_eq!(index(news.pass(append(None, 5), &wanted, later)), None);
+        assert_eq!(
+            news.due(),
+            Some(now + NEWS_ALONE_WAIT),
+            "newer news waits no longer than older"
+        );
+        assert_eq!(index(news.release(&wanted, later)), None);
+        assert_eq!(index(news.release(&wanted, now + NEWS_ALONE_WAIT)), Some(5));
+        assert_eq!(index(news.pass(append(None, 6), &wanted, later)), None);
         assert_eq!(index(news.end()), Some(6));
     }
 
     #[test]
     fn what_somebody_waits_for_leaves_at_once() {
-        let (told, now) = (Told::default(), Instant::now());
-        let mut news = open(&told, now);
-        told.want(3);
-        assert_eq!(index(news.pass(append(None, 4), &told, now)), None, "3 is known");
-        told.want(4);
-        assert_eq!(index(news.release(&told, now)), Some(4));
-        told.want(5);
-        assert_eq!(index(news.pass(append(None, 5), &told, now)), Some(5));
-        assert_eq!(index(news.pass(append(None, 6), &told, now)), None);
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        wanted.raise(3);
+        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None, "3 is known");
+        wanted.raise(4);
+        assert_eq!(index(news.release(&wanted, now)), Some(4));
+        wanted.raise(5);
+        assert_eq!(index(news.pass(append(None, 5), &wanted, now)), Some(5));
+        assert_eq!(index(news.pass(append(None, 6), &wanted, now)), None);
     }
 
     #[tokio::test]
-    async fn who_holds_news_hears_that_more_is_wanted() {
+    async fn who_holds_news_hears_that_its_own_member_wants_more() {
         let told = Told::default();
-        told.want(4);
-        let more_wanted = told.more_wanted();
-        told.want(4);
-        tokio::pin!(more_wanted);
-        assert!(futures::poll!(&mut more_wanted).is_pending(), "4 was wanted before");
-        told.want(5);
-        assert!(futures::poll!(&mut more_wanted).is_ready());
+        let (wanted, other) = (told.wanted_by("n2"), told.wanted_by("n3"));
+        drop(told.wanted_by("n2")); // its other links share it
+        told.want("n2", 4);
+        let mut more = std::pin::pin!(wanted.more());
+        told.want("n2", 4);
+        told.want("n3", 5);
+        assert!(futures::poll!(&mut more).is_pending(), "4 was wanted before");
+        told.want("n2", 5);
+        assert!(futures::poll!(&mut more).is_ready());
+        drop(other);
+        told.wanted_by("n2");
+        assert_eq!(told.0.wanted.lock().len(), 1, "former members are forgotten");
     }
 
     #[test]
     fn a_learner_is_told_at_once() {
-        let (told, now) = (Told::default(), Instant::now());
+        let (wanted, now) = (Wanted::default(), Instant::now());
         let mut news = News::new(false);
         for (entry, committed) in [(Some(2), 1), (None, 2), (None, 3)] {
-            assert_eq!(index(news.pass(append(entry, committed), &told, now)), Some(committed));
+            assert_eq!(index(news.pass(append(entry, committed), &wanted, now)), Some(committed));
         }
     }
 }
