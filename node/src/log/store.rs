@@ -96,6 +96,18 @@ impl LogStore {
         Ok(Arc::new(LogStore { engine, files, shared, groups, writer, upkeep, stop, opened_bytes }))
     }
 
+    /// Has callbacks run on a runtime from now on, in their order, and not on the writer's thread: to be said before
+    /// anything is appended. The runtime is then woken once for a sync, and not once for each of its groups.
+    pub fn call_back_on(&self, runtime: &tokio::runtime::Handle) {
+        let (batches, mut synced) = tokio::sync::mpsc::unbounded_channel();
+        *self.shared.callbacks.lock() = Some(batches);
+        runtime.spawn(async move {
+            while let Some(batch) = synced.recv().await {
+                batch.into_iter().for_each(|flushed| flushed());
+            }
+        });
+    }
+
     /// The log of a group: what is there of it, or an empty one.
     pub fn group(&self, group: GroupId) -> Result<GroupLog, LogError> {
         let mut groups = self.groups.lock();

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 
 /// How nice the log writer is. Everybody's acknowledgement waits for it, and on a busy machine a thread of
 /// normal priority that was asleep in a sync may wait milliseconds for a processor afterwards. Nearly the
@@ -80,6 +80,8 @@ pub(super) struct Shared {
     pub(super) kept_bytes: AtomicU64,
     /// See `LogStore::take_in_the_way`.
     pub(super) in_the_way: Mutex<Vec<GroupId>>,
+    /// See `LogStore::call_back_on`. It holds a batch for each append that somebody waits for, at most.
+    pub(super) callbacks: Mutex<Option<mpsc::UnboundedSender<Vec<Flushed>>>>,
     queue: Mutex<Queue>,
     wake: Condvar,
     room: Semaphore,
@@ -110,6 +112,7 @@ impl Shared {
             syncs: AtomicU64::new(0),
             kept_bytes: AtomicU64::new(0),
             in_the_way: Mutex::default(),
+            callbacks: Mutex::default(),
             queue: Mutex::default(),
             wake: Condvar::new(),
             room: Semaphore::new(room_total as usize),
@@ -156,6 +159,15 @@ impl Shared {
                 drop(wake);
             });
         }
+    }
+
+    /// Has those of one batch called back: by the task for that, or here if there is none any more.
+    fn call_back(&self, mut batch: Vec<Flushed>) {
+        if let Some(task) = self.callbacks.lock().as_ref().filter(|_| !batch.is_empty()) {
+            let Err(ended) = task.send(batch) else { return };
+            batch = ended.0;
+        }
+        batch.into_iter().for_each(|flushed| flushed());
     }
 
     /// Lets the writer finish what waits and then end.
@@ -234,15 +246,15 @@ fn write(engine: &Engine, shared: &Shared, mut jobs: Vec<Job>) {
         metrics::histogram!("flotilla_log_batch_entries").record(entries as f64);
     }
     metrics::counter!("flotilla_log_bytes_total").increment(bytes as u64);
+    let mut callbacks = Vec::with_capacity(jobs.len());
     for (job, written) in jobs.into_iter().zip(written) {
         if let Some((era, index)) = written {
             job.group.mark_written(era, index);
         }
         shared.room.add_permits(job.room as usize);
-        if let Some(flushed) = job.flushed {
-            flushed();
-        }
+        callbacks.extend(job.flushed);
     }
+    shared.call_back(callbacks);
 }
 
 /// Adds a job to the batch. For an append: its era and last index.

@@ -110,6 +110,7 @@ impl Node {
         let (engine, logs) = open_stores(&config).await?;
         let threads = NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?;
         let raft_handle = threads.raft();
+        logs.call_back_on(&raft_handle);
         let places = Places::new(
             config.name.clone(),
             config.datacenter.clone(),

@@ -196,3 +196,22 @@ fn only_a_new_store_fills_files_with_zeros_and_later_starts_keep_them() {
     assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [7; 3]);
     assert_eq!(unused_behind(0), 0, "the disk has little room");
 }
+
+#[test]
+fn callbacks_run_in_order_on_the_runtime_for_them_and_on_the_writer_once_that_is_gone() {
+    let (_dir, store) = open();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    store.call_back_on(runtime.handle());
+    let (log, here) = (store.group(GroupId(1)).unwrap(), std::thread::current().id());
+    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+    let vote = |number: u8| {
+        let tell = tell.clone();
+        let flushed = move || tell.send((number, std::thread::current().id() == here)).unwrap();
+        log.save_vote(Bytes::from(vec![number]), Box::new(flushed));
+    };
+    (0..100).for_each(vote);
+    (0..100).for_each(|number| assert_eq!(runtime.block_on(told.recv()), Some((number, true))));
+    drop(runtime);
+    vote(100);
+    assert_eq!(told.blocking_recv(), Some((100, false)));
+}
