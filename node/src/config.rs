@@ -130,8 +130,9 @@ impl Default for Limits {
     }
 }
 
-/// About twice what a wave of fifty writes takes on two busy processors.
-const WAVE_WAIT_MS: u64 = 5;
+/// About twice what a wave of fifty writes to a dozen groups takes on two busy processors. A wave that is not waited for
+/// makes the next ones smaller, and so each write dearer, just when the node is busiest.
+const WAVE_WAIT_MS: u64 = 10;
 const WAVE_WAIT_MS_MAX: u64 = 100;
 
 /// Write buffers that `disk_reserve` has room for, at least. A node that was killed and started again while writes
@@ -432,7 +433,7 @@ mod tests {
     fn waves_are_for_small_nodes_that_are_near_each_other_unless_told_otherwise() {
         let mut config = Config::standalone("/tmp/x".into(), 7000);
         for (threads, rtt_ms, told, wait) in
-            [(2, 0.2, None, 5), (8, 0.2, None, 0), (2, 2.0, None, 0), (8, 2.0, Some(101), 101)]
+            [(2, 0.2, None, 10), (8, 0.2, None, 0), (2, 2.0, None, 0), (8, 2.0, Some(101), 101)]
         {
             (config.threads, config.raft.rtt_ms, config.wave_wait_ms) =
                 (Some(threads), rtt_ms, told);
