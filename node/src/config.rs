@@ -165,6 +165,13 @@ const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// Half of what one snapshot may take: all groups share it, on the threads that carry their appends.
 const CATCH_UP_BYTES_PER_SECOND: u64 = 32 << 20;
 
+impl RaftTiming {
+    /// Whether voters are less than a millisecond apart, as within one datacenter.
+    pub fn is_near(&self) -> bool {
+        self.rtt_ms < 1.0
+    }
+}
+
 impl Default for RaftTiming {
     fn default() -> Self {
         let usual = crate::raft::Settings::default();
@@ -372,7 +379,7 @@ impl Config {
     /// or two threads whose voters are less than a millisecond apart.
     pub fn wave_wait_ms(&self) -> u64 {
         let pays =
-            self.command_threads() <= crate::threads::TURNS_THREADS_MAX && self.raft.rtt_ms < 1.0;
+            self.command_threads() <= crate::threads::TURNS_THREADS_MAX && self.raft.is_near();
         self.wave_wait_ms.unwrap_or(if pays { WAVE_WAIT_MS } else { 0 })
     }
 

@@ -11,6 +11,7 @@ mod handover;
 mod harness;
 mod internal_ports;
 mod link_ops;
+mod lone_reads;
 mod oracle;
 mod parked;
 mod read_leases;

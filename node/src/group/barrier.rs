@@ -12,8 +12,40 @@ const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
 const CATCH_UP_PAUSE: Duration = Duration::from_secs(1);
 /// How long a replica waits for its state to reach a barrier before it gives the read back.
 const APPLY_DEADLINE: Duration = Duration::from_secs(2);
+/// More reads than these between two entries are cheaper behind one barrier than one by one at the leader.
+const LONE_READS_MAX: u32 = 2;
+
+/// How a replica that does not lead is read between one entry and the next.
+#[derive(Default)]
+pub(super) struct Readers {
+    /// Of the last entry of its log, as of the last read.
+    index: u64,
+    /// Reads since that is so.
+    reads: u32,
+    /// The reads before those.
+    reads_before: u32,
+}
+
+impl Readers {
+    /// Counts a read while the log ends at `index`; whether it is the first, and few are to be expected.
+    fn is_alone(&mut self, index: u64) -> bool {
+        if index != self.index {
+            *self = Readers { index, reads: 0, reads_before: self.reads };
+        }
+        self.reads = self.reads.saturating_add(1);
+        self.reads == 1 && self.reads_before <= LONE_READS_MAX
+    }
+}
 
 impl Group {
+    /// Counts a read at a replica that does not lead; whether the leader answers it at less cost. So it does if the
+    /// replica has entries to apply first and no other reads would gain by that: a barrier, the append that says what is
+    /// committed and an apply would all be for one read. It is true once for each entry at most.
+    pub fn is_lone_read(&self) -> bool {
+        let last = self.raft.last_index();
+        self.readers.lock().is_alone(last) && last > self.applied().log_id.index
+    }
+
     /// The barrier that a linearizable read anywhere must wait for, and that is applied here. Leader
     /// only; the error names the leader, if one is known.
     pub async fn barrier(&self) -> BarrierAnswer {
@@ -102,5 +134,17 @@ impl Group {
         let mut applied = self.applied.clone();
         let reached = applied.wait_for(|state| state.log_id.index >= index);
         matches!(tokio::time::timeout(within, reached).await, Ok(Ok(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_is_alone_if_it_is_the_first_behind_an_entry_and_the_last_one_had_few() {
+        let mut readers = Readers::default();
+        let alone = [1, 2, 2, 5, 5, 5, 6, 7].map(|index| readers.is_alone(index));
+        assert_eq!(alone, [true, true, false, true, false, false, false, true]);
     }
 }

@@ -156,6 +156,7 @@ pub struct Group {
     scans: ScanMarks,
     /// Until then reads do not wait for this replica: one had to wait for too long.
     lags_until: Mutex<Option<Instant>>,
+    readers: Mutex<barrier::Readers>,
 }
 
 impl Group {
@@ -196,6 +197,7 @@ impl Group {
             handovers,
             scans,
             lags_until: Mutex::default(),
+            readers: Mutex::default(),
         })
     }
 

@@ -144,6 +144,11 @@ impl RaftGroup {
         }
     }
 
+    /// Index of the last entry of its log, whether that is committed or not.
+    pub fn last_index(&self) -> u64 {
+        self.inner.reader.last_index()
+    }
+
     /// The log has been purged up to here.
     pub fn purged(&self) -> LogId {
         self.inner.reader.purged()

@@ -55,6 +55,11 @@ impl Reader {
         self.metrics.borrow_watched().current_term
     }
 
+    /// Index of the last entry of its log.
+    pub(super) fn last_index(&self) -> u64 {
+        last_index(&self.metrics.borrow_watched())
+    }
+
     /// Index of the last entry that it has applied.
     pub(super) fn applied(&self) -> u64 {
         self.progress.applied.borrow().index

@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// A leader that does not answer a barrier within this is asked again, or another one is.
-const BARRIER_DEADLINE: Duration = Duration::from_secs(1);
+pub(super) const BARRIER_DEADLINE: Duration = Duration::from_secs(1);
 /// Leases are renewed so many times in their length: timers and answers may be late.
 const RENEWALS: u32 = 3;
 

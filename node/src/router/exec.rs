@@ -1,10 +1,11 @@
 //! Executing one group's commands: here, at the leader, or from the local replica; again where they
 //! were certainly not applied.
 
-use crate::command::Command;
+use crate::command::{Command, Flags};
 use crate::group::exec::{Barrier, Outcome};
 use crate::group::{Group, ReadError};
 use crate::resp::Reply;
+use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Door, SessionView};
 use flotilla_topology::api::ClusterMap;
@@ -13,6 +14,7 @@ use flotilla_topology::slot::Slot;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
+use tokio::time::timeout;
 
 /// Barriers and ticks that one run of reads asks for at most before it is tried elsewhere.
 const TICKS_MAX: usize = 8;
@@ -140,10 +142,11 @@ impl Router {
                 Err(_) => Tried::Elsewhere(None),
             };
         }
-        let (with_wave, hint) = match which {
-            Try::First => (!reads && self.waves.takes(commands), None),
+        let (first, hint) = match which {
+            Try::First => (true, None),
             Try::Again(hint) => (false, hint),
         };
+        let with_wave = first && !reads && self.waves.takes(commands);
         match self.places.leader(map, group, hint.as_deref()) {
             Target::Unknown => Tried::Elsewhere(None),
             Target::Node(node) if session.door == Door::Cluster => self.moved_to(map, &node),
@@ -151,10 +154,22 @@ impl Router {
             Target::Local(leader) if reads => self.read_at_leader(&leader, commands).await,
             Target::Local(leader) => Tried::Outcomes(leader.exec(commands.to_vec()).await),
             Target::Node(node) => match local {
+                Some(local) if reads && first && self.is_for_leader(&local, commands) => {
+                    // A leader that is silent keeps it no longer than it would keep a barrier.
+                    let forward = self.forward(group, &node, commands);
+                    timeout(BARRIER_DEADLINE, forward).await.unwrap_or(Tried::Elsewhere(None))
+                }
                 Some(local) if reads => self.read_at_replica(&local, &node, commands).await,
                 _ => self.forward(group, &node, commands).await,
             },
         }
+    }
+
+    /// Whether reads go to the leader although there is a `local` replica: one quick read of one key that is
+    /// [alone](Group::is_lone_read), unless its reply might have to cross a WAN.
+    fn is_for_leader(&self, local: &Group, commands: &[Command]) -> bool {
+        let is_quick = |one: &Command| one.spec.flags.has(Flags::FAST) && one.keys().count() == 1;
+        self.is_near && local.is_lone_read() && matches!(commands, [one] if is_quick(one))
     }
 
     async fn read_at_leader(&self, leader: &Group, commands: &[Command]) -> Tried {

@@ -87,6 +87,8 @@ pub struct Router {
     barriers: Barriers,
     waves: Waves<Leaders>,
     leaders: Leaders,
+    /// Whether voters are in one datacenter.
+    is_near: bool,
     /// What clients may write as long as the disk is as full as it is: a [`Room`].
     room: AtomicU8,
     /// Which group RANDOMKEY asks first.
@@ -113,6 +115,7 @@ impl Router {
             barriers,
             waves,
             leaders,
+            is_near: config.raft.is_near(),
             room,
             turn,
             polls_forwarded,
