@@ -6,6 +6,7 @@
 //! * error and status lines: they may carry a client's bytes, which need not be UTF-8, and a line
 //!   break in them would end the reply early;
 //! * headers of aggregates: elements are written one by one, without building the crate's tree;
+//! * byte strings: the crate allocates to print their length, and fills their room with zeros first;
 //! * RESP2's null array, which the crate does not have.
 
 use super::double::format_double;
@@ -15,6 +16,8 @@ use redis_protocol::resp2::{self, types::BytesFrame as Frame2};
 use redis_protocol::resp3::{self, types::BytesFrame as Frame3, types::VerbatimStringFormat};
 
 const CRLF: &[u8] = b"\r\n";
+/// The line of a number: its kind, a sign, 19 digits and a line break.
+const INTEGER_BYTES_MAX: usize = 23;
 
 impl Reply {
     /// Appends the reply to `out` in the given version of the protocol.
@@ -84,23 +87,24 @@ fn aggregate(kind: u8, items: &[Reply], protocol: Protocol, out: &mut BytesMut) 
 }
 
 fn integer(kind: u8, value: i64, out: &mut BytesMut) {
-    let mut digits = [0u8; 20];
-    let mut at = digits.len();
+    let mut line = [0u8; INTEGER_BYTES_MAX];
+    let mut at = line.len() - CRLF.len();
+    line[at..].copy_from_slice(CRLF);
     let mut rest = value.unsigned_abs();
     loop {
         at -= 1;
-        digits[at] = b'0' + (rest % 10) as u8;
+        line[at] = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
             break;
         }
     }
-    out.put_u8(kind);
     if value < 0 {
-        out.put_u8(b'-');
+        at -= 1;
+        line[at] = b'-';
     }
-    out.put_slice(&digits[at..]);
-    out.put_slice(CRLF);
+    line[at - 1] = kind;
+    out.extend_from_slice(&line[at - 1..]);
 }
 
 fn line(kind: u8, text: &[u8], out: &mut BytesMut) {
@@ -128,9 +132,12 @@ fn crate_resp3(frame: &Frame3, out: &mut BytesMut) {
     out.truncate(end.expect("a scalar frame fits the room that was made for it"));
 }
 
-fn bulk(value: &Bytes, out: &mut BytesMut) {
-    // A shared handle, not a copy. Both versions write byte strings alike.
-    crate_resp2(&Frame2::BulkString(value.clone()), out);
+/// Both versions write byte strings alike.
+fn bulk(value: &[u8], out: &mut BytesMut) {
+    out.reserve(INTEGER_BYTES_MAX + value.len() + CRLF.len());
+    integer(b'$', value.len() as i64, out);
+    out.extend_from_slice(value);
+    out.extend_from_slice(CRLF);
 }
 
 fn null(protocol: Protocol, out: &mut BytesMut) {
@@ -150,7 +157,7 @@ fn boolean(value: bool, protocol: Protocol, out: &mut BytesMut) {
 fn double(value: f64, protocol: Protocol, out: &mut BytesMut) {
     let text = format_double(value);
     match protocol {
-        Protocol::Resp2 => bulk(&Bytes::from(text), out),
+        Protocol::Resp2 => bulk(text.as_bytes(), out),
         Protocol::Resp3 => line(b',', text.as_bytes(), out),
     }
 }

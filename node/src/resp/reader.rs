@@ -185,8 +185,9 @@ impl RequestReader {
     fn finish(&mut self, buffer: &mut BytesMut) -> Vec<Bytes> {
         let request = self.take(buffer);
         let slice = |(from, to)| request.slice(from as usize..to as usize);
-        // The room for positions is given back: one large request should not cost for ever.
-        std::mem::take(&mut self.spans).into_iter().map(slice).collect()
+        let args = self.spans.drain(..).map(slice).collect();
+        self.spans.shrink_to(SPANS_RESERVED); // one large request should not cost for ever
+        args
     }
 
     /// The number of arguments; 0 when the array is empty or negative.
@@ -254,7 +255,8 @@ impl RequestReader {
         too_big: &'static str,
     ) -> Result<Option<usize>, ProtocolError> {
         let from = self.scanned.max(self.at);
-        let found = memchr::memchr(wanted, &buffer[from..]).map(|offset| from + offset);
+        // Lines are a few bytes long as a rule: a vectorised search takes longer to begin.
+        let found = buffer[from..].iter().position(|byte| *byte == wanted).map(|at| from + at);
         self.scanned = found.unwrap_or(buffer.len());
         let unauthenticated = !self.authenticated && self.scanned > UNAUTHENTICATED_REQUEST_MAX;
         if unauthenticated || self.scanned - self.at > self.limits.line_bytes {

@@ -19,8 +19,7 @@ use crate::transport::{Class, RpcError, RpcRefused, kinds};
 use bytes::Bytes;
 use flotilla_topology::ids::{GroupId, Role};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
-use std::hash::Hash;
+use std::collections::BTreeMap;
 use std::mem::{replace, take};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,9 +42,9 @@ pub struct Barriers {
 struct Shared {
     places: Arc<Places>,
     /// Present while a request to the node is under way: who waits for the next one.
-    waiting: Mutex<HashMap<String, BTreeMap<GroupId, Waiters>>>,
+    waiting: Mutex<BTreeMap<String, BTreeMap<GroupId, Waiters>>>,
     /// The same of groups that are asked for alone.
-    alone: Mutex<HashMap<(GroupId, String), Waiters>>,
+    alone: Mutex<BTreeMap<(GroupId, String), Waiters>>,
     /// Of the leases that are asked for; zero for none.
     lease_length: Duration,
     /// [`renew`] runs while there are any.
@@ -114,8 +113,8 @@ async fn renew(shared: Arc<Shared>) {
 }
 
 /// What waits for the next request, taken out; if nothing does, none is under way from now on.
-fn next<K: Eq + Hash, W>(
-    waiting: &Mutex<HashMap<K, W>>,
+fn next<K: Ord, W>(
+    waiting: &Mutex<BTreeMap<K, W>>,
     key: &K,
     some: impl FnOnce(&mut W) -> Option<W>,
 ) -> Option<W> {

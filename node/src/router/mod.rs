@@ -194,6 +194,16 @@ impl Router {
         {
             return self.execute_in_group(session, &map, group, commands).await;
         }
+        Box::pin(self.run_planned(session, map, commands)).await
+    }
+
+    /// Boxed by its caller, whose future is allocated and copied for each run: this one is several times as large.
+    async fn run_planned(
+        self: Arc<Self>,
+        session: SessionView,
+        map: Arc<ClusterMap>,
+        commands: Vec<Command>,
+    ) -> Vec<Reply> {
         let mut plan = Plan::new(commands.len());
         let mut whole = Vec::new();
         for (index, command) in commands.into_iter().enumerate() {

@@ -11,7 +11,7 @@ use super::line::{End, Line};
 use super::local;
 use super::patience::{Ended, Patience};
 use super::session::{Session, Silence};
-use crate::command::{Command, CommandError, Flags, Id, Place, Spec, subcommand, subcommands_of};
+use crate::command::{Command, CommandError, Flags, Id, Place, Spec, is_container, subcommand};
 use crate::group::transaction::Transaction;
 use crate::resp::{Protocol, Reply};
 use bytes::Bytes;
@@ -271,7 +271,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     /// A command behind MULTI.
     fn queue(&mut self, command: Command) -> Result<(), Lost> {
-        let container = command.args.len() > 1 && subcommands_of(command.spec.id).next().is_some();
+        let container = command.args.len() > 1 && is_container(command.spec.id);
         let known = subcommand(command.spec.id, &command.args);
         let reply = match known.err().filter(|_| container) {
             Some(error) => self.session.transaction.refused(false, error.reply()),

@@ -3,7 +3,7 @@
 use super::super::session::Session;
 use super::syntax_error;
 use crate::command::{
-    Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches, lookup,
+    Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches, is_container, lookup,
     named_subcommand, subcommands_of,
 };
 use crate::resp::Reply;
@@ -198,7 +198,7 @@ fn sub_doc(sub: &Subcommand) -> (Reply, Reply) {
 fn get_keys(args: &[Bytes]) -> Reply {
     let unknown = || Reply::error("ERR Invalid command specified");
     let Some(spec) = args.first().and_then(|name| lookup(name)) else { return unknown() };
-    let container = args.len() > 1 && subcommands_of(spec.id).next().is_some();
+    let container = args.len() > 1 && is_container(spec.id);
     let (keys, fits) = match container.then(|| named_subcommand(spec.id, &args[1])) {
         None => (spec.keys, spec.takes(args.len())),
         Some(None) => return unknown(),
