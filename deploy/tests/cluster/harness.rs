@@ -225,11 +225,6 @@ impl Demo {
         Redis::new(cluster["nodes"][node]["resp"].as_str().expect("an address"))
     }
 
-    /// The configuration file of a process, which reads it when it starts.
-    pub fn config(&self, name: &str) -> PathBuf {
-        self.dir.path().join(format!("demo/config/{name}.toml"))
-    }
-
     /// A command to the demo.
     pub fn try_ctl(&self, words: &[&str]) -> Output {
         flotilla(&[&["demo-ctl", "--state", &self.state], words].concat())

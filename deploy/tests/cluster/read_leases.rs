@@ -1,6 +1,6 @@
 //! Nodes that answer reads by a lease, without asking the leader, never answer anything old.
 
-use crate::harness::{Demo, Redis, alone, eventually, metric};
+use crate::harness::{Demo, Redis, alone, eventually, metric, show};
 
 const ROUNDS: u32 = 10;
 
@@ -27,7 +27,8 @@ fn read_until_leased(demo: &Demo, doors: &mut [Redis], value: &str) {
 /// Restarts each node with leases, which it must not have had.
 fn opt_in(demo: &Demo) {
     for node in 0..3 {
-        let setting = || demo.redis("east", node).try_call(&["CONFIG", "GET", "read-lease-ms"]);
+        let ask = || demo.redis("east", node).try_call(&["CONFIG", "GET", "read-lease-ms"]);
+        let setting = || ask().map(|reply| show(&reply));
         assert_eq!(setting().unwrap(), "read-lease-ms 0", "by default they weaken nothing");
         let name = format!("east-n{}", node + 1);
         let file = demo.config(&name);
