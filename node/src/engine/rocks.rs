@@ -268,6 +268,14 @@ impl Engine {
         Ok(())
     }
 
+    /// The last [flush](Engine::flush): gives up the compactions that are under way, and returns when they have ended.
+    /// The end of the process would wait for them, however long they rest.
+    pub fn finish(&self) -> Result<(), EngineError> {
+        let flushed = self.flush();
+        self.db.cancel_all_background_work(true);
+        flushed
+    }
+
     /// The family of rows.
     pub fn data(&self) -> &ColumnFamily {
         family(&self.db, DATA)

@@ -67,6 +67,24 @@ mod tests {
     }
 
     #[test]
+    fn the_end_does_not_wait_for_a_compaction_that_rests() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(256 << 20)).unwrap();
+        engine.rests.set(200);
+        let files = || engine.property("rocksdb.num-files-at-level0");
+        let running = || engine.property("rocksdb.num-running-compactions");
+        while running() == 0 {
+            let mut batch = WriteBatch::default();
+            (0..20_000_u32).for_each(|row| batch.put_cf(engine.data(), row.to_be_bytes(), b""));
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+        }
+        let before = files();
+        engine.finish().unwrap();
+        assert_eq!((running(), files()), (0, before), "given up, not completed");
+    }
+
+    #[test]
     fn pressure_rises_with_level_0_and_ends_with_its_compaction() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
