@@ -2,6 +2,9 @@
 
 use crate::harness::{Demo, alone, eventually, metric, said};
 
+/// Of each cluster of the demo.
+const GROUPS: usize = 4;
+
 /// A counter of a syncer, over all its labels.
 fn counted(demo: &Demo, cluster: &str, name: &str) -> u64 {
     metric(&demo.cluster(cluster)["syncers"][0], name).iter().sum::<f64>() as u64
@@ -12,6 +15,18 @@ fn nothing_to_collect(demo: &Demo) {
     eventually("nothing waits to be collected", || {
         let census = demo.tool(&["census"]);
         if census.status.success() { Ok(()) } else { Err(said(&census)) }
+    });
+}
+
+/// Has east merge its full state, and waits until west has that of each group. `link list` cannot tell: it says
+/// "live" before a merge has begun, too.
+fn merge_into_west(demo: &Demo) {
+    let merged = || demo.log("west-syncer").matches("the full state is merged").count();
+    let wanted = merged() + GROUPS;
+    demo.does(&["link", "merge", "west"]);
+    eventually("the merge ends", || {
+        let now = merged();
+        (now >= wanted).then_some(()).ok_or(format!("{now} of {wanted}"))
     });
 }
 
@@ -49,18 +64,7 @@ fn a_full_state_merge_brings_what_is_lacking_and_no_more() {
     // Once more: both hold the same, and nothing travels. What was deleted is forgotten at its own time in
     // each cluster, and travels as long as only one of them has done so.
     nothing_to_collect(&demo);
-    demo.does(&["link", "merge", "west"]);
-    eventually("the second merge ends", || {
-        let links = demo.tool(&["link", "list", "--json"]);
-        let text = String::from_utf8_lossy(&links.stdout).into_owned();
-        if text.matches("\"state\": \"live\"").count() + text.matches("\"state\":\"live\"").count()
-            == 2
-        {
-            Ok(())
-        } else {
-            Err(text)
-        }
-    });
+    merge_into_west(&demo);
     east.call(&["SET", "at", "last"]);
     west.becomes(&["GET", "at"], "last");
     demo.verify_equal();
