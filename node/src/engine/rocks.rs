@@ -268,12 +268,10 @@ impl Engine {
         Ok(())
     }
 
-    /// The last [flush](Engine::flush): gives up the compactions that are under way, and returns when they have ended.
-    /// The end of the process would wait for them, however long they rest.
-    pub fn finish(&self) -> Result<(), EngineError> {
-        let flushed = self.flush();
+    /// Gives up the compactions that are under way, and blocks until they have ended: the end of the process would wait
+    /// for them, however long they rest. For good: no [flush](Engine::flush) succeeds afterwards.
+    pub fn finish(&self) {
         self.db.cancel_all_background_work(true);
-        flushed
     }
 
     /// The family of rows.

@@ -392,7 +392,7 @@ impl GroupKeeper {
             group.raft.shutdown().await;
         }
         let engine = self.engine.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || engine.finish()).await {
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || engine.flush()).await {
             tracing::error!(%error, "flush at the end failed: the log is applied again");
         }
     }

@@ -187,6 +187,8 @@ impl Node {
             http.shutdown().await;
         }
         self.threads.stop().await;
+        let engine = self.keeper.engine.clone();
+        let _ = tokio::task::spawn_blocking(move || engine.finish()).await; // a panic has been reported
         tracing::info!("node stopped");
     }
 }

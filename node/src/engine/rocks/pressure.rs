@@ -80,7 +80,7 @@ mod tests {
             engine.flush().unwrap();
         }
         let before = files();
-        engine.finish().unwrap();
+        engine.finish();
         assert_eq!((running(), files()), (0, before), "given up, not completed");
     }
 
