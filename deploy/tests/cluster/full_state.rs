@@ -65,6 +65,12 @@ fn a_full_state_merge_brings_what_is_lacking_and_no_more() {
     // each cluster, and travels as long as only one of them has done so.
     nothing_to_collect(&demo);
     merge_into_west(&demo);
+    eventually("both links are live again", || {
+        let links = demo.tool(&["link", "list", "--json"]);
+        let text = String::from_utf8_lossy(&links.stdout).into_owned();
+        let live = text.replace(' ', "").matches("\"state\":\"live\"").count();
+        if live == 2 { Ok(()) } else { Err(text) }
+    });
     east.call(&["SET", "at", "last"]);
     west.becomes(&["GET", "at"], "last");
     demo.verify_equal();
