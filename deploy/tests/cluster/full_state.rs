@@ -18,16 +18,22 @@ fn nothing_to_collect(demo: &Demo) {
     });
 }
 
-/// Has east merge its full state, and waits until west has that of each group. `link list` cannot tell: it says
-/// "live" before a merge has begun, too.
+/// Has east merge its full state, and waits as a script would: until `link list` says "live" again.
 fn merge_into_west(demo: &Demo) {
     let merged = || demo.log("west-syncer").matches("the full state is merged").count();
+    let await_live = || {
+        eventually("both links are live", || {
+            let links = demo.tool(&["link", "list", "--json"]);
+            let text = String::from_utf8_lossy(&links.stdout).into_owned();
+            let live = text.replace(' ', "").matches("\"state\":\"live\"").count();
+            if live == 2 { Ok(()) } else { Err(text) }
+        });
+    };
+    await_live();
     let wanted = merged() + GROUPS;
     demo.does(&["link", "merge", "west"]);
-    eventually("the merge ends", || {
-        let now = merged();
-        (now >= wanted).then_some(()).ok_or(format!("{now} of {wanted}"))
-    });
+    await_live();
+    assert!(merged() >= wanted, "live, though west has merged {} of {wanted}", merged());
 }
 
 /// The log could serve here; that rows travelled in a merge is seen by their number.
@@ -65,12 +71,6 @@ fn a_full_state_merge_brings_what_is_lacking_and_no_more() {
     // each cluster, and travels as long as only one of them has done so.
     nothing_to_collect(&demo);
     merge_into_west(&demo);
-    eventually("both links are live again", || {
-        let links = demo.tool(&["link", "list", "--json"]);
-        let text = String::from_utf8_lossy(&links.stdout).into_owned();
-        let live = text.replace(' ', "").matches("\"state\":\"live\"").count();
-        if live == 2 { Ok(()) } else { Err(text) }
-    });
     east.call(&["SET", "at", "last"]);
     west.becomes(&["GET", "at"], "last");
     demo.verify_equal();

@@ -16,7 +16,7 @@ mod add;
 
 use super::durable::{Durable, LoadError};
 use super::{Done, Refusal, State, refuse};
-use flotilla_topology::api::{LinkOp, PeerCluster, Standing};
+use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -136,6 +136,20 @@ impl State {
             self.durable = before;
         }
         Ok(Done::Plan { lines, done: !dry_run })
+    }
+
+    /// Links as operators see them. A merge counts from when it is asked for, not from when its syncer has
+    /// heard of that and begun: who asks for one and then waits for `live` has waited for its end.
+    pub(super) fn links_shown(&self) -> Vec<LinkStatus> {
+        let mut links = self.links();
+        for link in links.iter_mut().filter(|link| link.state.is_served()) {
+            let asked = self.durable.peers.get(&link.peer).map(|record| record.peer.merge_epoch);
+            if asked.is_some_and(|asked| !link.has_merged(asked)) {
+                link.state = LinkState::Merging;
+                link.detail = "a merge is asked for and about to begin".to_owned();
+            }
+        }
+        links
     }
 
     /// A returning peer that has merged what we have, and is served by the logs again, is live.

@@ -279,7 +279,7 @@ impl State {
         ClusterStatus {
             map: (*self.map).clone(),
             replicas: self.replicas(),
-            links: self.links(),
+            links: self.links_shown(),
             problems: self.problems(),
         }
     }

@@ -67,6 +67,27 @@ fn pauses_and_epochs_survive_restarts_and_bear_repeating() {
 }
 
 #[test]
+fn a_link_is_not_live_from_when_a_merge_is_asked_for_until_it_has_ended() {
+    use LinkState::{CatchingUp, Disconnected, Live, Merging};
+    let mut world = east();
+    world.register_syncer("s1");
+    let shown = |world: &World| world.state.status().links[0].state;
+    let tells = |world: &mut World, state, merged| {
+        let link = LinkStatus { merged, ..LinkStatus::new(GroupId(1), ClusterId(2), state) };
+        let links = Some(vec![link]);
+        world.ask(PdRequest::SyncerHeartbeat { name: "s1".into(), links, views: vec![] });
+        shown(world)
+    };
+    assert_eq!(tells(&mut world, Live, Some(0)), Live);
+    world.does("west", LinkOp::Merge);
+    assert_eq!(shown(&world), Merging, "its syncer has not heard of it yet");
+    assert_eq!(tells(&mut world, CatchingUp, Some(0)), Merging);
+    assert_eq!(tells(&mut world, Disconnected, Some(0)), Disconnected, "what is worse is told");
+    assert_eq!(tells(&mut world, Live, None), Live, "a syncer that never tells what it has merged");
+    assert_eq!(tells(&mut world, Live, Some(1)), Live);
+}
+
+#[test]
 fn a_dry_run_answers_as_the_real_one_and_changes_nothing() {
     let mut world = east();
     let ops = [
