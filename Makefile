@@ -11,6 +11,8 @@ export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/flotilla/targe
 CARGO_FLAGS := --release --workspace --locked $(shell .ci/profile flags '$(CARGO_TARGET_DIR)')
 BINARY := $(CARGO_TARGET_DIR)/release/flotilla
 export FLOTILLA_BIN := $(BINARY)
+# Most tests wait for timers and sockets more than they compute.
+export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 4)))
 
 DEMO_ARGS ?=
 BENCH_ARGS ?=

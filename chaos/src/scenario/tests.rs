@@ -315,7 +315,9 @@ async fn what_is_never_collected_is_told() {
     assert_eq!(report.violations.len(), 6, "each node: {report}");
     world.garbage.store(0, Relaxed);
     world.redis["east"].forget_every.store(7, Relaxed);
-    let report = collect(&world, 3, &size, &quick()).await;
+    // A key that is waited for may be among those forgotten.
+    let impatient = Settings { settle: Duration::from_secs(3), ..quick() };
+    let report = collect(&world, 3, &size, &impatient).await;
     assert!(report.to_string().contains("keys should be left"), "{report}");
 }
 

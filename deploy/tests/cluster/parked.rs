@@ -1,7 +1,7 @@
 //! Groups that nobody uses are parked: a leader that is stopped meanwhile and goes on must not answer from
 //! what it had when it parked.
 
-use crate::harness::{Demo, Redis, alone, eventually, show, signal};
+use crate::harness::{Demo, Redis, eventually, show, signal};
 use std::time::Duration;
 
 const KEYS: usize = 32;
@@ -28,7 +28,7 @@ fn write_all(redis: &mut Redis, value: &str) {
 
 #[test]
 fn a_node_that_was_stopped_while_its_groups_were_parked_answers_nothing_old() {
-    let _alone = alone();
+    // Not alone: this cluster idles nearly all the time, and nothing here is timed.
     let demo = Demo::start(&["--datacenters", "east"]);
     let mut doors: Vec<Redis> = (0..3).map(|node| demo.redis("east", node)).collect();
     assert_eq!(doors[0].call(&["CONFIG", "GET", "park-after-ms"]), "park-after-ms 3000");

@@ -12,11 +12,13 @@ use tokio::sync::oneshot;
 const HISTORIES: u64 = 3000;
 
 fn finds(flaw: Flaw) {
-    finds_within(flaw, HISTORIES);
+    finds_from(flaw, 1, HISTORIES);
 }
 
-fn finds_within(flaw: Flaw, histories: u64) {
-    let found = (1..=histories).find_map(|seed| {
+/// For what is rare: `first` is the seed that showed it last, so there is no search until histories change. Then
+/// `flotilla simulate --flaw FLAW --only plain_rules` tells a new one.
+fn finds_from(flaw: Flaw, first: u64, histories: u64) {
+    let found = (first..first + histories).find_map(|seed| {
         let broken = run_only(seed, Some(flaw), Some("plain_rules")).err()?;
         Some((seed, broken))
     });
@@ -32,7 +34,7 @@ fn f2_finds_ends_that_forget_what_had_ended() {
 #[test]
 fn f2_finds_ends_that_forget_what_was_collected() {
     // It takes an end that was collected and another one soon after: one history of some thousand.
-    finds_within(Flaw::LowForgotten, 10_000);
+    finds_from(Flaw::LowForgotten, 1425, 10_000);
 }
 
 #[test]
@@ -42,7 +44,7 @@ fn f3_finds_inherited_ends() {
 
 #[test]
 fn a16_finds_sums_that_outlive_a_delete() {
-    finds(Flaw::SumByLast);
+    finds_from(Flaw::SumByLast, 405, HISTORIES);
 }
 
 #[test]
