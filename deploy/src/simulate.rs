@@ -6,7 +6,7 @@ use clap::Args;
 use flotilla_node::flaws::Flaw;
 use flotilla_syncer::simulate::{self, calibrate};
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Between two lines that tell how far it is.
@@ -69,35 +69,14 @@ fn flaw_named(name: &str) -> anyhow::Result<Flaw> {
 
 /// Runs the histories on all cores; how many ran, and the first that went wrong.
 fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulate::Broken)>) {
-    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
-    let began = Instant::now();
-    let worker = |tells: bool| {
-        let mut told = Instant::now();
-        while !stop.load(Ordering::Relaxed) {
-            let number = next.fetch_add(1, Ordering::Relaxed);
-            if number >= args.seeds {
-                break;
-            }
-            let seed = args.first + number;
-            if let Err(broken) = simulate::run_only(seed, flaw, args.only.as_deref()) {
-                stop.store(true, Ordering::Relaxed);
-                return Some((seed, broken));
-            }
-            if tells && told.elapsed() > TELL_INTERVAL {
-                told = Instant::now();
-                eprintln!("{number} histories in {:.0?}", began.elapsed());
-            }
+    let (began, lines) = (Instant::now(), AtomicU64::new(0));
+    simulate::first_broken(args.first, args.seeds, |seed| {
+        let due = began.elapsed().as_secs() / TELL_INTERVAL.as_secs();
+        if lines.fetch_max(due, Ordering::Relaxed) < due {
+            eprintln!("{} histories in {:.0?}", seed - args.first, began.elapsed());
         }
-        None
-    };
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let broken = std::thread::scope(|scope| {
-        let workers: Vec<_> =
-            (0..threads).map(|place| scope.spawn(move || worker(place == 0))).collect();
-        let ends = workers.into_iter().filter_map(|worker| worker.join().ok().flatten());
-        ends.min_by_key(|(seed, _)| *seed)
-    });
-    (next.load(Ordering::Relaxed).min(args.seeds), broken)
+        simulate::run_only(seed, flaw, args.only.as_deref())
+    })
 }
 
 /// The calibration table; whether every flaw was found.

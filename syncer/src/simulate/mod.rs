@@ -52,6 +52,7 @@ mod world;
 pub use world::{Broken, World};
 
 use flotilla_node::flaws::{self, Flaw};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Rounds of ticking, cleaning and delivering in the end.
 const SETTLE_ROUNDS: usize = 6;
@@ -76,6 +77,40 @@ pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>)
     let end = flaws::with(flaw, || history(&mut world, None));
     let story = world.story.take().map(|story| story.end(&world.clusters));
     (story.unwrap_or_default(), end)
+}
+
+/// Runs the `history` of `count` seeds from `first` on, on all processors, until one goes wrong; how many were
+/// begun, and the lowest seed that went wrong.
+///
+/// # Panics
+/// If a history did: that is no run that passed.
+pub fn first_broken<E: Send>(
+    first: u64,
+    count: u64,
+    history: impl Fn(u64) -> Result<(), E> + Sync,
+) -> (u64, Option<(u64, E)>) {
+    let (next, stop) = (AtomicU64::new(0), AtomicBool::new(false));
+    let worker = || {
+        while !stop.load(Ordering::Relaxed) {
+            let number = next.fetch_add(1, Ordering::Relaxed);
+            if number >= count {
+                break;
+            }
+            let seed = first + number;
+            if let Err(broken) = history(seed) {
+                stop.store(true, Ordering::Relaxed);
+                return Some((seed, broken));
+            }
+        }
+        None
+    };
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let broken = std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads).map(|_| scope.spawn(worker)).collect();
+        let ends = workers.into_iter().filter_map(|one| one.join().expect("no history panics"));
+        ends.min_by_key(|(seed, _)| *seed)
+    });
+    (next.load(Ordering::Relaxed).min(count), broken)
 }
 
 fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {

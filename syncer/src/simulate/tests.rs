@@ -10,17 +10,22 @@ fn seeds() -> u64 {
 
 #[test]
 fn whatever_happens_clusters_converge_and_clean_up() {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let first_broken = |first: usize| {
-        (first as u64..=seeds()).step_by(threads).find(|seed| run(*seed, None).is_err())
-    };
-    let broken = std::thread::scope(|scope| {
-        let shares: Vec<_> =
-            (1..=threads).map(|first| scope.spawn(move || first_broken(first))).collect();
-        shares.into_iter().filter_map(|share| share.join().unwrap()).min()
-    });
-    if let Some(seed) = broken {
+    if let (_, Some((seed, _))) = first_broken(1, seeds(), |seed| run(seed, None)) {
         let (trace, end) = trace(seed, None);
         panic!("seed {seed}:\n{}\n{:?}", trace.join("\n"), end);
     }
+}
+
+#[test]
+fn a_search_tries_its_seeds_and_tells_the_lowest_that_goes_wrong() {
+    let from_20 = |seed| if seed < 20 { Ok(()) } else { Err(()) };
+    assert_eq!(first_broken(10, 10, from_20), (10, None));
+    assert_eq!(first_broken(10, 11, from_20), (11, Some((20, ()))));
+    assert_eq!(first_broken(10, 1000, from_20).1, Some((20, ())));
+}
+
+#[test]
+#[should_panic(expected = "no history panics")]
+fn a_history_that_panics_has_not_passed() {
+    first_broken(1, 10, |seed| if seed == 5 { panic!("on purpose") } else { Ok::<(), ()>(()) });
 }
