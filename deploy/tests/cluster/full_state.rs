@@ -22,12 +22,9 @@ fn nothing_to_collect(demo: &Demo) {
 fn merge_into_west(demo: &Demo) {
     let merged = || demo.log("west-syncer").matches("the full state is merged").count();
     let await_live = || {
-        eventually("both links are live", || {
-            let links = demo.tool(&["link", "list", "--json"]);
-            let text = String::from_utf8_lossy(&links.stdout).into_owned();
-            let live = text.replace(' ', "").matches("\"state\":\"live\"").count();
-            if live == 2 { Ok(()) } else { Err(text) }
-        });
+        for from in ["east", "west"] {
+            demo.link_becomes(from, "is live", |link| link["state"] == "live");
+        }
     };
     await_live();
     let wanted = merged() + GROUPS;

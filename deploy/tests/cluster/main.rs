@@ -1,4 +1,4 @@
-//! Tests with real processes: the `flotilla` binary as users run it. One executable, one cluster at
+//! Tests with real processes: the `flotilla` binary as users run it. One executable, one busy cluster at
 //! a time, free ports, temporary directories, waiting by condition only.
 
 mod audit;
