@@ -8,7 +8,6 @@ pub mod disk;
 pub mod process;
 pub mod wan;
 
-pub mod http;
 pub mod resp;
 
 pub mod history;
@@ -24,3 +23,8 @@ pub mod bench;
 
 #[cfg(test)]
 mod fake;
+
+mod compat;
+
+#[doc(hidden)]
+pub use compat::http;

@@ -2,7 +2,7 @@
 //! directories, and gauges from `/metrics`.
 
 use crate::checkers::bounded::{Measure, Peaks};
-use crate::http;
+use flotilla_net::http_client;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -83,7 +83,7 @@ async fn look(vital: &Vital, peaks: &Mutex<Peaks>) {
     if let Some(bytes) = resident_bytes(vital) {
         peaks.lock().saw(&vital.name, Measure::Memory, bytes);
     }
-    let Ok(answer) = http::get(&vital.http, "/metrics", PATIENCE).await else { return };
+    let Ok(answer) = http_client::get(&vital.http, "/metrics", PATIENCE).await else { return };
     let text = String::from_utf8_lossy(&answer.body);
     for measure in Measure::ALL {
         if let Some(bytes) = measure.metric().and_then(|name| metric(&text, name)) {

@@ -24,7 +24,7 @@ const REPEATS_PERIOD: Duration = Duration::from_secs(10);
 /// Arguments of every subcommand.
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
-    /// Levels, also per module: `info`, `warn,flotilla_node::raft=debug`.
+    /// Levels, also per module: `info`, `warn,flotilla_raft=debug`.
     #[arg(long, global = true, value_name = "LEVELS")]
     log: Option<String>,
     /// How lines look.

@@ -1,31 +1,17 @@
 //! The `flotilla` executable: maps arguments to the crates, and results to exit codes.
 
-mod bench;
-mod census;
-mod cert;
-mod chaos;
+mod admin;
 mod demo;
 mod exit;
-mod find;
-mod fuzz;
-mod lag;
-mod link;
-mod links;
+mod lab;
 mod logging;
-mod member;
-mod namespace;
-mod node;
-mod pd;
 mod serve;
-mod simulate;
-mod state;
-mod status;
-mod syncer;
-mod topology;
-mod verify;
 
+use admin::{census, cert, lag, link, member, namespace, status, topology, verify};
 use clap::{Parser, Subcommand};
+use lab::{bench, chaos, fuzz, simulate};
 use logging::Kind;
+use serve::{node, pd, syncer};
 use std::process::ExitCode;
 use tikv_jemallocator::Jemalloc;
 

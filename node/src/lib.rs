@@ -1,57 +1,31 @@
-//! One Flotilla storage server: RESP in, Raft in the middle, RocksDB at the bottom.
+//! A Flotilla storage node: it serves Redis clients, replicates through Raft and stores in RocksDB.
 //!
 //! ```text
-//! write  client -> resp -> command -> router -> group evaluator -> raft -> log (sync) -> commit -> apply -> engine -> reply
-//! read   client -> resp -> command -> router -> read barrier (lease or read index) -> engine -> reply
+//! write  client -> server -> router -> group leader -> Raft log (fsync) -> commit -> apply -> reply
+//! read   client -> server -> router -> read barrier (lease or read index) -> engine -> reply
 //! ```
 //!
-//! The modules stand in the order in which data flows. What a syncer or PD needs is public; see
-//! `README.md` for the invariants and for what this crate leaves to others.
+//! Start a [`Node`] from a [`Config`]. The layers below this crate are crates of their own;
+//! `docs/architecture.md` lists them.
 
-pub mod server;
-
-pub mod resp;
-
-pub mod command;
-
-pub mod router;
-
-pub mod rpc;
-
-pub mod node;
-
+#[warn(missing_docs)]
 pub mod config;
 
-pub mod sizes;
+#[doc(hidden)]
+pub mod server;
 
-pub mod pd_client;
+#[doc(hidden)]
+pub mod router;
 
-pub mod group;
+#[doc(hidden)]
+pub mod rpc;
 
-pub mod eval;
+#[warn(missing_docs)]
+mod process;
 
-pub mod raft;
+mod compat;
 
-pub mod log;
-
-pub mod model;
-
-pub mod engine;
-
-pub mod codec;
-
-pub mod tls;
-
-pub mod transport;
-
-pub mod http;
-
-pub mod clock;
-
-pub mod threads;
-
-mod files;
-
-pub mod flaws;
-
-pub mod fuzz;
+#[doc(hidden)]
+pub use compat::*;
+pub use config::{Config, ConfigError};
+pub use process::{Node, StartError};

@@ -1,27 +1,29 @@
 //! What this node does for other processes: Raft messages, forwarded commands, read barriers,
 //! remote batches, digests. Requests of one connection are taken in the order in which they came.
 
-use crate::group::census;
-use crate::group::cursor;
-use crate::group::digest::{DigestAnswer, DigestCall, KeyPage};
-use crate::group::exec::{
+use crate::router::Places;
+use bytes::Bytes;
+use flotilla_group::inspect::census;
+use flotilla_group::inspect::digest::{DigestAnswer, DigestCall, KeyPage};
+use flotilla_group::leader::Work;
+use flotilla_group::leader::blocking::{Told, WaitRequest};
+use flotilla_group::messages::exec::{
     ExecRequest, Outcome, decode_barrier_request, decode_barriers_request, decode_leases_request,
     encode_barrier, encode_barriers, encode_outcomes,
 };
-use crate::group::handover::encode_applied;
-use crate::group::remote::{
+use flotilla_group::messages::sync::{
     Answer, CursorsAnswer, CursorsRequest, FloorAnswer, LinkFloor, RemoteBatch, Seed, SeedAnswer,
     SeedRequest,
 };
-use crate::group::source::{self, Cuts, SourceAnswer, SourceRequest};
-use crate::group::state::StateRequest;
-use crate::group::transaction::AskRequest;
-use crate::group::wait::{Told, WaitRequest};
-use crate::group::{Group, ReadError, Work, synced};
-use crate::raft::RaftGroups;
-use crate::router::Places;
-use crate::transport::{ReplyTo, RpcRefused, Service, kinds};
-use bytes::Bytes;
+use flotilla_group::messages::transaction::AskRequest;
+use flotilla_group::replica::export::{self, Cuts};
+use flotilla_group::replica::transfer::encode_applied;
+use flotilla_group::replica::{Group, ReadError};
+use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
+use flotilla_group::sync::full::import_request::StateRequest;
+use flotilla_group::sync::{cursor, enable};
+use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
+use flotilla_raft::RaftGroups;
 use flotilla_topology::ids::{GroupId, Identity, LogId, Role};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -204,7 +206,7 @@ impl NodeService {
                 return Ok(SeedAnswer::Refused { reason }.encode());
             }
             let floors = group.link_floors().map_err(|e| unreadable(&e))?;
-            let seed = synced::seed(floors, group.raft.status().purged, synced);
+            let seed = enable::seed(floors, group.raft.status().purged, synced);
             Ok(SeedAnswer::Done(seed).encode())
         }))
     }
@@ -242,7 +244,7 @@ impl NodeService {
                 (SourceRequest::Cut { after, keep, peer, mesh, .. }, Some(group)) => {
                     cuts.cut(group, *after, *keep, (*peer, *mesh))
                 }
-                (_, Some(group)) => source::compare(group, &request),
+                (_, Some(group)) => export::compare(group, &request),
                 (_, None) => cuts.read(&request),
             });
             let answer = match answered.await {
@@ -299,7 +301,10 @@ fn unreadable(error: &std::io::Error) -> RpcRefused {
 }
 
 /// Reads at this replica, if it leads.
-async fn read_here(group: &Group, commands: &[crate::command::Command]) -> Vec<Outcome> {
+async fn read_here(
+    group: &Group,
+    commands: &[flotilla_protocol::command::Command],
+) -> Vec<Outcome> {
     let not_applied = |leader| vec![Outcome::NotApplied { leader }; commands.len()];
     let mut barrier = match group.barrier().await {
         Ok(barrier) => barrier,

@@ -5,8 +5,8 @@
 //! [`Config::settings`], since that file is shared by all clusters.
 
 use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
-use flotilla_node::config::{ConfigError, read_toml};
-use flotilla_node::tls::TlsFiles;
+use flotilla_base::config::{ConfigError, read_toml};
+use flotilla_net::tls::TlsFiles;
 use flotilla_topology::Topology;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use serde::Deserialize;

@@ -355,7 +355,7 @@ mod tests {
 
     #[tokio::test]
     async fn who_leads_no_more_tells_of_no_problems() {
-        let metrics = flotilla_node::http::install_metrics();
+        let metrics = flotilla_net::http::install_metrics();
         let shows = async |line: &str| {
             let shown = async {
                 while !metrics.render().lines().any(|shown| shown == line) {

@@ -7,7 +7,7 @@
 use crate::driver::{Door, encode};
 use crate::state::Input;
 use bytes::Bytes;
-use flotilla_node::transport::{ReplyTo, RpcRefused, Service, kinds};
+use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_topology::api::{PdCall, PdRequest, PdResponse};
 use flotilla_topology::ids::{ClusterId, Epoch, Identity, Role};
 use std::sync::Arc;

@@ -1,53 +1,41 @@
-//! The edge of a Flotilla cluster: a process that follows every group's log as a learner, streams
-//! what was committed to the other clusters, and takes their streams into its own groups.
+//! The syncer: a process that joins every Raft group of its cluster as a learner, streams committed
+//! entries to other clusters over QUIC, and applies their streams to its own groups.
 //!
-//! The modules stand in the order in which data flows: out, over the link, in.
+//! The modules are listed from the bottom up: each imports only those above it.
 
-mod learned;
-
-mod tap;
-
-mod gate;
-
-mod shipper;
-
-mod lag;
-
-mod outbound;
-
-mod batch;
+mod wire;
 
 mod link;
 
-mod receiver;
+mod learner;
+
+mod local;
+
+mod route;
 
 mod inbound;
 
-mod merge;
+mod full_sync;
 
 mod audit;
 
-mod leaders;
+mod outbound;
 
-mod tenure;
+mod process;
 
-mod peers;
-
-mod mesh;
-
-pub mod ports;
-
-pub mod config;
-
-pub mod driver;
-
+#[cfg(feature = "lab")]
 pub mod simulate;
 
+#[cfg(feature = "lab")]
 pub mod fuzz;
 
-pub use config::Config;
-pub use driver::Syncer;
-pub use ports::StartError;
-
 #[cfg(test)]
-mod sim;
+mod tests;
+
+mod compat;
+
+#[doc(hidden)]
+pub use compat::*;
+pub use process::Syncer;
+pub use process::config::Config;
+pub use process::ports::StartError;

@@ -3,6 +3,8 @@
 //!
 //! The modules stand in the order in which a reader needs them.
 
+#![warn(missing_docs)]
+
 pub mod ids;
 
 pub mod slot;
@@ -12,6 +14,8 @@ pub mod stamp;
 pub mod api;
 
 pub mod duration;
+
+pub mod units;
 
 pub mod runway;
 

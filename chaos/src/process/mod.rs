@@ -21,7 +21,7 @@ mod tests;
 
 pub use ports::{HeldPort, PortTaken};
 
-use crate::http;
+use flotilla_net::http_client;
 use os::Signal;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -213,7 +213,7 @@ impl Runner {
         let Some(address) = process.plan.health.clone() else { return Ok(()) };
         let deadline = Instant::now() + patience;
         loop {
-            let last = match http::get(&address, "/health", HEALTH_PATIENCE).await {
+            let last = match http_client::get(&address, "/health", HEALTH_PATIENCE).await {
                 Ok(answer) if answer.is_ok() => return Ok(()),
                 Ok(answer) => format!(
                     "{} {}",

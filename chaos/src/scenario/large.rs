@@ -5,10 +5,10 @@ use super::Report;
 use super::trial::{Settings, Trial};
 use super::world::World;
 use crate::checkers::Violation;
-use crate::http;
 use crate::resp::{Client, Value};
 use crate::vitals::{Census, Vital, metric, resident_bytes};
 use crate::workload::{Bulk, words};
+use flotilla_net::http_client;
 use flotilla_topology::ids::Role;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -351,7 +351,7 @@ async fn look_on(census: Census, nodes: Vec<String>, seen: &Mutex<BTreeMap<Strin
 }
 
 async fn besides_caches(vital: &Vital) -> Option<u64> {
-    let answer = http::get(&vital.http, "/metrics", PATIENCE).await.ok()?;
+    let answer = http_client::get(&vital.http, "/metrics", PATIENCE).await.ok()?;
     let text = String::from_utf8_lossy(&answer.body);
     let blocks = metric(&text, "flotilla_storage_block_cache_bytes")?;
     let rows = metric(&text, "flotilla_storage_row_cache_bytes")?;

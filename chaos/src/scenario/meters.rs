@@ -1,9 +1,9 @@
 //! What processes count, over a whole trial: a counter begins anew with each life of its process,
 //! the sum here does not.
 
-use crate::http;
 use crate::processors::{Processors, Shares};
 use crate::vitals::{self, Census, Vital};
+use flotilla_net::http_client;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ impl Meters {
     /// Asks all processes that run.
     pub async fn look(&mut self) {
         let vitals = (self.census)();
-        let asked = vitals.iter().map(|vital| http::get(&vital.http, "/metrics", PATIENCE));
+        let asked = vitals.iter().map(|vital| http_client::get(&vital.http, "/metrics", PATIENCE));
         let answers = futures::future::join_all(asked).await;
         for (vital, answer) in vitals.iter().zip(answers) {
             if let Ok(answer) = answer {

@@ -23,7 +23,6 @@
 mod alarm;
 mod lane;
 mod shaper;
-mod units;
 
 mod tcp;
 mod udp;
@@ -33,7 +32,9 @@ mod tests;
 
 pub use lane::Traffic;
 pub use shaper::Path;
-pub use units::{UnitError, parse_duration, parse_rate, parse_share};
+// Paths of release 0.1.0.
+#[doc(hidden)]
+pub use flotilla_topology::units::{UnitError, parse_duration, parse_rate, parse_share};
 
 use alarm::Alarm;
 use lane::Lane;

@@ -5,7 +5,8 @@
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
-use flotilla_chaos::wan::{Path as Wan, parse_duration, parse_rate, parse_share};
+use flotilla_chaos::wan::Path as Wan;
+use flotilla_topology::units::{parse_duration, parse_rate, parse_share};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -114,7 +115,7 @@ impl Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate(pub Option<u64>);
 
-fn rate(text: &str) -> Result<Rate, flotilla_chaos::wan::UnitError> {
+fn rate(text: &str) -> Result<Rate, flotilla_topology::units::UnitError> {
     parse_rate(text).map(Rate)
 }
 

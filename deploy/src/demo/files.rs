@@ -10,12 +10,12 @@
 
 use super::layout::{Cluster, Layout, Node, Pd, Syncer};
 use super::roads::Roads;
+use crate::admin::state::ClientFiles;
 use crate::exit::Exit;
-use crate::state::ClientFiles;
 use anyhow::Context;
 use flotilla_chaos::disk::SmallDisk;
-use flotilla_node::tls::TlsFiles;
-use flotilla_node::tls::dev::{Authority, Request};
+use flotilla_net::tls::TlsFiles;
+use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_topology::api::BacklogBudget;
 use flotilla_topology::duration::Ms;
 use flotilla_topology::file::{self, Datacenter, Mode, Rtt, TopologyFile};

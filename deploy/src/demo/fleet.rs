@@ -4,18 +4,17 @@
 use super::files;
 use super::layout::{Layout, Process};
 use super::roads::Roads;
-use crate::exit::{self, Exit};
-use crate::find;
-use crate::links;
-use crate::state::{
+use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
 };
+use crate::admin::{find, link_summary};
+use crate::exit::{self, Exit};
 use anyhow::Context;
+use flotilla_base::clock::OFFSET_FILE_VARIABLE;
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::process::{Death, HeldPort, Plan, ProcessError, Runner, State};
 use flotilla_chaos::vitals::{Census, Vital};
 use flotilla_chaos::wan::Relay;
-use flotilla_node::clock::OFFSET_FILE_VARIABLE;
 use flotilla_topology::api::{ClusterStatus, PeerCluster};
 use flotilla_topology::ids::{ClusterId, Role};
 use std::collections::BTreeMap;
@@ -389,7 +388,7 @@ fn missing_in(
             missing.push(format!("{name}: group {} has no leader", group.id));
         }
     }
-    for link in links::outgoing(status) {
+    for link in link_summary::outgoing(status) {
         if !link.is_live() && !is_stranger(told, name, &link.to) {
             missing.push(format!(
                 "link {} -> {} is {} in {} of {} groups ({})",

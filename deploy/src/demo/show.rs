@@ -2,8 +2,7 @@
 
 use super::fleet::Fleet;
 use super::layout::{Cluster, Layout};
-use crate::links;
-use crate::status;
+use crate::admin::{link_summary, status};
 use flotilla_chaos::process::State;
 use flotilla_topology::api::ClusterStatus;
 use std::fmt::Write;
@@ -108,18 +107,18 @@ fn port(address: &str) -> &str {
 
 /// One line about lag; empty without links.
 pub fn live_line(statuses: &[ClusterStatus]) -> String {
-    let links = statuses.iter().flat_map(links::outgoing);
+    let links = statuses.iter().flat_map(link_summary::outgoing);
     let parts: Vec<String> = links
         .map(|link| {
             let name = format!("{} -> {}", link.from, link.to);
             if !link.is_live() {
-                let behind = links::shown(link.lag_seconds);
+                let behind = link_summary::shown(link.lag_seconds);
                 return format!("{name} {}, {behind} behind", link.state_word());
             }
             match link.lag_p50_seconds {
                 Some(p50) => {
-                    let p99 = links::shown_or_dash(link.lag_p99_seconds);
-                    format!("{name} {} (p99 {p99})", links::shown(p50))
+                    let p99 = link_summary::shown_or_dash(link.lag_p99_seconds);
+                    format!("{name} {} (p99 {p99})", link_summary::shown(p50))
                 }
                 None => format!("{name} idle"),
             }

@@ -1,12 +1,12 @@
 //! Syncers compare clusters all the time: they say nothing wrong under load, and find what was lost.
 
 use crate::harness::{Demo, Redis, alone, eventually, metric, said};
-use flotilla_node::group::entry::Fence;
-use flotilla_node::group::remote::{
+use flotilla_group::messages::sync::{
     Answer, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch, Verdict,
 };
-use flotilla_node::tls::{Tls, TlsFiles};
-use flotilla_node::transport::{Class, Client, Expect, kinds};
+use flotilla_model::entry::Fence;
+use flotilla_net::tls::{Tls, TlsFiles};
+use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{ClusterMap, ClusterStatus, GroupInfo, LinkAudit};
 use flotilla_topology::ids::{LogId, Origin, Role};
 use flotilla_topology::slot::Slot;

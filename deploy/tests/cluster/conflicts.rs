@@ -2,11 +2,11 @@
 //! clock is wrong; and what nodes tell of what they hold.
 
 use crate::harness::{Demo, Redis, alone, eventually, metric, said};
-use flotilla_node::clock;
-use flotilla_node::group::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
-use flotilla_node::group::remote::{Answer, Outcome};
-use flotilla_node::tls::{Tls, TlsFiles};
-use flotilla_node::transport::{Class, Client, Expect, kinds};
+use flotilla_base::clock;
+use flotilla_group::inspect::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
+use flotilla_group::messages::sync::{Answer, Outcome};
+use flotilla_net::tls::{Tls, TlsFiles};
+use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::ids::{ClusterId, GroupId, Role};
 use flotilla_topology::slot::Slot;
 use serde_json::Value as Json;

@@ -41,7 +41,7 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -
 pub fn metric(process: &Json, name: &str) -> Vec<f64> {
     let address = process["http"].as_str().expect("an address");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let asked = flotilla_chaos::http::get(address, "/metrics", Duration::from_secs(5));
+    let asked = flotilla_net::http_client::get(address, "/metrics", Duration::from_secs(5));
     let answer = runtime.expect("a runtime").block_on(asked).expect("metrics");
     let text = String::from_utf8_lossy(&answer.body);
     let lines = text.lines().filter(|line| line.starts_with(name));

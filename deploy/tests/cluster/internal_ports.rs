@@ -2,9 +2,9 @@
 
 use crate::harness::{Demo, alone};
 use bytes::Bytes;
-use flotilla_node::tls::dev::{Authority, Request};
-use flotilla_node::tls::{Tls, TlsFiles};
-use flotilla_node::transport::{Class, Client, Expect, RpcError, kinds};
+use flotilla_net::tls::issue::{Authority, Request};
+use flotilla_net::tls::{Tls, TlsFiles};
+use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
 use flotilla_topology::api::PdRequest;
 use flotilla_topology::ids::{ClusterId, Identity, Role};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

@@ -6,7 +6,7 @@ mod steps;
 mod talk;
 
 use crate::harness::{alone, eventually};
-use flotilla_node::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
+use flotilla_protocol::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
 use servers::{Flotilla, Redis};
 use std::collections::{BTreeMap, BTreeSet};
 use steps::{File, How, Section, Step};

@@ -52,7 +52,7 @@ fn a_write_is_read_at_once_at_nodes_that_held_a_lease() {
         read_until_leased(&demo, &mut doors, &value);
     }
     // Nor does a key end sooner or later than it should, though a lease's clock is not the leader's.
-    let now = flotilla_node::clock::wall_ms;
+    let now = flotilla_base::clock::wall_ms;
     for door in &mut doors {
         let end = now() + 500;
         door.call(&["SET", "key", "there", "PXAT", &end.to_string()]);

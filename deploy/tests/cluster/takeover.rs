@@ -2,7 +2,7 @@
 //! links within three seconds, counted from the kill to what a client of the other cluster sees.
 
 use crate::harness::{Process, Redis, alone, eventually, flotilla, free_ports, said};
-use flotilla_node::tls::dev::{Authority, Request};
+use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_topology::ids::{ClusterId, Identity, Role};
 use serde_json::Value as Json;
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,15 +8,15 @@
 //!
 //! A barrier may come with a read lease (`leases`), which is renewed for as long as it is used.
 
-use crate::command::Command;
-use crate::group::Group;
-use crate::group::exec::{self, BARRIERS_MAX, Barrier, BarrierAnswer};
-use crate::raft::Moment;
-use crate::resp::Reply;
 use crate::router::Places;
 use crate::router::leases::Leases;
-use crate::transport::{Class, RpcError, RpcRefused, kinds};
 use bytes::Bytes;
+use flotilla_group::messages::exec::{self, BARRIERS_MAX, Barrier, BarrierAnswer};
+use flotilla_group::replica::Group;
+use flotilla_net::transport::{Class, RpcError, RpcRefused, kinds};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_raft::Moment;
 use flotilla_topology::ids::{GroupId, Role};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -5,13 +5,13 @@
 //! slots as are reached. Slots are filled evenly, so that tells of the others. It is done when INFO is asked,
 //! beside the answer, and needs no leader.
 
-use crate::command::Command;
-use crate::eval::ScanCursor;
-use crate::group::Group;
-use crate::resp::Reply;
 use crate::router::Router;
-use crate::threads::may_block;
 use bytes::Bytes;
+use flotilla_base::threads::may_block;
+use flotilla_eval::ScanCursor;
+use flotilla_group::replica::Group;
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::slot::{SLOT_COUNT, SlotRange};
 use parking_lot::{Condvar, Mutex};

@@ -1,13 +1,13 @@
 //! Executing one group's commands: here, at the leader, or from the local replica; again where they
 //! were certainly not applied.
 
-use crate::command::{Command, Flags};
-use crate::group::exec::{Barrier, Outcome};
-use crate::group::{Group, ReadError};
-use crate::resp::Reply;
 use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Door, SessionView};
+use flotilla_group::messages::exec::{Barrier, Outcome};
+use flotilla_group::replica::{Group, ReadError};
+use flotilla_protocol::command::{Command, Flags};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;

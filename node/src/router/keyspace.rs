@@ -2,12 +2,12 @@
 //! KEYS and FLOTILLA CONFLICTS ask every group, RANDOMKEY the next one in turn that has a key. None
 //! is a moment of the whole namespace, as in Redis Cluster.
 
-use crate::command::{Command, Id};
-use crate::eval::{ConflictOptions, ScanOptions, newest_conflicts, too_many_keys};
-use crate::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use crate::router::Router;
 use crate::router::split::group_of;
 use crate::server::{Door, SessionView};
+use flotilla_eval::{ConflictOptions, ScanOptions, newest_conflicts, too_many_keys};
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;

@@ -1,10 +1,11 @@
 //! One request to a group's leader. Nothing is tried again here.
 
-use crate::command::Command;
-use crate::group::exec::{ExecRequest, Outcome, decode_outcomes};
-use crate::router::waves::Carrier;
+use crate::router::write_batching::Carrier;
 use crate::router::{Places, Target};
-use crate::transport::{Class, RpcError, kinds};
+use flotilla_group::messages::exec::{ExecRequest, Outcome, decode_outcomes};
+use flotilla_group::replica::WRITE_WAIT_MAX;
+use flotilla_net::transport::{Class, RpcError, kinds};
+use flotilla_protocol::command::Command;
 use flotilla_topology::ids::{GroupId, Role};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,9 @@ use std::time::Duration;
 /// How long a leader on another node may take to answer: longer than its own deadline, after which it says
 /// "unknown" itself.
 pub const FORWARD_DEADLINE: Duration = Duration::from_secs(8);
+
+// A leader answers a forwarded write before the forwarding node stops waiting for it.
+const _: () = assert!(WRITE_WAIT_MAX.as_millis() < FORWARD_DEADLINE.as_millis());
 
 /// The way to groups' leaders.
 #[derive(Clone)]

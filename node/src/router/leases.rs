@@ -2,8 +2,8 @@
 //!
 //! A lease counts from before it was asked for, so it ends here before it does at its leader.
 
-use crate::group::exec::Barrier;
-use crate::raft::Moment;
+use flotilla_group::messages::exec::Barrier;
+use flotilla_raft::Moment;
 use flotilla_topology::ids::GroupId;
 use std::collections::HashMap;
 use std::time::Duration;

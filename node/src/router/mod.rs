@@ -20,29 +20,29 @@ mod exec;
 mod keyspace;
 mod leaders;
 mod leases;
-mod places;
+mod routes;
 mod split;
 #[cfg(test)]
 mod tests;
 mod transact;
 mod wait;
-mod waves;
+mod write_batching;
 
 pub use leaders::FORWARD_DEADLINE;
-pub use places::{Places, Target};
+pub use routes::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 
-use crate::command::{Command, Flags, Place};
 use crate::config::{Config, Limits};
-use crate::group::transaction::{Transaction, Watch};
-use crate::resp::Reply;
 use crate::router::barrier::Barriers;
 use crate::router::count::KeyCount;
 use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
-use crate::router::waves::Waves;
+use crate::router::write_batching::Waves;
 use crate::server::{Backend, Door, Patience, SessionView};
 use bytes::Bytes;
+use flotilla_group::messages::transaction::{Transaction, Watch};
+use flotilla_protocol::command::{Command, Flags, Place};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use futures::future::{BoxFuture, join_all};

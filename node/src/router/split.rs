@@ -1,12 +1,11 @@
 //! Splitting a run of commands by group, and putting the replies together again.
 
-use crate::command::{Command, Split};
-use crate::eval;
-use crate::resp::Reply;
 use crate::router::cross_slot;
 use crate::router::exec::unknown_as;
 use crate::server::{Door, SessionView};
 use bytes::Bytes;
+use flotilla_protocol::command::{Command, Split};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::slot::Slot;
@@ -111,7 +110,7 @@ impl Plan {
             return Err(cross_slot(session.door));
         }
         // A part may fit where the whole does not, and then others would be written and this one refused.
-        if let Some(refused) = eval::too_large(&command) {
+        if let Some(refused) = flotilla_eval::too_large(&command) {
             return Err(refused);
         }
         let mut keys: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
@@ -267,7 +266,7 @@ fn is_synced(map: &ClusterMap, namespace: NamespaceId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::Protocol;
+    use flotilla_protocol::resp::Protocol;
     use flotilla_topology::api::{NamespaceInfo, NamespaceSpec};
     use flotilla_topology::ids::ClusterId;
     use flotilla_topology::slot::{SLOT_COUNT, SlotRange};

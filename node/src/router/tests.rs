@@ -1,10 +1,10 @@
 //! The router by itself: there are no groups, or nobody leads them.
 
 use super::*;
-use crate::group::transaction::Since;
-use crate::raft::Pace;
-use crate::resp::Protocol;
-use crate::threads::Workers;
+use flotilla_base::threads::Workers;
+use flotilla_group::messages::transaction::Since;
+use flotilla_protocol::resp::Protocol;
+use flotilla_raft::Pace;
 use flotilla_topology::api::GroupInfo;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;

@@ -1,17 +1,17 @@
 //! Transactions: to the one group that all keys of one lie in, and again while they were certainly
 //! not applied.
 
-use crate::command::Command;
-use crate::group::exec::{Outcome, decode_outcomes};
-use crate::group::transaction::{Ask, AskRequest, Transaction, Watch, watched};
-use crate::resp::Reply;
 use crate::router::exec::{moved_to, try_again, unknown};
 use crate::router::leaders::FORWARD_DEADLINE;
 use crate::router::split::place;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Door, SessionView};
-use crate::transport::{Class, RpcError, kinds};
 use bytes::Bytes;
+use flotilla_group::messages::exec::{Outcome, decode_outcomes};
+use flotilla_group::messages::transaction::{Ask, AskRequest, Transaction, Watch, watched};
+use flotilla_net::transport::{Class, RpcError, kinds};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, Role};
 use flotilla_topology::slot::Slot;

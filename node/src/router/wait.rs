@@ -7,18 +7,19 @@
 //!   does not notice when a leader dies.
 //! * The command is tried again on the key that has come, as if it named no other.
 
-use crate::command::Command;
-use crate::eval::Awaited;
-use crate::group::wait::{ROOM_BYTES_MAX, Told, WAIT_KEYS_MAX, WAIT_MAX, WAITERS_MAX};
-use crate::group::wait::{Wait, WaitRequest};
-use crate::model::Type;
-use crate::resp::Reply;
 use crate::router::exec::moved_to;
 use crate::router::split::group_of;
 use crate::router::{RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Door, Patience, SessionView};
-use crate::transport::{Class, IN_FLIGHT_CALLS_MAX, kinds};
 use bytes::Bytes;
+use flotilla_eval::Awaited;
+use flotilla_group::leader::blocking::{
+    ROOM_BYTES_MAX, Told, WAIT_KEYS_MAX, WAIT_MAX, WAITERS_MAX, Wait, WaitRequest,
+};
+use flotilla_model::Type;
+use flotilla_net::transport::{Class, IN_FLIGHT_CALLS_MAX, kinds};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, Role};
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! What the connections ask of the rest of the node.
 
-use super::patience::Patience;
-use crate::command::Command;
-use crate::group::transaction::{Transaction, Watch};
-use crate::resp::{Protocol, Reply};
+use super::blocked::Patience;
 use bytes::Bytes;
+use flotilla_group::messages::transaction::{Transaction, Watch};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
 use futures::future::BoxFuture;
@@ -54,7 +54,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Executes data commands of one connection in the order given, and returns one reply for
     /// each. Commands of different groups run in parallel, but one that may wake who waits comes behind
     /// what others write before it. A connection has one run at a time. A command over all groups
-    /// ([`Place::EveryGroup`](crate::command::Place)) comes alone.
+    /// ([`Place::EveryGroup`](flotilla_protocol::command::Place)) comes alone.
     fn execute(
         self: Arc<Self>,
         session: SessionView,

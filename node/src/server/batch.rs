@@ -7,14 +7,16 @@
 //! Invariant: reply i answers request i, whoever gave it.
 
 use super::backend::SessionView;
-use super::line::{End, Line};
+use super::blocked::{Ended, Patience};
 use super::local;
-use super::patience::{Ended, Patience};
 use super::session::{Session, Silence};
-use crate::command::{Command, CommandError, Flags, Id, Place, Spec, is_container, subcommand};
-use crate::group::transaction::Transaction;
-use crate::resp::{Protocol, Reply};
+use super::socket::{End, Line};
 use bytes::Bytes;
+use flotilla_group::messages::transaction::Transaction;
+use flotilla_protocol::command::{
+    Command, CommandError, Flags, Id, Place, Spec, is_container, subcommand,
+};
+use flotilla_protocol::resp::{Protocol, Reply};
 use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;

@@ -1,9 +1,9 @@
 //! All connections of the process, for CLIENT LIST and CLIENT INFO.
 
 use super::backend::Door;
-use super::patience::Ended;
-use crate::resp::Protocol;
+use super::blocked::Ended;
 use bytes::Bytes;
+use flotilla_protocol::resp::Protocol;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write;

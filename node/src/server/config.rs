@@ -1,6 +1,6 @@
 //! Limits and settings of the RESP server.
 
-use crate::resp::Limits;
+use flotilla_protocol::resp::Limits;
 use std::time::Duration;
 
 /// Settings of the RESP server. `Duration::ZERO` means without end.

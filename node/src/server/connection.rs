@@ -1,11 +1,11 @@
 //! One connection: read what has come, execute it, write the replies, again.
 
 use super::batch::{BATCH_BYTES_MAX, Batch, COMMANDS_MAX};
-use super::line::{End, Line, UNREAD_BYTES_MAX};
 use super::memory::Charge;
 use super::session::Session;
-use crate::resp::{ProtocolError, Reply, RequestReader};
+use super::socket::{End, Line, UNREAD_BYTES_MAX};
 use bytes::Bytes;
+use flotilla_protocol::resp::{ProtocolError, Reply, RequestReader};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 

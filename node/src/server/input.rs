@@ -114,7 +114,7 @@ fn growth(len: usize, free: usize, needed: usize) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::resp::UNAUTHENTICATED_REQUEST_MAX;
+    use flotilla_protocol::resp::UNAUTHENTICATED_REQUEST_MAX;
 
     const VALUE: usize = 16 << 20;
 

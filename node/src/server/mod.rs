@@ -19,25 +19,25 @@
 
 mod backend;
 mod batch;
+mod blocked;
 mod clients;
 mod config;
 mod connection;
 mod input;
-mod line;
 mod listener;
 mod local;
 mod memory;
-mod patience;
 mod session;
+mod socket;
 mod stats;
 #[cfg(test)]
 mod tests;
 mod transaction;
 
-pub use crate::group::transaction::TRANSACTION_COMMANDS_MAX;
 pub use backend::{Backend, Door, SessionView};
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};
+pub use blocked::{Ended, Patience};
 pub use config::{CLIENTS_MEMORY_MAX, REQUEST_BYTES_MAX, ServerConfig, ServerConfigError};
+pub use flotilla_group::messages::transaction::TRANSACTION_COMMANDS_MAX;
 pub use listener::Server;
 pub use local::cluster::{leader_address, node_id};
-pub use patience::{Ended, Patience};

@@ -7,7 +7,7 @@ use super::batch::Pace;
 use super::clients::ClientRecord;
 use super::listener::Shared;
 use super::transaction::Pending;
-use crate::resp::{Protocol, Reply};
+use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::ids::NamespaceId;
 use std::sync::Arc;
 

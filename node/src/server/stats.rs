@@ -3,8 +3,8 @@
 //! Handles of metrics are taken once, when the server starts: install the recorder before.
 
 use super::backend::Door;
-use crate::command::{Flags, Place, Spec, TABLE};
-use crate::resp::Reply;
+use flotilla_protocol::command::{Flags, Place, Spec, TABLE};
+use flotilla_protocol::resp::Reply;
 use metrics::{Counter, Gauge, Histogram};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 //! Pure state, as the session that holds it; texts and order of checks are those of Redis. Invariant:
 //! once a command could not be queued, or a key not be watched, EXEC carries out nothing.
 
-use crate::command::{Command, Id};
-use crate::group::transaction::{Transaction, WATCHES_MAX, Watch, refusal, too_large};
-use crate::resp::Reply;
 use bytes::Bytes;
+use flotilla_group::messages::transaction::{Transaction, WATCHES_MAX, Watch, refusal, too_large};
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::NamespaceId;
 
 /// A queued command.

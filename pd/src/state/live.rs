@@ -4,8 +4,8 @@
 //! heard of just then, so that a PD that was down moves nothing before it has listened for a while.
 
 use super::durable::Durable;
+use super::schedule::stuck::Waits;
 use super::speakers::Speaker;
-use super::stuck::Waits;
 use flotilla_topology::api::{
     LeaderHint, LinkState, LinkStatus, PeerCluster, PeerView, ReplicaStatus, Standing,
 };

@@ -13,6 +13,7 @@
 //! (`links`), what is wrong (`problems`), what if the store is an old copy (`behind`).
 
 pub mod durable;
+mod schedule;
 
 mod behind;
 
@@ -22,17 +23,7 @@ mod members;
 
 mod namespaces;
 
-mod replace;
-
 mod speakers;
-
-mod stuck;
-
-mod tenures;
-
-mod together;
-
-mod level;
 
 mod links;
 
@@ -461,7 +452,7 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
         birth: group.birth.clone(),
         replicas: group.replicas.clone(),
         former: group.former.clone(),
-        learners: tenures::valid(durable, group)
+        learners: schedule::assignments::valid(durable, group)
             .filter(|tenure| tenure.ready)
             .map(|tenure| LearnerInfo { id: tenure.learner, syncer: tenure.syncer.clone() })
             .into_iter()

@@ -27,7 +27,7 @@ mod speakers;
 
 mod stuck;
 
-mod together;
+mod auto_fence;
 
 fn settings(nodes: usize, replicas: u8) -> Settings {
     Settings {

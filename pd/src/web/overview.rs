@@ -444,5 +444,4 @@ fn duration(seconds: f64) -> String {
 }
 
 #[cfg(test)]
-#[path = "overview_tests.rs"]
 mod tests;

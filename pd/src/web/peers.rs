@@ -6,8 +6,8 @@
 
 use super::overview::Source;
 use bytes::Bytes;
-use flotilla_node::tls::Tls;
-use flotilla_node::transport::{Class, Client, Expect, kinds};
+use flotilla_net::tls::Tls;
+use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{ClusterStatus, PdCall, PdRequest, PdResponse, PeerCluster};
 use flotilla_topology::ids::{ClusterId, Epoch, Role};
 use futures::StreamExt;
@@ -178,8 +178,8 @@ async fn ask_one(pd: &Client) -> Result<ClusterStatus, String> {
 mod tests {
     use super::*;
     use crate::driver::encode;
-    use flotilla_node::tls::dev::Authority;
-    use flotilla_node::transport::{ReplyTo, Server, Service};
+    use flotilla_net::tls::issue::Authority;
+    use flotilla_net::transport::{ReplyTo, Server, Service};
     use flotilla_topology::api::ClusterMap;
     use flotilla_topology::ids::Identity;
     use tokio::net::TcpListener;

@@ -2,8 +2,8 @@
 
 use crate::world::*;
 use bytes::Bytes;
-use flotilla_node::pd_client::{PdClient, PdError};
-use flotilla_node::transport::{Class, Client, Expect, RpcError, kinds};
+use flotilla_net::pd_client::{PdClient, PdError};
+use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
 use flotilla_pd::config::Config;
 use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse};
 use flotilla_topology::ids::{ClusterId, Incarnation, Role};

@@ -2,7 +2,7 @@
 
 use crate::page::json;
 use crate::world::*;
-use flotilla_node::pd_client::PdError;
+use flotilla_net::pd_client::PdError;
 use flotilla_pd::config::{EtcdConfig, StoreConfig};
 use flotilla_pd::{Config, Pd};
 use flotilla_topology::api::PdRequest;

@@ -1,8 +1,8 @@
 //! What the tests need: an authority, PDs, and players who speak to them.
 
-use flotilla_node::pd_client::{PdClient, PdError};
-use flotilla_node::tls::Tls;
-use flotilla_node::tls::dev::{Authority, Request};
+use flotilla_net::pd_client::{PdClient, PdError};
+use flotilla_net::tls::Tls;
+use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_pd::config::{BootstrapConfig, Config, Listen, StoreConfig};
 use flotilla_pd::{Pd, StartError};
 use flotilla_topology::api::{

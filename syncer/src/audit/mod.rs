@@ -46,8 +46,6 @@
 //! * `run`: the side that compares.
 //! * `serve`: the side that is asked.
 
-pub mod wire;
-
 pub mod rule;
 
 mod stripe;

@@ -7,8 +7,9 @@
 
 use super::rule::{Sides, Suspect, Verdict};
 use super::stripe::{SLOTS_MAX, Width};
-use flotilla_node::group::digest::Look;
-use flotilla_node::group::digest::look::{BUCKETS_MAX, Cell, Cells};
+use crate::wire::audit::Part;
+use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::look::{BUCKETS_MAX, Cell, Cells};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,15 +55,6 @@ pub struct Question {
     level: usize,
     /// Slots that were not looked at in this pass before.
     fresh: bool,
-}
-
-/// What one group showed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
-    /// The slots that it carries.
-    pub slots: SlotRange,
-    /// It.
-    pub look: Look,
 }
 
 /// What both sides showed.

@@ -1,7 +1,7 @@
 //! The rule by which a difference of one cell is real; see the module's text for its proof.
 
-use flotilla_node::group::digest::Look;
-use flotilla_node::group::digest::look::Cell;
+use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::look::Cell;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeSet;

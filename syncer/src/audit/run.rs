@@ -1,19 +1,17 @@
 //! The side that compares: drives one [`Pass`] after another over a group and a peer. All waiting is
 //! here.
 
-use super::Audits;
-use super::pass::{Found, Next, Part, Pass, Question, Seen};
-use super::serve;
+use super::pass::{Found, Next, Pass, Question, Seen};
 use super::shown::Shown;
-use super::wire::AuditMessage;
-use crate::batch::Message;
-use crate::leaders::Leaders;
+use super::{Audits, serve};
 use crate::link::dial::LinkStatus as Connection;
 use crate::link::stream::Wire;
-use crate::outbound::Route;
-use crate::tenure::Peer;
-use flotilla_node::clock;
-use flotilla_node::group::digest::LookRequest;
+use crate::local::leaders::Leaders;
+use crate::route::{Peer, Route};
+use crate::wire::Message;
+use crate::wire::audit::{AuditMessage, Part};
+use flotilla_base::clock;
+use flotilla_group::inspect::digest::LookRequest;
 use flotilla_topology::api::{LinkState, LinkStatus, Standing};
 use flotilla_topology::slot::{Slot, SlotRange};
 use parking_lot::Mutex;

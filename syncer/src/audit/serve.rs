@@ -2,17 +2,16 @@
 //! they show.
 
 use super::Audits;
-use super::pass::Part;
-use super::wire::AuditMessage;
-use crate::batch::Message;
 use crate::inbound::owners;
-use crate::leaders::{Leaders, MapWatch};
-use crate::link::stream::Wire;
-use crate::receiver::{Failure, RETRY_FIRST, RETRY_LAST};
-use flotilla_node::group::digest::look::Cells;
-use flotilla_node::group::digest::{DigestCall, Look, LookRequest};
-use flotilla_node::transport::{Class, kinds};
-use flotilla_topology::ids::{GroupId, Identity};
+use crate::link::accept::OpenedAudit;
+use crate::local::leaders::{Leaders, MapWatch};
+use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
+use crate::wire::Message;
+use crate::wire::audit::{AuditMessage, Part};
+use flotilla_group::inspect::digest::look::Cells;
+use flotilla_group::inspect::digest::{DigestCall, Look, LookRequest};
+use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::SlotRange;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -21,16 +20,6 @@ use tokio::time::sleep;
 const LOOK_DEADLINE: Duration = Duration::from_secs(20);
 /// A group without a leader for so long cannot be asked now.
 const LOOK_PATIENCE: Duration = Duration::from_secs(10);
-
-/// An audit that another cluster's syncer wants to begin.
-pub struct OpenedAudit {
-    /// Who asks.
-    pub from: Identity,
-    /// Name of the namespace.
-    pub namespace: String,
-    /// The stream.
-    pub wire: Wire,
-}
 
 /// Answers until the stream ends.
 pub async fn run(opened: OpenedAudit, audits: Audits, leaders: Leaders, map: MapWatch) {

@@ -1,16 +1,15 @@
 //! Fuzzing of everything that arrives: the formats of links here, and those of
 //! [`flotilla_node::fuzz`], whose text says what is checked.
 
-use crate::audit::pass::Part as AuditPart;
-use crate::audit::wire::AuditMessage;
-use crate::batch::{Batch, Hello, Message};
-use crate::merge::wire::MergeMessage;
+use crate::wire::audit::{AuditMessage, Part as AuditPart};
+use crate::wire::full_sync::MergeMessage;
+use crate::wire::{Batch, Hello, Message};
 use bytes::Bytes;
-use flotilla_node::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
-use flotilla_node::fuzz::{self, Target};
-use flotilla_node::group::compare::{Different, KeyState, StretchKeys, StretchState, Wanted};
-use flotilla_node::group::remote::RemoteEffect;
-use flotilla_node::group::rows::{Stretch, StretchRows, encode_effect};
+use flotilla_base::fuzz::{self, Target};
+use flotilla_group::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
+use flotilla_group::messages::sync::RemoteEffect;
+use flotilla_group::sync::full::compare::{Different, KeyState, StretchKeys, StretchState, Wanted};
+use flotilla_model::full_state::{Stretch, StretchRows, encode_effect};
 use flotilla_topology::api::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
@@ -20,7 +19,7 @@ pub use fuzz::{Finding, Fuzzer, Report, Tally};
 /// Over all formats. The error is a valid encoding that is not read as what it is.
 pub fn fuzzer() -> Result<Fuzzer, Finding> {
     let mut all = vec![messages(), batches(), merges(), audits()];
-    all.extend(fuzz::targets());
+    all.extend(flotilla_group::fuzz::targets());
     Fuzzer::new(all)
 }
 

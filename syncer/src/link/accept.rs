@@ -2,15 +2,14 @@
 //! hands each group's stream on.
 
 use super::dial::check_hello;
-use super::doorstep::{Doorstep, Handshake, Reception};
+use super::handshake_limit::{Doorstep, Handshake, Reception};
 use super::stream::Wire;
 use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, GREETING_TIMEOUT, LinkError, peer_of};
-use crate::audit::serve::OpenedAudit;
-use crate::audit::wire::AuditMessage;
-use crate::batch::{Hello, Message};
-use crate::merge::receive::OpenedMerge;
-use crate::merge::wire::MergeMessage;
-use flotilla_node::clock;
+use crate::wire::audit::AuditMessage;
+use crate::wire::full_sync::MergeMessage;
+use crate::wire::{Hello, Message};
+use flotilla_base::clock;
+use flotilla_group::sync::full::import_request::StateCut;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Identity, Origin};
 use flotilla_topology::slot::SlotRange;
@@ -195,4 +194,30 @@ async fn hand_on(
         // Opened and given up again: the connection goes on.
         Ok(Err(_)) | Err(_) => {}
     }
+}
+
+/// A merge that another cluster's syncer wants to begin.
+pub struct OpenedMerge {
+    /// The cluster of the certificate, in the life that it greeted with.
+    pub origin: Origin,
+    /// Who sends.
+    pub from: Identity,
+    /// Name of the namespace.
+    pub namespace: String,
+    /// Which attempt.
+    pub id: u64,
+    /// What will be merged.
+    pub cut: StateCut,
+    /// The stream.
+    pub wire: Wire,
+}
+
+/// An audit that another cluster's syncer wants to begin.
+pub struct OpenedAudit {
+    /// Who asks.
+    pub from: Identity,
+    /// Name of the namespace.
+    pub namespace: String,
+    /// The stream.
+    pub wire: Wire,
 }

@@ -7,10 +7,10 @@ use super::{
     CONTROL_PRIORITY, LinkError, PING_INTERVAL, REDIAL_MAX, REDIAL_MIN, dial_timeout, patience,
     peer_of, transport,
 };
-use crate::batch::{Hello, Message};
-use crate::lag::ClockOffset;
-use flotilla_node::clock;
-use flotilla_node::tls::Tls;
+use crate::link::lag::ClockOffset;
+use crate::wire::{Hello, Message};
+use flotilla_base::clock;
+use flotilla_net::tls::Tls;
 use flotilla_topology::api::{PeerCluster, View};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use parking_lot::Mutex;

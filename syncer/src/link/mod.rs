@@ -12,12 +12,13 @@
 
 pub mod accept;
 pub mod dial;
-mod doorstep;
+mod handshake_limit;
+pub(crate) mod lag;
 pub mod served;
 pub mod stream;
 pub mod transport;
 
-use flotilla_node::tls::Tls;
+use flotilla_net::tls::Tls;
 use flotilla_topology::ids::{Identity, Role};
 use rustls::pki_types::CertificateDer;
 use std::time::Duration;

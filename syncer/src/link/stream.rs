@@ -5,9 +5,9 @@
 //! one message, behind which QUIC's flow control holds back the sender.
 
 use super::{AUDIT_PRIORITY, LinkError};
-use crate::batch::{FRAME_BYTES_MAX, Message};
+use crate::wire::{FRAME_BYTES_MAX, Message};
 use bytes::{Bytes, BytesMut};
-use flotilla_node::clock;
+use flotilla_base::clock;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;

@@ -4,23 +4,23 @@
 use super::accept::{self, Host, Opened};
 use super::dial::{Dialer, Link, LinkStatus};
 use super::transport;
-use crate::audit::serve::OpenedAudit;
-use crate::batch::{Batch, Hello, LINK_VERSION, Message};
-use crate::gate::Gate;
-use crate::leaders::Leaders;
-use crate::learned::{Learned, Position};
-use crate::merge::Unmerged;
-use crate::merge::receive::OpenedMerge;
-use crate::outbound::{Begin, Merges, Outbound, Route};
-use crate::tap::{News, Outlets};
+use crate::full_sync::Unmerged;
+use crate::learner::backpressure::Gate;
+use crate::learner::learned::{Learned, Position};
+use crate::learner::{News, Outlets};
+use crate::link::accept::{OpenedAudit, OpenedMerge};
+use crate::local::leaders::Leaders;
+use crate::outbound::{Begin, Merges, Outbound};
+use crate::route::Route;
+use crate::wire::{Batch, Hello, LINK_VERSION, Message};
 use bytes::Bytes;
-use flotilla_node::group::entry::Fence;
-use flotilla_node::group::remote::{
+use flotilla_group::messages::sync::{
     Answer, CursorsAnswer, LeaderIs, RemoteAnswer, RemoteBatch, RemoteEffect, Verdict,
 };
-use flotilla_node::tls::Tls;
-use flotilla_node::tls::dev::Authority;
-use flotilla_node::transport::{ReplyTo, Server, Service, kinds};
+use flotilla_model::entry::Fence;
+use flotilla_net::tls::Tls;
+use flotilla_net::tls::issue::Authority;
+use flotilla_net::transport::{ReplyTo, Server, Service, kinds};
 use flotilla_topology::api::{
     ClusterMap, GroupInfo, LinkState, NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo,
     PeerCluster, ReplicaInfo, View,
@@ -321,7 +321,7 @@ fn learned(index: u64) -> Arc<Learned> {
         at: Position { id: id(index), ..Position::default() },
         effects: vec![effect],
         bytes: 164,
-        born_ms: flotilla_node::clock::wall_ms(),
+        born_ms: flotilla_base::clock::wall_ms(),
         news: true,
     })
 }

@@ -5,7 +5,7 @@
 //! whose stream has more than 1024 separate gaps; many streams fill the connection's window.
 
 use super::{IDLE_TIMEOUT, KEEP_ALIVE, LinkError, STREAMS_MAX, patience};
-use flotilla_node::tls::Tls;
+use flotilla_net::tls::Tls;
 use quinn::congestion::BbrConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig};

@@ -5,23 +5,21 @@
 //! the group, with the peer's floor, before the merge counts as ended: so a syncer that dies before that,
 //! or a tenure that ends, leaves the rest to the next one.
 
-use super::{Outbound, REOPEN_MIN, Route};
+use super::{Outbound, REOPEN_MIN};
+use crate::full_sync::send::MergeProgress;
+use crate::full_sync::{Order, Unmerged};
 use crate::link::dial::Link;
-use crate::merge::send::MergeProgress;
-use crate::merge::{Order, Unmerged};
-use crate::shipper::Event;
+use crate::outbound::shipper::Event;
+use crate::route::{Route, Turns, turns};
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
 
-/// Merges into one peer that a syncer has under way at once, of all its groups. Each has its cut kept by a
-/// node, which keeps few, and four of them fill a path. Who waits is served by the log meanwhile, if it can be.
-pub const MERGES_MAX: usize = 4;
 /// How often who waits for its turn looks.
 const TURN_PAUSE: Duration = Duration::from_millis(500);
 /// Wait after a merge that failed: whatever was in its way may take a moment to go.
@@ -38,14 +36,6 @@ pub type Merger = Arc<
         + Send
         + Sync,
 >;
-
-/// The turns of all groups that are to be merged into one peer.
-pub type Turns = Arc<Semaphore>;
-
-/// So many as may be taken at once.
-pub fn turns() -> Turns {
-    Arc::new(Semaphore::new(MERGES_MAX))
-}
 
 /// How one group is merged into its peers, how many such merges are under way, and how many peers are
 /// served by what its learner tells.

@@ -1,7 +1,8 @@
 //! What others may look at: the status of one group and peer, for PD, people and metrics.
 
-use super::{Hold, Outbound, Route};
-use flotilla_node::clock;
+use super::{Hold, Outbound};
+use crate::route::Route;
+use flotilla_base::clock;
 use flotilla_topology::api::{LinkState, LinkStatus};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use std::time::Instant;

@@ -1,12 +1,13 @@
 //! The stream of one group to one peer, as the loop of the outgoing side waits for it.
 
-use super::{Outbound, Route};
-use crate::batch::{Batch, Message};
+use super::Outbound;
 use crate::link::LinkError;
 use crate::link::dial::Link;
 use crate::link::stream::Wire;
-use crate::shipper::Parcel;
-use flotilla_node::clock;
+use crate::outbound::shipper::Parcel;
+use crate::route::Route;
+use crate::wire::{Batch, Message};
+use flotilla_base::clock;
 
 /// Opens the stream of a group, and hears where the receiver is.
 pub(super) async fn open(link: &Link, route: &Route) -> Result<(Wire, Message), LinkError> {

@@ -1,7 +1,7 @@
 //! How many histories it takes until a rule that was put wrong is found.
 
 use super::run;
-use flotilla_node::flaws::Flaw;
+use flotilla_base::flaws::Flaw;
 
 /// Rules that the simulator must find wrong.
 pub const FLAWS: &[Flaw] = &[

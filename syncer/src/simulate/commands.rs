@@ -4,11 +4,11 @@
 use super::dice::Dice;
 use super::group::{MemoryRows, SimGroup};
 use bytes::Bytes;
-use flotilla_node::command::Command;
-use flotilla_node::engine::view::{Overlay, Rows, View};
-use flotilla_node::eval::{self, EvalContext, Txn};
-use flotilla_node::model::Synced;
-use flotilla_node::resp::Reply;
+use flotilla_eval::{EvalContext, Txn};
+use flotilla_model::Synced;
+use flotilla_model::view::{Overlay, Rows, View};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -172,7 +172,7 @@ pub fn look_at(group: &mut SimGroup, key: &str, now_ms: u64) -> Seen {
 
 fn run(rows: &dyn Rows, overlay: &mut Overlay, at: EvalContext, line: &str) -> String {
     let mut txn = Txn::new(View::new(rows, overlay), at);
-    text(&eval::command(&mut txn, &parse(line)).expect("rows in memory can be read"))
+    text(&flotilla_eval::command(&mut txn, &parse(line)).expect("rows in memory can be read"))
 }
 
 /// What a command leaves of a key that is seen as `before`, where nothing is synced.

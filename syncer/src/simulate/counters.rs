@@ -2,10 +2,9 @@
 
 use super::world::{Broken, Step, World};
 use bytes::Bytes;
-use flotilla_node::engine::keys::{self, RowKey};
-use flotilla_node::model::{
-    Effect, Element, Head, Type, decode_element, decode_head, parse_integer,
-};
+use flotilla_base::integer::parse_integer;
+use flotilla_model::keys::{self, RowKey};
+use flotilla_model::{Effect, Element, Head, Type, decode_element, decode_head};
 use flotilla_topology::ids::Origin;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;

@@ -4,15 +4,15 @@
 
 use super::checker::Heard;
 use super::dice::Dice;
-use flotilla_node::engine::meta::GroupMeta;
-use flotilla_node::engine::rocks::TabletId;
-use flotilla_node::engine::view::{Batch, RowWrite};
-use flotilla_node::group::GroupContext;
-use flotilla_node::group::entry::RowOp;
-use flotilla_node::group::leader::{Leader, LeaderClock, Work};
-use flotilla_node::group::run::{Proposal, Run, Verdict};
-use flotilla_node::model::Parts;
-use flotilla_node::raft::{Body, Committed, Outcome};
+use flotilla_engine::meta::GroupMeta;
+use flotilla_engine::tablet::TabletId;
+use flotilla_group::context::GroupContext;
+use flotilla_group::leader::{Leader, LeaderClock, Work};
+use flotilla_group::proposer::{Proposal, Run, Verdict};
+use flotilla_model::Parts;
+use flotilla_model::entry::RowOp;
+use flotilla_model::view::{Batch, RowWrite};
+use flotilla_raft::{Body, Committed, Outcome};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

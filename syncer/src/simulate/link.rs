@@ -1,14 +1,14 @@
 //! The links of the simulation: the real tap, shipper and receiver, over streams that break, lose
 //! what was under way, and repeat.
 
-use crate::batch::Batch;
-use crate::gate::Gate;
-use crate::receiver::{self, Receiver};
-use crate::shipper::{self, Parcel, Shipper};
-use crate::tap::{News, Outlets, Tap, seed_position};
-use flotilla_node::flaws::{self, Flaw};
-use flotilla_node::group::remote::{LinkFloor, RemoteAnswer, RemoteBatch};
-use flotilla_node::raft::StateMachine;
+use crate::inbound::receiver::{self, Receiver};
+use crate::learner::backpressure::Gate;
+use crate::learner::{News, Outlets, Tap, seed_position};
+use crate::outbound::shipper::{self, Parcel, Shipper};
+use crate::wire::Batch;
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_group::messages::sync::{LinkFloor, RemoteAnswer, RemoteBatch};
+use flotilla_raft::StateMachine;
 use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +17,7 @@ use std::time::Instant;
 use tokio::sync::{mpsc, oneshot};
 
 use super::group::SimGroup;
-use crate::learned::Position;
+use crate::learner::learned::Position;
 
 /// Which stream: sending cluster and group, which of two syncers, receiving cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,9 +154,9 @@ pub fn batch_of(parcel: Parcel, group: &SimGroup, origin: Origin, slots: SlotRan
         effects: parcel.effects,
     };
     if flaws::has(Flaw::VectorNow) || flaws::has(Flaw::Overtaking) {
-        let cursors = flotilla_node::group::cursor::read_all(&group.state.rows);
+        let cursors = flotilla_group::sync::cursor::read_all(&group.state.rows);
         let cursors = cursors.expect("rows in memory can be read");
-        batch.vector = flotilla_node::group::cursor::closed_vector(&cursors, slots);
+        batch.vector = flotilla_group::sync::cursor::closed_vector(&cursors, slots);
     }
     if flaws::has(Flaw::Overtaking) {
         batch.closed = batch.closed.max(group.state.meta.own);

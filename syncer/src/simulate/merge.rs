@@ -4,12 +4,12 @@
 use super::commands::KEYS;
 use super::dice::Dice;
 use super::group::{Replica, SimGroup};
-use flotilla_node::group::compare::{self, Step, StretchKeys, Wanted};
-use flotilla_node::group::leader::{LeaderClock, Work};
-use flotilla_node::group::remote::Answer;
-use flotilla_node::group::rows::{self, Resume, Stretch, StretchRows, Units};
-use flotilla_node::group::source;
-use flotilla_node::group::state::{StateCut, StateRequest, StateStep, StateVerdict};
+use flotilla_group::leader::{LeaderClock, Work};
+use flotilla_group::messages::sync::Answer;
+use flotilla_group::replica::export;
+use flotilla_group::sync::full::compare::{self, Step, StretchKeys, Wanted};
+use flotilla_group::sync::full::import_request::{StateCut, StateRequest, StateStep, StateVerdict};
+use flotilla_model::full_state::{self, Resume, Stretch, StretchRows, Units};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
@@ -83,7 +83,7 @@ impl Merge {
             return None;
         }
         let context = &source.context;
-        let cut = source::cut_of(context, &state.meta, &state.rows);
+        let cut = export::cut_of(context, &state.meta, &state.rows);
         let cut = cut.expect("rows in memory can be read");
         let slots = slots.common(&context.slots)?;
         Some(Merge {
@@ -103,7 +103,7 @@ impl Merge {
 
     /// Whether a replica of the source gives this cut to a cluster in this version of the mesh.
     pub fn is_given(&self, source: &SimGroup, peer: ClusterId, mesh: u64) -> bool {
-        let refusal = source::refusal(&source.context, &self.state.rows, peer, mesh);
+        let refusal = export::refusal(&source.context, &self.state.rows, peer, mesh);
         refusal.expect("rows in memory can be read").is_none()
     }
 
@@ -201,7 +201,7 @@ impl Merge {
                 if !want.has(&unit.key) {
                     continue;
                 }
-                effects.push(rows::encode_effect(&unit.effect));
+                effects.push(full_state::encode_effect(&unit.effect));
                 most -= 1;
                 if most == 0 {
                     stretch.to = Some(unit.next.clone());

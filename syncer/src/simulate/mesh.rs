@@ -12,12 +12,12 @@ use super::commands::KEYS;
 use super::group::SimGroup;
 use super::merge::Merge;
 use super::world::{Broken, Step, World, origin};
-use flotilla_node::engine::view::{Overlay, View};
-use flotilla_node::flaws::{self, Flaw};
-use flotilla_node::group::cursor;
-use flotilla_node::group::leader::Work;
-use flotilla_node::group::life::Life;
-use flotilla_node::group::live::{self, LiveSet};
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_group::leader::Work;
+use flotilla_group::sync::cursor;
+use flotilla_group::sync::incarnation::Life;
+use flotilla_group::sync::live_set::{self, LiveSet};
+use flotilla_model::view::{Overlay, View};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -198,7 +198,7 @@ impl World {
     fn check_level(&self) -> Step {
         for (cluster, group) in self.groups() {
             let group = &self.clusters[cluster][group];
-            let level = live::is_level(&group.state.rows, group.context.slots);
+            let level = live_set::is_level(&group.state.rows, group.context.slots);
             if !level.expect("rows in memory can be read") && self.mesh.live().contains(&cluster) {
                 let what = format!("cluster {cluster}, group {}", group.context.group);
                 return Err(Broken { invariant: "level", what });

@@ -51,7 +51,7 @@ mod world;
 
 pub use world::{Broken, World};
 
-use flotilla_node::flaws::{self, Flaw};
+use flotilla_base::flaws::{self, Flaw};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Rounds of ticking, cleaning and delivering in the end.

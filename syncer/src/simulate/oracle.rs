@@ -4,16 +4,16 @@
 use super::counters::Added;
 use super::group::{MemoryRows, SimGroup};
 use super::world::{Broken, Step, World};
-use flotilla_node::engine::keys;
-use flotilla_node::engine::view::{Overlay, Rows, View};
-use flotilla_node::eval::{self, EvalContext, SlotDigest, Txn};
-use flotilla_node::group::census;
-use flotilla_node::group::cursor;
-use flotilla_node::group::entry::{Entry, Fence, RowOp};
-use flotilla_node::model::{
+use flotilla_eval::{EvalContext, SlotDigest, Txn};
+use flotilla_group::inspect::census;
+use flotilla_group::sync::cursor;
+use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::view::{Overlay, Rows, View};
+use flotilla_model::{
     Effect, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head, effect_of,
+    keys,
 };
-use flotilla_node::raft::Body;
+use flotilla_raft::Body;
 use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
@@ -113,7 +113,7 @@ impl Oracle {
         self.overlay.begin(self.seq);
         let now = context(entry.header.clock.ms());
         let mut txn = Txn::new(View::new(&self.rows, &mut self.overlay), now);
-        eval::remote(&mut txn, &effects).expect("rows in memory can be read");
+        flotilla_eval::remote(&mut txn, &effects).expect("rows in memory can be read");
         let batch = self.overlay.finish();
         batch.apply_to(&mut self.rows);
         self.overlay.retire(self.seq);
@@ -137,13 +137,13 @@ impl Oracle {
 fn digest(rows: &MemoryRows, slots: SlotRange, now_ms: u64) -> Vec<SlotDigest> {
     let mut overlay = Overlay::new();
     let txn = Txn::new(View::new(rows, &mut overlay), context(now_ms));
-    eval::digest(&txn, slots).expect("rows in memory can be read")
+    flotilla_eval::digest(&txn, slots).expect("rows in memory can be read")
 }
 
 /// The registers of all rows that count at a time, with the floor of their key at time 0: the real
 /// one.
 fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Option<Register>)> {
-    use flotilla_node::engine::keys::RowKey;
+    use flotilla_model::keys::RowKey;
     let readable = "rows of the simulation are readable";
     let mut heads: BTreeMap<bytes::Bytes, Head> = BTreeMap::new();
     let mut found = BTreeMap::new();
@@ -171,7 +171,7 @@ fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Optio
 
 /// The slot of a row that [`registers`] found.
 fn slot_of(row: &bytes::Bytes) -> Slot {
-    use flotilla_node::engine::keys::RowKey;
+    use flotilla_model::keys::RowKey;
     match keys::decode(row) {
         Ok(RowKey::Head { slot, .. } | RowKey::Element { slot, .. }) => slot,
         _ => unreachable!("only rows of keys have registers"),
@@ -196,13 +196,13 @@ pub fn dump(rows: &MemoryRows) -> String {
 pub(super) fn dump_rows(rows: &MemoryRows) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, value) in rows {
-        use flotilla_node::engine::keys::RowKey;
+        use flotilla_model::keys::RowKey;
         let text = match keys::decode(key) {
             Ok(RowKey::Head { key, .. }) => {
-                format!("{key:?}: {:?}", flotilla_node::model::decode_head(value))
+                format!("{key:?}: {:?}", flotilla_model::decode_head(value))
             }
             Ok(RowKey::Element { key, name, .. }) => {
-                format!("{key:?}.{name:?}: {:?}", flotilla_node::model::decode_element(value))
+                format!("{key:?}.{name:?}: {:?}", flotilla_model::decode_element(value))
             }
             _ => continue,
         };

@@ -3,14 +3,15 @@
 
 use super::link::{Call, Pending, Route, Ship, Stream, Tenure, batch_of};
 use super::world::{World, group_id, origin};
-use crate::learned::Position;
-use crate::receiver::{self, Failure, Receiver};
-use crate::shipper;
-use flotilla_node::engine::keys;
-use flotilla_node::engine::view::Rows;
-use flotilla_node::group::cursor;
-use flotilla_node::group::leader::Work;
-use flotilla_node::group::remote::{Answer, LinkFloor, Verdict};
+use crate::inbound::receiver::{self, Receiver};
+use crate::learner::learned::Position;
+use crate::local::Failure;
+use crate::outbound::shipper;
+use flotilla_group::leader::Work;
+use flotilla_group::messages::sync::{Answer, LinkFloor, Verdict};
+use flotilla_group::sync::cursor;
+use flotilla_model::keys;
+use flotilla_model::view::Rows;
 use flotilla_topology::ids::{GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
 use std::collections::VecDeque;

@@ -2,7 +2,7 @@
 
 use super::talk::{Connection, Reply};
 use crate::harness::{Process, eventually, free_ports};
-use flotilla_node::command::REDIS_COUNTED;
+use flotilla_protocol::command::REDIS_COUNTED;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 

@@ -6,8 +6,8 @@
 
 use super::super::session::Session;
 use super::needs_cluster_door;
-use crate::resp::Reply;
 use bytes::Bytes;
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, GroupInfo, NodeInfo};
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::slot::{SLOT_COUNT, Slot};

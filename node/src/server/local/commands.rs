@@ -2,12 +2,12 @@
 
 use super::super::session::Session;
 use super::syntax_error;
-use crate::command::{
+use bytes::Bytes;
+use flotilla_protocol::command::{
     Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches, is_container, lookup,
     named_subcommand, subcommands_of,
 };
-use crate::resp::Reply;
-use bytes::Bytes;
+use flotilla_protocol::resp::Reply;
 
 /// Names that one question may have. Each is answered by a thousand times its own size.
 const NAMES_MAX: usize = 1024;

@@ -3,9 +3,9 @@
 use super::super::backend::Door;
 use super::super::session::Session;
 use super::{error_about, syntax_error};
-use crate::command::glob_matches;
-use crate::resp::Reply;
 use bytes::Bytes;
+use flotilla_protocol::command::glob_matches;
+use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
 
 pub(super) fn config(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {

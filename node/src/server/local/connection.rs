@@ -1,12 +1,12 @@
 //! PING, HELLO, AUTH, SELECT, CLIENT, READONLY, QUIT, RESET.
 
 use super::super::backend::Door;
-use super::super::patience::Ended;
 use super::super::session::{DEFAULT_NAMESPACE, Session, Silence};
 use super::{error_about, integer, needs_cluster_door, syntax_error};
-use crate::command::CommandError;
-use crate::resp::{Protocol, Reply};
+use crate::server::blocked::Ended;
 use bytes::Bytes;
+use flotilla_protocol::command::CommandError;
+use flotilla_protocol::resp::{Protocol, Reply};
 
 /// The version of Redis that clients may take us for.
 pub(super) const REDIS_VERSION: &str = "7.2.4";

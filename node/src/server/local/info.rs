@@ -4,8 +4,8 @@ use super::super::backend::Door;
 use super::super::session::Session;
 use super::connection::REDIS_VERSION;
 use super::process::{Usage, human, os};
-use crate::resp::Reply;
 use bytes::Bytes;
+use flotilla_protocol::resp::Reply;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
@@ -117,7 +117,7 @@ fn server(session: &Session) -> Fields {
         ("process_supervised", "no".into()),
         ("run_id", session.shared.run_id.clone()),
         ("tcp_port", port.to_string()),
-        ("server_time_usec", (crate::clock::wall_ms() * 1000).to_string()),
+        ("server_time_usec", (flotilla_base::clock::wall_ms() * 1000).to_string()),
         ("uptime_in_seconds", uptime.to_string()),
         ("uptime_in_days", (uptime / 86_400).to_string()),
         ("hz", "10".into()),

@@ -1,6 +1,6 @@
 //! The commands that a connection answers itself, as Redis 7 does. One file per topic.
 
-pub(in crate::server) mod cluster;
+pub(super) mod cluster;
 mod commands;
 mod config;
 mod connection;
@@ -9,11 +9,11 @@ mod process;
 
 use super::backend::Door;
 use super::session::Session;
-use crate::command::{
+use bytes::Bytes;
+use flotilla_protocol::command::{
     Command, CommandError, Id, Place, is_container, named_subcommand, subcommand, subcommands_of,
 };
-use crate::resp::Reply;
-use bytes::Bytes;
+use flotilla_protocol::resp::Reply;
 
 /// Whether the connection answers a command: also HELP, and what is wrong with a subcommand, of one
 /// whose other subcommands are answered by groups.
@@ -56,7 +56,7 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
 
 /// TIME.
 fn time() -> Reply {
-    let ms = crate::clock::wall_ms();
+    let ms = flotilla_base::clock::wall_ms();
     let micros = ms % 1000 * 1000;
     Reply::bulks([ms / 1000, micros].map(|number| number.to_string()))
 }

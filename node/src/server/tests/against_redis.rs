@@ -1,7 +1,7 @@
 //! What connections answer, side by side with redis-server 7.0.
 
 use super::*;
-use crate::command::{BEYOND_REDIS, REFUSED, SUBCOMMANDS, TABLE};
+use flotilla_protocol::command::{BEYOND_REDIS, REFUSED, SUBCOMMANDS, TABLE};
 use redis_protocol::resp2::{decode::decode_bytes, types::BytesFrame};
 use std::collections::BTreeSet;
 use std::process::{Child, Command as Process, Stdio};

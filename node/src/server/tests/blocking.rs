@@ -3,8 +3,8 @@
 use super::against_redis::Redis;
 use super::*;
 use crate::config::Config;
-use crate::group::wait::WAIT_KEYS_MAX;
-use crate::node::Node;
+use crate::process::Node;
+use flotilla_group::leader::blocking::WAIT_KEYS_MAX;
 use std::time::Instant;
 
 /// A node that needs nothing else, until this is dropped.

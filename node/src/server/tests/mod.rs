@@ -10,13 +10,13 @@ mod transactions;
 mod waiting;
 
 use super::backend::{Backend, Door, SessionView};
+use super::blocked::Patience;
 use super::config::ServerConfig;
 use super::listener::Server;
-use super::patience::Patience;
-use crate::command::{Command, Id};
-use crate::group::transaction::{Transaction, Watch};
-use crate::resp::Reply;
 use bytes::Bytes;
+use flotilla_group::messages::transaction::{Transaction, Watch};
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{
     ClusterMap, GroupInfo, LeaderHint, NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo,
     ReplicaInfo,

@@ -1,7 +1,7 @@
 //! What a connection agrees with its client.
 
 use super::*;
-use crate::resp::Protocol;
+use flotilla_protocol::resp::Protocol;
 
 #[tokio::test]
 async fn strangers_must_authenticate() {
@@ -246,9 +246,9 @@ async fn flotilla_is_a_container_that_groups_and_the_connection_share() {
 #[tokio::test]
 async fn time_is_the_nodes_clock_also_within_a_transaction() {
     let (_server, plain, _) = start(Fake::new(), ServerConfig::default()).await;
-    let before = crate::clock::wall_ms();
+    let before = flotilla_base::clock::wall_ms();
     let answer = talk(plain, b"TIME\r\nMULTI\r\nTIME\r\nEXEC\r\n").await;
-    let after = crate::clock::wall_ms();
+    let after = flotilla_base::clock::wall_ms();
     let lines: Vec<&str> = answer.lines().collect();
     assert_eq!((lines[0], lines[5], lines[6], lines[7]), ("*2", "+OK", "+QUEUED", "*1"));
     for (seconds, micros) in [(lines[2], lines[4]), (lines[10], lines[12])] {

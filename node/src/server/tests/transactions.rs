@@ -2,8 +2,8 @@
 
 use super::against_redis::Redis;
 use super::*;
-use crate::group::transact::tests::Solo;
-use crate::group::transaction::{Ask, TRANSACTION_COMMANDS_MAX, WATCHES_MAX};
+use flotilla_group::messages::transaction::{Ask, TRANSACTION_COMMANDS_MAX, WATCHES_MAX};
+use flotilla_group::testing::Solo;
 
 /// One group in memory that takes the wall's time, behind a server.
 struct Real(Mutex<Solo>);
@@ -15,7 +15,7 @@ impl Real {
 
     fn solo(&self) -> parking_lot::MutexGuard<'_, Solo> {
         let mut solo = self.0.lock();
-        solo.wall_ms = crate::clock::wall_ms();
+        solo.wall_ms = flotilla_base::clock::wall_ms();
         solo
     }
 }

@@ -1,7 +1,7 @@
 //! What connections do while a command waits, with a backend in which nothing ever comes.
 
 use super::*;
-use crate::server::line::KEPT_BYTES_MAX;
+use crate::server::socket::KEPT_BYTES_MAX;
 use std::time::Instant;
 
 #[tokio::test]

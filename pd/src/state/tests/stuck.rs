@@ -1,7 +1,7 @@
 //! Stories of syncers that reach PD but not the nodes.
 
 use super::*;
-use crate::state::stuck::{BARRED_MS, STUCK_MS};
+use crate::state::schedule::stuck::{BARRED_MS, STUCK_MS};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const BOTH: [&str; 2] = ["s1", "s2"];

@@ -2,8 +2,9 @@
 
 mod world;
 
-use super::pass::{Found, Next, Part, Pass, Question, Seen};
-use flotilla_node::group::digest::Look;
+use super::pass::{Found, Next, Pass, Question, Seen};
+use crate::wire::audit::Part;
+use flotilla_group::inspect::digest::Look;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use rand::rngs::StdRng;

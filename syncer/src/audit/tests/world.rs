@@ -2,10 +2,10 @@
 //! ends, streams that keep their order and take their time, vectors, ticks, and collection of what is
 //! stable. It shares no code with the real ones.
 
-use crate::audit::pass::Part;
+use crate::wire::audit::Part;
 use bytes::Bytes;
-use flotilla_node::group::digest::Look;
-use flotilla_node::group::digest::look::{Cell, Cells};
+use flotilla_group::inspect::digest::Look;
+use flotilla_group::inspect::digest::look::{Cell, Cells};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::outbound::{Merger, Merges, Window};
-use flotilla_node::group::source::LATER;
+use flotilla_group::replica::export::LATER;
 use flotilla_topology::api::Standing;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -305,14 +305,14 @@ async fn who_waits_to_be_merged_is_served_and_not_called_refused() {
 
 /// What the metrics say of a peer.
 fn gauge(name: &str, peer: &str) -> Option<f64> {
-    let text = flotilla_node::http::install_metrics().render();
+    let text = flotilla_net::http::install_metrics().render();
     let of = |line: &&str| line.starts_with(name) && line.contains(&format!("peer=\"{peer}\""));
     text.lines().find(of)?.rsplit(' ').next()?.parse().ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_end_with_who_ships() {
-    flotilla_node::http::install_metrics();
+    flotilla_net::http::install_metrics();
     let ca = authority();
     let start = async |name: &str| {
         let (node, west, keep) = super::west(&ca).await;
@@ -459,7 +459,7 @@ async fn a_merge_that_no_node_can_cut_ends_at_once() {
     let (_keep, map) = watch::channel(None);
     let runtime = tokio::runtime::Handle::current();
     let (leaders, route) = (Leaders::new(tls, "east".into(), map, runtime), route());
-    let cut = |keep| crate::merge::send::cut(&leaders, &route, LogId::default(), keep);
+    let cut = |keep| crate::full_sync::send::cut(&leaders, &route, LogId::default(), keep);
     let soon = Duration::from_secs(1);
     assert!(timeout(soon, cut(true)).await.expect("it gives up").is_err());
     assert!(timeout(soon, cut(false)).await.is_err(), "a tenure needs a place to begin");

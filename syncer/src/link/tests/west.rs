@@ -1,7 +1,7 @@
 //! A cluster of one node that leads all groups, and its syncer.
 
 use super::*;
-use crate::mesh::Mesh;
+use crate::local::mesh::Mesh;
 
 /// A node that leads all groups: it keeps cursors and what was merged, and now and then refuses.
 #[derive(Default)]
@@ -32,7 +32,8 @@ impl Service for Node {
                 RemoteAnswer::NotLeader(LeaderIs { node: None, term: 1 }).encode()
             }
             kinds::CURSORS => {
-                let asked = flotilla_node::group::remote::CursorsRequest::decode(&payload).unwrap();
+                let asked =
+                    flotilla_group::messages::sync::CursorsRequest::decode(&payload).unwrap();
                 let groups = self.groups.lock();
                 let cursor = groups.get(&asked.group).map(|group| group.0).unwrap_or_default();
                 CursorsAnswer::Done(vec![cursor]).encode()
@@ -65,7 +66,7 @@ impl Service for Node {
 
 struct West {
     leaders: Leaders,
-    map: crate::leaders::MapWatch,
+    map: crate::local::leaders::MapWatch,
     node: Arc<Node>,
 }
 

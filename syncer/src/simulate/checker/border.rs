@@ -7,12 +7,12 @@ use super::plain::{
     Claim, Counter, Element, Expiry, Floor, Key, Kind, ONLY, Register, Reset, Stamp, Sum, Text,
 };
 use bytes::Bytes;
-use flotilla_node::codec::Decoder;
-use flotilla_node::engine::keys::{self, RowKey};
-use flotilla_node::group::cursor::Cursor;
-use flotilla_node::group::entry::{Entry, Header, RowOp};
-use flotilla_node::model::{self, Effect, Parts, Type};
-use flotilla_node::resp::Reply;
+use flotilla_base::codec::Decoder;
+use flotilla_group::sync::cursor::Cursor;
+use flotilla_model::entry::{Entry, Header, RowOp};
+use flotilla_model::keys::{self, RowKey};
+use flotilla_model::{Effect, Parts, Type};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::stamp;
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ fn kind(ty: Type) -> Kind {
     }
 }
 
-fn element(from: &model::Element) -> Element {
+fn element(from: &flotilla_model::Element) -> Element {
     let register = from.register.as_ref().map(|register| Register {
         stamp: plain_stamp(register.stamp),
         value: register.value.as_ref().map(|value| value.to_vec()),
@@ -54,7 +54,7 @@ fn element(from: &model::Element) -> Element {
     Element { register, sums: sums.collect(), resets: resets.collect() }
 }
 
-fn head(from: &model::Head) -> Key {
+fn head(from: &flotilla_model::Head) -> Key {
     let mut key = Key {
         claim: from.claim.map(|c| Claim { stamp: plain_stamp(c.stamp), kind: kind(c.ty) }),
         floor: Floor { stamp: plain_stamp(from.floor.stamp), too: from.floor.inclusive },
@@ -102,7 +102,7 @@ pub fn says(entry: &Entry) -> Vec<Told> {
     let mut all: Vec<Told> = Vec::new();
     for op in &entry.ops {
         let RowOp::Put { key, value, parts } = op else { continue };
-        let effect = model::effect_of(entry.header.origin, key, value, Parts(*parts));
+        let effect = flotilla_model::effect_of(entry.header.origin, key, value, Parts(*parts));
         let Some(effect) = effect.expect(READABLE) else { continue };
         let mut news = told(&effect);
         for name in news.written.said.elements.keys() {
@@ -122,8 +122,8 @@ pub fn says(entry: &Entry) -> Vec<Told> {
 /// Counters whose sums are in a row.
 fn holds(row: &[u8], value: &Bytes) -> BTreeSet<Counter> {
     let element = match keys::decode(row).expect(READABLE) {
-        RowKey::Head { .. } => model::decode_head(value).expect(READABLE).string,
-        _ => model::decode_element(value).expect(READABLE),
+        RowKey::Head { .. } => flotilla_model::decode_head(value).expect(READABLE).string,
+        _ => flotilla_model::decode_element(value).expect(READABLE),
     };
     element.sums.iter().map(|sum| counter(sum.slot)).collect()
 }

@@ -1,11 +1,12 @@
 //! The checker on histories of the simulator: rules of the product put wrong are found by it alone.
 
 use super::super::{Checker, Command};
-use super::{Answer, words};
+use super::words;
+use crate::simulate::checker::local::Answer;
 use crate::simulate::run_only;
-use flotilla_node::flaws::Flaw;
-use flotilla_node::group::exec::Outcome;
-use flotilla_node::resp::Reply;
+use flotilla_base::flaws::Flaw;
+use flotilla_group::messages::exec::Outcome;
+use flotilla_protocol::resp::Reply;
 use tokio::sync::oneshot;
 
 /// Each was found within 600 histories when this was written.

@@ -1,0 +1,238 @@
+//! How commands find clusters: by a state file, or by the http ports of PDs.
+
+use crate::admin::link;
+use crate::admin::state::{ClientFiles, StateFile};
+use crate::exit::{self, Exit};
+use clap::Args;
+use flotilla_net::http_client;
+use flotilla_topology::api::ClusterStatus;
+use flotilla_topology::ids::ClusterId;
+use serde::Deserialize;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// A PD answers in milliseconds; a machine under load may take longer.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Arguments of commands that ask clusters.
+#[derive(Debug, Clone, Args)]
+#[group(multiple = false)]
+pub struct Where {
+    /// Says where the clusters are: the state file of a demo, or one like deploy/examples/clusters.json. Where
+    /// neither this nor --pd is given, FLOTILLA_STATE names it.
+    #[arg(long, value_name = "FILE")]
+    state: Option<PathBuf>,
+    /// `host:port` of the http port of a PD; repeat it for the PDs of one or more clusters.
+    #[arg(long, value_name = "ADDR")]
+    pd: Vec<String>,
+}
+
+/// A cluster to ask.
+#[derive(Debug, Clone)]
+pub struct Known {
+    /// What it is called until it has told its name.
+    pub name: String,
+    /// `host:port` of the http ports of its PDs; with `--pd` one address each, since it is not
+    /// known yet which of them belong together. Empty where they cannot be reached from here.
+    pub pds: Vec<String>,
+    /// `host:port` of the internal ports of its PDs, as far as the state file names them.
+    pub rpc: Vec<String>,
+    /// A certificate for its internal ports, when the state file names one.
+    pub client: Option<ClientFiles>,
+}
+
+impl Where {
+    /// The clusters, as far as they are known without asking anybody.
+    pub fn clusters(&self) -> anyhow::Result<Vec<Known>> {
+        if !self.pd.is_empty() {
+            let known = |addr: &String| {
+                let addr = addr.trim_start_matches("http://").trim_end_matches('/').to_owned();
+                Known { name: addr.clone(), pds: vec![addr], rpc: vec![], client: None }
+            };
+            return Ok(self.pd.iter().map(known).collect());
+        }
+        let Some(file) = StateFile::chosen(self.state.as_ref()) else {
+            return Err(Exit::usage(
+                "say which clusters: --pd HOST:PORT, --state FILE, or a file in FLOTILLA_STATE",
+            ));
+        };
+        let clusters = StateFile::load(&file)?.clusters.into_iter();
+        let known = clusters.map(|cluster| {
+            let (http, rpc): (Vec<_>, Vec<_>) =
+                cluster.pd.into_iter().map(|pd| (pd.http, pd.rpc)).unzip();
+            let there = |ports: Vec<String>| ports.into_iter().filter(|port| !port.is_empty());
+            Known {
+                name: cluster.name,
+                pds: there(http).collect(),
+                rpc: there(rpc).collect(),
+                client: cluster.client,
+            }
+        });
+        Ok(known.collect())
+    }
+}
+
+/// What a cluster says of itself, and who it is.
+pub struct Told {
+    /// How it was found.
+    pub known: Known,
+    /// Its answer.
+    pub status: ClusterStatus,
+}
+
+/// What was heard.
+pub struct Answers {
+    /// From those that answer.
+    pub told: Vec<Told>,
+    /// One line for each that does not.
+    pub silent: Vec<String>,
+}
+
+impl Answers {
+    /// All of them, or the first that is missing: exit code 3.
+    pub fn all(self) -> anyhow::Result<Vec<Told>> {
+        match self.silent.into_iter().next() {
+            Some(line) => Err(Exit::error(exit::CANNOT_CONNECT, line)),
+            None => Ok(self.told),
+        }
+    }
+
+    /// Tells who is silent; the exit code of a command that did what it could with the rest.
+    pub fn code(&self, fine: bool) -> ExitCode {
+        for line in &self.silent {
+            eprintln!("flotilla: {line}");
+        }
+        match (self.silent.is_empty(), fine) {
+            (false, _) => ExitCode::from(exit::CANNOT_CONNECT),
+            (true, false) => ExitCode::from(exit::FAILED),
+            (true, true) => ExitCode::SUCCESS,
+        }
+    }
+}
+
+/// Asks all clusters. Several PDs of one cluster count as one: whichever leads answers.
+pub async fn ask_all(known: Vec<Known>) -> Answers {
+    let answers = futures::future::join_all(known.into_iter().map(|known| async move {
+        let status = match &known.client {
+            Some(files) if known.pds.is_empty() => by_certificate(&known.rpc, files).await,
+            _ => status_of(&known.pds).await,
+        };
+        (known, status)
+    }));
+    gather(answers.await)
+}
+
+/// A PD that does not lead is left out when the one that leads its cluster has answered. Else that
+/// cluster is silent, whatever others say: its store may have lost its quorum.
+fn gather(answers: Vec<(Known, Result<ClusterStatus, NoStatus>)>) -> Answers {
+    let (mut told, mut silent, mut follow): (Vec<Told>, Vec<String>, Vec<_>) = Default::default();
+    let knows = |told: &[Told], id| told.iter().any(|one| one.status.map.cluster == id);
+    for (known, status) in answers {
+        match status {
+            Ok(status) if knows(&told, status.map.cluster) => {}
+            Ok(status) => told.push(Told { known, status }),
+            Err(NoStatus::Follows { cluster, why }) => follow.push((cluster, known.name, why)),
+            Err(NoStatus::Unreachable(why)) => silent.push(format!("{}: {why}", known.name)),
+        }
+    }
+    follow.retain(|(cluster, ..)| !cluster.is_some_and(|id| knows(&told, id)));
+    silent.extend(follow.into_iter().map(|(_, name, why)| format!("{name}: {why}")));
+    if told.is_empty() && silent.is_empty() {
+        silent.push("no cluster is named: is the state file whole?".to_owned());
+    }
+    Answers { told, silent }
+}
+
+/// Why there is no status.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum NoStatus {
+    /// That PD does not lead.
+    #[error("{why}")]
+    Follows {
+        /// Whose PD it is, if it says so.
+        cluster: Option<ClusterId>,
+        /// Who leads instead, or that nobody does.
+        why: String,
+    },
+    /// No answer, or one that cannot be read.
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+/// What a PD says that does not lead.
+#[derive(Debug, Default, Deserialize)]
+struct Refusal {
+    error: Option<String>,
+    cluster: Option<ClusterId>,
+}
+
+/// Asks the PDs of one cluster, until one answers.
+pub async fn status_of(pds: &[String]) -> Result<ClusterStatus, NoStatus> {
+    let mut last = NoStatus::Unreachable("no PD is known".to_owned());
+    for pd in pds {
+        match ask(pd).await {
+            Ok(status) => return Ok(status),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+/// Asks the PDs of one cluster by their internal ports, which pass a question on to the one that leads.
+async fn by_certificate(pds: &[String], files: &ClientFiles) -> Result<ClusterStatus, NoStatus> {
+    let asked = link::status(pds.to_vec(), files.clone()).await;
+    asked.map_err(|error| NoStatus::Unreachable(exit::in_a_line(&error)))
+}
+
+async fn ask(pd: &str) -> Result<ClusterStatus, NoStatus> {
+    let unreachable = |why: String| NoStatus::Unreachable(format!("PD at http://{pd}: {why}"));
+    let answer = http_client::get(pd, "/api/v1/status", PATIENCE)
+        .await
+        .map_err(|error| unreachable(format!("{error}; is it running?")))?;
+    if answer.status == 503 {
+        return Err(follows(pd, &answer.body));
+    }
+    if !answer.is_ok() {
+        return Err(unreachable(format!("answers {}: is this a PD's http port?", answer.status)));
+    }
+    serde_json::from_slice(&answer.body)
+        .map_err(|error| unreachable(format!("its answer cannot be read: {error}")))
+}
+
+fn follows(pd: &str, body: &[u8]) -> NoStatus {
+    let Refusal { error, cluster } = serde_json::from_slice(body).unwrap_or_default();
+    let why = error.unwrap_or_else(|| "it does not lead".to_owned());
+    NoStatus::Follows { cluster, why: format!("PD at http://{pd}: {why}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::ClusterMap;
+
+    fn leads(id: u8) -> Result<ClusterStatus, NoStatus> {
+        let map = ClusterMap::new(ClusterId(id), &format!("c{id}"));
+        Ok(ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![] })
+    }
+
+    fn asked(answers: Vec<Result<ClusterStatus, NoStatus>>) -> (usize, Vec<String>) {
+        let known = |n| Known { name: format!("pd{n}"), pds: vec![], rpc: vec![], client: None };
+        let answers = answers.into_iter().enumerate().map(|(n, answer)| (known(n), answer));
+        let Answers { told, silent } = gather(answers.collect());
+        (told.len(), silent)
+    }
+
+    #[test]
+    fn a_cluster_of_which_no_pd_leads_is_silent_whoever_else_answers() {
+        let body = |id| format!(r#"{{"error": "none does", "cluster": {id}, "name": "c"}}"#);
+        let follower = |id: u8| Err(follows("h:1", body(id).as_bytes()));
+        assert_eq!(asked(vec![follower(1), leads(1), leads(2), follower(2)]), (2, vec![]));
+        let (told, silent) = asked(vec![leads(1), follower(2), leads(3)]);
+        assert_eq!((told, silent), (2, vec!["pd1: PD at http://h:1: none does".to_owned()]));
+        // Who does not say whose PD it is may be of a cluster that nobody else speaks for.
+        let nameless = Err(follows("h:1", b"<html>"));
+        assert_eq!(asked(vec![leads(1), nameless]).1.len(), 1);
+        assert_eq!(asked(vec![]).1.len(), 1);
+    }
+}

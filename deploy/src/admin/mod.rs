@@ -1,0 +1,14 @@
+//! The subcommands that inspect and change running clusters, and prepare new ones.
+
+pub mod census;
+pub mod cert;
+pub mod find;
+pub mod lag;
+pub mod link;
+pub mod link_summary;
+pub mod member;
+pub mod namespace;
+pub mod state;
+pub mod status;
+pub mod topology;
+pub mod verify;

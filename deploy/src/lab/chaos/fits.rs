@@ -1,0 +1,77 @@
+//! Refuses a scenario that has nothing to break in the clusters that were asked for: it would pass.
+
+use super::{ChaosArgs, JOIN, LOCAL_NEVER_WAITS, OUTAGE, SYNCER_TAKEOVER};
+use crate::demo::layout::Layout;
+use crate::exit::Exit;
+use crate::lab::world;
+use flotilla_chaos::scenario::Scenario;
+
+/// Exit code 2 with what it needs. Nothing is started for that.
+pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Result<()> {
+    let layout = Layout::new(&args.wish())?;
+    let needs = match (wanted, args.scenario.as_deref()) {
+        (Some(one), _) => {
+            let fits = one.fits(&world::members_of(&layout), layout.backlog.is_some());
+            (!fits).then_some(one.needs())
+        }
+        // The namespace of a cluster that begins alone is not synced: the newcomer would wait in vain.
+        (None, Some(JOIN)) => {
+            (layout.clusters.len() < 3).then_some("two linked clusters, and one that joins")
+        }
+        (None, Some(LOCAL_NEVER_WAITS | OUTAGE | SYNCER_TAKEOVER)) => {
+            (layout.clusters.len() < 2).then_some("two linked clusters or more")
+        }
+        _ => None,
+    };
+    let Some(needs) = needs else { return Ok(()) };
+    Err(Exit::usage(format!(
+        "--scenario {} breaks nothing here: it needs {needs}; see --mode and --datacenters",
+        args.scenario.as_deref().unwrap_or_default()
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{exit, parsed};
+
+    fn said(line: &str) -> Result<(), String> {
+        let args: ChaosArgs = parsed(&format!("--scenario {line}")).unwrap();
+        let wanted = args.scenario.as_deref().and_then(|name| name.parse().ok());
+        check(&args, wanted).map_err(|error| {
+            assert_eq!(exit::number_of(&error), exit::USAGE, "{error}");
+            error.to_string()
+        })
+    }
+
+    #[test]
+    fn what_would_break_nothing_is_refused_and_everything_else_is_not() {
+        for line in [
+            "kill-datacenter",
+            "kill-syncer --mode stretched",
+            "link-ops --datacenters east",
+            "fence-return --mode stretched",
+            "cut-one-way --datacenters east",
+            "outage --datacenters east",
+            "join --datacenters east,west",
+            "local-never-waits --mode stretched",
+        ] {
+            let told = said(line).unwrap_err();
+            assert!(told.contains("breaks nothing here: it needs "), "{line}: {told}");
+        }
+        for one in Scenario::ALL.into_iter().filter(|one| *one != Scenario::KillDatacenter) {
+            assert_eq!(said(one.name()), Ok(()));
+        }
+        for line in [
+            "kill-datacenter --mode stretched",
+            "outage",
+            "join",
+            "storm",
+            "each",
+            "large",
+            "flood",
+        ] {
+            assert_eq!(said(line), Ok(()), "{line}");
+        }
+    }
+}

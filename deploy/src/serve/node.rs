@@ -1,0 +1,122 @@
+//! `flotilla node`: a storage server, as a member of a cluster or all by itself.
+
+use crate::exit::Exit;
+use crate::serve::{self, Stop};
+use clap::Args;
+use flotilla_base::threads;
+use flotilla_net::http;
+use flotilla_node::config::{Config, Scheduling};
+use flotilla_node::{Node, StartError};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// What `flotilla node` takes.
+#[derive(Debug, Args)]
+pub struct NodeArgs {
+    /// Configuration, TOML.
+    #[arg(long, required_unless_present = "standalone", conflicts_with = "standalone")]
+    config: Option<PathBuf>,
+    /// One process that needs nothing else: no PD, no certificates, one replica of everything.
+    #[arg(long, requires = "dir")]
+    standalone: bool,
+    /// Where a standalone node keeps its data.
+    #[arg(long, requires = "standalone")]
+    dir: Option<PathBuf>,
+    /// Plain RESP port of a standalone node; the cluster port is the next one, metrics the one
+    /// after that.
+    #[arg(long, default_value_t = 7379, requires = "standalone",
+        value_parser = clap::value_parser!(u16).range(1..=65533))]
+    port: u16,
+    /// Groups of a standalone node, for good: a directory keeps what it was made with. Default: what the
+    /// directory has; 4 for a new one.
+    #[arg(long, requires = "standalone", value_parser = clap::value_parser!(u32).range(1..=64))]
+    partitions: Option<u32>,
+}
+
+/// Serves until it is told to end.
+pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
+    let (config, standalone) = match (args.config, args.dir) {
+        (Some(file), _) => (Config::load(&file).map_err(Exit::usage)?, false),
+        (None, Some(dir)) => {
+            let config = Config::standalone(dir, args.port);
+            (Config { partitions: args.partitions, ..config }, true)
+        }
+        (None, None) => return Err(Exit::usage("give --config, or --standalone and --dir")),
+    };
+    http::install_metrics();
+    if config.scheduling == Scheduling::Batch {
+        threads::schedule_as_batch(); // where it is not to be had, nothing is lost but speed
+    }
+    let runtime = serve::runtime(config.threads)?;
+    runtime.block_on(async {
+        let mut stop = Stop::listen()?;
+        let dir = config.dir.clone();
+        let node = tokio::select! {
+            signal = stop.asked() => {
+                tracing::info!(signal, "stopped before it had started");
+                return Ok(ExitCode::SUCCESS);
+            }
+            node = Node::start(config, standalone) => node.map_err(explain)?,
+        };
+        if standalone {
+            let at = node.addresses();
+            println!(
+                "Flotilla node at {} (cluster port {}, metrics {}); data in {}",
+                at.resp,
+                at.cluster_resp,
+                at.http,
+                dir.display()
+            );
+        }
+        let signal = stop.asked().await;
+        tracing::info!(signal, "stopping");
+        stop.leave(node.shutdown()).await;
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+fn explain(error: StartError) -> anyhow::Error {
+    match error {
+        StartError::Config(_)
+        | StartError::Identity(_)
+        | StartError::Clients(_)
+        | StartError::Tls(_)
+        | StartError::WrongCertificate { .. }
+        | StartError::Listen { .. } => Exit::usage_chain(error.into()),
+        error => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flotilla_topology::Topology;
+    use std::path::PathBuf;
+
+    /// Each is right by itself, and together they are one cluster.
+    #[test]
+    fn the_examples_hold() {
+        // Not `env!`: two checkouts may share what is built.
+        let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap());
+        let file = |name| root.join("examples").join(name);
+        let node = flotilla_node::config::Config::load(&file("node.toml")).unwrap();
+        let syncer = flotilla_syncer::Config::load(&file("syncer.toml")).unwrap();
+        let mut pd = flotilla_pd::Config::load(&file("pd.toml")).unwrap();
+        assert_eq!((node.cluster, syncer.cluster), (pd.cluster, pd.cluster));
+        assert_eq!((&node.pd, &syncer.pd), (&vec![pd.listen.rpc.clone()], &node.pd));
+
+        pd.topology = Some(file("topology.toml"));
+        let settings = pd.settings().unwrap();
+        assert!(settings.datacenters.contains(&node.datacenter));
+        assert!(settings.datacenters.contains(&syncer.datacenter));
+        let topology = std::fs::read_to_string(file("topology.toml")).unwrap();
+        let topology = Topology::parse(&topology).unwrap();
+        let ours = topology.cluster(pd.cluster).unwrap();
+        let link = syncer.advertise.unwrap().link;
+        assert!(ours.syncers.contains(&link), "{link} is not in {:?}", ours.syncers);
+        let port = |address: &str| address.rsplit_once(':').unwrap().1.to_owned();
+        for cluster in &topology.clusters {
+            assert!(cluster.pd.iter().all(|address| port(address) == port(&pd.listen.rpc)));
+            assert!(cluster.syncers.iter().all(|address| port(address) == port(&link)));
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! `flotilla pd`: a placement driver.
+
+use crate::exit::Exit;
+use crate::serve::{self, Stop};
+use anyhow::Context;
+use clap::Args;
+use flotilla_net::http;
+use flotilla_net::pd_client::read_map;
+use flotilla_pd::{Config, Pd, StartError};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+/// What `flotilla pd` takes.
+#[derive(Debug, Args)]
+pub struct PdArgs {
+    /// Configuration, TOML.
+    #[arg(long)]
+    config: PathBuf,
+    /// Make a store of a node's `map.json` instead of serving, since PD's own is lost: of the node
+    /// whose map has the highest epoch. The store must be empty.
+    #[arg(long, value_name = "MAP")]
+    recover_from: Option<PathBuf>,
+}
+
+/// Serves until it is told to end or cannot go on.
+pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
+    let config = Config::load(&args.config).map_err(Exit::usage)?;
+    http::install_metrics();
+    let runtime = serve::runtime(None)?;
+    if let Some(file) = args.recover_from {
+        let map = read_map(&file).with_context(|| format!("cannot read {}", file.display()))?;
+        for line in runtime.block_on(flotilla_pd::recover(&config, &map)).map_err(explain)? {
+            println!("{line}");
+        }
+        println!("start PD now, without --recover-from");
+        return Ok(ExitCode::SUCCESS);
+    }
+    runtime.block_on(async {
+        let mut stop = Stop::listen()?;
+        let mut pd = Pd::start(config).await.map_err(explain)?;
+        tokio::select! {
+            signal = stop.asked() => tracing::info!(signal, "stopping"),
+            reason = pd.failed() => anyhow::bail!("PD cannot go on: {reason}"),
+        }
+        stop.leave(pd.shutdown()).await;
+        Ok(ExitCode::SUCCESS)
+    })
+}
+
+fn explain(error: StartError) -> anyhow::Error {
+    match error {
+        StartError::Store(_) => error.into(),
+        error => Exit::usage_chain(error.into()),
+    }
+}

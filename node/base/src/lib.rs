@@ -1,0 +1,13 @@
+//! Building blocks that every Flotilla process uses: the binary codec, the wall clock, thread
+//! pools, durable file writes and configuration loading. The feature `lab` adds the fuzz runner and
+//! turns on the injected bugs of [`flaws`].
+
+pub mod clock;
+pub mod codec;
+pub mod config;
+pub mod files;
+pub mod flaws;
+#[cfg(feature = "lab")]
+pub mod fuzz;
+pub mod integer;
+pub mod threads;

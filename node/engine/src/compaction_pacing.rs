@@ -1,0 +1,83 @@
+//! Compactions go as slowly as their backlog allows: a little all the time instead of much now and then.
+//!
+//! One at full speed takes a third of a processor for seconds, however nice it is, and requests queue meanwhile. One
+//! that is always slow holds up a bulk load. RocksDB's limiter cannot be told a rate while it runs, so a compaction
+//! filter that keeps every row rests between them.
+
+use rocksdb::CompactionDecision;
+use rocksdb::compaction_filter::CompactionFilter;
+use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
+use std::ffi::CStr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::{Duration, Instant};
+
+/// A compaction works for so long between two rests.
+const STINT: Duration = Duration::from_millis(1);
+const NAME: &CStr = c"flotilla-rests";
+
+/// How long compactions rest, in stints; not at all until they are told.
+#[derive(Clone, Default)]
+pub(crate) struct Rests(Arc<AtomicU32>);
+
+impl Rests {
+    /// Also for those that are under way.
+    pub(crate) fn set(&self, stints: u32) {
+        self.0.store(stints, Ordering::Relaxed);
+    }
+}
+
+impl CompactionFilterFactory for Rests {
+    type Filter = Resting;
+
+    fn create(&mut self, _: CompactionFilterContext) -> Resting {
+        Resting { rests: self.clone(), rested: Instant::now() }
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}
+
+/// One compaction.
+pub(crate) struct Resting {
+    rests: Rests,
+    rested: Instant,
+}
+
+impl CompactionFilter for Resting {
+    fn filter(&mut self, _level: u32, _key: &[u8], _value: &[u8]) -> CompactionDecision {
+        let stints = self.rests.0.load(Ordering::Relaxed);
+        if stints > 0 && self.rested.elapsed() >= STINT {
+            std::thread::sleep(STINT * stints);
+            self.rested = Instant::now();
+        }
+        CompactionDecision::Keep
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tuning::rest_stints;
+
+    #[test]
+    fn a_compaction_rests_behind_a_stint_and_keeps_the_row() {
+        let (rests, began) = (Rests::default(), Instant::now());
+        let mut resting = Resting { rests: rests.clone(), rested: began - STINT };
+        rests.set(20);
+        assert!(matches!(resting.filter(0, b"key", b"value"), CompactionDecision::Keep));
+        assert!(resting.rested >= began + 20 * STINT);
+    }
+
+    #[test]
+    fn rests_end_before_writes_are_throttled() {
+        let of_level0 = [0, 8, 12, 16, 20, 24, 500].map(|files| rest_stints(files, 0, false));
+        assert_eq!(of_level0, [15, 15, 7, 3, 1, 0, 0]);
+        assert_eq!([rest_stints(0, 65, false), rest_stints(0, 0, true)], [0, 0]);
+    }
+}

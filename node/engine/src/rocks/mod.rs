@@ -1,0 +1,452 @@
+//! The node's one RocksDB: rows of all groups in the family `data`, what is known of the groups
+//! themselves in `meta`.
+//!
+//! Invariants:
+//! * No WAL. The Raft log is the WAL: every batch carries the applied log id of its group, both
+//!   families are flushed together (atomic flush), so whatever survives a crash is a prefix of each
+//!   group's log, and the rest is applied again.
+//! * A group's rows live under a *tablet* number, given out here and never reused. `meta` maps the
+//!   group to its tablet, so a snapshot fills a new tablet and becomes current with one row.
+//! * Every iterator has an upper bound inside its tablet.
+
+mod applied;
+mod pressure;
+
+use crate::compaction_pacing::Rests;
+use crate::meta::GroupMeta;
+use crate::row_cache::RowCache;
+use crate::tablet::TabletId;
+use crate::throttle::Throttle;
+use crate::tuning::{EngineConfig, start_compaction_threads};
+use crate::write_behind::Stage;
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::threads::{INLINE_BYTES_MAX, may_block};
+use flotilla_topology::ids::GroupId;
+use parking_lot::Mutex;
+use rocksdb::{
+    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, ErrorKind, FlushOptions, IteratorMode,
+    ReadOptions, ReadTier, WriteBatch, WriteOptions,
+};
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+const DATA: &str = "data";
+const META: &str = "meta";
+const NEXT_TABLET: &[u8] = b"\0next-tablet";
+
+/// The data store cannot be opened, or failed.
+#[derive(Debug, thiserror::Error)]
+pub enum EngineError {
+    /// RocksDB says so.
+    #[error("data store: {0}")]
+    Rocks(#[from] rocksdb::Error),
+    /// Two processes cannot share a directory.
+    #[error("another process uses {0}: stop it first, or give this one a directory of its own")]
+    InUse(String),
+    /// A row of `meta` is not what was written.
+    #[error("data store: group {group}: {source}")]
+    Meta {
+        /// Whose row.
+        group: GroupId,
+        /// What is wrong with it.
+        source: DecodeError,
+    },
+}
+
+impl From<EngineError> for io::Error {
+    fn from(error: EngineError) -> io::Error {
+        io::Error::other(error.to_string())
+    }
+}
+
+/// A row with its full key, as the store gives it.
+pub type StoredRow = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
+
+/// The opened data store of a node.
+pub struct Engine {
+    db: DB,
+    rows: RowCache,
+    stage: Stage,
+    throttle: Throttle,
+    rests: Rests,
+    /// What the stage may hold goes by it.
+    write_buffer_bytes: usize,
+    /// A thread writes what the stage has gathered.
+    settling: AtomicBool,
+    /// The number of the next tablet. Held while it is written down, so that numbers are written in order.
+    next_tablet: Mutex<u32>,
+    disk_scarce: AtomicBool,
+}
+
+impl Engine {
+    /// Opens or creates the store in `dir` and drops tablets that no group owns (an install that a
+    /// crash cut off, or a dropped group).
+    pub fn open(dir: &Path, config: &EngineConfig) -> Result<Arc<Engine>, EngineError> {
+        start_compaction_threads();
+        let config = config.out_of_step();
+        let cache = Cache::new_lru_cache(config.block_cache_bytes);
+        let rests = Rests::default();
+        let families = [DATA, META]
+            .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache, &rests)));
+        let db =
+            DB::open_cf_descriptors(&config.store_options(), dir, families).map_err(|error| {
+                // RocksDB has no kind for it, and names the lock's file in other errors, too.
+                let held = ["While lock file", "lock hold by current process"];
+                match held.iter().any(|text| error.as_ref().contains(text)) {
+                    true => EngineError::InUse(dir.display().to_string()),
+                    false => error.into(),
+                }
+            })?;
+        let rows = RowCache::new(config.row_cache_bytes);
+        let (next_tablet, disk_scarce) = (Mutex::new(1), AtomicBool::new(false));
+        let engine = Arc::new(Engine {
+            db,
+            rows,
+            stage: Stage::default(),
+            rests,
+            throttle: Throttle::new(config.write_buffer_bytes),
+            write_buffer_bytes: config.write_buffer_bytes,
+            settling: AtomicBool::new(false),
+            next_tablet,
+            disk_scarce,
+        });
+        let owned = engine.groups()?.iter().map(|(_, meta)| meta.tablet.0).collect();
+        let next = engine.first_free_tablet(&owned)?;
+        *engine.next_tablet.lock() = next;
+        engine.drop_orphans(next, &owned)?;
+        Ok(engine)
+    }
+
+    /// What was written down, or what is above all that is there: former versions wrote numbers down out of
+    /// order.
+    fn first_free_tablet(&self, owned: &BTreeSet<u32>) -> Result<u32, EngineError> {
+        let noted = self.db.get_cf(self.meta(), NEXT_TABLET)?;
+        let noted = noted.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?)));
+        let all = (&[0; 4][..], &[u8::MAX; 4][..]);
+        let last = self.iterate(&self.db, all, true).next().transpose()?;
+        let last = last.and_then(|(key, _)| Some(u32::from_be_bytes(*key.first_chunk()?)));
+        let there = last.max(owned.last().copied()).map_or(1, |last| last + 1);
+        Ok(there.max(noted.unwrap_or(1)))
+    }
+
+    fn drop_orphans(&self, next: u32, owned: &BTreeSet<u32>) -> Result<(), EngineError> {
+        for tablet in (1..next).filter(|tablet| !owned.contains(tablet)) {
+            let (from, to) = TabletId(tablet).bounds();
+            let bounds = (from.as_slice(), to.as_slice());
+            let present = self.iterate(&self.db, bounds, false).next().transpose()?.is_some();
+            if present {
+                tracing::info!(tablet, "dropping the rows of a tablet that no group owns");
+                self.drop_tablet(TabletId(tablet))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A new, empty tablet. Its number is never given out again: the counter is written before the
+    /// first row can be, and both are flushed together.
+    pub fn new_tablet(&self) -> Result<TabletId, EngineError> {
+        let mut next = self.next_tablet.lock();
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.meta(), NEXT_TABLET, (*next + 1).to_be_bytes());
+        self.write(batch)?;
+        *next += 1;
+        Ok(TabletId(*next - 1))
+    }
+
+    /// Deletes all rows of a tablet.
+    pub fn drop_tablet(&self, tablet: TabletId) -> Result<(), EngineError> {
+        self.seal(tablet)?;
+        let (from, to) = tablet.bounds();
+        let mut batch = WriteBatch::default();
+        batch.delete_range_cf(self.data(), from, to);
+        self.write(batch)
+    }
+
+    /// What is known of a group, or `None` if this node never carried it.
+    pub fn group(&self, group: GroupId) -> Result<Option<GroupMeta>, EngineError> {
+        self.settle_group(group)?;
+        self.group_as_settled(group)
+    }
+
+    fn group_as_settled(&self, group: GroupId) -> Result<Option<GroupMeta>, EngineError> {
+        let bytes = self.db.get_cf(self.meta(), group.0.to_be_bytes())?;
+        bytes.map(|bytes| decode_meta(group, &bytes)).transpose()
+    }
+
+    /// What of a group survives when the process or the machine stops now: what was flushed.
+    pub fn group_on_disk(&self, group: GroupId) -> Result<Option<GroupMeta>, EngineError> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::Persisted);
+        let bytes = self.db.get_cf_opt(self.meta(), group.0.to_be_bytes(), &options)?;
+        bytes.map(|bytes| decode_meta(group, &bytes)).transpose()
+    }
+
+    /// All groups that this node carries, each as it stood when its tablet was last settled.
+    pub fn groups(&self) -> Result<Vec<(GroupId, GroupMeta)>, EngineError> {
+        let mut groups = Vec::new();
+        for row in self.db.iterator_cf(self.meta(), IteratorMode::Start) {
+            let (key, value) = row?;
+            if let Ok(id) = <[u8; 4]>::try_from(&*key) {
+                let group = GroupId(u32::from_be_bytes(id));
+                groups.push((group, decode_meta(group, &value)?));
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Puts a group's meta row into a batch.
+    pub fn put_group(&self, batch: &mut WriteBatch, group: GroupId, meta: &GroupMeta) {
+        let mut out = Encoder::with_capacity(128);
+        meta.encode(&mut out);
+        out.seal(0);
+        batch.put_cf(self.meta(), group.0.to_be_bytes(), out.as_slice());
+    }
+
+    /// Forgets a group and drops its rows.
+    pub fn drop_group(&self, group: GroupId, tablet: TabletId) -> Result<(), EngineError> {
+        self.seal(tablet)?;
+        let mut batch = WriteBatch::default();
+        batch.delete_cf(self.meta(), group.0.to_be_bytes());
+        self.write(batch)?;
+        self.flush()?;
+        self.drop_tablet(tablet)
+    }
+
+    /// Writes a batch of rows that nobody reads at the time: of `meta`, of a tablet that is new, or of
+    /// one that is given up. A small one is written on the spot, unless the store holds writes back just
+    /// then: such a one, and a large one, are written while the runtime's thread is given to others
+    /// (`threads::may_block`).
+    pub fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        if batch.size_in_bytes() > INLINE_BYTES_MAX {
+            return Ok(may_block(|| self.db.write_opt(batch, &options))?);
+        }
+        options.set_no_slowdown(true);
+        let copy = batch.data().to_vec();
+        match self.db.write_opt(batch, &options) {
+            Err(error) if error.kind() == ErrorKind::Incomplete => {
+                options.set_no_slowdown(false);
+                let batch = WriteBatch::from_data(&copy);
+                Ok(may_block(|| self.db.write_opt(batch, &options))?)
+            }
+            written => Ok(written?),
+        }
+    }
+
+    /// Makes everything written so far durable. Blocks until it is.
+    pub fn flush(&self) -> Result<(), EngineError> {
+        self.settle_from(0)?;
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
+        self.db.flush_cfs_opt(&[self.data(), self.meta()], &options)?;
+        Ok(())
+    }
+
+    /// Gives up the compactions that are under way, and blocks until they have ended: the end of the process would wait
+    /// for them, however long they rest. For good: no [flush](Engine::flush) succeeds afterwards.
+    pub fn finish(&self) {
+        self.db.cancel_all_background_work(true);
+    }
+
+    /// The family of rows.
+    pub fn data(&self) -> &ColumnFamily {
+        family(&self.db, DATA)
+    }
+
+    fn meta(&self) -> &ColumnFamily {
+        family(&self.db, META)
+    }
+
+    /// The underlying store, for snapshots.
+    pub fn db(&self) -> &DB {
+        &self.db
+    }
+
+    /// The group's meta row as of a snapshot.
+    pub fn group_at(
+        &self,
+        snapshot: &rocksdb::Snapshot<'_>,
+        group: GroupId,
+    ) -> Result<Option<GroupMeta>, EngineError> {
+        let bytes = snapshot.get_cf(self.meta(), group.0.to_be_bytes())?;
+        bytes.map(|bytes| decode_meta(group, &bytes)).transpose()
+    }
+
+    /// One row by its full key.
+    pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        if let Some(row) = self.rows.get(key) {
+            return Ok(row);
+        }
+        let note = self.rows.note(key);
+        let row = match self.stage.get(key) {
+            Some(row) => row,
+            None => self.db.get_pinned_cf(self.data(), key)?.map(|v| Bytes::copy_from_slice(&v)),
+        };
+        self.rows.fill(key, row.as_ref(), note);
+        Ok(row)
+    }
+
+    /// What is known of rows without reading them.
+    pub fn row_cache(&self) -> &RowCache {
+        &self.rows
+    }
+
+    /// Rows between two full keys, from `from` (included) to `to` (excluded), as `source` sees them.
+    pub fn iterate<'a>(
+        &'a self,
+        source: &'a impl Iterate,
+        (from, to): (&[u8], &[u8]),
+        reverse: bool,
+    ) -> impl Iterator<Item = StoredRow> + 'a {
+        let mut options = ReadOptions::default();
+        options.set_iterate_lower_bound(from);
+        options.set_iterate_upper_bound(to);
+        let mode = if reverse { IteratorMode::End } else { IteratorMode::Start };
+        source.iterate(self.data(), options, mode)
+    }
+
+    /// A property of the store as a number, by RocksDB's name; 0 if it has none.
+    pub fn property(&self, name: &str) -> u64 {
+        self.db.property_int_value_cf(self.data(), name).ok().flatten().unwrap_or(0)
+    }
+}
+
+/// What can be iterated: the live store or a snapshot of it.
+pub trait Iterate {
+    /// Rows of a family under the given bounds.
+    fn iterate<'a>(
+        &'a self,
+        family: &'a ColumnFamily,
+        options: ReadOptions,
+        mode: IteratorMode<'_>,
+    ) -> rocksdb::DBIteratorWithThreadMode<'a, DB>;
+}
+
+impl Iterate for DB {
+    fn iterate<'a>(
+        &'a self,
+        family: &'a ColumnFamily,
+        options: ReadOptions,
+        mode: IteratorMode<'_>,
+    ) -> rocksdb::DBIteratorWithThreadMode<'a, DB> {
+        self.iterator_cf_opt(family, options, mode)
+    }
+}
+
+impl Iterate for rocksdb::Snapshot<'_> {
+    fn iterate<'a>(
+        &'a self,
+        family: &'a ColumnFamily,
+        options: ReadOptions,
+        mode: IteratorMode<'_>,
+    ) -> rocksdb::DBIteratorWithThreadMode<'a, DB> {
+        self.iterator_cf_opt(family, options, mode)
+    }
+}
+
+fn family<'a>(db: &'a DB, name: &'static str) -> &'a ColumnFamily {
+    db.cf_handle(name).expect("both families are created when the store is opened")
+}
+
+fn decode_meta(group: GroupId, bytes: &[u8]) -> Result<GroupMeta, EngineError> {
+    let read = || {
+        let body = flotilla_base::codec::unseal(bytes)?;
+        let mut input = Decoder::new(body);
+        let meta = GroupMeta::decode(&mut input)?;
+        input.finish()?;
+        Ok(meta)
+    };
+    read().map_err(|source| EngineError::Meta { group, source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    #[cfg(target_os = "linux")]
+    use crate::tuning::COMPACTION_NICE;
+    #[cfg(target_os = "linux")]
+    use flotilla_base::threads::stat_field;
+    use flotilla_topology::ids::{LogId, ReplicaId};
+
+    #[test]
+    fn on_disk_is_what_was_flushed() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
+        let group = GroupId(7);
+        let mut meta = GroupMeta::new(engine.new_tablet().unwrap(), ReplicaId(1));
+        let mut write = |index| {
+            meta.applied = LogId { term: 1, index };
+            let mut batch = WriteBatch::default();
+            engine.put_group(&mut batch, group, &meta);
+            engine.write(batch).unwrap();
+        };
+        let on_disk = || engine.group_on_disk(group).unwrap().map(|meta| meta.applied.index);
+        write(5);
+        assert_eq!(on_disk(), None);
+        engine.flush().unwrap();
+        assert_eq!(on_disk(), Some(5));
+        write(6);
+        assert_eq!(on_disk(), Some(5));
+        assert_eq!(engine.group(group).unwrap().unwrap().applied.index, 6);
+        engine.flush().unwrap();
+        assert_eq!(on_disk(), Some(6));
+    }
+
+    #[test]
+    fn a_directory_in_use_is_said_to_be() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = EngineConfig::for_memory(64 << 20);
+        let _engine = Engine::open(dir.path(), &config).unwrap();
+        assert!(matches!(Engine::open(dir.path(), &config), Err(EngineError::InUse(_))));
+    }
+
+    #[test]
+    fn no_tablet_is_given_out_twice() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = EngineConfig::for_memory(64 << 20);
+        let engine = Engine::open(dir.path(), &config).unwrap();
+        let many = || (0..200).map(|_| engine.new_tablet().unwrap()).collect::<Vec<_>>();
+        let all: Vec<Vec<TabletId>> = std::thread::scope(|scope| {
+            let threads = [(); 4].map(|()| scope.spawn(many));
+            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+        });
+        let all: BTreeSet<TabletId> = all.into_iter().flatten().collect();
+        assert_eq!(all.len(), 800);
+        // As a former version may have left it: a tablet above the number that was written down.
+        let last = TabletId(900);
+        let mut batch = WriteBatch::default();
+        batch.put_cf(engine.data(), last.key(b"row"), b"value");
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        drop(engine);
+        let engine = Engine::open(dir.path(), &config).unwrap();
+        assert_eq!(engine.new_tablet().unwrap(), TabletId(901));
+        assert_eq!(engine.get(&last.key(b"row")).unwrap(), None, "no group owns it");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn threads_for_compactions_are_nice_and_those_for_flushes_are_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
+        engine.new_tablet().unwrap();
+        engine.flush().unwrap();
+        let mut nice = std::collections::BTreeMap::<String, i32>::new();
+        for task in std::fs::read_dir("/proc/self/task").unwrap() {
+            // A thread of another test may have ended meanwhile.
+            let path = task.unwrap().path();
+            let read = |file| std::fs::read_to_string(path.join(file));
+            let (Ok(name), Ok(stat)) = (read("comm"), read("stat")) else { continue };
+            nice.insert(name.trim_end().to_owned(), stat_field(&stat, 19).parse().unwrap());
+        }
+        assert_eq!(nice["rocksdb:low"], COMPACTION_NICE);
+        let own = std::fs::read_to_string("/proc/self/stat").unwrap();
+        let own: i32 = stat_field(&own, 19).parse().unwrap();
+        assert_eq!(nice["rocksdb:high"], own, "as whoever started us");
+    }
+}

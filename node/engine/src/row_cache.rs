@@ -1,0 +1,278 @@
+//! Rows that are read often, in front of the store: a hit costs a tenth of what a read of RocksDB costs
+//! (a memtable, a filter and two blocks).
+//!
+//! Invariant: whoever reads a row here reads what the store holds at a moment during the call. So a row
+//! that is written leaves the cache before it changes in the store and comes back afterwards, and what
+//! was read from the store is kept only if nothing near it was written meanwhile. Otherwise one who
+//! reads from the store could see a write, and the next one here not yet.
+//!
+//! Rows are written by one task at a time: that of the group whose tablet they stand in.
+
+use crate::empty_ranges::Emptied;
+use crate::tablet::Change;
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+use quick_cache::DefaultHashBuilder;
+use quick_cache::sync::Cache;
+use std::hash::BuildHasher;
+
+/// Locks between fills and writes. A write holds up fills of so many parts of all rows.
+const STRIPES: usize = 256;
+/// Larger values are not kept: copying them costs what the store does.
+const VALUE_BYTES_MAX: usize = 16 << 10;
+/// What a row takes beside its key and its value, about.
+const OVERHEAD_BYTES: usize = 128;
+/// A row of the size that the number of rows is estimated by.
+const ROW_BYTES: usize = 256;
+
+/// A row as it is kept: in one piece, since reading it is waiting for memory that the processor's caches do not
+/// have, four times so and six times with parts of their own (140 ns each where it was measured).
+#[derive(Clone)]
+struct Row {
+    /// Its full key, and its value behind that.
+    all: Bytes,
+    key_len: usize,
+    /// Whether there is such a row.
+    there: bool,
+}
+
+impl Row {
+    fn new(key: &[u8], value: Option<&Bytes>) -> Row {
+        let all = in_one_piece(key, value.map_or(&[], |value| &value[..]));
+        Row { all, key_len: key.len(), there: value.is_some() }
+    }
+
+    /// What is known of the row with this key; none if it is another one.
+    fn known_as(mut self, key: &[u8]) -> Option<Option<Bytes>> {
+        if self.all[..self.key_len] != *key {
+            return None;
+        }
+        self.all.advance(self.key_len);
+        Some(self.there.then_some(self.all))
+    }
+}
+
+/// With the count of those who hold it in front, if it is short.
+fn in_one_piece(key: &[u8], value: &[u8]) -> Bytes {
+    fn piece<const SIZE: usize>(key: &[u8], value: &[u8]) -> Bytes {
+        let (mut piece, len) = ([0; SIZE], key.len() + value.len());
+        piece[..key.len()].copy_from_slice(key);
+        piece[key.len()..len].copy_from_slice(value);
+        let mut all = Bytes::from_owner(piece);
+        all.truncate(len);
+        all
+    }
+    match key.len() + value.len() {
+        0..=120 => piece::<120>(key, value),
+        121..=184 => piece::<184>(key, value),
+        185..=248 => piece::<248>(key, value),
+        249..=376 => piece::<376>(key, value),
+        377..=504 => piece::<504>(key, value),
+        _ => [key, value].concat().into(),
+    }
+}
+
+#[derive(Clone)]
+struct Weight;
+
+impl quick_cache::Weighter<u64, Row> for Weight {
+    fn weight(&self, _: &u64, row: &Row) -> u64 {
+        (OVERHEAD_BYTES + row.all.len()) as u64
+    }
+}
+
+#[derive(Default)]
+struct Stripe {
+    /// Writes that have begun.
+    begun: u64,
+    /// Of these, how many have not ended.
+    under_way: u32,
+}
+
+/// What was being written when a row was looked for in the store.
+pub struct Note(Option<u64>);
+
+/// See the module.
+pub struct RowCache {
+    /// Where reads found nothing: what is written comes by here.
+    pub emptied: Emptied,
+    /// By the hash of their keys: of two with the same one is kept.
+    rows: Cache<u64, Row, Weight>,
+    stripes: Box<[Mutex<Stripe>]>,
+    hasher: DefaultHashBuilder,
+}
+
+impl RowCache {
+    /// An empty one that takes up to so many bytes.
+    pub fn new(bytes: usize) -> RowCache {
+        let rows = Cache::with_weighter(bytes / ROW_BYTES, bytes as u64, Weight);
+        let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
+        let (emptied, hasher) = (Emptied::default(), DefaultHashBuilder::default());
+        RowCache { emptied, rows, stripes, hasher }
+    }
+
+    /// A row, if it is known whether there is one.
+    pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.rows.get(&self.hash(key))?.known_as(key)
+    }
+
+    /// To be called before a row is read from the store.
+    pub fn note(&self, key: &[u8]) -> Note {
+        let stripe = self.stripe(self.hash(key)).lock();
+        Note((stripe.under_way == 0).then_some(stripe.begun))
+    }
+
+    /// Keeps what the store said, unless something may have changed since `note`.
+    pub fn fill(&self, key: &[u8], value: Option<&Bytes>, note: Note) {
+        if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
+            return;
+        }
+        let hash = self.hash(key);
+        let stripe = self.stripe(hash).lock();
+        if note.0 == Some(stripe.begun) {
+            self.rows.insert(hash, Row::new(key, value));
+        }
+    }
+
+    /// Changes rows by `write`, in the store, in this order. Rows that were known are known afterwards.
+    pub fn write<T>(&self, changes: &[Change], write: impl FnOnce() -> T) -> T {
+        let hashes: Vec<u64> = changes.iter().map(|(key, _)| self.hash(key)).collect();
+        // From the end: of several writes of a row the last one finds it, and brings it back.
+        let known: Vec<bool> = hashes.iter().rev().map(|hash| self.begin(*hash)).collect();
+        let number = self.emptied.begin(changes);
+        let written = write();
+        self.emptied.end(number);
+        for (((key, value), hash), known) in changes.iter().zip(hashes).zip(known.into_iter().rev())
+        {
+            let mut stripe = self.stripe(hash).lock();
+            stripe.under_way -= 1;
+            if known && value.as_ref().is_none_or(|value| value.len() <= VALUE_BYTES_MAX) {
+                self.rows.insert(hash, Row::new(key, value.as_ref()));
+            }
+        }
+        written
+    }
+
+    /// Changes any number of rows by `write`: nothing is known afterwards.
+    pub fn write_ranges<T>(&self, write: impl FnOnce() -> T) -> T {
+        for stripe in &self.stripes {
+            let mut stripe = stripe.lock();
+            stripe.begun += 1;
+            stripe.under_way += 1;
+        }
+        self.rows.clear();
+        let number = self.emptied.begin_ranges();
+        let written = write();
+        self.emptied.end(number);
+        self.stripes.iter().for_each(|stripe| stripe.lock().under_way -= 1);
+        written
+    }
+
+    /// Bytes that it takes.
+    pub fn bytes(&self) -> u64 {
+        self.rows.weight()
+    }
+
+    /// How many reads found their row here, and how many did not.
+    pub fn hits_and_misses(&self) -> (u64, u64) {
+        (self.rows.hits(), self.rows.misses())
+    }
+
+    /// A row is about to be written; whether it was known.
+    fn begin(&self, hash: u64) -> bool {
+        let mut stripe = self.stripe(hash).lock();
+        stripe.begun += 1;
+        stripe.under_way += 1;
+        self.rows.remove(&hash).is_some()
+    }
+
+    fn hash(&self, key: &[u8]) -> u64 {
+        self.hasher.hash_one(key)
+    }
+
+    fn stripe(&self, hash: u64) -> &Mutex<Stripe> {
+        &self.stripes[hash as usize % STRIPES]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(text: &'static str) -> Option<Bytes> {
+        Some(Bytes::from_static(text.as_bytes()))
+    }
+
+    fn written(cache: &RowCache, key: &str, value: Option<Bytes>, meanwhile: impl FnOnce()) {
+        cache.write(&[(key.as_bytes().to_vec(), value)], meanwhile);
+    }
+
+    #[test]
+    fn a_row_that_was_read_is_known_until_it_changes_and_then_as_it_is_now() {
+        let cache = RowCache::new(1 << 20);
+        written(&cache, "a", value("1"), || {});
+        assert_eq!(cache.get(b"a"), None, "nobody has read it");
+        let note = cache.note(b"a");
+        cache.fill(b"a", value("1").as_ref(), note);
+        assert_eq!(cache.get(b"a"), Some(value("1")));
+        written(&cache, "a", value("2"), || assert_eq!(cache.get(b"a"), None, "on its way"));
+        assert_eq!(cache.get(b"a"), Some(value("2")));
+        written(&cache, "a", None, || {});
+        assert_eq!(cache.get(b"a"), Some(None), "known to be gone");
+        let large = Some(Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
+        for (last, known) in [(value("4"), Some(value("4"))), (large, None)] {
+            cache.write(&[(b"a".to_vec(), value("3")), (b"a".to_vec(), last)], || {});
+            assert_eq!(cache.get(b"a"), known, "the last write counts");
+        }
+    }
+
+    #[test]
+    fn rows_of_any_size_are_kept_whole_and_not_taken_for_others() {
+        for (key_len, len) in
+            (0..40).flat_map(|key_len| (0..700).step_by(7).map(move |len| (key_len, len)))
+        {
+            let (key, value) = (vec![b'k'; key_len], Bytes::from(vec![b'v'; len]));
+            let row = Row::new(&key, Some(&value));
+            assert_eq!(row.clone().known_as(&key), Some(Some(value)));
+            assert_eq!(row.known_as(b"other"), None);
+            assert_eq!(Row::new(&key, None).known_as(&key), Some(None));
+        }
+    }
+
+    #[test]
+    fn what_was_read_before_or_during_a_write_is_not_kept() {
+        let cache = RowCache::new(1 << 20);
+        let early = cache.note(b"a");
+        let mut during = None;
+        written(&cache, "a", value("2"), || during = Some(cache.note(b"a")));
+        cache.fill(b"a", value("1").as_ref(), early);
+        cache.fill(b"a", value("1").as_ref(), during.expect("it was written"));
+        assert_eq!(cache.get(b"a"), None);
+        let early = cache.note(b"a");
+        let late = cache.write_ranges(|| cache.note(b"a"));
+        cache.fill(b"a", value("1").as_ref(), early);
+        cache.fill(b"a", value("1").as_ref(), late);
+        assert_eq!(cache.get(b"a"), None);
+    }
+
+    #[test]
+    fn ranges_leave_nothing_and_large_values_are_not_kept() {
+        let cache = RowCache::new(1 << 20);
+        let keep = |key: &[u8], value: &Bytes| cache.fill(key, Some(value), cache.note(key));
+        keep(b"a", &Bytes::from_static(b"1"));
+        cache.write_ranges(|| ());
+        assert_eq!(cache.get(b"a"), None);
+        keep(b"b", &Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
+        assert_eq!(cache.get(b"b"), None);
+    }
+
+    #[test]
+    fn it_takes_no_more_than_it_may() {
+        let cache = RowCache::new(64 << 10);
+        for number in 0..10_000u32 {
+            let key = number.to_be_bytes();
+            cache.fill(&key, value("some value").as_ref(), cache.note(&key));
+        }
+        assert!((32 << 10..=64 << 10).contains(&cache.bytes()), "{}", cache.bytes());
+    }
+}

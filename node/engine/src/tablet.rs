@@ -1,0 +1,28 @@
+//! Tablets: each group owns one key prefix of the shared RocksDB column family `data`.
+
+use bytes::Bytes;
+
+/// Where a group's rows stand in `data`; given out by this node, never reused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TabletId(pub u32);
+
+impl TabletId {
+    /// Its bytes in front of each row key.
+    pub const BYTES: usize = 4;
+
+    /// The key of a row in `data`.
+    pub fn key(self, row_key: &[u8]) -> Vec<u8> {
+        let mut key = Vec::with_capacity(4 + row_key.len());
+        key.extend_from_slice(&self.0.to_be_bytes());
+        key.extend_from_slice(row_key);
+        key
+    }
+
+    /// All rows: from the first key to the one behind the last.
+    pub(crate) fn bounds(self) -> (Vec<u8>, Vec<u8>) {
+        (self.0.to_be_bytes().to_vec(), (self.0 + 1).to_be_bytes().to_vec())
+    }
+}
+
+/// A row's full key, and its value; none if there is no such row.
+pub type Change = (Vec<u8>, Option<Bytes>);

@@ -1,0 +1,137 @@
+//! Commands on hashes.
+
+use super::shared::args::{Outcome, Stop, integer};
+use super::shared::collection;
+use crate::commands::keys::element_scan;
+use crate::commands::shared::args::no_handler;
+use crate::commands::shared::randfield;
+use crate::commands::strings::floats;
+use crate::txn::{Key, Txn};
+use bytes::Bytes;
+use flotilla_base::integer::{format_integer, parse_integer};
+use flotilla_model::Type;
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
+
+/// Executes a hash command.
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+    let (args, name) = (&command.args[..], command.spec.name);
+    match command.spec.id {
+        Id::Hset => hset(txn, args, name),
+        Id::HmSet => hset(txn, args, name),
+        Id::HsetNx => hsetnx(txn, args),
+        Id::Hget => hget(txn, args),
+        Id::HmGet => hmget(txn, args),
+        Id::HgetAll => hgetall(txn, args),
+        Id::Hdel => collection::remove_named(txn, args, Type::Hash),
+        Id::Hlen => collection::tell_size(txn, args, Type::Hash),
+        Id::Hexists => collection::tell_whether_in(txn, args, Type::Hash),
+        Id::HincrBy => hincrby(txn, args),
+        Id::Hkeys => hkeys(txn, args),
+        Id::Hvals => hvals(txn, args),
+        Id::HstrLen => hstrlen(txn, args),
+        Id::HrandField => randfield::rand_elements(txn, args, Type::Hash),
+        Id::Hscan => element_scan::element_scan(txn, args, Type::Hash),
+        Id::HincrByFloat => floats::hincrbyfloat(txn, args),
+        _ => Err(no_handler(command)),
+    }
+}
+
+pub(crate) fn load(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop> {
+    collection::load(txn, name, Type::Hash)
+}
+
+pub(crate) fn load_to_write(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop> {
+    collection::load_to_write(txn, name, Type::Hash)
+}
+
+/// HSET and HMSET, which differ in their answer.
+pub(crate) fn hset(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> Outcome {
+    if !args.len().is_multiple_of(2) {
+        return Err(Stop::arity(name));
+    }
+    let mut key = load_to_write(txn, &args[1])?;
+    txn.claim(&mut key, Type::Hash);
+    let mut created = 0;
+    for pair in args[2..].chunks_exact(2) {
+        created += i64::from(txn.set_field(&mut key, &pair[0], pair[1].clone())?);
+    }
+    txn.save(key);
+    Ok(if name == "hmset" { Reply::Ok } else { Reply::Int(created) })
+}
+
+pub(crate) fn hsetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let mut key = load_to_write(txn, &args[1])?;
+    if txn.field(&key, &args[2])?.is_some() {
+        return Ok(Reply::Int(0));
+    }
+    txn.claim(&mut key, Type::Hash);
+    txn.set_field(&mut key, &args[2], args[3].clone())?;
+    txn.save(key);
+    Ok(Reply::Int(1))
+}
+
+pub(crate) fn hget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let key = load(txn, &args[1])?;
+    Ok(Reply::bulk_or_null(txn.field(&key, &args[2])?))
+}
+
+pub(crate) fn hmget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let key = load(txn, &args[1])?;
+    let mut values = Vec::with_capacity(args.len() - 2);
+    for name in &args[2..] {
+        values.push(Reply::bulk_or_null(txn.field(&key, name)?));
+    }
+    Ok(Reply::Array(values))
+}
+
+/// Fields of a hash in order; none if the key does not exist.
+fn fields(txn: &mut Txn<'_>, name: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+    let key = load(txn, name)?;
+    let mut all = Vec::new();
+    if key.ty.is_none() {
+        return Ok(all);
+    }
+    let mut bytes = 0;
+    for field in txn.fields(&key) {
+        let (name, value) = field?;
+        bytes += 2 * size_of::<Reply>() + name.len() + value.len();
+        if bytes > COMMAND_REPLY_BYTES_MAX {
+            return Err(Stop::reply_too_large());
+        }
+        all.push((name, value));
+    }
+    Ok(all)
+}
+
+pub(crate) fn hgetall(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let pairs = fields(txn, &args[1])?.into_iter();
+    Ok(Reply::Map(pairs.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value))).collect()))
+}
+
+pub(crate) fn hkeys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    Ok(Reply::bulks(fields(txn, &args[1])?.into_iter().map(|(name, _)| name)))
+}
+
+pub(crate) fn hvals(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    Ok(Reply::bulks(fields(txn, &args[1])?.into_iter().map(|(_, value)| value)))
+}
+
+pub(crate) fn hincrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let amount = integer(&args[3])?;
+    let mut key = load_to_write(txn, &args[1])?;
+    let old = match txn.field(&key, &args[2])? {
+        Some(value) => parse_integer(&value).ok_or_else(Stop::hash_value_not_an_integer)?,
+        None => 0,
+    };
+    let new = old.checked_add(amount).ok_or_else(Stop::overflow)?;
+    txn.claim(&mut key, Type::Hash);
+    txn.add_to_field(&mut key, &args[2], amount, format_integer(new))?;
+    txn.save(key);
+    Ok(Reply::Int(new))
+}
+
+pub(crate) fn hstrlen(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let key = load(txn, &args[1])?;
+    Ok(Reply::Int(txn.field(&key, &args[2])?.map_or(0, |value| value.len() as i64)))
+}

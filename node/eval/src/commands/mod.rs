@@ -1,0 +1,93 @@
+//! Executes Redis commands against a transaction. Each command family has a `dispatch` next to its
+//! handlers; this file enforces the size limits and selects the family.
+
+mod geo;
+mod hashes;
+pub(crate) mod keys;
+pub(crate) mod lists;
+mod sets;
+pub(crate) mod shared;
+pub(crate) mod strings;
+pub(crate) mod zsets;
+
+use crate::limits::{COMMAND_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
+use crate::txn::Txn;
+use flotilla_model::keys::escaped_len;
+use flotilla_protocol::command::{Command, Family, Id};
+use flotilla_protocol::resp::Reply;
+use shared::args::{Outcome, Stop, no_handler, write_too_large};
+use std::io;
+
+/// Evaluates one command whose keys all belong to this group. Errors of the client are replies;
+/// an `Err` means that stored rows could not be read.
+pub fn command(txn: &mut Txn<'_>, command: &Command) -> io::Result<Reply> {
+    let outcome = match command.spec.is_write() {
+        true => check_size(command).and_then(|()| write(txn, command)),
+        false => dispatch(txn, command),
+    };
+    match outcome {
+        Ok(reply) | Err(Stop::Reply(reply)) => Ok(reply),
+        Err(Stop::Io(error)) => Err(error),
+    }
+}
+
+/// Why a command is refused for its own size, whatever is stored: to be asked before it is split by group.
+pub fn too_large(command: &Command) -> Option<Reply> {
+    match check_size(command) {
+        Err(Stop::Reply(reply)) if command.spec.is_write() => Some(reply),
+        _ => None,
+    }
+}
+
+/// Carries out a command that writes, unless that is more than an entry may carry: then it has written nothing. Most are
+/// refused before, by what they are told or find; this is for what only their rows show.
+fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+    txn.view.begin_command();
+    let outcome = dispatch(txn, command);
+    let written = txn.view.log_bytes();
+    if written <= COMMAND_BYTES_MAX {
+        txn.view.end_command();
+        return outcome;
+    }
+    txn.undo();
+    Err(Stop::error(format!(
+        "ERR this '{}' would write {written} bytes, the log takes {COMMAND_BYTES_MAX} at once: split it",
+        command.spec.name
+    )))
+}
+
+/// An entry holds a command whole, and a key stands in every row of its elements.
+fn check_size(command: &Command) -> Result<(), Stop> {
+    let args: usize = command.args.iter().map(|arg| arg.len()).sum();
+    let key = match command.spec.family {
+        Family::Geo | Family::Hash | Family::List | Family::Set | Family::SortedSet => {
+            command.first_key().map_or(0, |key| escaped_len(key))
+        }
+        _ => 0,
+    };
+    let rows = command.args.len().saturating_mul(key + ROW_OVERHEAD_BYTES);
+    let value = command.args.iter().map(|arg| arg.len()).max().unwrap_or(0);
+    if value > VALUE_BYTES_MAX || args.saturating_add(rows) > WRITE_BYTES_MAX {
+        return Err(write_too_large());
+    }
+    Ok(())
+}
+
+fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+    match command.spec.family {
+        Family::String => strings::dispatch(txn, command),
+        Family::Keyspace => keys::dispatch(txn, command),
+        Family::Hash => hashes::dispatch(txn, command),
+        Family::Set => sets::dispatch(txn, command),
+        Family::List => lists::dispatch(txn, command),
+        Family::SortedSet => zsets::dispatch(txn, command),
+        Family::Bitmap => strings::bits::dispatch(txn, command),
+        Family::HyperLogLog => strings::hyperloglog::dispatch(txn, command),
+        Family::Geo => geo::dispatch(txn, command),
+        // `FLOTILLA CONFLICTS` goes to every group, and each answers for its own slots.
+        Family::Server if command.spec.id == Id::Flotilla => {
+            keys::conflicts::conflicts(txn, &command.args)
+        }
+        Family::Server | Family::Transaction | Family::Connection => Err(no_handler(command)),
+    }
+}

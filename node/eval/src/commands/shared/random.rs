@@ -1,0 +1,34 @@
+//! Numbers by chance, without a source of chance: what a command draws is hashed from the number that
+//! whoever has it evaluated gave it, and its key. Of a write that number is its stamp.
+
+use crate::txn::Txn;
+use crate::txn::mix::Mix;
+
+/// Seed of what is left to chance.
+const SEED: u64 = 0x4472_6177;
+
+/// The draws of one command.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Chance(Mix);
+
+impl Chance {
+    /// For this command and this key.
+    pub(crate) fn new(txn: &Txn<'_>, key: &[u8]) -> Chance {
+        let mut mix = Mix::new(SEED);
+        mix.number(txn.context.chance);
+        mix.bytes(key);
+        Chance(mix)
+    }
+
+    /// The draw of this number.
+    pub(crate) fn number(self, draw: u64) -> u64 {
+        let mut mix = self.0;
+        mix.number(draw);
+        mix.finish()
+    }
+
+    /// The same, below `end`, which is not 0.
+    pub(crate) fn below(self, draw: u64, end: u64) -> u64 {
+        ((u128::from(self.number(draw)) * u128::from(end)) >> 64) as u64
+    }
+}

@@ -1,0 +1,184 @@
+//! Commands on strings, but those with SET's options (`set`).
+
+pub(crate) mod bitfield;
+pub(crate) mod bits;
+pub(crate) mod compare;
+pub(crate) mod floats;
+pub(crate) mod hyperloglog;
+pub(crate) mod lcs;
+pub(crate) mod ranges;
+pub(crate) mod set;
+
+use super::shared::args::{Outcome, Stop, integer};
+use crate::commands::shared::args::no_handler;
+use crate::limits::VALUE_BYTES_MAX;
+use crate::txn::{Key, Txn};
+use bytes::{Bytes, BytesMut};
+use flotilla_base::integer::{format_integer, parse_integer};
+use flotilla_model::Type;
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
+
+/// Executes a string command.
+pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+    let (args, name) = (&command.args[..], command.spec.name);
+    match command.spec.id {
+        Id::Get => get(txn, args),
+        Id::Set => set::set(txn, args),
+        Id::Mget => mget(txn, args),
+        Id::Mset => mset(txn, args),
+        Id::GetSet => getset(txn, args),
+        Id::GetDel => getdel(txn, args),
+        Id::GetEx => set::getex(txn, args),
+        Id::SetNx => setnx(txn, args),
+        Id::SetEx => set::setex(txn, args, set::Unit::Seconds, name),
+        Id::PsetEx => set::setex(txn, args, set::Unit::Milliseconds, name),
+        Id::Append => append(txn, args),
+        Id::StrLen => strlen(txn, args),
+        Id::Incr => incr(txn, args, 1),
+        Id::Decr => incr(txn, args, -1),
+        Id::IncrBy => incrby(txn, args),
+        Id::DecrBy => decrby(txn, args),
+        Id::Cas => compare::cas(txn, args),
+        Id::Cad => compare::cad(txn, args),
+        Id::DelIfEq => compare::delifeq(txn, args),
+        Id::DelEx => compare::delex(txn, args),
+        Id::IncrByFloat => floats::incrbyfloat(txn, args),
+        Id::GetRange | Id::Substr => ranges::getrange(txn, args),
+        Id::SetRange => ranges::setrange(txn, args),
+        Id::Lcs => lcs::lcs(txn, args),
+        Id::MsetNx => msetnx(txn, args),
+        _ => Err(no_handler(command)),
+    }
+}
+
+/// The value of a string key, or none; another type is an error.
+pub(crate) fn value_of(key: &Key) -> Result<Option<Bytes>, Stop> {
+    match key.ty {
+        None | Some(Type::String) => Ok(key.string()),
+        Some(_) => Err(Stop::wrong_type()),
+    }
+}
+
+/// Replaces whatever the key holds by a string without an expiry.
+pub(crate) fn replace(txn: &mut Txn<'_>, key: &mut Key, value: &Bytes) {
+    txn.overwrite(key);
+    txn.claim(key, Type::String);
+    txn.write_string(key, value.clone());
+}
+
+pub(crate) fn get(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let key = txn.load(&args[1])?;
+    Ok(Reply::bulk_or_null(value_of(&key)?))
+}
+
+pub(crate) fn mget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let mut values = Vec::with_capacity(args.len() - 1);
+    let mut bytes = 0;
+    for name in &args[1..] {
+        let value = Reply::bulk_or_null(txn.load(name)?.string());
+        bytes += value.size();
+        if bytes > COMMAND_REPLY_BYTES_MAX {
+            return Err(Stop::reply_too_large());
+        }
+        values.push(value);
+    }
+    Ok(Reply::Array(values))
+}
+
+pub(crate) fn mset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    if args.len().is_multiple_of(2) {
+        return Err(Stop::arity("mset"));
+    }
+    for pair in args[1..].chunks_exact(2) {
+        let mut key = txn.load(&pair[0])?;
+        replace(txn, &mut key, &pair[1]);
+        txn.save(key);
+    }
+    Ok(Reply::Ok)
+}
+
+pub(crate) fn getset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let mut key = txn.load(&args[1])?;
+    let old = value_of(&key)?;
+    replace(txn, &mut key, &args[2]);
+    txn.save(key);
+    Ok(Reply::bulk_or_null(old))
+}
+
+pub(crate) fn getdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let key = txn.load(&args[1])?;
+    let old = value_of(&key)?;
+    if old.is_some() {
+        txn.delete(key);
+    }
+    Ok(Reply::bulk_or_null(old))
+}
+
+pub(crate) fn setnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let mut key = txn.load(&args[1])?;
+    if key.ty.is_some() {
+        return Ok(Reply::Int(0));
+    }
+    replace(txn, &mut key, &args[2]);
+    txn.save(key);
+    Ok(Reply::Int(1))
+}
+
+pub(crate) fn append(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let mut key = txn.load(&args[1])?;
+    let old = value_of(&key)?.unwrap_or_default();
+    if old.len() + args[2].len() > VALUE_BYTES_MAX {
+        return Err(Stop::too_long());
+    }
+    let mut value = BytesMut::with_capacity(old.len() + args[2].len());
+    value.extend_from_slice(&old);
+    value.extend_from_slice(&args[2]);
+    let len = value.len();
+    txn.claim(&mut key, Type::String);
+    txn.write_string(&mut key, value.freeze());
+    txn.save(key);
+    Ok(Reply::Int(len as i64))
+}
+
+pub(crate) fn strlen(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let key = txn.load(&args[1])?;
+    Ok(Reply::Int(value_of(&key)?.map_or(0, |value| value.len() as i64)))
+}
+
+pub(crate) fn incr(txn: &mut Txn<'_>, args: &[Bytes], amount: i64) -> Outcome {
+    let mut key = txn.load(&args[1])?;
+    let old = match value_of(&key)? {
+        Some(value) => parse_integer(&value).ok_or_else(Stop::not_an_integer)?,
+        None => 0,
+    };
+    let new = old.checked_add(amount).ok_or_else(Stop::overflow)?;
+    txn.claim(&mut key, Type::String);
+    txn.add_to_string(&mut key, amount, format_integer(new));
+    txn.save(key);
+    Ok(Reply::Int(new))
+}
+
+pub(crate) fn incrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let amount = integer(&args[2])?;
+    incr(txn, args, amount)
+}
+
+pub(crate) fn decrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let amount = integer(&args[2])?.checked_neg().ok_or_else(Stop::decrement_overflow)?;
+    incr(txn, args, amount)
+}
+
+/// All keys or none, within one slot.
+pub(crate) fn msetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    if args.len().is_multiple_of(2) {
+        return Err(Stop::arity("msetnx"));
+    }
+    for pair in args[1..].chunks_exact(2) {
+        if txn.load(&pair[0])?.ty.is_some() {
+            return Ok(Reply::Int(0));
+        }
+    }
+    mset(txn, args)?;
+    Ok(Reply::Int(1))
+}

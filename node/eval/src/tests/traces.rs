@@ -1,0 +1,101 @@
+//! What was deleted leaves traces in the store until that is compacted: commands that are given again and again do not
+//! step over more and more of them.
+
+use super::merge_cases::known;
+use super::world::World;
+use crate::gc::{CleanFrom, CleanRules};
+
+const ROUNDS: u64 = 400;
+/// So many traces a round may step over, however many there are. Some step over more: where a block of blocks begins,
+/// which in tests is often, all behind it are counted.
+const FEW: usize = 20;
+
+/// Runs commands; how many traces they step over.
+fn steps(world: &mut World, lines: &[&str]) -> usize {
+    let steps = lines.iter().map(|line| {
+        world.cmd(line);
+        world.stepped
+    });
+    steps.sum()
+}
+
+#[track_caller]
+fn are_few(steps: usize) {
+    assert!(steps <= ROUNDS as usize * FEW, "{} traces a round", steps / ROUNDS as usize);
+}
+
+#[test]
+fn a_queue_that_is_emptied_again_and_again_has_no_traces_between_its_elements() {
+    for synced in [true, false] {
+        let (mut world, mut all) = (World::new(1, synced), 0);
+        for round in 0..ROUNDS {
+            world.at(100 + 10 * round);
+            all += steps(&mut world, &["RPUSH q a b", "LPOP q", "LPOP q"]);
+            all += steps(&mut world, &["LPUSH p a b c", "RPOP p", "LPOP p", "LPOP p"]);
+        }
+        are_few(all);
+    }
+}
+
+#[test]
+fn a_list_that_is_built_anew_uses_its_rows_again() {
+    let mut world = World::new(1, false);
+    for values in ["a b c", "a b c d e f g h"] {
+        for _ in 0..50 {
+            world.cmd(&format!("RPUSH l {values}"));
+            world.cmd("DEL l");
+        }
+    }
+    assert!(world.traces.len() < 40, "{} traces", world.traces.len());
+}
+
+#[test]
+fn collecting_what_a_queue_left_steps_over_nothing_whatever_its_ends_are() {
+    for (push, pop) in [("LPUSH", "RPOP"), ("RPUSH", "LPOP"), ("LPUSH", "LPOP")] {
+        for waiting in [0, 5] {
+            let mut world = World::new(1, true);
+            let (mut from, mut all) = (CleanFrom::default(), 0);
+            (0..waiting).for_each(|_| drop(world.at(10).cmd(&format!("{push} q v"))));
+            for round in 0..ROUNDS {
+                world.at(100 + 10 * round);
+                all += steps(&mut world, &[&format!("{push} q v"), &format!("{pop} q")]);
+                if round % 20 < 19 {
+                    continue;
+                }
+                let stability = known(&world, 100 + 10 * round);
+                let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };
+                let clean =
+                    |txn: &mut crate::Txn<'_>| crate::clean(txn, &mut from, &rules).unwrap();
+                assert!(world.at(105 + 10 * round).entry(clean).0.collected > 10);
+                all += world.stepped;
+            }
+            are_few(all);
+        }
+    }
+}
+
+#[test]
+fn a_sliding_window_steps_over_no_more_than_left_it() {
+    for least in ["-inf", "0", "1"] {
+        let (mut world, mut all) = (World::new(1, false), 0);
+        for now in 100..100 + ROUNDS {
+            world.at(now);
+            let trim = format!("ZREMRANGEBYSCORE w {least} {}", now - 30);
+            all += steps(&mut world, &[&trim, &format!("ZADD w {now} m{now}"), "ZCARD w"]);
+        }
+        are_few(all);
+        assert_eq!(world.cmd("ZCARD w"), "30");
+    }
+}
+
+#[test]
+fn who_looks_for_keys_that_have_ended_steps_over_no_former_ones() {
+    let mut world = World::new(1, false);
+    for now in 100..100 + ROUNDS {
+        // Deleted before it ends: no look finds anything.
+        world.at(now).cmd(&format!("SET k v PXAT {}", now + 5));
+        world.cmd("DEL k");
+        let due = world.entry(|txn| crate::expire_due(txn, 100).unwrap()).0;
+        assert!(due.deleted == 0 && world.stepped <= FEW, "{} traces", world.stepped);
+    }
+}

@@ -1,0 +1,5 @@
+//! Requests to a group and its answers, with their wire encodings.
+
+pub mod exec;
+pub mod sync;
+pub mod transaction;

@@ -1,0 +1,150 @@
+//! What waits for entries of a [`Run`](super::run::Run): a client's commands, and whoever asked for an entry.
+
+use crate::messages::exec::Outcome;
+use crate::messages::sync::Answer;
+use crate::proposer::{Job, Verdict};
+use flotilla_protocol::resp::Reply;
+use tokio::sync::oneshot;
+
+/// A client's commands: their replies, which count only once their entries took effect.
+pub struct ExecJob {
+    replies: Vec<Option<Reply>>,
+    outcomes: Vec<Outcome>,
+    answer: oneshot::Sender<Vec<Outcome>>,
+}
+
+impl ExecJob {
+    /// For this many commands; what is never evaluated is not applied.
+    pub fn new(commands: usize, answer: oneshot::Sender<Vec<Outcome>>) -> ExecJob {
+        let outcomes = vec![Outcome::NotApplied { leader: None }; commands];
+        ExecJob { replies: vec![None; commands], outcomes, answer }
+    }
+}
+
+impl Job for ExecJob {
+    fn record(&mut self, index: usize, reply: Reply) {
+        self.replies[index] = Some(reply);
+    }
+
+    fn settle(&mut self, from: usize, to: usize, verdict: Verdict) {
+        for index in from..to {
+            match (verdict, self.replies[index].take()) {
+                (Verdict::Applied(_), Some(reply)) => self.outcomes[index] = Outcome::Done(reply),
+                (Verdict::Unknown, _) => self.outcomes[index] = Outcome::Unknown,
+                _ => {} // stays not applied
+            }
+        }
+    }
+
+    fn finish(self: Box<Self>) {
+        let _ = self.answer.send(self.outcomes); // nobody waits any more: the client is gone
+    }
+}
+
+/// Waits for entries without replies, and tells where the last of them stands.
+pub struct EntryJob {
+    verdict: Verdict,
+    answer: oneshot::Sender<Verdict>,
+}
+
+impl EntryJob {
+    /// Until an entry ends it is not applied.
+    pub fn new(answer: oneshot::Sender<Verdict>) -> EntryJob {
+        EntryJob { verdict: Verdict::NotApplied, answer }
+    }
+}
+
+impl Job for EntryJob {
+    fn record(&mut self, _index: usize, _reply: Reply) {}
+
+    fn settle(&mut self, _from: usize, _to: usize, verdict: Verdict) {
+        self.verdict = verdict;
+    }
+
+    fn finish(self: Box<Self>) {
+        let _ = self.answer.send(self.verdict);
+    }
+}
+
+/// Gives an answer that counts once the entries that it was read through have taken effect.
+pub struct AnswerJob<T> {
+    told: Answer<T>,
+    verdict: Verdict,
+    answer: oneshot::Sender<Answer<T>>,
+}
+
+impl<T> AnswerJob<T> {
+    /// Will give `told`.
+    pub fn new(told: Answer<T>, answer: oneshot::Sender<Answer<T>>) -> AnswerJob<T> {
+        AnswerJob { told, verdict: Verdict::NotApplied, answer }
+    }
+}
+
+impl<T: Send> Job for AnswerJob<T> {
+    fn record(&mut self, _index: usize, _reply: Reply) {}
+
+    fn settle(&mut self, _from: usize, _to: usize, verdict: Verdict) {
+        self.verdict = verdict;
+    }
+
+    fn finish(self: Box<Self>) {
+        // What is not known is asked for again: cursors tell, and joining twice is joining once.
+        let _ = self.answer.send(match self.verdict {
+            Verdict::Applied(_) => self.told,
+            Verdict::NotApplied | Verdict::Unknown => Answer::NotLeader(Default::default()),
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proposer::{ENTRIES_IN_FLIGHT_MAX, Run};
+    use flotilla_model::entry::Fence;
+    use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
+    use flotilla_topology::stamp::Hlc;
+    use std::time::{Duration, Instant};
+
+    const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
+
+    #[test]
+    fn who_comes_is_refused_once_nothing_has_ended_for_long() {
+        let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let start = Instant::now();
+        let mut waiting = Vec::new();
+        for seq in 1..=ENTRIES_IN_FLIGHT_MAX as u64 {
+            assert!(run.can_take());
+            let (answer, verdict) = oneshot::channel();
+            waiting.push(verdict);
+            let job = run.begin_job(Box::new(EntryJob::new(answer)), start);
+            run.add(job, 0, None, true);
+            run.end_job(job);
+            assert_eq!(run.close().unwrap().seq, seq);
+        }
+        assert!(!run.can_take() && !run.is_stuck(), "it may be a matter of moments");
+        run.give_up(start + Duration::from_secs(1));
+        assert!(run.is_stuck());
+        assert!(waiting.iter_mut().all(|verdict| verdict.try_recv() == Ok(Verdict::Unknown)));
+        run.complete(1, Verdict::Applied(LogId::default()));
+        assert!(!run.is_stuck() && run.can_take());
+    }
+
+    #[test]
+    fn a_run_lasts_until_what_wrote_nothing_is_confirmed() {
+        let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let (answer, mut outcomes) = oneshot::channel();
+        let job = run.begin_job(Box::new(ExecJob::new(1, answer)), Instant::now());
+        run.record(job, 0, Reply::Int(0));
+        run.add(job, 0, None, false);
+        run.end_job(job);
+        assert!(run.close().is_none());
+        let unproposed = run.take_unproposed();
+        run.stop();
+        // Else the next run would have a job of the same number, and answer it by this confirmation.
+        assert!(!run.is_drained());
+        assert!(outcomes.try_recv().is_err());
+        run.settle_unproposed(unproposed, Verdict::Applied(LogId::default()));
+        assert!(run.is_drained());
+        assert_eq!(outcomes.try_recv().unwrap(), [Outcome::Done(Reply::Int(0))]);
+    }
+}

@@ -1,0 +1,237 @@
+//! Applying committed entries: a chunk of entries in one step, without reads.
+//!
+//! Invariants:
+//! * An entry takes effect only if the fence admits it; replicas and syncers share that rule.
+//! * The applied position, the fence and the clock stand in the same batch as the rows.
+//! * Within a chunk the last write of a row wins; a range delete comes before the rows that were written after it.
+//! * An entry that cannot be decoded stops the replica: going on would let it differ silently.
+
+use bytes::Bytes;
+use flotilla_engine::meta::GroupMeta;
+use flotilla_engine::rocks::{Engine, EngineError};
+use flotilla_engine::snapshot::{RowStream, TabletSink};
+use flotilla_engine::tablet::TabletId;
+use flotilla_engine::throttle::Writes;
+use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::{keys, synced};
+use flotilla_raft::{
+    Applied, Body, Committed, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine,
+};
+use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
+use flotilla_topology::stamp::{Hlc, Stamp};
+use rocksdb::WriteBatch;
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+use tokio::sync::watch;
+
+/// Where a replica's applied state is, for everyone who waits for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AppliedState {
+    /// Where the rows stand.
+    pub tablet: TabletId,
+    /// Last applied position; index 0 before the first.
+    pub log_id: LogId,
+    /// What the next entry must carry.
+    pub fence: Fence,
+    /// The group's clock.
+    pub clock: Hlc,
+    /// Highest stamp of this cluster's own effects.
+    pub own: Stamp,
+    /// The stamp of the entry that switched sync on, if one did.
+    pub since: Option<Stamp>,
+    /// Bytes of entries that this process has applied.
+    pub bytes: u64,
+}
+
+/// The state machine of a replica with data.
+pub struct Machine {
+    engine: Arc<Engine>,
+    group: GroupId,
+    home: Origin,
+    meta: GroupMeta,
+    since: Option<Stamp>,
+    bytes: u64,
+    published: watch::Sender<AppliedState>,
+}
+
+impl Machine {
+    /// Loads or creates the state of a group that this node carries as `replica`.
+    pub fn open(
+        engine: &Arc<Engine>,
+        group: GroupId,
+        replica: ReplicaId,
+        home: Origin,
+    ) -> io::Result<(Machine, watch::Receiver<AppliedState>)> {
+        let meta = match engine.group(group)? {
+            Some(meta) => meta,
+            None => {
+                let meta = GroupMeta::new(engine.new_tablet()?, replica);
+                let mut batch = WriteBatch::default();
+                engine.put_group(&mut batch, group, &meta);
+                engine.write(batch)?;
+                meta
+            }
+        };
+        if meta.replica != replica {
+            return Err(io::Error::other(format!(
+                "group {group} is here as replica {}, not {replica}: this directory belongs to \
+                 another member; start with the right `dir`",
+                meta.replica
+            )));
+        }
+        let since = since(engine, meta.tablet)?;
+        let (published, watch) = watch::channel(state_of(&meta, since, 0));
+        let engine = engine.clone();
+        Ok((Machine { engine, group, home, meta, since, bytes: 0, published }, watch))
+    }
+
+    /// Writes rows, and where the group stands behind them.
+    fn write(&self, ops: Vec<RowOp>) -> Result<(), EngineError> {
+        let Machine { engine, group, meta, .. } = self;
+        let full = |key: Bytes| meta.tablet.key(&key);
+        if !ops.iter().any(|op| matches!(op, RowOp::DeleteRange { .. })) {
+            let changes = ops.into_iter().filter_map(|op| match op {
+                RowOp::Put { key, value, .. } => Some((full(key), Some(value))),
+                RowOp::Delete { key } => Some((full(key), None)),
+                RowOp::DeleteRange { .. } => None,
+            });
+            engine.write_rows(*group, meta, &changes.collect::<Vec<_>>());
+            return Ok(());
+        }
+        let (mut batch, data) = (WriteBatch::default(), engine.data());
+        for op in ops {
+            match op {
+                RowOp::Put { key, value, .. } => batch.put_cf(data, full(key), value),
+                RowOp::Delete { key } => batch.delete_cf(data, full(key)),
+                RowOp::DeleteRange { from, to } => {
+                    batch.delete_range_cf(data, full(from), full(to))
+                }
+            }
+        }
+        engine.put_group(&mut batch, *group, meta);
+        engine.write_ranges(meta.tablet, batch)
+    }
+
+    fn position(&self) -> Applied {
+        Applied { log_id: self.meta.applied, membership: self.meta.membership.clone() }
+    }
+}
+
+/// Since when the group whose rows stand in a tablet is synced, if sync was switched on there.
+fn since(engine: &Engine, tablet: TabletId) -> io::Result<Option<Stamp>> {
+    synced::read(engine.get(&tablet.key(&[keys::SYNCED]))?)
+}
+
+fn state_of(meta: &GroupMeta, since: Option<Stamp>, bytes: u64) -> AppliedState {
+    AppliedState {
+        tablet: meta.tablet,
+        log_id: meta.applied,
+        fence: meta.fence,
+        clock: meta.clock,
+        own: meta.own,
+        since,
+        bytes,
+    }
+}
+
+impl StateMachine for Machine {
+    fn applied(&mut self) -> io::Result<Applied> {
+        Ok(self.position())
+    }
+
+    fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>> {
+        let mut all = Vec::new();
+        let mut outcomes = Vec::with_capacity(entries.len());
+        for committed in entries {
+            if let Body::Normal(bytes) = &committed.body {
+                self.bytes += bytes.len() as u64;
+            }
+            let (outcome, ops) = self
+                .meta
+                .take(self.home, committed)
+                .map_err(|error| io::Error::other(format!("group {}: {error}", self.group)))?;
+            if let Some(since) = synced::switched_by(&ops)? {
+                tracing::info!(group = %self.group, stamp = %since, "sync is switched on");
+                self.since = Some(since);
+            }
+            all.extend(ops);
+            outcomes.push(outcome);
+        }
+        self.write(all)?;
+        self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
+        Ok(outcomes)
+    }
+
+    fn admit(&mut self, bytes: usize) -> bool {
+        let (throttle, now) = (self.engine.throttle(), Instant::now());
+        let may = throttle.wait(Writes::Followed, now).is_none_or(|wait| wait.is_zero());
+        if may {
+            throttle.charge(Writes::Followed, bytes, now);
+        }
+        may
+    }
+
+    fn may_wait(&self, entries: &[Committed]) -> bool {
+        let ranges = |entry: &Committed| matches!(&entry.body, Body::Normal(bytes) if Entry::deletes_ranges(bytes));
+        self.engine.is_full() || entries.iter().any(ranges)
+    }
+
+    fn make_room(&mut self) -> io::Result<()> {
+        Ok(self.engine.make_room()?)
+    }
+
+    fn durable(&mut self) -> io::Result<Applied> {
+        match self.engine.group_on_disk(self.group)? {
+            Some(meta) => Ok(Applied { log_id: meta.applied, membership: meta.membership }),
+            // Nothing at all yet, and so there is little to write.
+            None => {
+                let position = self.position();
+                self.engine.flush()?;
+                Ok(position)
+            }
+        }
+    }
+
+    fn snapshot(&mut self) -> io::Result<SnapshotCut> {
+        let (meta, stream) = RowStream::cut(&self.engine, self.group)?
+            .ok_or_else(|| io::Error::other("a group with a state machine has a meta row"))?;
+        let applied = Applied { log_id: meta.applied, membership: meta.membership };
+        Ok(SnapshotCut { applied, source: Box::new(stream) })
+    }
+
+    fn receiver(&self) -> Arc<dyn SnapshotReceiver> {
+        Arc::new(Receiver {
+            engine: self.engine.clone(),
+            group: self.group,
+            replica: self.meta.replica,
+        })
+    }
+
+    fn install(&mut self, applied: Applied, sink: Box<dyn SnapshotSink>) -> io::Result<()> {
+        let old = self.meta.tablet;
+        sink.finish(&applied)?;
+        self.meta = self
+            .engine
+            .group(self.group)?
+            .ok_or_else(|| io::Error::other("an installed snapshot has a meta row"))?;
+        self.since = since(&self.engine, self.meta.tablet)?;
+        self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
+        // Not sooner: who reads there and finds nothing sees then that it looked at the wrong place.
+        self.engine.drop_tablet(old)?;
+        tracing::info!(group = %self.group, at = %applied.log_id, "installed a snapshot");
+        Ok(())
+    }
+}
+
+struct Receiver {
+    engine: Arc<Engine>,
+    group: GroupId,
+    replica: ReplicaId,
+}
+
+impl SnapshotReceiver for Receiver {
+    fn open(&self, _applied: &Applied) -> io::Result<Box<dyn SnapshotSink>> {
+        Ok(Box::new(TabletSink::open(&self.engine, self.group, self.replica)?))
+    }
+}

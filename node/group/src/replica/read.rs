@@ -1,0 +1,170 @@
+//! Reads of applied state, on any replica.
+//!
+//! A read is linearizable if the caller got a [`Barrier`] from the leader after the client asked:
+//! the replica waits for the barrier's position and judges expiry by the barrier's clock. A key that
+//! is due by that clock and has not passed in applied state is answered only after a tick: the
+//! next leader's clock may be slower, and a key must not come back.
+
+use crate::context::eval_context;
+use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
+use crate::replica::{AppliedState, Group};
+use flotilla_engine::rows::{TabletRows, read_consistently};
+use flotilla_eval::Txn;
+use flotilla_model::Synced;
+use flotilla_model::view::{Overlay, Rows, View};
+use flotilla_protocol::command::{Command, Family, Id};
+use flotilla_protocol::resp::Reply;
+use flotilla_raft::RaftRole;
+use flotilla_topology::stamp::Stamp;
+use std::io;
+use std::time::Duration;
+
+/// A read was not answered.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// A key is due: commit a tick at this time (milliseconds), then read again behind it.
+    #[error("a key is due at {0}")]
+    NeedsTick(u64),
+    /// This replica did not reach the barrier in time: read elsewhere.
+    #[error("this replica is behind")]
+    Behind,
+    /// The disk failed.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// A replica whose state may be older answers no reads that allow for some age: it is cut off, or far behind.
+const STALE_AGE_MAX: Duration = Duration::from_secs(5);
+/// As many leases if these are longer: every state counts as one lease older than it looks, and voters that are far
+/// apart have long ones.
+const STALE_LEASES_MAX: u32 = 2;
+
+fn stale_age_max(lease: Duration) -> Duration {
+    STALE_AGE_MAX.max(lease * STALE_LEASES_MAX)
+}
+
+/// Whether a command reads one row.
+fn is_of_one_row(command: &Command) -> bool {
+    let family = command.spec.family;
+    matches!(family, Family::String | Family::Bitmap | Family::HyperLogLog)
+        && command.keys().count() == 1
+}
+
+impl Group {
+    /// Answers reads from this replica's applied state, as of a barrier: all of them, or as many as
+    /// [`REPLY_BYTES_MAX`] allows.
+    pub async fn read(
+        &self,
+        commands: &[Command],
+        barrier: Barrier,
+    ) -> Result<Vec<Reply>, ReadError> {
+        self.wait_applied(barrier.log_id.index).await?;
+        self.read_applied(commands, barrier.clock_ms)
+    }
+
+    /// As [`Group::read`] at once, by the barrier of a read lease, whose clock is ahead of the leader's. None if that
+    /// could be told from a reply, since a key is due by it or a command says how much time is left; or if it fails.
+    pub fn read_leased(&self, commands: &[Command], barrier: Barrier) -> Option<Vec<Reply>> {
+        let tells_time = |command: &Command| matches!(command.spec.id, Id::Ttl | Id::Pttl);
+        if self.applied().log_id.index < barrier.log_id.index || commands.iter().any(tells_time) {
+            return None;
+        }
+        self.read_applied(commands, barrier.clock_ms).ok()
+    }
+
+    /// Whether this replica votes and does not lead, and its state is young enough for those who allow for some
+    /// age. One that does not vote may still lack most of the data.
+    pub fn may_read_stale(&self) -> bool {
+        let votes = matches!(self.status.borrow().role, RaftRole::Follower | RaftRole::Candidate);
+        let most = stale_age_max(self.raft.settings().lease());
+        votes && self.raft.age().is_some_and(|age| age <= most)
+    }
+
+    /// Answers reads from whatever this replica has applied, by the applied clock.
+    pub fn read_stale(&self, commands: &[Command]) -> Result<Vec<Reply>, ReadError> {
+        self.read_applied(commands, 0)
+    }
+
+    /// Answers reads from what is applied, at `clock_ms` or the applied clock.
+    fn read_applied(&self, commands: &[Command], clock_ms: u64) -> Result<Vec<Reply>, ReadError> {
+        loop {
+            let applied = self.applied();
+            let clock_ms = clock_ms.max(applied.clock.ms());
+            let replies = self.evaluate_reads(commands, applied, clock_ms);
+            if self.applied().tablet == applied.tablet {
+                return replies;
+            }
+            // Another state was installed, and the rows that were read may be gone.
+        }
+    }
+
+    fn evaluate_reads(
+        &self,
+        commands: &[Command],
+        applied: AppliedState,
+        now_ms: u64,
+    ) -> Result<Vec<Reply>, ReadError> {
+        // One row is consistent with itself, and commands of a run may be read one after the other; one
+        // that reads more is read from one moment.
+        let known = self.context.synced_since(applied.since);
+        if commands.iter().all(is_of_one_row) {
+            // Before the switch one row says all that there is to say of its key.
+            let rows = TabletRows::new(&self.engine, applied.tablet);
+            return self.evaluate_in(&rows, known, commands, applied, now_ms);
+        }
+        read_consistently(&self.engine, applied.tablet, |rows| {
+            let synced = match known {
+                Synced::No => self.context.synced_in(rows)?,
+                known => known,
+            };
+            self.evaluate_in(rows, synced, commands, applied, now_ms)
+        })?
+    }
+
+    fn evaluate_in(
+        &self,
+        rows: &dyn Rows,
+        synced: Synced,
+        commands: &[Command],
+        applied: AppliedState,
+        now_ms: u64,
+    ) -> Result<Vec<Reply>, ReadError> {
+        let mut overlay = Overlay::new();
+        let mut replies = Vec::with_capacity(commands.len());
+        let mut bytes = 0;
+        for command in commands {
+            if bytes > REPLY_BYTES_MAX {
+                break;
+            }
+            let applied_ms = applied.clock.ms();
+            let mut context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, applied_ms);
+            context.chance = rand::random();
+            let view = View::new(rows, &mut overlay);
+            let mut txn = Txn::new(view, context).with_marks(&self.scans);
+            let reply = flotilla_eval::command(&mut txn, command)?;
+            bytes += reply.size();
+            replies.push(reply);
+            if txn.needs_tick() {
+                return Err(ReadError::NeedsTick(now_ms));
+            }
+        }
+        Ok(replies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_raft::Settings;
+
+    #[test]
+    fn a_replica_that_missed_a_heartbeat_is_young_enough_however_far_its_leader_is() {
+        for rtt_ms in [0.0, 60.0, 180.0, 358.0, 1000.0] {
+            let settings = Settings::for_rtt(rtt_ms);
+            let heard = Duration::from_millis(2 * settings.heartbeat_ms);
+            let age = heard + settings.lease();
+            assert!(age <= stale_age_max(settings.lease()), "{rtt_ms} ms: {age:?}");
+        }
+        assert_eq!(stale_age_max(Settings::default().lease()), STALE_AGE_MAX);
+    }
+}

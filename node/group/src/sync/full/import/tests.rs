@@ -1,0 +1,105 @@
+//! Two syncers that both hold themselves for the source group's own.
+
+use super::*;
+use crate::leader::tests::new_leader;
+use crate::leader::{Leader, LeaderClock, Work};
+use crate::proposer::Verdict;
+use crate::sync::full::merge_id::merge_id;
+use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::view::Overlay;
+use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::slot::SlotRange;
+use std::collections::BTreeMap;
+use std::time::Instant;
+use tokio::sync::oneshot;
+
+const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
+const THERE: Origin = Origin { cluster: ClusterId(2), ..HOME };
+const GROUP: GroupId = GroupId(1);
+
+/// A group that leads, and commits at once what is proposed.
+struct Led {
+    leader: Leader,
+    rows: BTreeMap<Bytes, Bytes>,
+}
+
+impl Led {
+    fn new() -> Led {
+        Led { leader: new_leader(true), rows: BTreeMap::new() }
+    }
+
+    fn step(&mut self, id: u64, step: StateStep) -> Answer<StateVerdict> {
+        let (answer, mut told) = oneshot::channel();
+        let work = Work::State { request: StateRequest { target: GROUP, id, step }, answer };
+        let clock = LeaderClock { wall_ms: 100, applied: Hlc::ZERO, now: Instant::now() };
+        self.leader.evaluate(&self.rows, clock, work).unwrap();
+        self.leader.close();
+        let at = Verdict::Applied(LogId::default());
+        for proposal in self.leader.take_proposals() {
+            for op in Entry::decode(&proposal.bytes).unwrap().ops {
+                match op {
+                    RowOp::Put { key, value, .. } => drop(self.rows.insert(key, value)),
+                    RowOp::Delete { key } => drop(self.rows.remove(&key)),
+                    RowOp::DeleteRange { .. } => panic!("nothing is deleted here"),
+                }
+            }
+            self.leader.run.complete(proposal.seq, at);
+        }
+        if self.leader.run.has_unproposed() {
+            let unproposed = self.leader.run.take_unproposed();
+            self.leader.run.settle_unproposed(unproposed, at);
+        }
+        told.try_recv().unwrap()
+    }
+}
+
+/// The state of a group of the other cluster.
+fn cut(group: GroupId, slots: SlotRange) -> StateCut {
+    StateCut {
+        origin: THERE,
+        group,
+        slots,
+        position: LogId { term: 1, index: 9 },
+        fence: Fence::default(),
+        closed: Stamp::ZERO,
+        vector: Vec::new(),
+        forgotten_ms: 0,
+        heard: Vec::new(),
+        fenced: Vec::new(),
+    }
+}
+
+#[test]
+fn a_syncer_whose_tenure_has_ended_does_not_end_the_merge_of_the_next() {
+    let cut = cut(GROUP, SlotRange::ALL);
+    let open = || StateStep::Open(cut.clone());
+    let chunk = || StateStep::Chunk { origin: THERE, group: GROUP, effects: Vec::new() };
+    let mut led = Led::new();
+    let (first, second) = (merge_id(7, 0), merge_id(8, 0));
+    assert_eq!(led.step(first, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(led.step(second, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(led.step(first, chunk()), Answer::Done(StateVerdict::NotOpen));
+    let again = led.step(merge_id(7, 1), open());
+    assert!(matches!(&again, Answer::Refused { reason } if reason.contains("later tenure")));
+    assert_eq!(led.step(second, chunk()), Answer::Done(StateVerdict::Done));
+    // Another attempt of the same, and one of a release that tells no tenure.
+    assert_eq!(led.step(merge_id(8, 1), open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(led.step(12345, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(led.step(first, open()), Answer::Done(StateVerdict::Done));
+}
+
+#[test]
+fn a_merge_of_a_group_that_was_dropped_ends_when_a_new_one_has_its_slots() {
+    let group = GroupId(6);
+    let open = OpenMerge { id: 1, cut: cut(group, SlotRange::partition(0, 2)) }.encode();
+    let rows = BTreeMap::from([(keys::merge(THERE, group), open)]);
+    let goes_on = |later, part| {
+        let mut overlay = Overlay::new();
+        let mut view = View::new(&rows, &mut overlay);
+        end_former(&mut view, (THERE, GroupId(later)), SlotRange::partition(part, 4)).unwrap();
+        any_open(&view).unwrap()
+    };
+    assert!(!goes_on(7, 1));
+    assert!(goes_on(7, 2), "another one of the same namespace");
+    assert!(goes_on(5, 1) && goes_on(6, 1));
+}

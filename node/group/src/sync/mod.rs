@@ -1,0 +1,11 @@
+//! A group's part in replication between clusters: cursors, merging of remote batches, the set of live
+//! clusters, incarnations, reconciliation after a fence, and the conflict log.
+
+pub(crate) mod batch;
+pub mod conflict_log;
+pub mod cursor;
+pub mod enable;
+pub mod full;
+pub mod incarnation;
+pub mod live_set;
+pub(crate) mod reconcile;

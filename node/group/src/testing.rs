@@ -1,0 +1,234 @@
+//! A group of one replica in memory, with the real leader, for tests.
+
+use crate::context::GroupContext;
+use crate::leader::blocking::{Told, Wait};
+use crate::leader::{Leader, LeaderClock, Work};
+use crate::messages::exec::Outcome;
+use crate::messages::sync::{RemoteBatch, RemoteEffect};
+use crate::messages::transaction::{Ask, Transaction, Watch, watched};
+use crate::proposer::{Run, Verdict};
+use bytes::Bytes;
+use bytes::BytesMut;
+use flotilla_model::entry::{Entry, Fence, RowOp};
+use flotilla_model::full_state::encode_effect;
+use flotilla_model::{Effect, Parts, effect_of};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::{Protocol, Reply};
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+pub const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
+
+pub const GROUP: GroupId = GroupId(1);
+
+/// A group of one replica, in memory. Entries take effect when [`Solo::land`] is called.
+pub struct Solo {
+    pub(crate) leader: Leader,
+    pub(crate) rows: BTreeMap<Bytes, Bytes>,
+    context: Arc<GroupContext>,
+    term: u64,
+    applied: Hlc,
+    pub(crate) proposed: Vec<(u64, Entry)>,
+    /// Entries that took effect.
+    pub log: Vec<Entry>,
+    /// What the wall clock says.
+    pub wall_ms: u64,
+    pub(crate) waited: Instant,
+}
+
+impl Solo {
+    pub fn new(synced: bool) -> Solo {
+        let context = Arc::new(GroupContext {
+            group: GROUP,
+            slots: SlotRange::ALL,
+            born_synced: synced,
+            origin: HOME,
+            max_skew_ms: 500,
+        });
+        let run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        Solo {
+            leader: Leader::new(context.clone(), run),
+            rows: BTreeMap::new(),
+            context,
+            term: 1,
+            applied: Hlc::ZERO,
+            proposed: Vec::new(),
+            log: Vec::new(),
+            wall_ms: 1_000,
+            waited: Instant::now(),
+        }
+    }
+
+    pub fn clock(&self) -> LeaderClock {
+        LeaderClock { wall_ms: self.wall_ms, applied: self.applied, now: self.waited }
+    }
+
+    /// Hands work over; it may stay in the open entry.
+    pub fn submit(&mut self, work: Work) {
+        self.leader.evaluate(&self.rows, self.clock(), work).unwrap();
+    }
+
+    /// Closes the open entry.
+    pub fn propose(&mut self) {
+        self.leader.close();
+        for proposal in self.leader.take_proposals() {
+            self.proposed.push((proposal.seq, Entry::decode(&proposal.bytes).unwrap()));
+        }
+    }
+
+    /// Lets everything take effect.
+    pub fn land(&mut self) {
+        self.propose();
+        for (seq, entry) in std::mem::take(&mut self.proposed) {
+            for op in entry.ops.clone() {
+                match op {
+                    RowOp::Put { key, value, .. } => drop(self.rows.insert(key, value)),
+                    RowOp::Delete { key } => drop(self.rows.remove(&key)),
+                    RowOp::DeleteRange { from, to } => {
+                        self.rows.retain(|key, _| !(from.clone()..to.clone()).contains(key));
+                    }
+                }
+            }
+            self.applied = self.applied.max(entry.header.clock);
+            self.log.push(entry);
+            let at = LogId { term: self.term, index: self.log.len() as u64 };
+            self.leader.run.complete(seq, Verdict::Applied(at));
+        }
+        if self.leader.run.has_unproposed() {
+            let unproposed = self.leader.run.take_unproposed();
+            self.leader.run.settle_unproposed(unproposed, Verdict::Applied(LogId::default()));
+        }
+    }
+
+    /// Asks for keys to be there.
+    pub fn wait(&mut self, wait: Wait) -> oneshot::Receiver<Told> {
+        let (answer, told) = oneshot::channel();
+        self.submit(Work::Wait { wait, answer });
+        told
+    }
+
+    /// Lets time pass, and does what is due for those who wait.
+    pub fn pass(&mut self, time: Duration) {
+        self.waited += time;
+        self.leader.rouse_due(&self.rows, self.clock()).unwrap();
+    }
+
+    /// Another run begins; what was proposed and has not landed never will.
+    pub fn restart(&mut self) {
+        self.leader.run.stop();
+        self.proposed.clear();
+        let fence = Fence { term: self.term, next_seq: self.log.len() as u64 + 1 };
+        let run = Run::start(self.term, fence, self.applied, HOME);
+        self.leader = Leader::new(self.context.clone(), run);
+    }
+
+    pub fn exec(&mut self, commands: Vec<Command>) -> Vec<Reply> {
+        let (answer, mut outcomes) = oneshot::channel();
+        self.submit(Work::Exec { commands, answer });
+        self.land();
+        outcomes.try_recv().unwrap().into_iter().map(done).collect()
+    }
+
+    pub fn begin(&mut self, ask: Ask) -> oneshot::Receiver<Vec<Outcome>> {
+        let (answer, outcomes) = oneshot::channel();
+        self.submit(Work::Ask { ask, answer });
+        outcomes
+    }
+
+    pub fn ask(&mut self, ask: Ask) -> Reply {
+        let mut outcomes = self.begin(ask);
+        self.land();
+        done(outcomes.try_recv().unwrap().remove(0))
+    }
+
+    pub fn watch(&mut self, keys: Vec<Bytes>) -> Vec<Watch> {
+        let reply = self.ask(Ask::Watch(keys.clone()));
+        watched(GROUP, keys, &reply).unwrap()
+    }
+
+    pub fn line(&mut self, line: &str) -> String {
+        show(&self.exec(vec![command(line)])[0])
+    }
+
+    pub fn watches(&mut self, keys: &str) -> Vec<Watch> {
+        self.watch(keys.split(' ').map(|key| Bytes::copy_from_slice(key.as_bytes())).collect())
+    }
+
+    pub fn transact(&mut self, watches: Vec<Watch>, lines: &[&str]) -> String {
+        show(&self.ask(Ask::Transact(multi(watches, lines))))
+    }
+
+    pub fn txn(&mut self, line: &str) -> String {
+        let words: Vec<Bytes> = words(line);
+        show(&self.ask(Ask::Transact(Transaction::parse(&words).unwrap())))
+    }
+
+    /// What an entry ships.
+    pub fn shipped(&self, entry: &Entry) -> Vec<Effect> {
+        let effect = |op: &RowOp| match op {
+            RowOp::Put { key, value, parts } => effect_of(HOME, key, value, Parts(*parts)).unwrap(),
+            _ => None,
+        };
+        entry.ops.iter().filter_map(effect).collect()
+    }
+
+    /// Merges what another cluster has shipped.
+    pub fn merge(&mut self, from: u64, effects: &[Effect]) {
+        let origin = Origin { cluster: ClusterId(2), ..HOME };
+        let last = effects.iter().map(Effect::max_stamp).max().unwrap();
+        let effects = effects.iter().map(|effect| RemoteEffect {
+            index: from + 1,
+            slot: None,
+            body: encode_effect(effect),
+        });
+        let batch = RemoteBatch {
+            target: GROUP,
+            origin,
+            source_group: GROUP,
+            source_slots: SlotRange::ALL,
+            from: LogId { term: u64::from(from > 0), index: from },
+            to: LogId { term: 1, index: from + 1 },
+            closed: last,
+            fence: Fence { term: 1, next_seq: from + 2 },
+            vector: vec![],
+            effects: effects.collect(),
+        };
+        let (answer, mut told) = oneshot::channel();
+        self.submit(Work::Remote { batch, answer });
+        self.land();
+        let told = format!("{:?}", told.try_recv().unwrap());
+        assert!(told.contains("Accepted"), "{told}");
+    }
+}
+
+pub fn done(outcome: Outcome) -> Reply {
+    match outcome {
+        Outcome::Done(reply) => reply,
+        other => panic!("not done: {other:?}"),
+    }
+}
+
+pub fn words(line: &str) -> Vec<Bytes> {
+    line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+pub fn command(line: &str) -> Command {
+    Command::parse(words(line)).unwrap()
+}
+
+/// A reply as RESP2, in one line.
+pub fn show(reply: &Reply) -> String {
+    let mut out = BytesMut::new();
+    reply.encode(Protocol::Resp2, &mut out);
+    String::from_utf8_lossy(&out).trim_end().replace("\r\n", " ")
+}
+
+pub fn multi(watches: Vec<Watch>, lines: &[&str]) -> Transaction {
+    let then = lines.iter().map(|line| command(line)).collect();
+    Transaction { watches, then, ..Transaction::default() }
+}

@@ -1,0 +1,126 @@
+//! Stretches of a range in which no row stands, so that a scan need not step over what was deleted there.
+
+use crate::keys::behind;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+use std::time::Duration;
+
+/// What begins or ends with a longer row is not remembered: names of elements may have megabytes.
+pub const ROW_BYTES_MAX: usize = 512;
+
+/// A scan that takes so long to find its first row has stepped over many that were deleted, or waited for the disk: from
+/// then on it is remembered where that range has none. In tests always.
+pub(crate) const SLOW: Duration =
+    if cfg!(test) { Duration::ZERO } else { Duration::from_micros(50) };
+
+/// Whether a stretch is remembered.
+pub fn is_worth_it(empty: &Range<Bytes>) -> bool {
+    !empty.is_empty() && empty.start.len().max(empty.end.len()) <= ROW_BYTES_MAX
+}
+
+/// What is remembered of ranges, by their starts; no two overlap. What nobody has read while `MOST` others were, and up to
+/// as many again, is forgotten, which costs scans.
+#[derive(Debug)]
+pub struct Ranges<T, const MOST: usize> {
+    /// Those that were read lately, and others; each with its end.
+    pub generations: [BTreeMap<Bytes, (Bytes, T)>; 2],
+}
+
+impl<T, const MOST: usize> Default for Ranges<T, MOST> {
+    fn default() -> Self {
+        Ranges { generations: [BTreeMap::new(), BTreeMap::new()] }
+    }
+}
+
+impl<T, const MOST: usize> Ranges<T, MOST> {
+    /// What is known of a range that is read.
+    pub fn get(&mut self, start: &Bytes) -> Option<&mut T> {
+        if let Some((start, known)) = self.generations[1].remove_entry(start) {
+            self.keep(start, known);
+        }
+        self.generations[0].get_mut(start).map(|(_, known)| known)
+    }
+
+    pub fn insert(&mut self, range: Range<Bytes>, known: T) {
+        self.keep(range.start, (range.end, known));
+    }
+
+    fn keep(&mut self, start: Bytes, known: (Bytes, T)) {
+        let [lately, others] = &mut self.generations;
+        if lately.len() >= MOST {
+            *others = std::mem::take(lately);
+        }
+        lately.insert(start, known);
+    }
+
+    /// What is known of the range in which a row stands, with the range's end.
+    pub fn around(&mut self, row: &[u8]) -> impl Iterator<Item = (&Bytes, &mut T)> {
+        self.generations.iter_mut().filter_map(move |ranges| {
+            let up_to = (Bound::Unbounded, Bound::Included(row));
+            let (_, (end, known)) = ranges.range_mut::<[u8], _>(up_to).next_back()?;
+            (*row < **end).then_some((&*end, known))
+        })
+    }
+}
+
+/// Two stretches without rows: the first and the last that were found in a range.
+#[derive(Debug, Clone)]
+pub struct Gaps {
+    first: Range<Bytes>,
+    last: Range<Bytes>,
+}
+
+impl Gaps {
+    pub fn new(empty: &Range<Bytes>) -> Gaps {
+        Gaps { first: empty.clone(), last: empty.clone() }
+    }
+
+    /// A row is written.
+    pub fn shrink(&mut self, row: &[u8]) {
+        let is_in = |gap: &Range<Bytes>| *gap.start <= *row && *row < *gap.end;
+        let long = row.len() > ROW_BYTES_MAX;
+        if is_in(&self.first) {
+            let start = self.first.start.clone();
+            self.first.end = if long { start } else { Bytes::copy_from_slice(row) };
+        }
+        if is_in(&self.last) {
+            self.last.start = if long { self.last.end.clone() } else { behind(row) };
+        }
+    }
+
+    /// Another stretch has no rows.
+    pub fn learn(&mut self, empty: &Range<Bytes>) {
+        let joined = |gap: &Range<Bytes>| {
+            let touch = empty.start <= gap.end && gap.start <= empty.end;
+            touch.then(|| {
+                let (start, end) = (gap.start.clone(), gap.end.clone());
+                start.min(empty.start.clone())..end.max(empty.end.clone())
+            })
+        };
+        let Gaps { first, last } = self;
+        match joined(first) {
+            Some(both) => *first = both,
+            None if first.is_empty() || empty.start < first.start => *first = empty.clone(),
+            None => {}
+        }
+        match joined(last) {
+            Some(both) => *last = both,
+            None if last.is_empty() || empty.end > last.end => *last = empty.clone(),
+            None => {}
+        }
+    }
+
+    /// What of a part is worth a look.
+    pub fn narrow(&self, mut part: Range<Bytes>) -> Range<Bytes> {
+        for gap in [&self.first, &self.last] {
+            if gap.contains(&part.start) {
+                part.start = gap.end.clone();
+            }
+            if gap.start < part.end && part.end <= gap.end {
+                part.end = gap.start.clone();
+            }
+        }
+        part
+    }
+}

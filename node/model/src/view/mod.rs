@@ -1,0 +1,435 @@
+//! The one way in which evaluation and reads see data: an overlay over stored rows.
+//!
+//! The [`Overlay`] holds what proposed entries wrote and storage does not have yet. A [`View`] is
+//! both together. What must always hold:
+//! * A row in the overlay is newer than the stored row of the same key and than every range
+//!   delete in the overlay: a range delete removes the overlay rows that it covers.
+//! * Rows leave the overlay only by [`Overlay::retire`], after storage has them, or all at once
+//!   when a run of the evaluator ends.
+//! * [`Overlay::finish`] gives exactly what was written since [`Overlay::begin`], each row once.
+//!
+//! A client's read uses a view with an empty overlay: it sees applied state only.
+
+mod deleted;
+mod ends;
+pub mod gaps;
+mod undo;
+pub mod waited;
+pub mod watch;
+
+use crate::Parts;
+use crate::view::waited::Waited;
+use crate::view::watch::Watches;
+use bytes::Bytes;
+use deleted::Deleted;
+use ends::Ends;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::iter::Peekable;
+use std::ops::Range;
+use undo::Undo;
+
+/// Bytes of keys and values in an overlay above which its owner must wait for entries to apply
+/// before it evaluates more.
+pub const OVERLAY_BYTES_MAX: usize = 256 << 20;
+
+/// What a row costs in the overlay besides its bytes, about.
+const ROW_OVERHEAD_BYTES: usize = 128;
+/// What a row costs in an entry besides its bytes, about.
+const OP_OVERHEAD_BYTES: usize = 12;
+
+/// A row key and its value.
+pub type Row = (Bytes, Bytes);
+
+/// Rows in order, or the error that ended them.
+pub type RowIter<'a> = Box<dyn Iterator<Item = io::Result<Row>> + 'a>;
+
+/// Stored rows of one group, at one moment. Keys are row keys, without anything local in front.
+pub trait Rows {
+    /// The value of a row.
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
+
+    /// The rows of a range, from its start, or from its end if `reverse`.
+    fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a>;
+
+    /// The rows of a part of a range, as [`Rows::scan`] gives them, for who may remember where `all` of it begins and
+    /// ends.
+    fn scan_part<'a>(
+        &'a self,
+        _all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+    ) -> RowIter<'a> {
+        self.scan(part, reverse)
+    }
+}
+
+impl Rows for BTreeMap<Bytes, Bytes> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        Ok(BTreeMap::get(self, key).cloned())
+    }
+
+    fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
+        if range.start >= range.end {
+            return Box::new(std::iter::empty());
+        }
+        let rows = self.range(range).map(|(key, value)| Ok((key.clone(), value.clone())));
+        if reverse { Box::new(rows.rev()) } else { Box::new(rows) }
+    }
+}
+
+/// One row as an entry writes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RowWrite {
+    /// The row key.
+    pub key: Bytes,
+    /// The new value, or none to delete the row.
+    pub value: Option<Bytes>,
+    /// What in it other clusters need.
+    pub parts: Parts,
+}
+
+/// What one entry writes: first the range deletes, then the rows, which are sorted by key.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Batch {
+    /// Ranges whose stored rows all go.
+    pub range_deletes: Vec<Range<Bytes>>,
+    /// Rows to put or delete.
+    pub rows: Vec<RowWrite>,
+}
+
+impl Batch {
+    /// Whether it writes nothing.
+    pub fn is_empty(&self) -> bool {
+        self.range_deletes.is_empty() && self.rows.is_empty()
+    }
+
+    /// Bytes that it takes in an entry, about.
+    pub fn bytes(&self) -> usize {
+        let rows = self.rows.iter();
+        let rows = rows.map(|row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len));
+        let ranges = self.range_deletes.iter().map(|range| range.start.len() + range.end.len());
+        let count = self.rows.len() + self.range_deletes.len();
+        rows.chain(ranges).sum::<usize>() + count * OP_OVERHEAD_BYTES
+    }
+
+    /// Writes it all into the current entry of `view`.
+    pub fn write_to(self, view: &mut View<'_>) {
+        for range in self.range_deletes {
+            view.delete_range(range);
+        }
+        for row in self.rows {
+            match row.value {
+                Some(value) => view.put(row.key, value, row.parts),
+                None => view.delete(row.key),
+            }
+        }
+    }
+
+    /// Writes it all into `rows`: what applying an entry does, for tests and tools.
+    pub fn apply_to(&self, rows: &mut BTreeMap<Bytes, Bytes>) {
+        for range in &self.range_deletes {
+            rows.retain(|key, _| !range.contains(key));
+        }
+        for write in &self.rows {
+            match &write.value {
+                Some(value) => rows.insert(write.key.clone(), value.clone()),
+                None => rows.remove(&write.key),
+            };
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Pending {
+    value: Option<Bytes>,
+    seq: u64,
+}
+
+#[derive(Debug, Default)]
+struct OpenEntry {
+    range_deletes: Vec<Range<Bytes>>,
+    rows: BTreeMap<Bytes, Parts>,
+    bytes: usize,
+}
+
+/// Rows written by entries that are proposed, or being built, and not applied yet.
+#[derive(Debug, Default)]
+pub struct Overlay {
+    rows: BTreeMap<Bytes, Pending>,
+    range_deletes: Deleted,
+    written: VecDeque<(u64, Vec<Bytes>)>,
+    entry: OpenEntry,
+    seq: u64,
+    bytes: usize,
+    ends: Ends,
+    undo: Undo,
+    /// Which keys somebody wants to know the changes of: all that is written comes by here.
+    pub watches: Watches,
+    /// Which keys somebody waits for.
+    pub waited: Waited,
+}
+
+impl Overlay {
+    /// An overlay without rows.
+    pub fn new() -> Overlay {
+        Overlay::default()
+    }
+
+    /// An overlay that tracks the empty ranges of every scan, not only of slow ones, so that the
+    /// work of a read does not depend on timing.
+    pub fn tracking_every_scan() -> Overlay {
+        let mut overlay = Overlay::default();
+        overlay.ends.slow = std::time::Duration::ZERO;
+        overlay
+    }
+
+    /// Starts the entry `seq`: what is written from now on belongs to it.
+    ///
+    /// # Panics
+    /// If `seq` does not rise, or the entry before was not finished.
+    pub fn begin(&mut self, seq: u64) {
+        assert!(seq > self.seq, "entries of a run must rise: {seq} after {}", self.seq);
+        assert!(self.entry.rows.is_empty(), "entry {} was not finished", self.seq);
+        assert!(self.entry.range_deletes.is_empty(), "entry {} was not finished", self.seq);
+        self.seq = seq;
+    }
+
+    /// What was written since [`Overlay::begin`]. It stays visible until it is retired.
+    pub fn finish(&mut self) -> Batch {
+        let entry = std::mem::take(&mut self.entry);
+        let mut rows = Vec::with_capacity(entry.rows.len());
+        let mut keys = Vec::with_capacity(entry.rows.len());
+        for (key, parts) in entry.rows {
+            let value = self.rows.get(&key).and_then(|pending| pending.value.clone());
+            rows.push(RowWrite { key: key.clone(), value, parts });
+            keys.push(key);
+        }
+        self.written.push_back((self.seq, keys));
+        Batch { range_deletes: entry.range_deletes, rows }
+    }
+
+    /// Drops what entries up to `seq` wrote, unless a later one wrote it again. Call it only
+    /// after a new view would read those rows from storage.
+    pub fn retire(&mut self, seq: u64) {
+        while self.written.front().is_some_and(|(written, _)| *written <= seq) {
+            let Some((_, keys)) = self.written.pop_front() else { break };
+            for key in keys {
+                if self.rows.get(&key).is_some_and(|pending| pending.seq <= seq) {
+                    self.remove(&key);
+                }
+            }
+        }
+        self.range_deletes.retire(seq);
+    }
+
+    /// Bytes that the entry being built holds so far, about.
+    pub fn entry_bytes(&self) -> usize {
+        self.entry.bytes
+    }
+
+    /// Whether the entry being built has written nothing.
+    pub fn entry_is_empty(&self) -> bool {
+        self.entry.rows.is_empty() && self.entry.range_deletes.is_empty()
+    }
+
+    /// Bytes that it holds, about.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether its owner must wait for entries to apply before it evaluates more.
+    pub fn is_full(&self) -> bool {
+        self.bytes >= OVERLAY_BYTES_MAX
+    }
+
+    fn cost(key: &Bytes, value: &Option<Bytes>) -> usize {
+        key.len() + value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD_BYTES
+    }
+
+    fn remove(&mut self, key: &Bytes) -> Option<Pending> {
+        let pending = self.rows.remove(key)?;
+        self.bytes -= Self::cost(key, &pending.value);
+        Some(pending)
+    }
+
+    fn write(&mut self, key: Bytes, value: Option<Bytes>, parts: Parts) {
+        self.watches.touch(&key);
+        self.waited.touch(&key);
+        if value.is_some() {
+            self.ends.shrink(&key);
+        }
+        let cost = Self::cost(&key, &value);
+        self.bytes += cost;
+        self.entry.bytes += cost;
+        let of_entry = self.entry.rows.insert(key.clone(), parts);
+        if let Some(before) = of_entry {
+            self.entry.rows.insert(key.clone(), before | parts);
+        }
+        let pending = Pending { value, seq: self.seq };
+        let old = self.rows.insert(key.clone(), pending);
+        if let Some(old) = &old {
+            let old_cost = Self::cost(&key, &old.value);
+            self.bytes -= old_cost;
+            if old.seq == self.seq {
+                self.entry.bytes -= old_cost;
+            }
+        }
+        self.undo.row(key, old, of_entry);
+    }
+
+    fn delete_range(&mut self, range: Range<Bytes>) {
+        self.watches.touch_range(&range);
+        let covered: Vec<Bytes> =
+            self.rows.range(range.clone()).map(|(key, _)| key.clone()).collect();
+        for key in covered {
+            let old = self.remove(&key);
+            if let Some(old) = old.as_ref().filter(|old| old.seq == self.seq) {
+                self.entry.bytes -= Self::cost(&key, &old.value);
+            }
+            let of_entry = self.entry.rows.remove(&key);
+            self.undo.row(key, old, of_entry);
+        }
+        self.entry.bytes += range.start.len() + range.end.len() + ROW_OVERHEAD_BYTES;
+        self.entry.range_deletes.push(range.clone());
+        let replaced = self.range_deletes.add(range.clone(), self.seq);
+        self.undo.range(range, replaced);
+    }
+}
+
+/// Stored rows with an overlay on top.
+pub struct View<'a> {
+    rows: &'a dyn Rows,
+    overlay: &'a mut Overlay,
+}
+
+impl<'a> View<'a> {
+    /// What is stored, as changed by what is under way.
+    pub fn new(rows: &'a dyn Rows, overlay: &'a mut Overlay) -> View<'a> {
+        View { rows, overlay }
+    }
+
+    /// The value of a row.
+    pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        if let Some(pending) = self.overlay.rows.get(key) {
+            return Ok(pending.value.clone());
+        }
+        if self.overlay.range_deletes.covers(key) {
+            return Ok(None);
+        }
+        self.rows.get(key)
+    }
+
+    /// The rows of a range, from its start, or from its end if `reverse`.
+    pub fn scan(&self, range: Range<Bytes>, reverse: bool) -> RowIter<'_> {
+        self.rows_in(None, range, reverse)
+    }
+
+    /// The same of a part of `all`, if that is given: it may be remembered below where that begins and ends.
+    fn rows_in(
+        &self,
+        all: Option<Range<Bytes>>,
+        range: Range<Bytes>,
+        reverse: bool,
+    ) -> RowIter<'_> {
+        if range.start >= range.end {
+            return Box::new(std::iter::empty());
+        }
+        let stored = match all {
+            Some(all) => self.rows.scan_part(all, range.clone(), reverse),
+            None => self.rows.scan(range.clone(), reverse),
+        };
+        if self.overlay.rows.is_empty() && self.overlay.range_deletes.is_empty() {
+            return stored;
+        }
+        let pending = self.overlay.rows.range(range);
+        let pending: Box<dyn Iterator<Item = (&Bytes, &Pending)>> =
+            if reverse { Box::new(pending.rev()) } else { Box::new(pending) };
+        let (stored, pending) = (stored.peekable(), pending.peekable());
+        Box::new(Merged { overlay: self.overlay, stored, pending, reverse })
+    }
+
+    /// See [`Overlay::entry_bytes`].
+    pub fn entry_bytes(&self) -> usize {
+        self.overlay.entry.bytes
+    }
+
+    /// Writes a row in the current entry.
+    pub fn put(&mut self, key: Bytes, value: Bytes, parts: Parts) {
+        self.overlay.write(key, Some(value), parts);
+    }
+
+    /// Deletes a row in the current entry: local upkeep, which no other cluster learns of.
+    pub fn delete(&mut self, key: Bytes) {
+        self.overlay.write(key, None, Parts::NONE);
+    }
+
+    /// Deletes the rows of a range in the current entry, without reading them.
+    pub fn delete_range(&mut self, range: Range<Bytes>) {
+        if range.start < range.end {
+            self.overlay.delete_range(range);
+        }
+    }
+}
+
+/// What a view shows can lie below another overlay: one whose writes may yet be dropped.
+impl Rows for View<'_> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        View::get(self, key)
+    }
+
+    fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
+        View::scan(self, range, reverse)
+    }
+
+    fn scan_part<'a>(
+        &'a self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+    ) -> RowIter<'a> {
+        View::scan_part(self, all, part, reverse)
+    }
+}
+
+/// Stored rows and overlay rows in one order.
+struct Merged<'a> {
+    overlay: &'a Overlay,
+    stored: Peekable<RowIter<'a>>,
+    pending: Peekable<Box<dyn Iterator<Item = (&'a Bytes, &'a Pending)> + 'a>>,
+    reverse: bool,
+}
+
+impl Iterator for Merged<'_> {
+    type Item = io::Result<Row>;
+
+    fn next(&mut self) -> Option<io::Result<Row>> {
+        loop {
+            let order = match (self.stored.peek(), self.pending.peek()) {
+                (None, None) => return None,
+                (Some(Err(_)), _) => return self.stored.next(),
+                (Some(Ok(_)), None) => std::cmp::Ordering::Less,
+                (None, Some(_)) => std::cmp::Ordering::Greater,
+                (Some(Ok((stored, _))), Some((pending, _))) => {
+                    let order = stored.cmp(pending);
+                    if self.reverse { order.reverse() } else { order }
+                }
+            };
+            if order.is_lt() {
+                match self.stored.next() {
+                    Some(Ok((key, _))) if self.overlay.range_deletes.covers(&key) => continue,
+                    row => return row,
+                }
+            }
+            if order.is_eq() {
+                self.stored.next();
+            }
+            if let Some((key, Pending { value: Some(value), .. })) = self.pending.next() {
+                return Some(Ok((key.clone(), value.clone())));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

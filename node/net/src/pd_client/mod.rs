@@ -1,0 +1,418 @@
+//! How nodes, syncers and the command line talk to PD: whichever one leads, wherever it is.
+//!
+//! The data path never waits for PD. So the map that was seen last is kept in a file, and a process
+//! that starts while PD is down starts with that one. Invariants:
+//! * The map that [`PdClient::watch_map`] shows never goes back to an older epoch, nor to one of a PD that
+//!   does not know of groups that this process has heard of: that one works on an old copy of its store.
+//! * The file holds a complete map or is not there: it is written beside and renamed.
+//! * A request may arrive twice when an answer is lost; all of PD's requests bear that.
+
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+
+use crate::tls::Tls;
+use crate::transport::{Class, Client, Expect, RpcError, kinds};
+use bytes::Bytes;
+use flotilla_base::files;
+use flotilla_topology::api::{ClusterMap, PdCall, PdRequest, PdResponse};
+use flotilla_topology::ids::{Epoch, GroupId, Role};
+use parking_lot::Mutex;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+#[cfg(test)]
+mod tests;
+
+/// One try at one PD. It answers in milliseconds, but its disk may be slow.
+const TRY_DEADLINE: Duration = Duration::from_secs(3);
+
+/// One try of a watch: PD answers after 20 s at the latest.
+const WATCH_DEADLINE: Duration = Duration::from_secs(25);
+
+/// A call goes on trying for this long, which is longer than a change of the leading PD.
+const CALL_DEADLINE: Duration = Duration::from_secs(8);
+
+/// Pause after all PDs were tried, doubled with every further round.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+
+/// Longest pause between rounds.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// PDs that are known beside the configured ones, since others pointed to them: the one that leads and the one
+/// before. Where PDs change their addresses with each start, older ones are tried in vain.
+const POINTED_MAX: usize = 2;
+
+/// Largest map file that is read.
+const MAP_FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Tells this process from another one under the same name, and from the one before it. Never 0, and exact in
+/// JSON numbers of any reader.
+static PROCESS: LazyLock<u64> = LazyLock::new(|| (rand::random::<u64>() >> 11) | 1);
+
+/// Why PD did not do it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PdError {
+    /// PD says no; repeating does not help. The line says what to do.
+    #[error("{0}")]
+    Refused(String),
+    /// No PD answered, or none leads, or it has lost its store: try again later, and go on meanwhile.
+    #[error("no PD serves: {0}")]
+    Unavailable(String),
+}
+
+/// See the module. Clones share connections and the watch, which ends with the last of them.
+#[derive(Clone)]
+pub struct PdClient {
+    core: Arc<Core>,
+    watcher: Arc<Watcher>,
+}
+
+/// The task behind [`PdClient::watch_map`], once it was asked for.
+#[derive(Default)]
+struct Watcher(Mutex<Option<AbortHandle>>);
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        if let Some(task) = self.0.lock().take() {
+            task.abort();
+        }
+    }
+}
+
+struct Core {
+    tls: Tls,
+    pds: Mutex<Pds>,
+    map_file: Option<PathBuf>,
+    /// What the map in the file tells. Held while one is written: two would write the same file, and the older one
+    /// must not come last.
+    kept: tokio::sync::Mutex<Option<Told>>,
+    map: watch::Sender<Option<Arc<ClusterMap>>>,
+}
+
+/// What a newer map has more of: its epoch, and the number of its next group.
+type Told = (Epoch, GroupId);
+
+fn told(map: &ClusterMap) -> Told {
+    (map.epoch, map.next_group)
+}
+
+/// PDs in the order in which they are tried: who answered last comes first.
+struct Pds {
+    configured: Vec<String>,
+    clients: Vec<Client>,
+}
+
+impl PdClient {
+    /// A client of the PDs at `addrs` (`host:port` of their rpc ports). Connects when first used.
+    ///
+    /// # Panics
+    /// Outside of a Tokio runtime.
+    pub fn new(addrs: Vec<String>, tls: Tls) -> PdClient {
+        let clients = addrs.iter().map(|addr| dial(addr.clone(), &tls)).collect();
+        let core = Core {
+            tls,
+            pds: Mutex::new(Pds { configured: addrs, clients }),
+            map_file: None,
+            kept: tokio::sync::Mutex::default(),
+            map: watch::Sender::new(None),
+        };
+        PdClient { core: Arc::new(core), watcher: Arc::default() }
+    }
+
+    /// Keeps the last map in `file`, and begins with the one that is there. To be called before the
+    /// client is cloned or used.
+    ///
+    /// # Panics
+    /// If the client was cloned already.
+    #[must_use]
+    pub fn with_map_file(mut self, file: PathBuf) -> PdClient {
+        let core = Arc::get_mut(&mut self.core).expect("the map file is set before cloning");
+        match read_map(&file) {
+            Ok(map) if map.cluster == core.tls.identity().cluster => {
+                *core.kept.get_mut() = Some(told(&map));
+                core.map.send_replace(Some(Arc::new(map)));
+            }
+            Ok(map) => tracing::error!(
+                "{} is a map of cluster {}, not of {}: ignored",
+                file.display(),
+                map.cluster,
+                core.tls.identity().cluster
+            ),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => tracing::warn!("cannot use the map in {}: {error}", file.display()),
+        }
+        core.map_file = Some(file);
+        self
+    }
+
+    /// Asks PD: tries all, follows the one that leads, and goes on for some seconds.
+    pub async fn call(&self, request: PdRequest) -> Result<PdResponse, PdError> {
+        self.core.call(&request).await
+    }
+
+    /// The map, now and whenever it changes; `None` until the first one is known.
+    pub fn watch_map(&self) -> watch::Receiver<Option<Arc<ClusterMap>>> {
+        let mut task = self.watcher.0.lock();
+        if task.is_none() {
+            *task = Some(tokio::spawn(Arc::clone(&self.core).watch()).abort_handle());
+        }
+        self.core.map.subscribe()
+    }
+
+    /// The map that was seen last.
+    pub fn map(&self) -> Option<Arc<ClusterMap>> {
+        self.core.map.borrow().clone()
+    }
+
+    /// Epoch of the newest map that this process has seen, also before it was restarted. PD is told it
+    /// with every request.
+    pub fn seen_epoch(&self) -> Epoch {
+        self.core.seen_epoch()
+    }
+}
+
+fn dial(addr: String, tls: &Tls) -> Client {
+    let expect = Expect { cluster: tls.identity().cluster, role: Role::Pd, name: None };
+    Client::new(addr, tls, expect)
+}
+
+/// How one try ended.
+enum Try {
+    Answer(PdResponse),
+    /// Try the next one, this one first next time if `Some`.
+    Elsewhere(Option<String>, String),
+    /// This one knows less than its cluster has seen. Another one may know all; if not, trying again
+    /// does not help.
+    Behind(String),
+}
+
+impl Core {
+    fn seen_epoch(&self) -> Epoch {
+        self.map.borrow().as_ref().map_or(Epoch(0), |map| map.epoch)
+    }
+
+    async fn call(&self, request: &PdRequest) -> Result<PdResponse, PdError> {
+        let (class, try_deadline, deadline) = match request {
+            PdRequest::WatchMap { .. } | PdRequest::WatchAssignments { .. } => {
+                (Class::Bulk, WATCH_DEADLINE, WATCH_DEADLINE)
+            }
+            PdRequest::Status => (Class::Bulk, TRY_DEADLINE, CALL_DEADLINE),
+            _ => (Class::Control, TRY_DEADLINE, CALL_DEADLINE),
+        };
+        let call = PdCall { seen_epoch: self.seen_epoch(), process: *PROCESS, request };
+        let payload = serde_json::to_vec(&call)
+            .map_err(|error| PdError::Refused(format!("the request cannot be written: {error}")))?;
+        let payload = Bytes::from(payload);
+        let end = Instant::now() + deadline;
+        let mut pause = PAUSE_MIN;
+        let mut reason = "no address of a PD is configured".to_owned();
+        loop {
+            // One round: everybody who is known, and whom they point to, once each. Who is pointed to may be
+            // nobody, and must not take another one's turn.
+            let mut tried = Vec::new();
+            let mut behind = None;
+            while let Some(client) = self.first_but(&tried) {
+                match self.try_at(&client, class, payload.clone(), try_deadline).await {
+                    Try::Answer(answer) => {
+                        self.prefer(client.addr());
+                        return self.accept(answer).await;
+                    }
+                    Try::Behind(why) => behind = Some(why),
+                    Try::Elsewhere(leader, why) => {
+                        reason = why;
+                        leader.iter().for_each(|leader| self.prefer(leader));
+                    }
+                }
+                tried.push(client.addr().to_owned());
+            }
+            if let Some(why) = behind {
+                return Err(PdError::Unavailable(why));
+            }
+            if Instant::now() + pause >= end {
+                return Err(PdError::Unavailable(reason));
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
+        }
+    }
+
+    async fn try_at(
+        &self,
+        client: &Client,
+        class: Class,
+        payload: Bytes,
+        deadline: Duration,
+    ) -> Try {
+        let addr = client.addr();
+        match client.call(class, kinds::PD_CALL, payload, deadline).await {
+            Ok(answer) => match serde_json::from_slice(&answer) {
+                Ok(PdResponse::NotLeader { leader }) => {
+                    let why = match &leader {
+                        Some(leader) => format!("{addr} points to {leader}"),
+                        None => format!("{addr} does not lead and knows nobody who does"),
+                    };
+                    Try::Elsewhere(leader, why)
+                }
+                Ok(PdResponse::Behind { reason }) => Try::Behind(format!("{addr}: {reason}")),
+                Ok(answer) => Try::Answer(answer),
+                Err(error) => Try::Elsewhere(
+                    None,
+                    format!(
+                        "the answer of {addr} cannot be read ({error}): is it of another version?"
+                    ),
+                ),
+            },
+            Err(RpcError::Refused(refused)) => Try::Elsewhere(None, format!("{addr}: {refused}")),
+            Err(error) => Try::Elsewhere(None, format!("{addr}: {error}")),
+        }
+    }
+
+    async fn accept(&self, answer: PdResponse) -> Result<PdResponse, PdError> {
+        match answer {
+            PdResponse::Refused { reason } => Err(PdError::Refused(reason)),
+            PdResponse::Map { map } => {
+                self.offer(&map).await;
+                Ok(PdResponse::Map { map })
+            }
+            PdResponse::Registered { map } => {
+                self.offer(&map).await;
+                Ok(PdResponse::Registered { map })
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    /// Shows a map to watchers, unless they have it or a newer one. One of another life is written before: a
+    /// process ends when it hears of that, and the next one would begin in the former life, and end, again.
+    async fn offer(&self, map: &ClusterMap) {
+        let former =
+            |known: &Arc<ClusterMap>| known.incarnation < map.incarnation && !forgets(map, known);
+        let begins_another_life = self.map.borrow().as_ref().is_some_and(former);
+        if begins_another_life {
+            self.keep(map).await;
+        }
+        self.map.send_if_modified(|known| {
+            // Revisions rise over restarts of PD too; the epoch comes first, so that a PD with an
+            // old store cannot take the map back.
+            let version = |map: &ClusterMap| (map.epoch, map.revision);
+            let newer = known
+                .as_ref()
+                .is_none_or(|known| version(map) > version(known) && !forgets(map, known));
+            if newer {
+                *known = Some(Arc::new(map.clone()));
+            }
+            newer
+        });
+    }
+
+    /// The first PD that was not tried yet.
+    fn first_but(&self, tried: &[String]) -> Option<Client> {
+        let pds = self.pds.lock();
+        pds.clients.iter().find(|client| !tried.iter().any(|addr| addr == client.addr())).cloned()
+    }
+
+    /// Puts a PD first. One that is not known yet takes the place of the last one that was only pointed to.
+    fn prefer(&self, addr: &str) {
+        let mut pds = self.pds.lock();
+        let client = match pds.clients.iter().position(|client| client.addr() == addr) {
+            Some(n) => pds.clients.remove(n),
+            None => dial(addr.to_owned(), &self.tls),
+        };
+        pds.clients.insert(0, client);
+        let Pds { configured, clients } = &mut *pds;
+        let mut pointed = 0;
+        clients.retain(|client| {
+            let configured = configured.iter().any(|addr| addr == client.addr());
+            pointed += usize::from(!configured);
+            configured || pointed <= POINTED_MAX
+        });
+    }
+
+    /// Keeps the map up to date for as long as a client lives.
+    async fn watch(self: Arc<Self>) {
+        let mut revision = 0; // of the leading PD; a file's revision is no reason to wait
+        let mut serving = true;
+        loop {
+            match self.call(&PdRequest::WatchMap { revision }).await {
+                Ok(PdResponse::Map { map }) => {
+                    if !serving {
+                        tracing::info!("PD serves again, map epoch {}", map.epoch);
+                    }
+                    serving = true;
+                    self.look_back(&map);
+                    revision = map.revision;
+                    // Not the answer: it may have been passed over.
+                    let newest = self.map.borrow().clone();
+                    if let Some(newest) = newest {
+                        self.keep(&newest).await;
+                    }
+                }
+                Ok(_) => tracing::error!("PD answers a watch of the map with something else"),
+                Err(error) => {
+                    if serving {
+                        tracing::warn!("{error}; going on with the map that is known");
+                    }
+                    serving = false;
+                    revision = 0;
+                }
+            }
+            if !serving {
+                tokio::time::sleep(PAUSE_MAX).await;
+            }
+        }
+    }
+
+    /// Complains about a PD that knows less than we do.
+    fn look_back(&self, map: &ClusterMap) {
+        let Some(known) = self.map.borrow().clone() else { return };
+        if map.epoch < known.epoch || forgets(map, &known) {
+            tracing::error!(
+                "PD's map has epoch {} and {} groups were ever made, this process has seen epoch {} and {} \
+                 groups: PD's store was lost or is an old copy. Its map is not taken; give it its store back",
+                map.epoch,
+                map.next_group.0.saturating_sub(1),
+                known.epoch,
+                known.next_group.0.saturating_sub(1)
+            );
+        }
+    }
+
+    /// Writes the map to the file, if there is one and that tells less. Hints are not worth it.
+    async fn keep(&self, map: &ClusterMap) {
+        let Some(file) = self.map_file.clone() else { return };
+        let mut kept = self.kept.lock().await;
+        if kept.is_some_and(|kept| kept >= told(map)) {
+            return;
+        }
+        let (map, shown) = (map.clone(), file.display().to_string());
+        let told = told(&map);
+        match tokio::task::spawn_blocking(move || write_map(&file, &map)).await {
+            Ok(Ok(())) => *kept = Some(told),
+            Ok(Err(error)) => tracing::warn!("cannot keep the map in {shown}: {error}"),
+            Err(_) => {} // the process ends
+        }
+    }
+}
+
+/// Whether PD has given out fewer groups than are known, whatever its epoch is by now: it would have the newer
+/// ones dropped.
+fn forgets(map: &ClusterMap, known: &ClusterMap) -> bool {
+    map.next_group != GroupId(0) && map.next_group < known.next_group
+}
+
+/// A map file, as [`PdClient`] keeps it.
+pub fn read_map(file: &Path) -> io::Result<ClusterMap> {
+    if std::fs::metadata(file)?.len() > MAP_FILE_BYTES_MAX {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is too large"));
+    }
+    serde_json::from_slice(&std::fs::read(file)?).map_err(io::Error::from)
+}
+
+fn write_map(file: &Path, map: &ClusterMap) -> io::Result<()> {
+    files::replace(file, &serde_json::to_vec_pretty(map)?)
+}

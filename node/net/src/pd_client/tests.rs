@@ -1,0 +1,67 @@
+//! A client among PDs that are played.
+
+use super::testing::{map, play, tls};
+use super::*;
+use crate::tls::issue::Authority;
+use flotilla_topology::ids::Incarnation;
+
+#[tokio::test]
+async fn the_map_of_a_pd_with_an_old_store_is_not_taken_though_its_epoch_has_caught_up() {
+    let authority = Authority::create("test", 1).unwrap();
+    let client = PdClient::new(vec![], tls(&authority, Role::Node, "n1"));
+    let known = map(7, 100, 13);
+    client.core.offer(&known).await;
+    let old = ClusterMap { incarnation: Incarnation(2), ..map(9, 200, 9) };
+    client.core.offer(&old).await;
+    assert_eq!(*client.map().unwrap(), known);
+    let older_release = map(8, 300, 0);
+    client.core.offer(&older_release).await;
+    assert_eq!(*client.map().unwrap(), older_release, "it does not say how many there are");
+}
+
+#[tokio::test]
+async fn a_pd_that_is_behind_is_as_good_as_none_and_is_told_what_was_seen() {
+    let authority = Authority::create("test", 1).unwrap();
+    let behind = |call: PdCall| PdResponse::Behind { reason: format!("seen {}", call.seen_epoch) };
+    let pd = play(&authority, behind).await;
+    let addrs = vec![pd.local_addr().to_string()];
+    let client = PdClient::new(addrs, tls(&authority, Role::Node, "n1"));
+    client.core.offer(&map(7, 1, 2)).await;
+    let began = Instant::now();
+    let Err(PdError::Unavailable(why)) = client.call(PdRequest::Status).await else { panic!() };
+    assert!(why.contains("seen 7"), "{why}");
+    assert!(began.elapsed() < CALL_DEADLINE / 2, "it is not asked again and again");
+    pd.shutdown().await;
+}
+
+#[tokio::test]
+async fn the_pd_that_leads_is_found_though_another_one_points_to_nobody() {
+    let authority = Authority::create("test", 1).unwrap();
+    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let lost = move |_| PdResponse::NotLeader { leader: Some(nobody.to_string()) };
+    let (follower, leader) =
+        (play(&authority, lost).await, play(&authority, |_| PdResponse::Done).await);
+    let addrs = [&follower, &leader].map(|pd| pd.local_addr().to_string());
+    let client = PdClient::new(addrs.to_vec(), tls(&authority, Role::Node, "n1"));
+    assert_eq!(client.call(PdRequest::Status).await, Ok(PdResponse::Done));
+    follower.shutdown().await;
+    leader.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_pd_is_found_after_any_number_of_others_that_were_pointed_to_and_are_gone() {
+    let authority = Authority::create("test", 1).unwrap();
+    let leader = play(&authority, |_| PdResponse::Done).await;
+    let address = leader.local_addr().to_string();
+    let points = move |_| PdResponse::NotLeader { leader: Some(address.clone()) };
+    let follower = play(&authority, points).await;
+    let addrs = vec![follower.local_addr().to_string()];
+    let client = PdClient::new(addrs, tls(&authority, Role::Node, "n1"));
+    for port in 1..=30 {
+        client.core.prefer(&format!("127.0.0.1:{port}"));
+    }
+    assert_eq!(client.core.pds.lock().clients.len(), 1 + POINTED_MAX);
+    assert_eq!(client.call(PdRequest::Status).await, Ok(PdResponse::Done));
+    leader.shutdown().await;
+    follower.shutdown().await;
+}

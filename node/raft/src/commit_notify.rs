@@ -1,0 +1,321 @@
+//! When news that more of the log is committed may wait.
+//!
+//! The library tells each member of each commit: with the next entries, or by an append of its own if there
+//! are none; half of all appends under load. A voter needs to know soon only if somebody reads from it, and
+//! whoever does asks the leader first how far it must have applied ([`Told::want`]). So news waits: for
+//! [`NEWS_WAIT`] or [`NEWS_BYTES_MAX`] entries say what was said before, and then the next ones carry it. What has
+//! become committed meanwhile is applied in one go, where an apply for each entry costs a turn of two tasks and a batch
+//! of its own. Only if no entries come for [`NEWS_ALONE_WAIT`] does it take an append of its own.
+//!
+//! To drop an append without entries is safe: an answer acknowledges everything up to where the member's log
+//! agrees. To say less is: Raft asks only that a member hears of nothing that is not committed.
+
+use crate::config::{C, RaftLogId};
+use crate::convert;
+use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::sync::futures::Notified;
+
+/// How long it waits before entries carry it.
+const NEWS_WAIT: Duration = Duration::from_millis(10);
+/// How long it waits for such entries, at most. Were it [`NEWS_WAIT`] the timer would always come before them, and each
+/// group that is written would send each voter a hundred appends a second more.
+const NEWS_ALONE_WAIT: Duration = Duration::from_millis(50);
+
+/// Bytes of entries that a member may hold without knowing that they are committed, for that reason: it applies
+/// them in one go, and its Raft thread does nothing else then.
+const NEWS_BYTES_MAX: usize = 32 << 10;
+
+type Request = AppendEntriesRequest<C>;
+
+fn committed(request: &Request) -> u64 {
+    convert::log_id(request.leader_commit.as_ref()).index
+}
+
+/// Up to which index this replica, as leader, has told others that the log is committed, and up to where
+/// each of them waits to be told.
+#[derive(Clone, Default)]
+pub(crate) struct Told(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    told: AtomicU64,
+    /// By the names of the members that entries are sent to.
+    wanted: Mutex<BTreeMap<String, Weak<Wanted>>>,
+    /// See [`Told::note_round`].
+    rounds_alone: AtomicU32,
+}
+
+impl Told {
+    /// The highest index; 0 for none. Noted before a message leaves, so nobody else knows of more.
+    pub(crate) fn index(&self) -> u64 {
+        self.0.told.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note(&self, request: &Request) {
+        self.0.told.fetch_max(committed(request), Ordering::AcqRel);
+    }
+
+    /// Once a round: whether this replica leads and no majority has answered it for a lease.
+    pub(crate) fn note_round(&self, alone: bool) {
+        match alone {
+            true => self.0.rounds_alone.fetch_add(1, Ordering::Relaxed),
+            false => self.0.rounds_alone.swap(0, Ordering::Relaxed),
+        };
+    }
+
+    /// Whether another replica may lead without its knowledge. In one round it may just have been elected or woken.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.0.rounds_alone.load(Ordering::Relaxed) > 1
+    }
+
+    /// A member waits until it knows that `index` is committed: what says so leaves now, to that member only.
+    pub(crate) fn want(&self, member: &str, index: u64) {
+        let wanted = self.0.wanted.lock().get(member).and_then(Weak::upgrade);
+        wanted.inspect(|wanted| wanted.raise(index));
+    }
+
+    /// What [`Told::want`] says of a member, for as long as this is held.
+    pub(crate) fn wanted_by(&self, member: &str) -> Arc<Wanted> {
+        let mut all = self.0.wanted.lock();
+        all.retain(|_, wanted| wanted.strong_count() > 0);
+        let wanted = all.get(member).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(member.to_owned(), Arc::downgrade(&wanted));
+        wanted
+    }
+}
+
+/// Up to which index one member waits to be told that the log is committed.
+#[derive(Default)]
+pub(crate) struct Wanted {
+    index: AtomicU64,
+    raised: Notify,
+}
+
+impl Wanted {
+    fn raise(&self, index: u64) {
+        if self.index.fetch_max(index, Ordering::AcqRel) < index {
+            self.raised.notify_waiters();
+        }
+    }
+
+    /// Ends when more is wanted than when this was called.
+    pub(crate) fn more(&self) -> Notified<'_> {
+        self.raised.notified()
+    }
+}
+
+/// The news of one stream of appends.
+pub(crate) struct News {
+    waits: bool,
+    /// What the stream has told its member, once it has carried entries.
+    told: Option<Option<RaftLogId>>,
+    /// Bytes of entries that it has carried since.
+    bytes: usize,
+    /// What would tell the rest, and since when that waits.
+    held: Option<(Request, Instant)>,
+}
+
+impl News {
+    /// `waits`: whether the member can wait at all.
+    pub(crate) fn new(waits: bool) -> News {
+        News { waits, told: None, bytes: 0, held: None }
+    }
+
+    /// Takes what the library wants sent; gives what is to be sent now.
+    pub(crate) fn pass(
+        &mut self,
+        mut request: Request,
+        wanted: &Wanted,
+        now: Instant,
+    ) -> Option<Request> {
+        self.bytes += request.entries.iter().map(convert::entry_bytes).sum::<usize>();
+        let since = self.held.take().map_or(now, |(_, since)| since);
+        let wait = if request.entries.is_empty() { NEWS_ALONE_WAIT } else { NEWS_WAIT };
+        let may_wait = self.waits && now < since + wait && self.bytes <= NEWS_BYTES_MAX;
+        let Some(said) = self.told.filter(|said| may_wait && *said < request.leader_commit) else {
+            return Some(self.sent(request));
+        };
+        if self.is_wanted(wanted) {
+            return Some(self.sent(request));
+        }
+        let end = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        let (vote, leader_commit) = (request.vote, request.leader_commit);
+        let news = Request { vote, prev_log_id: end, leader_commit, entries: Vec::new() };
+        self.held = Some((news, since));
+        request.leader_commit = said;
+        (!request.entries.is_empty()).then_some(request)
+    }
+
+    /// What waited, if its time has come or somebody wants it.
+    pub(crate) fn release(&mut self, wanted: &Wanted, now: Instant) -> Option<Request> {
+        if self.due()? <= now || self.is_wanted(wanted) { self.end() } else { None }
+    }
+
+    /// What waited: nothing else will come.
+    pub(crate) fn end(&mut self) -> Option<Request> {
+        let (request, _) = self.held.take()?;
+        Some(self.sent(request))
+    }
+
+    /// Until when something waits.
+    pub(crate) fn due(&self) -> Option<Instant> {
+        self.held.as_ref().map(|(_, since)| *since + NEWS_ALONE_WAIT)
+    }
+
+    fn is_wanted(&self, wanted: &Wanted) -> bool {
+        let wanted = wanted.index.load(Ordering::Acquire);
+        self.told.is_some_and(|said| convert::log_id(said.as_ref()).index < wanted)
+    }
+
+    fn sent(&mut self, request: Request) -> Request {
+        if self.told.is_some() || !request.entries.is_empty() {
+            self.told = Some(self.told.flatten().max(request.leader_commit));
+            self.bytes = 0;
+        }
+        request
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Vote;
+    use crate::log::{Record, RecordKind};
+    use flotilla_topology::ids::LogId;
+
+    /// An append of the one entry at this index, or of none, that says this is committed.
+    fn append(entry: Option<u64>, committed: u64) -> Request {
+        append_of(entry, committed, 0)
+    }
+
+    fn append_of(entry: Option<u64>, committed: u64, bytes: usize) -> Request {
+        let at = |index| convert::raft_log_id(LogId { term: 1, index });
+        let kind = RecordKind::Normal;
+        let record =
+            |index| Record { id: LogId { term: 1, index }, kind, payload: vec![0; bytes].into() };
+        let entry = entry.map(record);
+        Request {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: at(1),
+            leader_commit: at(committed),
+            entries: entry.into_iter().map(|record| convert::entry(record).unwrap()).collect(),
+        }
+    }
+
+    fn index(request: Option<Request>) -> Option<u64> {
+        request.as_ref().map(committed)
+    }
+
+    /// A stream that has told up to 3.
+    fn open(wanted: &Wanted, now: Instant) -> News {
+        let mut news = News::new(true);
+        assert_eq!(
+            index(news.pass(append(None, 2), wanted, now)),
+            Some(2),
+            "nothing to go with yet"
+        );
+        assert_eq!(index(news.pass(append(Some(4), 3), wanted, now)), Some(3));
+        news
+    }
+
+    #[test]
+    fn news_waits_and_entries_take_its_place() {
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
+        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT));
+        let later = now + NEWS_WAIT / 2;
+        let passed = news.pass(append(Some(5), 4), &wanted, later);
+        assert_eq!(index(passed), Some(3), "entries say what was said before");
+        assert_eq!(index(news.pass(append(Some(6), 5), &wanted, later)), Some(3));
+        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT), "and so the news goes on waiting");
+        assert_eq!(index(news.pass(append(None, 6), &wanted, now + NEWS_WAIT)), None);
+        assert_eq!(index(news.release(&wanted, now + NEWS_WAIT)), None, "not by itself");
+        assert_eq!(index(news.pass(append(Some(7), 6), &wanted, now + NEWS_WAIT)), Some(6));
+        assert_eq!((news.due(), index(news.end())), (None, None), "until entries may carry it");
+    }
+
+    #[test]
+    fn news_behind_entries_is_of_their_end() {
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        assert_eq!(index(news.pass(append(Some(5), 4), &wanted, now)), Some(3));
+        let news = news.release(&wanted, now + NEWS_ALONE_WAIT).unwrap();
+        assert_eq!((committed(&news), news.entries.len()), (4, 0));
+        assert_eq!(convert::log_id(news.prev_log_id.as_ref()).index, 5);
+    }
+
+    #[test]
+    fn a_member_holds_no_more_than_it_may_without_knowing_that_it_is_committed() {
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        let half = || append_of(Some(5), 4, NEWS_BYTES_MAX / 2);
+        for said in [3, 4, 4] {
+            assert_eq!(index(news.pass(half(), &wanted, now)), Some(said));
+        }
+        assert_eq!(index(news.pass(append(Some(6), 5), &wanted, now)), Some(4));
+    }
+
+    #[test]
+    fn news_leaves_when_its_time_has_come_or_the_stream_ends() {
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
+        let later = now + NEWS_WAIT / 2;
+        assert_eq!(index(news.pass(append(None, 5), &wanted, later)), None);
+        assert_eq!(
+            news.due(),
+            Some(now + NEWS_ALONE_WAIT),
+            "newer news waits no longer than older"
+        );
+        assert_eq!(index(news.release(&wanted, later)), None);
+        assert_eq!(index(news.release(&wanted, now + NEWS_ALONE_WAIT)), Some(5));
+        assert_eq!(index(news.pass(append(None, 6), &wanted, later)), None);
+        assert_eq!(index(news.end()), Some(6));
+    }
+
+    #[test]
+    fn what_somebody_waits_for_leaves_at_once() {
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = open(&wanted, now);
+        wanted.raise(3);
+        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None, "3 is known");
+        wanted.raise(4);
+        assert_eq!(index(news.release(&wanted, now)), Some(4));
+        wanted.raise(5);
+        assert_eq!(index(news.pass(append(None, 5), &wanted, now)), Some(5));
+        assert_eq!(index(news.pass(append(None, 6), &wanted, now)), None);
+    }
+
+    #[tokio::test]
+    async fn who_holds_news_hears_that_its_own_member_wants_more() {
+        let told = Told::default();
+        let (wanted, other) = (told.wanted_by("n2"), told.wanted_by("n3"));
+        drop(told.wanted_by("n2")); // its other links share it
+        told.want("n2", 4);
+        let mut more = std::pin::pin!(wanted.more());
+        told.want("n2", 4);
+        told.want("n3", 5);
+        assert!(futures::poll!(&mut more).is_pending(), "4 was wanted before");
+        told.want("n2", 5);
+        assert!(futures::poll!(&mut more).is_ready());
+        drop(other);
+        told.wanted_by("n2");
+        assert_eq!(told.0.wanted.lock().len(), 1, "former members are forgotten");
+    }
+
+    #[test]
+    fn a_learner_is_told_at_once() {
+        let (wanted, now) = (Wanted::default(), Instant::now());
+        let mut news = News::new(false);
+        for (entry, committed) in [(Some(2), 1), (None, 2), (None, 3)] {
+            assert_eq!(index(news.pass(append(entry, committed), &wanted, now)), Some(committed));
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Read leases that a leader grants to other replicas: nothing is written to the group until they end, so one read
+//! barrier serves all reads of that time.
+//!
+//! They are short and never revoked. Whatever could lead to a write waits for their end behind a [`Hold`]: a proposal,
+//! a change of members, a transfer, and this replica's vote. Nobody else is elected without one of the last three,
+//! since the rest of a majority has promised so for longer (`promises`).
+
+use crate::leader_lease::{Moment, PROMISE};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest read lease.
+pub const READ_LEASE_MAX: Duration = Duration::from_millis(100);
+const _: () = assert!(READ_LEASE_MAX.as_millis() < PROMISE.as_millis());
+/// For so many leases before one is granted its group must have been read and not written, and nothing of any group of
+/// this process may have waited for one. So writes are held here for about a twentieth of the time at most, and those
+/// of a group that is often written never.
+const QUIET_LEASES: u32 = 20;
+/// That time begins anew if nobody asks for so many leases: who reads a key and then writes it does not wait.
+const GAP_LEASES: u32 = 4;
+
+/// When something last waited for a read lease, of all groups of a process. Else a client that writes to many quiet
+/// groups in turn would wait at each, and so keep them quiet.
+#[derive(Clone, Default)]
+pub struct LeaseWaits(Arc<Mutex<Option<Moment>>>);
+
+/// What one replica has granted.
+#[derive(Clone, Default)]
+pub(crate) struct Grants(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// The end of the last lease.
+    until: Option<Moment>,
+    holds: usize,
+    /// The first and the last request since the last hold or gap.
+    asked: Option<(Moment, Moment)>,
+    waits: LeaseWaits,
+}
+
+/// While one exists no lease is granted.
+pub(crate) struct Hold(Grants);
+
+impl Grants {
+    pub(crate) fn new(waits: LeaseWaits) -> Grants {
+        Grants(Arc::new(Mutex::new(State { waits, ..State::default() })))
+    }
+
+    /// Whether a lease of this `length` is granted from `now` on. `leads` says whether the replica leads until its
+    /// end; no hold begins or ends while it is asked.
+    pub(crate) fn grant(
+        &self,
+        length: Duration,
+        now: Moment,
+        leads: impl FnOnce() -> bool,
+    ) -> bool {
+        let mut state = self.0.lock();
+        if state.holds > 0 || length > READ_LEASE_MAX {
+            return false;
+        }
+        let streak = state.asked.filter(|(_, last)| now.since(*last) <= length * GAP_LEASES);
+        let first = streak.map_or(now, |(first, _)| first);
+        state.asked = Some((first, now));
+        let quiet = state.waits.0.lock().map_or(first, |waited| waited.max(first));
+        let granted = now.since(quiet) >= length * QUIET_LEASES && leads();
+        if granted {
+            state.until = state.until.max(Some(now.after(length)));
+        }
+        granted
+    }
+
+    /// Grants no more, and waits until those that were granted have ended.
+    pub(crate) async fn hold(&self) -> Hold {
+        let (hold, until) = {
+            let mut state = self.0.lock();
+            state.holds += 1;
+            state.asked = None;
+            state.until.take_if(|until| *until <= Moment::now());
+            if state.until.is_some() {
+                *state.waits.0.lock() = state.until;
+            }
+            (Hold(self.clone()), state.until)
+        };
+        if let Some(until) = until {
+            metrics::counter!("flotilla_read_lease_waits_total").increment(1);
+            tokio::time::sleep(until.since(Moment::now())).await;
+        }
+        hold
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.0.lock().holds -= 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LENGTH: Duration = Duration::from_millis(1);
+
+    /// Which of some requests, `apart` leases from each other, is the first that is granted.
+    fn first_granted(grants: &Grants, apart: u32, leads: bool) -> Option<u32> {
+        let start = Moment::now();
+        (0..100).find(|n| grants.grant(LENGTH, start.after(LENGTH * apart * *n), || leads))
+    }
+
+    #[test]
+    fn only_a_leader_that_is_asked_all_the_time_grants_one() {
+        assert_eq!(first_granted(&Grants::default(), 1, true), Some(QUIET_LEASES));
+        assert_eq!(first_granted(&Grants::default(), 1, false), None);
+        assert_eq!(first_granted(&Grants::default(), GAP_LEASES + 1, true), None);
+        assert!(!Grants::default().grant(Duration::MAX, Moment::now(), || true));
+    }
+
+    #[tokio::test]
+    async fn every_hold_waits_for_the_end_and_the_quiet_begins_anew_behind_the_last() {
+        let grants = Grants::default();
+        let end = Moment::now().after(LENGTH * (first_granted(&grants, 1, true).unwrap() + 1));
+        let hold = async || (grants.hold().await, Moment::now());
+        let (first, second) = tokio::join!(hold(), hold());
+        for (hold, began) in [first, second] {
+            assert!(began >= end);
+            assert_eq!(first_granted(&grants, 1, true), None);
+            drop(hold);
+        }
+        assert_eq!(first_granted(&grants, 1, true), Some(QUIET_LEASES));
+    }
+
+    #[tokio::test]
+    async fn a_wait_in_one_group_ends_the_quiet_of_all() {
+        let waits = LeaseWaits::default();
+        let [written, other] = [waits.clone(), waits].map(Grants::new);
+        written.0.lock().until = Some(Moment::now().after(Duration::from_secs(60)));
+        assert!(futures::FutureExt::now_or_never(written.hold()).is_none());
+        assert_eq!(first_granted(&other, 1, true), None);
+    }
+}

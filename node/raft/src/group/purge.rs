@@ -1,0 +1,64 @@
+//! Purges a group's log, as far as the state machine is durable and no transfer needs the entries.
+
+use super::{RaftGroup, stopped};
+use crate::config::C;
+use crate::convert;
+use crate::purge::Lags;
+use crate::types::{RaftRole, Stopped};
+use openraft::async_runtime::watch::WatchReceiver;
+use std::time::{Duration, Instant};
+
+/// How long a purge waits until the state machine says how far it is durable.
+const PURGE_MARK_WAIT: Duration = Duration::from_secs(10);
+
+impl RaftGroup {
+    /// Leader only: what of its log others still need.
+    pub fn lags(&self) -> Lags {
+        let status = self.status();
+        match status.role {
+            RaftRole::Leader => self.transfers().lags(&status),
+            _ => Lags::default(),
+        }
+    }
+
+    /// Whether this replica leads and its last purge waits for members who are still sent what is to go. Nothing
+    /// further is purged meanwhile. To be asked again and again: that ends it.
+    pub fn purge_waits(&self) -> bool {
+        let patience = Duration::from_millis(self.settings().purge_patience_ms);
+        self.status().role == RaftRole::Leader
+            && self.transfers().holds_purge(self.purged().index, Instant::now(), patience)
+    }
+
+    /// Lets the log forget entries up to `upto`, as far as the state machine has them durably. To be
+    /// called on every replica, again and again as the floor moves; it acts when it can.
+    pub async fn purge(&self, upto: u64) -> Result<(), Stopped> {
+        let upto = upto.min(self.applied().index);
+        if upto == 0 || self.purged().index >= upto {
+            return Ok(());
+        }
+        if self.purge_waits() {
+            return Ok(());
+        }
+        let raft = self.library();
+        let mut metrics = raft.metrics();
+        let marked =
+            |metrics: &openraft::RaftMetrics<C>| convert::log_id(metrics.snapshot.as_ref());
+        let before = marked(&metrics.borrow_and_update());
+        if before.index < upto {
+            raft.trigger().snapshot().await.map_err(|fatal| stopped(&fatal))?;
+            let moved = async {
+                while metrics.changed().await.is_ok() {
+                    if marked(&metrics.borrow_and_update()) > before {
+                        break;
+                    }
+                }
+            };
+            // Nothing new may be durable; then the purge goes as far as it went before.
+            let _ = tokio::time::timeout(PURGE_MARK_WAIT, moved).await;
+        }
+        // The library goes no further either, and what it never does must not be waited for.
+        let durable = marked(&metrics.borrow_and_update()).index;
+        self.transfers().ask_purge(upto.min(durable), Instant::now());
+        raft.trigger().purge_log(upto - 1).await.map_err(|fatal| stopped(&fatal))
+    }
+}

@@ -1,0 +1,132 @@
+//! Starting a replica: its log, its state, the library and what stands around it.
+
+use super::{Inner, Raft, RaftGroup};
+use crate::adapter::Machine;
+use crate::commit_notify::Told;
+use crate::completions::Completions;
+use crate::follower_lease::Grants;
+use crate::leader_lease::Promises;
+use crate::log::Log;
+use crate::machine::StateMachine;
+use crate::network::Links;
+use crate::parking::Parking;
+use crate::peer::Network;
+use crate::purge::Transfers;
+use crate::server::{Door, Gate};
+use crate::staleness::Freshness;
+use crate::storage::{self, Storage};
+use crate::types::Settings;
+use crate::{config, status};
+use flotilla_topology::ids::{GroupId, ReplicaId};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+/// A replica cannot be started.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The settings contradict themselves.
+    #[error("settings of group {group}: {reason}")]
+    Settings {
+        /// The group.
+        group: GroupId,
+        /// What is wrong.
+        reason: String,
+    },
+    /// Log or state machine could not be read, or do not fit together.
+    #[error("group {group} cannot start: {reason}")]
+    Storage {
+        /// The group.
+        group: GroupId,
+        /// What is wrong.
+        reason: String,
+    },
+}
+
+/// What it takes to start a replica, besides its log and its state.
+pub struct Start {
+    /// The group.
+    pub group: GroupId,
+    /// This replica: one tenure of this process in the group.
+    pub me: ReplicaId,
+    /// Timing and limits.
+    pub settings: Settings,
+    /// Finds the other members.
+    pub network: Arc<dyn Network>,
+    /// Where everything of Raft runs. A runtime that carries out no commands, so that their load
+    /// never delays a heartbeat.
+    pub runtime: Handle,
+}
+
+/// See [`RaftGroup::start`]; to be called on the runtime that everything of Raft runs on.
+pub(super) async fn start<L: Log>(
+    start: Start,
+    log: L,
+    machine: Box<dyn StateMachine>,
+) -> Result<(RaftGroup, Completions), StartError> {
+    let Start { group, me, settings, network, runtime } = start;
+    let storage_error = |reason: String| StartError::Storage { group, reason };
+    // A replica that voted in a former life may have answered a leader just before it ended, and that
+    // leader answers reads alone for as long as the lease. So it takes part in no election before.
+    let silence = log.vote().map(|_| settings.lease());
+    let library = config::library_config(format!("group {group}"), &settings, silence.is_none())
+        .map_err(|reason| StartError::Settings { group, reason })?;
+    let applied_log = log.clone();
+    let (machine, progress, receiver) =
+        Machine::new(machine, Box::new(move |upto| applied_log.applied(upto)))
+            .map_err(|error| storage_error(error.to_string()))?;
+    let applied = *progress.applied.borrow();
+    storage::drop_replaced(&log, applied)
+        .await
+        .map_err(|error| storage_error(error.to_string()))?;
+    let (told, promises) = (Told::default(), Promises::default());
+    let (transfers, grants) = (Transfers::default(), Grants::new(network.lease_waits()));
+    let links = Links {
+        group,
+        me,
+        settings: settings.clone(),
+        network: network.clone(),
+        told: told.clone(),
+        promises: promises.clone(),
+        transfers: transfers.clone(),
+    };
+    let raft = Raft::new(me.0, library, links, Storage::new(log), machine)
+        .await
+        .map_err(|error| storage_error(error.to_string()))?;
+    let (answers, queue) = mpsc::unbounded_channel();
+    let (reader, status) = status::follow(&raft, progress.clone(), promises);
+    let ticks = raft.clone();
+    let parking = Arc::new(Parking::new(move |runs| ticks.runtime_config().tick(runs)));
+    let freshness = Arc::new(Freshness::new(reader.clone(), settings.lease()));
+    let gate = Gate::new(settings.clone(), parking.clone(), grants.clone(), silence);
+    let inward = (receiver, freshness.clone());
+    let door = Door::new(group, me, raft.clone(), inward, runtime.clone(), gate);
+    if let Some(silence) = silence {
+        let raft = raft.clone();
+        runtime.spawn(async move {
+            tokio::time::sleep(silence).await;
+            raft.runtime_config().elect(true);
+        });
+    }
+    let inner = Inner {
+        group,
+        me,
+        settings,
+        raft,
+        door,
+        progress,
+        answers,
+        reader,
+        status,
+        handed_over: AtomicU64::new(0),
+        grants,
+        told,
+        transfers,
+        parking,
+        freshness,
+        network,
+        runtime,
+    };
+    Ok((RaftGroup { inner: Arc::new(inner) }, Completions { queue }))
+}

@@ -1,0 +1,130 @@
+//! When voters last promised this leader to elect nobody else, for reads that it answers alone.
+//!
+//! Whoever answers a leader's message has promised so when that came, for [`PROMISE`] at least. The library knows
+//! such moments, too, but reads cannot go by them:
+//! * It takes an answer to entries for one to all that it wanted sent behind them since, though that may be lost, on
+//!   its way, or held back ([`super::news`]).
+//! * It counts on as long a promise as this process itself would give. Others may have other settings.
+//! * Its clock stands while the machine sleeps.
+
+use flotilla_topology::election::Timing;
+use parking_lot::RwLock;
+use rustix::time::{ClockId, clock_gettime};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The shortest promise that any voter gives, whatever its settings are. To make it longer is to wait until no process
+/// is left that gives the shorter one.
+pub(crate) const PROMISE: Duration = Duration::from_millis(Timing::NEAR.election_max_ms);
+
+/// Time since the machine was started, with that in which it slept.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Moment(Duration);
+
+impl Moment {
+    pub fn now() -> Moment {
+        // It is never before 0.
+        Moment(clock_gettime(ClockId::Boottime).try_into().unwrap_or_default())
+    }
+
+    /// So long before; the start of the machine if that was later.
+    pub(crate) fn before(self, by: Duration) -> Moment {
+        Moment(self.0.saturating_sub(by))
+    }
+
+    pub fn after(self, by: Duration) -> Moment {
+        Moment(self.0.saturating_add(by))
+    }
+
+    /// Zero if `earlier` is not.
+    pub(crate) fn since(self, earlier: Moment) -> Duration {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+/// Of each member: the term and the moment at which the newest message left that it has answered itself.
+#[derive(Clone, Default)]
+pub(crate) struct Promises(Arc<RwLock<BTreeMap<u64, (u64, Moment)>>>);
+
+/// A message of a leader to a member that is not answered yet.
+pub(crate) struct Asked {
+    of: Promises,
+    member: u64,
+    left: (u64, Moment),
+}
+
+impl Promises {
+    /// A message of this term's leader is about to leave.
+    pub(crate) fn ask(&self, member: u64, term: u64) -> Asked {
+        Asked { of: self.clone(), member, left: (term, Moment::now()) }
+    }
+
+    /// Whether a majority of each of these sets of voters has answered the leader of `term`, which is `me`, what left
+    /// after `since`.
+    pub(crate) fn hold(&self, voters: &[BTreeSet<u64>], me: u64, term: u64, since: Moment) -> bool {
+        let answered = self.0.read();
+        let promised = |voter: &&u64| {
+            **voter == me
+                || answered.get(voter).is_some_and(|(of, left)| *of == term && *left > since)
+        };
+        voters.iter().all(|set| set.iter().filter(promised).count() * 2 > set.len())
+    }
+}
+
+impl Asked {
+    /// The member has answered, and knows of no newer leader.
+    pub(crate) fn promised(self) {
+        let mut answered = self.of.0.write();
+        let newest = answered.entry(self.member).or_insert(self.left);
+        *newest = self.left.max(*newest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sets<const N: usize>(sets: [&[u64]; N]) -> [BTreeSet<u64>; N] {
+        sets.map(|set| set.iter().copied().collect())
+    }
+
+    #[test]
+    fn a_majority_of_each_set_must_have_answered_in_this_term() {
+        let (promises, start) = (Promises::default(), Moment::now());
+        let hold = |voters: &[BTreeSet<u64>], term| promises.hold(voters, 1, term, start);
+        assert!(hold(&sets([&[1]]), 7), "it votes alone");
+        let three = sets([&[1, 2, 3]]);
+        assert!(!hold(&three, 7));
+        let (early, late) = (promises.ask(2, 7), promises.ask(2, 7));
+        assert!(!hold(&three, 7), "it may be lost");
+        late.promised();
+        let at = promises.0.read()[&2];
+        early.promised();
+        assert_eq!(promises.0.read()[&2], at, "an older one says less");
+        assert!(hold(&three, 7));
+        assert!(!hold(&three, 8), "it was promised to a former leader");
+        assert!(!hold(&sets([&[1, 2, 3, 4]]), 7));
+        assert!(!hold(&sets([&[1, 2, 3], &[1, 4, 5]]), 7));
+        assert!(!hold(&sets([&[2, 3]]), 7), "it does not vote itself");
+        assert!(!promises.hold(&three, 1, 7, Moment::now()), "that was before");
+        promises.ask(2, 8).promised();
+        promises.ask(3, 7).promised();
+        assert!(hold(&three, 8) && hold(&three, 7));
+    }
+
+    #[test]
+    fn nobody_promises_less_whatever_its_settings_are() {
+        for rtt_ms in [0.0, 9.9, 10.1, 25.0, 60.0, 2000.0] {
+            assert!(crate::types::Settings::for_rtt(rtt_ms).lease() >= PROMISE, "{rtt_ms}");
+        }
+    }
+
+    #[test]
+    fn time_goes_on() {
+        let start = Moment::now();
+        std::thread::sleep(Duration::from_millis(2));
+        assert!(Moment::now().before(Duration::from_millis(1)) > start);
+        assert!(start.before(Duration::MAX) < start);
+    }
+}

@@ -1,0 +1,284 @@
+//! The receiving side: messages of other members, in the order in which they arrived.
+//!
+//! Appends of a stream are fed into the library in order, without waiting for one to be answered
+//! before the next. There is one stream, as there is one leader: a new one replaces it, unless it is of
+//! a former leader. Of that one's stream the library answers the first message, and so tells of the newer
+//! leader: one that has handed over sends no heartbeats by which it could hear. A message out of its place is
+//! refused, which makes the sender open a new stream. Everything else stands alone.
+
+pub(crate) mod recv_snapshot;
+
+use crate::adapter::Machine;
+use crate::config::C;
+use crate::convert;
+use crate::follower_lease::Grants;
+use crate::machine::SnapshotReceiver;
+use crate::parking::{Ballot, Parking};
+use crate::server::recv_snapshot::Part;
+use crate::staleness::Freshness;
+use crate::types::Settings;
+use crate::wire::{self, Address, Append, SnapshotPart};
+use bytes::Bytes;
+use flotilla_base::codec::Decoder;
+use flotilla_net::transport::{ReplyTo, RpcRefused, kinds};
+use flotilla_topology::ids::{GroupId, ReplicaId};
+use futures::StreamExt;
+use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+
+/// Appends of one stream that wait to be taken by the library: a sender's whole window.
+const APPENDS_WAITING_MAX: usize = 128;
+
+type Raft = openraft::Raft<C, Machine>;
+
+/// Code of every refusal by Raft: the sender does the same whatever the reason.
+const REFUSED: u16 = RpcRefused::FIRST_FREE;
+
+pub(crate) fn refused(reason: impl ToString) -> RpcRefused {
+    RpcRefused::new(REFUSED, reason.to_string())
+}
+
+/// Takes the messages of one group.
+pub(crate) struct Door {
+    group: GroupId,
+    me: ReplicaId,
+    raft: Raft,
+    runtime: Handle,
+    stream: Mutex<Option<AppendStream>>,
+    snapshots: mpsc::Sender<Part>,
+    freshness: Arc<Freshness>,
+    gate: Gate,
+}
+
+/// What stands before the library where votes are asked for.
+pub(crate) struct Gate {
+    settings: Settings,
+    parking: Arc<Parking>,
+    grants: Grants,
+    /// Until then it gives no votes.
+    silent_until: Instant,
+}
+
+impl Gate {
+    /// Gives no votes for `silence`, none against a leader whose group is parked, and none during its read leases.
+    pub(crate) fn new(
+        settings: Settings,
+        parking: Arc<Parking>,
+        grants: Grants,
+        silence: Option<Duration>,
+    ) -> Gate {
+        Gate {
+            settings,
+            parking,
+            grants,
+            silent_until: Instant::now() + silence.unwrap_or_default(),
+        }
+    }
+}
+
+struct AppendStream {
+    /// Its leader's.
+    term: u64,
+    id: u64,
+    next: u64,
+    queue: mpsc::Sender<(AppendEntriesRequest<C>, ReplyTo)>,
+}
+
+impl Door {
+    pub(crate) fn new(
+        group: GroupId,
+        me: ReplicaId,
+        raft: Raft,
+        (receiver, freshness): (Arc<dyn SnapshotReceiver>, Arc<Freshness>),
+        runtime: Handle,
+        gate: Gate,
+    ) -> Door {
+        let (snapshots, parts) = mpsc::channel(recv_snapshot::PARTS_WAITING_MAX);
+        runtime.spawn(recv_snapshot::run(raft.clone(), receiver, parts));
+        Door { group, me, raft, runtime, stream: Mutex::default(), snapshots, freshness, gate }
+    }
+
+    /// Takes one message. Never blocks.
+    pub(crate) fn handle(&self, kind: u16, payload: &Bytes, reply: ReplyTo) {
+        let mut input = Decoder::shared(payload);
+        let address = match Address::take(&mut input) {
+            Ok(address) => address,
+            Err(error) => return reply.send(Err(refused(error))),
+        };
+        if (address.group, address.to) != (self.group, self.me) {
+            return reply.send(Err(refused(format!(
+                "this is replica {} of group {}, the message is for replica {} of group {}",
+                self.me, self.group, address.to, address.group
+            ))));
+        }
+        if let Err((reply, error)) = self.dispatch(kind, address, input, reply) {
+            reply.send(Err(refused(error)));
+        }
+    }
+
+    fn dispatch(
+        &self,
+        kind: u16,
+        address: Address,
+        input: Decoder<'_>,
+        reply: ReplyTo,
+    ) -> Result<(), (ReplyTo, String)> {
+        macro_rules! take {
+            ($decoded:expr) => {
+                match $decoded {
+                    Ok(message) => message,
+                    Err(error) => return Err((reply, error.to_string())),
+                }
+            };
+        }
+        let raft = self.raft.clone();
+        if !matches!(kind, kinds::RAFT_VOTE | kinds::RAFT_PRE_VOTE) {
+            self.gate.parking.hear();
+        }
+        match kind {
+            kinds::RAFT_APPEND => {
+                let append = take!(Append::take(input));
+                return self.append(append, reply);
+            }
+            kinds::RAFT_VOTE | kinds::RAFT_PRE_VOTE => {
+                let request = take!(wire::take_vote_request(input));
+                if let Some(reason) = self.refusal(address.from, request.leadership_transfer) {
+                    return Err((reply, reason.to_owned()));
+                }
+                let grants = self.gate.grants.clone();
+                self.runtime.spawn(async move {
+                    let response = match kind {
+                        kinds::RAFT_VOTE => {
+                            let _hold = grants.hold().await;
+                            raft.vote(request).await
+                        }
+                        _ => raft.pre_vote(request).await,
+                    };
+                    reply.send(response.map(|r| wire::encode_vote_answer(&r)).map_err(refused));
+                });
+            }
+            kinds::TRANSFER_LEADER => {
+                let request = take!(wire::take_transfer(input));
+                self.runtime.spawn(async move {
+                    let response = raft.handle_transfer_leader(request).await;
+                    reply.send(response.map(|r| wire::encode_transfer_answer(&r)).map_err(refused));
+                });
+            }
+            kinds::SNAPSHOT_BEGIN | kinds::SNAPSHOT_CHUNK | kinds::SNAPSHOT_END => {
+                let part = take!(SnapshotPart::take(kind, input));
+                return self.snapshots.try_send((part, reply)).map_err(|error| {
+                    let (_, reply) = error.into_inner();
+                    (reply, "too many parts of snapshots wait".to_owned())
+                });
+            }
+            _ => return Err((reply, format!("message kind {kind} is not one of Raft's"))),
+        }
+        Ok(())
+    }
+
+    /// Why a vote is refused before the library hears of it. Refusing one is always safe.
+    fn refusal(&self, from: ReplicaId, transfer: bool) -> Option<&'static str> {
+        let Gate { settings, parking, silent_until, .. } = &self.gate;
+        if transfer {
+            parking.hear();
+            return None;
+        }
+        let now = Instant::now();
+        if now < *silent_until {
+            return Some("no votes yet: a lease of a former life may hold");
+        }
+        match parking.vote(from, settings, now) {
+            Ballot::Pass => None,
+            Ballot::Refuse => Some("the group is parked and its leader is there"),
+            Ballot::Lead => {
+                let raft = self.raft.clone();
+                self.runtime.spawn(async move { raft.trigger().heartbeat().await });
+                Some("the group is parked and this replica leads it")
+            }
+        }
+    }
+
+    fn append(&self, append: Append, reply: ReplyTo) -> Result<(), (ReplyTo, String)> {
+        let Append { stream, seq, request } = append;
+        let term = request.vote.leader_id.term;
+        if stream == 0 {
+            self.freshness.hear(term, convert::log_id(request.leader_commit.as_ref()).index);
+            self.append_alone(request, reply);
+            return Ok(());
+        }
+        let mut slot = self.stream.lock();
+        if seq == 0 {
+            if slot.as_ref().is_some_and(|open| open.term > term) {
+                self.append_alone(request, reply);
+                return Ok(());
+            }
+            *slot = Some(self.open_stream(term, stream));
+        }
+        let Some(open) = slot.as_mut().filter(|open| open.id == stream) else {
+            return Err((reply, "this append stream has ended".to_owned()));
+        };
+        if open.next != seq {
+            let error = format!("append {seq} of its stream, expected {}", open.next);
+            *slot = None;
+            return Err((reply, error));
+        }
+        open.next += 1;
+        open.queue.try_send((request, reply)).map_err(|error| {
+            *slot = None;
+            let (_, reply) = error.into_inner();
+            (reply, "this append stream has ended".to_owned())
+        })
+    }
+
+    /// Has the library answer an append that is of no stream here.
+    fn append_alone(&self, request: AppendEntriesRequest<C>, reply: ReplyTo) {
+        let raft = self.raft.clone();
+        self.runtime.spawn(async move {
+            let last = request.entries.last().map(|e| e.log_id).or(request.prev_log_id);
+            let prev = request.prev_log_id;
+            let response = raft.append_entries(request).await;
+            reply.send(match response {
+                Ok(response) => {
+                    let result = response.into_stream_result(prev, last);
+                    Ok(wire::encode_append_answer(&result))
+                }
+                Err(error) => Err(refused(error)),
+            });
+        });
+    }
+
+    fn open_stream(&self, term: u64, id: u64) -> AppendStream {
+        let (queue, waiting) = mpsc::channel(APPENDS_WAITING_MAX);
+        self.runtime.spawn(run_stream(self.raft.clone(), waiting));
+        AppendStream { term, id, next: 0, queue }
+    }
+}
+
+/// Feeds a stream into the library and gives its answers, in order. Ends with the first refusal;
+/// who still waits then hears that there is no answer, and the library gets no more.
+async fn run_stream(raft: Raft, waiting: mpsc::Receiver<(AppendEntriesRequest<C>, ReplyTo)>) {
+    let replies: Arc<Mutex<VecDeque<ReplyTo>>> = Arc::default();
+    let taken = replies.clone();
+    let input = futures::stream::unfold((waiting, taken), |(mut waiting, taken)| async move {
+        let (request, reply) = waiting.recv().await?;
+        taken.lock().push_back(reply);
+        Some((request, (waiting, taken)))
+    });
+    // The library waits for more as long as the sender may send it, whatever it has answered.
+    let (_running, ended) = oneshot::channel::<Infallible>();
+    let input = input.take_until(ended);
+    let mut answers = std::pin::pin!(raft.stream_append(input));
+    while let Some(answer) = answers.next().await {
+        let Some(reply) = replies.lock().pop_front() else { return };
+        match answer {
+            Ok(result) => reply.send(Ok(wire::encode_append_answer(&result))),
+            Err(fatal) => reply.send(Err(refused(fatal))),
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! How old a follower's applied state is, for reads that allow for some age.
+//!
+//! A leader's heartbeat tells what is committed. Once that is applied here, the state is no older than the heartbeat;
+//! entries may have waited long on a full link, and prove nothing. A leader that has lost its majority does not know what
+//! others commit. It notices within a lease, and says nothing of what is committed any more
+//! ([`super::news::Told::is_alone`]): so long may every state be older than it looks.
+
+use crate::status::Reader;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// See the module.
+pub(crate) struct Freshness {
+    reader: Arc<Reader>,
+    /// A leader's lease.
+    lease: Duration,
+    heard: Mutex<Heard>,
+}
+
+#[derive(Default)]
+struct Heard {
+    /// The state is no older than this.
+    as_of: Option<Instant>,
+    /// The most that was said to be committed. Who says less is late.
+    most: u64,
+    /// What was committed at a later moment and was not applied then.
+    next: Option<(u64, Instant)>,
+}
+
+impl Heard {
+    /// The leader says that `committed` is; 0 if it does not say.
+    fn hear(&mut self, committed: u64, applied: u64, now: Instant) {
+        if committed == 0 || committed < self.most {
+            return;
+        }
+        self.most = committed;
+        self.reach(applied);
+        if applied >= committed {
+            self.as_of = Some(now);
+        } else if self.next.is_none() {
+            self.next = Some((committed, now));
+        }
+    }
+
+    fn reach(&mut self, applied: u64) {
+        if let Some((_, at)) = self.next.take_if(|(committed, _)| applied >= *committed) {
+            self.as_of = Some(at);
+        }
+    }
+
+    fn age(&mut self, applied: u64, now: Instant) -> Option<Duration> {
+        self.reach(applied);
+        self.as_of.map(|at| now.saturating_duration_since(at))
+    }
+}
+
+impl Freshness {
+    /// Of a replica that has heard nothing yet.
+    pub(crate) fn new(reader: Arc<Reader>, lease: Duration) -> Freshness {
+        Freshness { reader, lease, heard: Mutex::default() }
+    }
+
+    /// The leader of that term says now that everything up to this index is committed.
+    pub(crate) fn hear(&self, term: u64, committed: u64) {
+        if term >= self.reader.term() {
+            self.heard.lock().hear(committed, self.reader.applied(), Instant::now());
+        }
+    }
+
+    /// How old the applied state is at most; none if no leader was heard since the start.
+    pub(crate) fn age(&self) -> Option<Duration> {
+        let age = self.heard.lock().age(self.reader.applied(), Instant::now())?;
+        Some(age + self.lease)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_is_as_old_as_the_last_message_of_which_all_is_applied() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut heard = Heard::default();
+        heard.hear(0, 0, at(0));
+        assert_eq!(heard.age(7, at(0)), None);
+        heard.hear(7, 7, at(1));
+        assert_eq!(heard.age(7, at(3)), Some(Duration::from_secs(2)));
+        // It falls behind: what it hears meanwhile makes it no younger.
+        for second in 4..10 {
+            heard.hear(7 + second, 8, at(second));
+        }
+        assert_eq!(heard.age(10, at(10)), Some(Duration::from_secs(9)));
+        assert_eq!(heard.age(11, at(10)), Some(Duration::from_secs(6)));
+        heard.hear(30, 16, at(11));
+        assert_eq!(heard.age(30, at(11)), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn what_comes_late_proves_nothing() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut heard = Heard::default();
+        heard.hear(9, 9, at(0));
+        heard.hear(12, 9, at(1));
+        heard.hear(10, 10, at(8));
+        assert_eq!(heard.age(10, at(8)), Some(Duration::from_secs(8)));
+        assert_eq!(heard.age(12, at(8)), Some(Duration::from_secs(7)));
+        heard.hear(11, 12, at(8));
+        assert_eq!(heard.age(12, at(8)), Some(Duration::from_secs(7)));
+    }
+}

@@ -1,0 +1,251 @@
+//! Turns the library's metrics into [`RaftStatus`].
+
+use crate::adapter::{Machine, Progress};
+use crate::config::{C, StoredMembership};
+use crate::convert;
+use crate::leader_lease::{Moment, Promises};
+use crate::parking::Rest;
+use crate::types::{Membership, RaftRole, RaftStatus};
+use flotilla_topology::ids::{LogId, ReplicaId};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{Instant as _, RaftMetrics, ServerState, TokioInstant};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+use tokio::sync::watch;
+
+/// What a replica is and knows, read from the library's metrics when somebody asks: they change several
+/// times with each entry.
+pub(crate) struct Reader {
+    metrics: WatchReceiverOf<C, RaftMetrics<C>>,
+    progress: Arc<Progress>,
+    promises: Promises,
+    epoch: Epoch,
+    members: Mutex<Members>,
+}
+
+impl Reader {
+    /// All of it, now.
+    pub(crate) fn status(&self) -> RaftStatus {
+        let metrics = self.metrics.borrow_watched();
+        status(&metrics, &self.progress, self.epoch, &mut self.members.lock())
+    }
+
+    /// The term in which it leads, if a majority has answered what left after `since`. One that votes alone
+    /// needs no answer: each turn of the library's core, and so each change of who votes, ends with these metrics.
+    pub(crate) fn leads_since(&self, since: Moment) -> Option<u64> {
+        let metrics = self.metrics.borrow_watched();
+        let term = metrics.current_term;
+        let voters = metrics.membership_config.get_joint_config();
+        let leads = role(&metrics) == RaftRole::Leader
+            && self.promises.hold(voters, metrics.id, term, since);
+        leads.then_some(term)
+    }
+
+    /// Whether it has applied the first entry of that term.
+    pub(crate) fn has_begun(&self, term: u64) -> bool {
+        self.progress.blank_term.load(Ordering::Acquire) == term
+    }
+
+    /// The term that it knows.
+    pub(crate) fn term(&self) -> u64 {
+        self.metrics.borrow_watched().current_term
+    }
+
+    /// Index of the last entry of its log.
+    pub(crate) fn last_index(&self) -> u64 {
+        last_index(&self.metrics.borrow_watched())
+    }
+
+    /// Index of the last entry that it has applied.
+    pub(crate) fn applied(&self) -> u64 {
+        self.progress.applied.borrow().index
+    }
+
+    /// The log has been purged up to here.
+    pub(crate) fn purged(&self) -> LogId {
+        convert::log_id(self.metrics.borrow_watched().purged.as_ref())
+    }
+
+    /// What it is.
+    pub(crate) fn role(&self) -> RaftRole {
+        role(&self.metrics.borrow_watched())
+    }
+
+    /// How a leader stands if its group may be parked, and who its members are: nothing is under way, all
+    /// members vote, and a majority has everything. A voter that lacks something and can be reached does not
+    /// agree to be parked; a learner is asked by nobody, so a group with one is never parked.
+    pub(crate) fn rest(&self, me: ReplicaId) -> Option<(Rest, Arc<Membership>)> {
+        let metrics = self.metrics.borrow_watched();
+        let term = metrics.current_term;
+        let leads = role(&metrics) == RaftRole::Leader;
+        if !leads || !self.has_begun(term) {
+            return None;
+        }
+        let index = convert::log_id(metrics.last_applied.as_ref()).index;
+        if known_log(&metrics) != (index, index) {
+            return None;
+        }
+        let members = self.members.lock().of(&metrics.membership_config);
+        let [voters] = &members.configs[..] else { return None };
+        if !voters.contains(&me) || voters.len() != members.members.len() {
+            return None;
+        }
+        let at = |voter: &ReplicaId| metrics.replication.as_ref()?.get(&voter.0);
+        let has_all = |voter: &&ReplicaId| {
+            let at = at(voter).map(|at| convert::log_id(at.as_ref()).index);
+            **voter == me || at == Some(index)
+        };
+        let most = voters.iter().filter(has_all).count() * 2 > voters.len();
+        most.then(|| (Rest { term, index }, members.clone()))
+    }
+
+    /// Whether this replica follows `leader` and has all that it has.
+    pub(crate) fn agrees(&self, leader: ReplicaId, rest: Rest) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        role(&metrics) == RaftRole::Follower
+            && metrics.current_term == rest.term
+            && metrics.current_leader == Some(leader.0)
+            && known_log(&metrics) == (rest.index, rest.index)
+    }
+}
+
+/// A reader, and what tells who follows a replica of its role, term, leader and members, and that it is ready, as
+/// they change, until the group stops. That is what the library calls metrics of the server, and the first
+/// entry of a term; of all others there are several for each entry, which would wake this task each time.
+pub(crate) fn follow(
+    raft: &openraft::Raft<C, Machine>,
+    progress: Arc<Progress>,
+    promises: Promises,
+) -> (Arc<Reader>, watch::Receiver<RaftStatus>) {
+    let (metrics, mut server) = (raft.metrics(), raft.server_metrics());
+    let epoch = Epoch { theirs: TokioInstant::now(), ours: Instant::now() };
+    let (all, members) = (metrics.clone(), Mutex::default());
+    let reader = Arc::new(Reader { metrics: all, progress, promises, epoch, members });
+    let (tell, told) = watch::channel(reader.status());
+    reader.progress.note_role(reader.role());
+    let follower = reader.clone();
+    tokio::spawn(async move {
+        let mut metrics = metrics;
+        loop {
+            let open = tokio::select! {
+                changed = server.changed() => changed.is_ok(),
+                () = follower.progress.began.notified() => true,
+            };
+            let open = open && catch_up(&mut metrics, &mut server).await;
+            let now = follower.status();
+            let role = if open { now.role } else { RaftRole::Stopped };
+            follower.progress.note_role(role);
+            tell.send_replace(RaftStatus { role, ..now });
+            if role == RaftRole::Stopped || tell.is_closed() {
+                return;
+            }
+        }
+    });
+    (reader, told)
+}
+
+/// Waits until all metrics, which the library sets a moment later, say what those of the server say. False: it
+/// has stopped.
+async fn catch_up(
+    metrics: &mut WatchReceiverOf<C, RaftMetrics<C>>,
+    server: &mut WatchReceiverOf<C, RaftServerMetrics<C>>,
+) -> bool {
+    loop {
+        // References are let go before anything waits: held they stop the library.
+        let agree = {
+            let (all, server) = (metrics.borrow_and_update(), server.borrow_and_update());
+            (all.vote, all.state, all.current_leader)
+                == (server.vote, server.state, server.current_leader)
+                && Arc::ptr_eq(&all.membership_config, &server.membership_config)
+        };
+        if agree {
+            return true;
+        }
+        if metrics.changed().await.is_err() {
+            return false;
+        }
+    }
+}
+
+/// One moment on both clocks: the library hides the time in its own type.
+#[derive(Clone, Copy)]
+struct Epoch {
+    theirs: TokioInstant,
+    ours: Instant,
+}
+
+impl Epoch {
+    fn ours(&self, theirs: TokioInstant) -> Option<Instant> {
+        (theirs >= self.theirs).then(|| self.ours + (theirs - self.theirs))
+    }
+}
+
+/// The members as the library last had them, and as ours: they change far less often than all else.
+#[derive(Default)]
+struct Members(Option<(Arc<StoredMembership>, Arc<Membership>)>);
+
+impl Members {
+    fn of(&mut self, theirs: &Arc<StoredMembership>) -> Arc<Membership> {
+        match &self.0 {
+            Some((known, ours)) if Arc::ptr_eq(known, theirs) => ours.clone(),
+            _ => {
+                let ours = Arc::new(convert::membership(theirs));
+                self.0 = Some((theirs.clone(), ours.clone()));
+                ours
+            }
+        }
+    }
+}
+
+/// The last index of the log, and of what is known to be committed.
+fn known_log(metrics: &RaftMetrics<C>) -> (u64, u64) {
+    let committed = convert::log_id(metrics.local_committed.as_ref()).index;
+    (last_index(metrics), committed)
+}
+
+fn last_index(metrics: &RaftMetrics<C>) -> u64 {
+    metrics.last_log_index.map_or(0, |index| index + 1)
+}
+
+fn role(metrics: &RaftMetrics<C>) -> RaftRole {
+    match (&metrics.running_state, metrics.state) {
+        (Err(_), _) | (_, ServerState::Shutdown) => RaftRole::Stopped,
+        (_, ServerState::Leader) => RaftRole::Leader,
+        (_, ServerState::Follower) => RaftRole::Follower,
+        (_, ServerState::Candidate) => RaftRole::Candidate,
+        (_, ServerState::Learner) => RaftRole::Learner,
+    }
+}
+
+fn status(
+    metrics: &RaftMetrics<C>,
+    progress: &Progress,
+    epoch: Epoch,
+    members: &mut Members,
+) -> RaftStatus {
+    let membership = members.of(&metrics.membership_config);
+    let role = role(metrics);
+    let leader = metrics.current_leader.map(ReplicaId);
+    let leader = leader.and_then(|id| Some((id, membership.members.get(&id)?.clone())));
+    let blank_term = progress.blank_term.load(Ordering::Acquire);
+    let replication = metrics.replication.iter().flatten();
+    RaftStatus {
+        role,
+        term: metrics.current_term,
+        leader,
+        last_index: last_index(metrics),
+        committed: convert::log_id(metrics.local_committed.as_ref()),
+        applied: convert::log_id(metrics.last_applied.as_ref()),
+        own_blank_applied: role == RaftRole::Leader && blank_term == metrics.current_term,
+        replication: replication
+            .map(|(id, at)| (ReplicaId(*id), convert::log_id(at.as_ref())))
+            .collect(),
+        last_quorum_ack: metrics.last_quorum_acked.and_then(|at| epoch.ours(at.into_inner())),
+        membership,
+        purged: convert::log_id(metrics.purged.as_ref()),
+    }
+}

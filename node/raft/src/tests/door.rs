@@ -1,0 +1,87 @@
+//! What a replica makes of messages that no good leader sends, or sends no more.
+
+use super::harness::{Cluster, GROUP, id, until};
+use crate::config::Vote;
+use crate::wire::{self, Address, Append};
+use bytes::Bytes;
+use flotilla_net::transport::{ReplyTo, RpcRefused, kinds};
+use flotilla_topology::ids::ReplicaId;
+use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// How long an answer may take on a busy machine.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+type Told = oneshot::Receiver<Result<Bytes, RpcRefused>>;
+
+/// A replica that hears nobody, and the term that it knows.
+async fn alone() -> (Cluster, ReplicaId, u64) {
+    let cluster = Cluster::of_three().await;
+    let leader = cluster.leader().await;
+    let alone = cluster.follower_with_all(leader).await;
+    let others: Vec<_> = [1, 2, 3].map(id).into_iter().filter(|node| *node != alone).collect();
+    cluster.net.isolate(alone, &others);
+    let term = cluster.status(alone).term;
+    (cluster, alone, term)
+}
+
+/// An append without entries, by the leader of that term; stream 0: a heartbeat.
+fn send(
+    cluster: &Cluster,
+    to: ReplicaId,
+    (from, term): (ReplicaId, u64),
+    (stream, seq): (u64, u64),
+) -> Told {
+    let vote = Vote::new_committed(term, from.0);
+    let request =
+        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    let address = Address { group: GROUP, to, from };
+    let (reply, told) = ReplyTo::local();
+    let payload = Append { stream, seq, request }.encode(&address);
+    cluster.raft(to).handle(kinds::RAFT_APPEND, &payload, reply);
+    told
+}
+
+async fn hear(told: Told) -> Result<Bytes, RpcRefused> {
+    tokio::time::timeout(PATIENCE, told).await.expect("it is answered or dropped").unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_number_of_leaders_may_follow_each_other() {
+    let (cluster, alone, term) = alone().await;
+    for n in 1..=40 {
+        let leader = (id(100 + n), term + n);
+        for seq in 0..3 {
+            hear(send(&cluster, alone, leader, (n, seq))).await.unwrap();
+        }
+    }
+    until("it follows the last one", || cluster.status(alone).term == term + 40).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_leader_hears_of_the_newer_one_by_its_stream() {
+    let (cluster, alone, term) = alone().await;
+    let (former, newer) = ((id(8), term + 1), (id(9), term + 2));
+    hear(send(&cluster, alone, newer, (1, 0))).await.unwrap();
+    for stream in 2..5 {
+        let told = hear(send(&cluster, alone, former, (stream, 0))).await.unwrap();
+        let answer = wire::decode_append_answer(&told).unwrap();
+        let Err(StreamAppendError::HigherVote(vote)) = answer else { panic!("{answer:?}") };
+        assert_eq!(vote, Vote::new_committed(newer.1, newer.0.0));
+        assert!(hear(send(&cluster, alone, former, (stream, 1))).await.is_err());
+    }
+    hear(send(&cluster, alone, newer, (1, 1))).await.expect("the newer one's stream goes on");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_waits_behind_a_refusal_is_told() {
+    let (cluster, alone, term) = alone().await;
+    hear(send(&cluster, alone, (id(9), term + 1), (0, 0))).await.unwrap();
+    for stream in 1..200 {
+        let burst = [0, 1, 2, 3].map(|seq| send(&cluster, alone, (id(8), term), (stream, seq)));
+        for told in burst {
+            let _ = hear(told).await; // the first one hears of the newer leader
+        }
+    }
+}

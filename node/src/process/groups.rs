@@ -1,0 +1,405 @@
+//! Makes what the map says of this node's groups so: starts those that it gives us, gives newborn
+//! groups their first members, lets leaders add and remove members and hand leadership to whom the
+//! map prefers, and drops groups that are gone.
+//!
+//! Everything is done again and again from the newest map, so any step may fail and repeat.
+
+mod dropped;
+mod join;
+mod members;
+
+#[cfg(test)]
+mod tests;
+
+use crate::config::Config;
+use crate::router::Places;
+use flotilla_engine::rocks::Engine;
+use flotilla_group::context::GroupContext;
+use flotilla_group::messages::exec::encode_barriers_request;
+use flotilla_group::replica::transfer::decode_applied;
+use flotilla_group::replica::{Group, Machine};
+use flotilla_net::http::Health;
+use flotilla_net::transport::{Class, kinds};
+use flotilla_raft::log::LogStore;
+use flotilla_raft::{ChangeError, Member, Membership, RaftGroup, RaftGroups, Settings, Start};
+use flotilla_topology::api::{ClusterMap, GroupInfo, ReplicaInfo, ReplicaStatus};
+use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Origin, ReplicaId, Role};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+
+pub use join::join;
+
+/// How often the map is compared with what is here, besides when it changes.
+const KEEP_INTERVAL: Duration = Duration::from_millis(250);
+/// While the map stays the same, parked groups are looked at one time in so many: there may be thousands.
+const PARKED_ROUNDS: u32 = 8;
+/// A leadership that the map prefers elsewhere is handed over when it is so old, and at most this often
+/// per group.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
+/// Stamps of other clusters that run further ahead of our clock are parked.
+const MAX_SKEW_MS: u64 = 500;
+/// Exit code of a node one of whose groups stopped itself.
+const EXIT_GROUP_STOPPED: i32 = 1;
+/// Exit code when the cluster begins another life.
+const EXIT_OTHER_LIFE: i32 = 1;
+/// How long a replica may take to say how far it is, before its group's leadership goes to it.
+const APPLIED_DEADLINE: Duration = Duration::from_millis(500);
+/// Who takes longer than this to apply what this replica has applied is not handed a leadership.
+const APPLY_LAG_MAX: Duration = Duration::from_millis(100);
+/// How long a stopping node tries to hand its leaderships over.
+const HAND_OVER_MAX: Duration = Duration::from_secs(2);
+
+/// Carries this node's groups.
+pub struct GroupKeeper {
+    /// The address book, with the map.
+    pub places: Arc<Places>,
+    /// Where rows are.
+    pub engine: Arc<Engine>,
+    /// Where logs are.
+    pub logs: Arc<LogStore>,
+    raft: RaftGroups,
+    raft_runtime: Handle,
+    settings: Settings,
+    transfers: parking_lot::Mutex<BTreeMap<GroupId, Instant>>,
+    /// What the stores hold was compared with the map of this epoch and next group.
+    swept: parking_lot::Mutex<Option<(Epoch, GroupId)>>,
+    /// Groups that belong here and could not be started when it was last tried.
+    not_started: parking_lot::Mutex<BTreeSet<GroupId>>,
+    /// The node stops in good order: groups that stop now were told to.
+    stopping: AtomicBool,
+}
+
+impl GroupKeeper {
+    /// Carries nothing yet.
+    pub fn new(
+        config: &Config,
+        places: Arc<Places>,
+        raft: RaftGroups,
+        engine: Arc<Engine>,
+        logs: Arc<LogStore>,
+        raft_runtime: Handle,
+    ) -> Arc<GroupKeeper> {
+        let settings = Settings {
+            park_after_ms: config.raft.park_after_ms,
+            snapshot_bytes_per_s: config.raft.snapshot_bytes_per_second,
+            ..Settings::for_rtt(config.raft.rtt_ms)
+        };
+        Arc::new(GroupKeeper {
+            places,
+            engine,
+            logs,
+            raft,
+            raft_runtime,
+            settings,
+            transfers: Default::default(),
+            swept: Default::default(),
+            not_started: Default::default(),
+            stopping: AtomicBool::new(false),
+        })
+    }
+
+    /// Compares the map with what is here until `stop`.
+    pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
+        let mut tick = tokio::time::interval(KEEP_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut last = Weak::new();
+        for round in (0..PARKED_ROUNDS).cycle() {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = tick.tick() => {}
+            }
+            let Some(map) = self.places.map() else { continue };
+            if round == 0 || last.as_ptr() != Arc::as_ptr(&map) {
+                last = Arc::downgrade(&map);
+                self.reconcile(&map).await;
+            } else {
+                self.reconcile_but(&map, |group| group.raft.is_parked()).await;
+            }
+        }
+    }
+
+    async fn reconcile(&self, map: &ClusterMap) {
+        self.mind_life(map);
+        self.reconcile_but(map, |_| false).await;
+        self.drop_gone(map).await;
+    }
+
+    /// Starts, ends and leads groups as the map says, but for those that run and `can_wait`.
+    async fn reconcile_but(&self, map: &ClusterMap, can_wait: fn(&Group) -> bool) {
+        let (mut led, mut not_started) = (Vec::new(), BTreeSet::new());
+        for info in &map.groups {
+            let running = self.places.group(info.id);
+            if running.as_deref().is_some_and(can_wait) {
+                continue;
+            }
+            let mut mine = info.replicas.iter().chain(&info.former);
+            let mine = mine.find(|replica| replica.node == self.places.node);
+            if let Some(group) = &running
+                && mine.is_none_or(|mine| mine.id > group.replica)
+            {
+                // It was replaced. What it has on the disk is dropped when it counts no more.
+                tracing::info!(group = %info.id, replica = %group.replica, "was replaced, and ends");
+                self.end_group(group).await;
+                continue;
+            }
+            match (mine, running) {
+                (Some(replica), None) => {
+                    if let Err(error) = self.start_group(map, info, replica).await {
+                        tracing::error!(group = %info.id, %error, "cannot start the group");
+                        not_started.insert(info.id);
+                    }
+                }
+                (Some(_), Some(group)) if group.is_stopped() => self.give_up(&group),
+                (Some(_), Some(group)) if group.leads() => led.push((info, group)),
+                // Who leads next waits anew before it hands over: the node that the map prefers may be
+                // the one that has just handed over to it, since it is about to stop.
+                _ => {
+                    self.transfers.lock().remove(&info.id);
+                }
+            }
+        }
+        *self.not_started.lock() = not_started;
+        // All at once: a group without a majority takes its time, and many may have lost it together.
+        let all: Vec<_> = led.iter().map(|(info, group)| self.lead(map, info, group)).collect();
+        futures::future::join_all(all).await;
+    }
+
+    async fn start_group(
+        &self,
+        map: &ClusterMap,
+        info: &GroupInfo,
+        replica: &ReplicaInfo,
+    ) -> anyhow::Result<()> {
+        let born_synced = map
+            .namespaces
+            .iter()
+            .find(|namespace| namespace.id == info.namespace)
+            .is_some_and(|namespace| namespace.born_synced());
+        let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
+        if self.engine.group(info.id)?.is_some_and(|meta| meta.replica < replica.id) {
+            // Numbers only rise: what is here was replaced, and its successor begins with nothing.
+            self.drop_stored(info.id).await?;
+        }
+        let (machine, applied) = Machine::open(&self.engine, info.id, replica.id, origin)?;
+        let start = Start {
+            group: info.id,
+            me: replica.id,
+            settings: self.settings.clone(),
+            network: self.places.clone(),
+            runtime: self.raft_runtime.clone(),
+        };
+        let log = self.logs.group(info.id)?;
+        let (raft, completions) = RaftGroup::start(start, log, Box::new(machine)).await?;
+        self.raft.insert(raft.clone());
+        let context = Arc::new(GroupContext {
+            group: info.id,
+            slots: info.slots,
+            born_synced,
+            origin,
+            max_skew_ms: MAX_SKEW_MS,
+        });
+        let (engine, clocks) = (self.engine.clone(), self.places.clone());
+        let (raft, workers) = ((raft, completions), &self.places.workers);
+        let group = Group::start(context, engine, replica.id, raft, applied, clocks, workers);
+        if group.is_unborn() && info.birth.iter().any(|born| born.id == replica.id) {
+            group.raft.initialize(&birth(info)).await?;
+        }
+        self.places.add_group(group);
+        tracing::info!(group = %info.id, replica = %replica.id, slots = %info.slots, "group started");
+        Ok(())
+    }
+
+    /// Groups carry the life of their cluster in everything they write, so a new life begins with new
+    /// processes; a supervisor starts them again.
+    fn mind_life(&self, map: &ClusterMap) {
+        let former = |group: &Arc<Group>| group.context.origin.incarnation < map.incarnation;
+        if self.places.groups().iter().any(former) && !self.stopping.load(Ordering::SeqCst) {
+            let life = map.incarnation;
+            tracing::error!(%life, "the cluster begins another life: the node ends, start it again");
+            std::process::exit(EXIT_OTHER_LIFE);
+        }
+    }
+
+    /// A group stops itself when it cannot write its log or apply an entry. Going on without it would
+    /// hide that; a supervisor that starts the process again makes it try again.
+    fn give_up(&self, group: &Group) {
+        if !self.stopping.load(Ordering::SeqCst) {
+            let id = group.context.group;
+            tracing::error!(group = %id, "the group has stopped itself (see above): the node ends");
+            std::process::exit(EXIT_GROUP_STOPPED);
+        }
+    }
+
+    async fn lead(&self, map: &ClusterMap, info: &GroupInfo, group: &Group) {
+        if let Err(error) = self.set_members(map, info, group).await {
+            tracing::debug!(group = %info.id, %error, "members not changed yet");
+        }
+        if info.preferred_leader == self.places.node {
+            return;
+        }
+        let preferred = info.replicas.iter().find(|replica| replica.node == info.preferred_leader);
+        let alive = map.nodes.iter().any(|node| node.name == info.preferred_leader && node.alive);
+        let votes = |id| group.raft.status().membership.is_voter(id);
+        let Some(preferred) = preferred.filter(|it| alive && votes(it.id)) else { return };
+        {
+            let mut transfers = self.transfers.lock();
+            let last = transfers.entry(info.id).or_insert_with(Instant::now);
+            // A group that was handed over and is still here takes no writes: said again at once.
+            let stuck = group.raft.has_handed_over(group.term());
+            if last.elapsed() < TRANSFER_INTERVAL && !stuck {
+                return;
+            }
+            *last = Instant::now();
+        }
+        if let Err(error) = self.hand_over_to(group, preferred.id, &preferred.node).await {
+            tracing::debug!(group = %info.id, %error, "leadership not handed over yet");
+        }
+    }
+
+    /// Hands a group's leadership to the replica `to` on `node`, if that applies what is committed within moments: it
+    /// serves nobody before it has applied all that it has.
+    async fn hand_over_to(
+        &self,
+        group: &Group,
+        to: ReplicaId,
+        node: &str,
+    ) -> Result<(), ChangeError> {
+        let (goal, start) = (group.applied().log_id.index, Instant::now());
+        group.raft.hasten(node, goal);
+        loop {
+            let applied = self.applied_by(group.context.group, node).await?;
+            if applied >= goal {
+                return group.hand_over(to, applied).await;
+            }
+            if start.elapsed() >= APPLY_LAG_MAX {
+                let line = format!("node {node} has applied {applied} of {goal} entries");
+                return Err(ChangeError::Refused(line));
+            }
+            tokio::time::sleep(APPLY_LAG_MAX / 10).await;
+        }
+    }
+
+    /// Up to which index a node has applied a group's entries.
+    async fn applied_by(&self, group: GroupId, node: &str) -> Result<u64, ChangeError> {
+        let silent = || ChangeError::Refused(format!("node {node} does not say how far it is"));
+        let client = self.places.client(Role::Node, node).ok_or_else(silent)?;
+        let payload = encode_barriers_request(&[group]);
+        let asked = client.call(Class::Forward, kinds::APPLIED, payload, APPLIED_DEADLINE);
+        let answer = asked.await.map_err(|_| silent())?;
+        let applied = decode_applied(&answer).ok().and_then(|applied| applied.first().copied());
+        applied.ok_or_else(silent)
+    }
+
+    /// What PD hears of the groups here.
+    pub fn statuses(&self) -> Vec<ReplicaStatus> {
+        let groups = self.places.groups();
+        let status = |group: &Arc<Group>| {
+            let leads = group.leads();
+            let outrun = if leads { self.outrun(group) } else { Vec::new() };
+            ReplicaStatus {
+                outrun,
+                voters: if leads { members::voters(&group.raft.status()) } else { Vec::new() },
+                group: group.context.group,
+                replica: group.replica,
+                term: group.term(),
+                leads,
+                applied: group.applied().log_id,
+            }
+        };
+        groups.iter().map(status).collect()
+    }
+
+    /// Peers that count, and lack more than the log has.
+    fn outrun(&self, group: &Group) -> Vec<ClusterId> {
+        let Some(map) = self.places.map().filter(|_| group.synced().is_on()) else {
+            return Vec::new();
+        };
+        let positions = group
+            .acknowledged(map.peers.iter().filter(|peer| peer.counts()))
+            .unwrap_or_else(|error| {
+                tracing::error!(group = %group.context.group, %error, "cannot read link floors");
+                Vec::new()
+            });
+        let start = group.raft.purged().index;
+        positions.into_iter().filter(|(_, at)| *at < start).map(|(peer, _)| peer).collect()
+    }
+
+    /// Healthy: a map is here, every group could be started, and none has stopped itself.
+    pub fn health(&self) -> Health {
+        let groups = self.places.groups();
+        let stopped: Vec<GroupId> =
+            groups.iter().filter(|group| group.is_stopped()).map(|g| g.context.group).collect();
+        let leaderless = groups.iter().filter(|group| group.leader().is_none()).count();
+        let map = self.places.map();
+        let not_started = self.not_started.lock().clone();
+        let ok = map.is_some() && stopped.is_empty() && not_started.is_empty();
+        let details = serde_json::json!({
+            "node": self.places.node,
+            "epoch": map.map(|map| map.epoch),
+            "groups": groups.len(),
+            "groups_led": groups.iter().filter(|group| group.leads()).count(),
+            "groups_without_leader": leaderless,
+            "groups_stopped": stopped,
+            "groups_not_started": not_started,
+        });
+        Health::new(ok, details)
+    }
+
+    /// Hands every leadership over, as far as that goes in time.
+    pub async fn hand_over(&self) {
+        let deadline = Instant::now() + HAND_OVER_MAX;
+        while Instant::now() < deadline {
+            let led: Vec<_> = self.places.groups().into_iter().filter(|g| g.leads()).collect();
+            let hand_over = |group: &Arc<Group>| {
+                let (group, status) = (group.clone(), group.raft.status());
+                let votes = |id| id != group.replica && status.membership.is_voter(id);
+                let mut others: Vec<_> =
+                    status.replication.iter().filter(|(id, _)| votes(**id)).collect();
+                others.sort_by_key(|(_, at)| std::cmp::Reverse(at.index));
+                let name = |id| status.membership.members.get(id).map(|member| &member.name);
+                let others: Vec<(ReplicaId, String)> = others
+                    .into_iter()
+                    .filter_map(|(id, _)| Some((*id, name(id)?.clone())))
+                    .collect();
+                let any = !others.is_empty();
+                any.then_some(async move {
+                    for (to, node) in others {
+                        if self.hand_over_to(&group, to, &node).await.is_ok() {
+                            return;
+                        }
+                    }
+                })
+            };
+            let all: Vec<_> = led.iter().filter_map(hand_over).collect();
+            if all.is_empty() {
+                return;
+            }
+            // Who is behind is asked again.
+            let _ = futures::future::join_all(all).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Stops all groups and makes what they applied durable.
+    pub async fn stop(&self) {
+        self.stopping.store(true, Ordering::SeqCst);
+        for group in self.places.groups() {
+            // First, or who goes on sending to it would be told so by an error in the log for each message.
+            self.raft.remove(group.context.group);
+            group.raft.shutdown().await;
+        }
+        let engine = self.engine.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || engine.flush()).await {
+            tracing::error!(%error, "flush at the end failed: the log is applied again");
+        }
+    }
+}
+
+fn birth(info: &GroupInfo) -> Membership {
+    let members = info.birth.iter().map(|r| (r.id, Member::node(r.node.clone()))).collect();
+    Membership::of_voters(members)
+}

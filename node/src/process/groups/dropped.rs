@@ -1,0 +1,78 @@
+//! Drops groups that PD has dropped: those that run here, and what is left of others since this node was down
+//! then, or was killed on the way. The same for replicas that were replaced, and count no more.
+//!
+//! A map without a group is no proof that it was dropped: a PD that works on an old copy of its store has
+//! never heard of the newest ones. So only groups go whose number it had given out. Likewise a replica goes only
+//! if the map has one of the group with a higher number, since that came after it.
+
+use super::GroupKeeper;
+use flotilla_engine::rocks::EngineError;
+use flotilla_group::replica::Group;
+use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::ids::{GroupId, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+impl GroupKeeper {
+    /// Drops what the map has dropped. What fails is tried again when the map changes, or at the next start.
+    pub(super) async fn drop_gone(&self, map: &ClusterMap) {
+        let listed: HashSet<GroupId> = map.groups.iter().map(|info| info.id).collect();
+        let gone = |id: GroupId| id < map.next_group && !listed.contains(&id);
+        let mut dropped = BTreeSet::new();
+        for group in self.places.groups().iter().filter(|group| gone(group.context.group)) {
+            self.end_group(group).await;
+            dropped.insert(group.context.group);
+        }
+        let known = (map.epoch, map.next_group);
+        if self.swept.lock().replace(known) != Some(known) {
+            let (stored, logs) = (self.stored(), self.logs.stored_groups());
+            dropped.extend(stored.keys().copied().chain(logs).filter(|id| gone(*id)));
+            dropped.extend(self.replaced(map, &stored));
+        }
+        for id in dropped {
+            if let Err(error) = self.drop_stored(id).await {
+                tracing::error!(group = %id, %error, "data of a dropped group stays");
+            }
+        }
+    }
+
+    /// Replicas of which there are rows on the disk.
+    fn stored(&self) -> BTreeMap<GroupId, ReplicaId> {
+        let stored = self.engine.groups().unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot tell of which groups there are rows");
+            Vec::new()
+        });
+        stored.into_iter().map(|(id, meta)| (id, meta.replica)).collect()
+    }
+
+    /// Groups of which the stored replica was replaced and votes no more.
+    fn replaced(&self, map: &ClusterMap, stored: &BTreeMap<GroupId, ReplicaId>) -> Vec<GroupId> {
+        let known = map.groups.iter().filter(|info| info.id < map.next_group);
+        let replaced = |info: &&GroupInfo| {
+            let mut all = info.replicas.iter().chain(&info.former);
+            let newer = |replica| info.replicas.iter().any(|other| other.id > replica);
+            stored.get(&info.id).is_some_and(|replica| newer(*replica))
+                && all.all(|replica| replica.node != self.places.node)
+        };
+        known.filter(replaced).map(|info| info.id).collect()
+    }
+
+    pub(super) async fn end_group(&self, group: &Group) {
+        self.places.remove_group(group.context.group);
+        self.raft.remove(group.context.group);
+        group.raft.shutdown().await;
+    }
+
+    /// Drops all that the disk has of a group. The rows last: they tell of which replica they are, so who was
+    /// interrupted begins again.
+    pub(super) async fn drop_stored(&self, id: GroupId) -> anyhow::Result<()> {
+        tracing::info!(group = %id, "the map has this replica no more: dropping its data");
+        self.logs.drop_group(id).await?;
+        let engine = self.engine.clone();
+        let drop_rows = move || match engine.group(id)? {
+            Some(meta) => engine.drop_group(id, meta.tablet),
+            None => Ok::<_, EngineError>(()),
+        };
+        tokio::task::spawn_blocking(drop_rows).await??;
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! A node among the members of its cluster: it registers at PD, follows its map, and tells what is here.
+//!
+//! One name is one process, since two copies of one data directory would vote twice. PD tells processes apart: who
+//! starts while the one before it seems to live waits for a moment, also if PD answers only later, and who runs while
+//! PD knows another process under its name ends itself, also if it had started without PD.
+
+use super::GroupKeeper;
+use crate::process::StartError;
+use flotilla_net::pd_client::{PdClient, PdError};
+use flotilla_topology::api::{NodeInfo, PdRequest, PdResponse};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+/// How often PD hears from us.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// A node that starts at another address waits so long for the one before it to fall silent, from when PD first says
+/// that this one lives: for PD a node lives until it has said nothing for 3 s.
+const FORMER_MAX: Duration = Duration::from_secs(5);
+/// How often it asks meanwhile.
+const FORMER_PAUSE: Duration = Duration::from_millis(250);
+/// How long a node that stops tries to say so. PD notices without it.
+const LEAVE_MAX: Duration = Duration::from_secs(1);
+/// Exit code of a node whose name is another process's.
+const EXIT_NAME_TAKEN: i32 = 1;
+
+/// Registers at PD and follows its map until `stop`. Returns once PD has answered, or at once with
+/// the last map if PD is not reachable and this node has been here before.
+pub async fn join(
+    keeper: Arc<GroupKeeper>,
+    pd: PdClient,
+    info: NodeInfo,
+    directory: u64,
+    stop: CancellationToken,
+) -> Result<(), StartError> {
+    let mut maps = pd.watch_map();
+    let cached = maps.borrow().clone();
+    if let Some(map) = cached {
+        keeper.places.set_map(map);
+    }
+    let request = PdRequest::RegisterNode { node: info, directory };
+    if let Err(error) = register(&pd, &request).await? {
+        let goes_on = match keeper.places.map() {
+            Some(_) => "going on with the last map",
+            None => "there is no map yet, so nobody is served before it answers",
+        };
+        tracing::warn!(%error, "PD is not reachable (`pd`, its `listen.rpc`): {goes_on}");
+    }
+    // Not what it has just answered: the client passes a map over that is older than the one it has.
+    let newest = maps.borrow_and_update().clone();
+    if let Some(map) = newest {
+        keeper.places.set_map(map);
+    }
+    let follower = keeper.clone();
+    let stopped = stop.clone();
+    tokio::spawn(async move {
+        loop {
+            tokio::select! {
+                () = stopped.cancelled() => return,
+                changed = maps.changed() => if changed.is_err() { return },
+            }
+            if let Some(map) = maps.borrow_and_update().clone() {
+                follower.places.set_map(map);
+            }
+        }
+    });
+    tokio::spawn(keeper.clone().keep(stop.clone()));
+    tokio::spawn(async move {
+        if let Some(reason) = speak(&keeper, &pd, request, &stop).await {
+            tracing::error!("this node ends, as its name is another process's: {reason}");
+            std::process::exit(EXIT_NAME_TAKEN);
+        }
+    });
+    Ok(())
+}
+
+/// The wait for the process before this one.
+#[derive(Default)]
+struct Former {
+    /// When PD first said that it lives.
+    since: Option<Instant>,
+}
+
+impl Former {
+    /// PD says that it lives: whether it may still fall silent in time.
+    fn may_pass(&mut self, reason: &str) -> bool {
+        let since = *self.since.get_or_insert_with(|| {
+            tracing::info!(
+                "waits {FORMER_MAX:?} at most for the process before this one: {reason}"
+            );
+            Instant::now()
+        });
+        since.elapsed() < FORMER_MAX
+    }
+}
+
+/// Registers a node that starts. Inside is why PD did not answer, if it did not.
+async fn register(pd: &PdClient, request: &PdRequest) -> Result<Result<(), PdError>, StartError> {
+    let mut former = Former::default();
+    loop {
+        match pd.call(request.clone()).await {
+            Ok(PdResponse::Registered { .. }) => return Ok(Ok(())),
+            Ok(PdResponse::Taken { reason, may_pass: true }) if former.may_pass(&reason) => {}
+            Ok(PdResponse::Taken { reason, .. }) | Err(PdError::Refused(reason)) => {
+                return Err(StartError::Refused(reason));
+            }
+            Ok(other) => return Err(StartError::Refused(format!("unexpected answer {other:?}"))),
+            Err(error) => return Ok(Err(error)),
+        }
+        tokio::time::sleep(FORMER_PAUSE).await;
+    }
+}
+
+/// Tells PD what is here until `stop`, and then that this node stops; registers again when PD has forgotten it.
+/// Ends before only if another process has the name, and says which. A node that PD has not heard of yet waits for the
+/// one before it; one whose name was taken from it does not, since that other process votes already.
+pub(super) async fn speak(
+    keeper: &GroupKeeper,
+    pd: &PdClient,
+    register: PdRequest,
+    stop: &CancellationToken,
+) -> Option<String> {
+    let mut tick = tokio::time::interval(HEARTBEAT_INTERVAL);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut registered, mut had_name) = (false, false);
+    let mut former = Former::default();
+    let name = || keeper.places.node.clone();
+    loop {
+        tokio::select! {
+            () = stop.cancelled() => {
+                let leaves = pd.call(PdRequest::NodeLeaves { name: name() });
+                let _ = tokio::time::timeout(LEAVE_MAX, leaves).await;
+                return None;
+            }
+            _ = tick.tick() => {}
+        }
+        let request = if registered {
+            PdRequest::NodeHeartbeat { name: name(), replicas: keeper.statuses() }
+        } else {
+            register.clone()
+        };
+        match pd.call(request).await {
+            Ok(PdResponse::Taken { reason, may_pass: true })
+                if !had_name && former.may_pass(&reason) => {}
+            Ok(PdResponse::Taken { reason, .. }) if !stop.is_cancelled() => return Some(reason),
+            Err(PdError::Refused(reason)) => {
+                tracing::warn!(reason, "PD refuses this node's heartbeat: registering again");
+                registered = false;
+            }
+            Ok(_) => (registered, had_name) = (true, true),
+            Err(error) if keeper.places.map().is_none() => {
+                tracing::warn!(%error, "still waits for PD (`pd`, its `listen.rpc`)");
+            }
+            Err(error) => tracing::debug!(%error, "PD did not hear the heartbeat"),
+        }
+    }
+}

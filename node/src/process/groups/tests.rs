@@ -1,0 +1,295 @@
+//! Keepers over real stores, with maps as PD gives them.
+
+use super::join::speak;
+use super::*;
+use crate::process::{StartError, open_stores, standalone};
+use flotilla_base::threads::Workers;
+use flotilla_engine::throttle::Writes;
+use flotilla_group::messages::exec::Outcome;
+use flotilla_net::pd_client::PdClient;
+use flotilla_net::pd_client::testing::{map as map_of_pd, play, tls};
+use flotilla_net::tls::issue::Authority;
+use flotilla_net::transport::Server;
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_raft::Pace;
+use flotilla_topology::api::{NodeInfo, PdRequest, PdResponse};
+use std::sync::atomic::AtomicUsize;
+use tempfile::TempDir;
+
+/// A node without others, and its stores.
+struct Home {
+    config: Config,
+    engine: Arc<Engine>,
+    logs: Arc<LogStore>,
+    _dir: TempDir,
+}
+
+impl Home {
+    async fn new() -> Home {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::standalone(dir.path().to_owned(), 0);
+        let config = Config { memory: Some(256 << 20), ..config };
+        let (engine, logs) = open_stores(&config).await.unwrap();
+        Home { config, engine, logs, _dir: dir }
+    }
+
+    /// The process starts.
+    fn keeper(&self) -> Arc<GroupKeeper> {
+        let (config, raft) = (&self.config, Handle::current());
+        let (name, datacenter) = (config.name.clone(), config.datacenter.clone());
+        let places = Places::new(
+            name,
+            datacenter,
+            config.cluster,
+            None,
+            raft.clone(),
+            Workers::current(),
+            Pace::new(0),
+        );
+        let (engine, logs) = (self.engine.clone(), self.logs.clone());
+        GroupKeeper::new(config, places, RaftGroups::default(), engine, logs, raft)
+    }
+
+    /// A map with the groups 1 to `groups`, of a PD that gives out `next_group` next.
+    fn map(&self, epoch: u64, groups: usize, next_group: u32) -> ClusterMap {
+        let mut map = standalone::map(&self.config, &self.config.listen, 2);
+        map.groups.truncate(groups);
+        ClusterMap { epoch: Epoch(epoch), next_group: GroupId(next_group), ..map }
+    }
+
+    /// What the node tells PD of itself.
+    fn info(&self) -> NodeInfo {
+        NodeInfo {
+            name: "n1".into(),
+            datacenter: "local".into(),
+            addresses: self.config.listen.clone(),
+            advertise: BTreeMap::new(),
+            alive: true,
+        }
+    }
+
+    /// Groups of which there are rows, and those of which there is a log.
+    fn stored(&self) -> [Vec<u32>; 2] {
+        let rows = self.engine.groups().unwrap().into_iter().map(|(id, _)| id.0).collect();
+        let mut logs: Vec<u32> = self.logs.stored_groups().into_iter().map(|id| id.0).collect();
+        logs.sort_unstable();
+        [rows, logs]
+    }
+
+    /// Waits until both groups have written their first entries.
+    async fn both_are_born(&self) {
+        let born = async {
+            while self.stored() != [[1, 2], [1, 2]] {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(20), born).await.expect("they write to the log");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_that_pd_never_heard_of_is_kept() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(5, 2, 3)).await;
+    home.both_are_born().await;
+    // PD was given a backup from before group 2, and has changed something since.
+    keeper.reconcile(&home.map(6, 1, 2)).await;
+    assert!(keeper.places.group(GroupId(2)).is_some_and(|group| !group.is_stopped()));
+    assert_eq!(home.stored(), [[1, 2], [1, 2]]);
+    keeper.reconcile(&home.map(7, 1, 3)).await;
+    assert!(keeper.places.group(GroupId(2)).is_none());
+    assert_eq!(home.stored(), [[1], [1]], "this PD knew it, and has dropped it");
+    keeper.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_left_of_a_group_that_was_dropped_while_the_node_was_down() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(5, 2, 3)).await;
+    home.both_are_born().await;
+    keeper.stop().await;
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(6, 1, 2)).await;
+    assert_eq!(home.stored(), [[1, 2], [1, 2]], "PD never heard of it");
+    keeper.reconcile(&home.map(7, 1, 3)).await;
+    assert_eq!(home.stored(), [[1], [1]]);
+    keeper.stop().await;
+    // Killed when the rows were gone, and the log not yet.
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(8, 2, 3)).await;
+    home.both_are_born().await;
+    keeper.stop().await;
+    let tablet = home.engine.group(GroupId(2)).unwrap().unwrap().tablet;
+    home.engine.drop_group(GroupId(2), tablet).unwrap();
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(9, 1, 3)).await;
+    assert_eq!(home.stored(), [[1], [1]]);
+    keeper.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_starts_with_the_map_that_it_has_when_pd_has_lost_its_store() {
+    let home = Home::new().await;
+    let authority = Authority::create("test", 1).unwrap();
+    let pd = play(&authority, |_| PdResponse::Behind { reason: "lost".into() }).await;
+    let file = home.config.dir.join("map.json");
+    let known = map_of_pd(7, 1, 3);
+    std::fs::write(&file, serde_json::to_vec(&known).unwrap()).unwrap();
+    let addrs = vec![pd.local_addr().to_string()];
+    let client = PdClient::new(addrs, tls(&authority, Role::Node, "n1")).with_map_file(file);
+    let (keeper, stop) = (home.keeper(), CancellationToken::new());
+    join(keeper.clone(), client, home.info(), 1, stop.clone()).await.unwrap();
+    assert_eq!(*keeper.places.map().unwrap(), known);
+    stop.cancel();
+    pd.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_left_of_a_replica_that_was_replaced_and_counts_no_more() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    let before = home.map(5, 2, 3);
+    keeper.reconcile(&before).await;
+    home.both_are_born().await;
+    let elsewhere = |epoch, id, former: &[ReplicaInfo]| {
+        let mut map = ClusterMap { epoch: Epoch(epoch), ..before.clone() };
+        let node = "other".to_owned();
+        map.groups[1].replicas = vec![ReplicaInfo { id: ReplicaId(id), node }];
+        map.groups[1].former = former.to_vec();
+        map
+    };
+    let mine = before.groups[1].replicas.clone();
+    keeper.reconcile(&elsewhere(6, 77, &mine)).await;
+    assert!(keeper.places.group(GroupId(2)).is_some(), "a majority may need it");
+    keeper.reconcile(&elsewhere(7, 0, &[])).await;
+    assert!(keeper.places.group(GroupId(2)).is_none());
+    assert_eq!(home.stored(), [[1, 2], [1, 2]], "this PD may never have heard of it");
+    keeper.reconcile(&elsewhere(8, 77, &[])).await;
+    assert_eq!(home.stored(), [[1], [1]]);
+    keeper.stop().await;
+}
+
+/// A PD that answers the first requests so, and all others by `Done`; what it was asked is sent on.
+async fn pd_that_answers(
+    authority: &Authority,
+    first: Vec<PdResponse>,
+) -> (Server, PdClient, tokio::sync::mpsc::UnboundedReceiver<PdRequest>) {
+    let (asked, requests) = tokio::sync::mpsc::unbounded_channel();
+    let count = AtomicUsize::new(0);
+    let pd = play(authority, move |call| {
+        if matches!(call.request, PdRequest::WatchMap { .. }) {
+            return PdResponse::NotLeader { leader: None };
+        }
+        assert_ne!(call.process, 0, "PD tells processes apart");
+        let _ = asked.send(call.request);
+        let answer = first.get(count.fetch_add(1, Ordering::SeqCst));
+        answer.cloned().unwrap_or(PdResponse::Done)
+    });
+    let pd = pd.await;
+    let addrs = vec![pd.local_addr().to_string()];
+    (pd, PdClient::new(addrs, tls(authority, Role::Node, "n1")), requests)
+}
+
+fn registered() -> PdResponse {
+    PdResponse::Registered { map: Box::new(map_of_pd(7, 1, 3)) }
+}
+
+fn taken(may_pass: bool) -> PdResponse {
+    PdResponse::Taken { reason: "alive at h:1".into(), may_pass }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_ends_when_another_process_has_its_name_and_says_so_when_it_stops() {
+    let home = Home::new().await;
+    let authority = Authority::create("test", 1).unwrap();
+    let refused = PdResponse::Refused { reason: "register again".into() };
+    let answers = vec![registered(), PdResponse::Done, refused, taken(true)];
+    let (pd, client, mut requests) = pd_that_answers(&authority, answers).await;
+    let (keeper, stop) = (home.keeper(), CancellationToken::new());
+    let register = PdRequest::RegisterNode { node: home.info(), directory: 1 };
+    let ended = speak(&keeper, &client, register.clone(), &stop).await;
+    assert_eq!(ended.as_deref(), Some("alive at h:1"));
+    for registers in [true, false, false, true] {
+        assert_eq!(requests.recv().await.unwrap() == register, registers);
+    }
+    stop.cancel();
+    assert_eq!(speak(&keeper, &client, register, &stop).await, None);
+    while !matches!(requests.recv().await.unwrap(), PdRequest::NodeLeaves { .. }) {}
+    pd.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_started_without_pd_waits_for_the_process_before_it_too() {
+    let home = Home::new().await;
+    let authority = Authority::create("test", 1).unwrap();
+    let (keeper, stop) = (home.keeper(), CancellationToken::new());
+    let register = PdRequest::RegisterNode { node: home.info(), directory: 1 };
+    let answers = vec![taken(true), taken(true), registered()];
+    let (pd, client, mut requests) = pd_that_answers(&authority, answers).await;
+    let heard = async {
+        while !matches!(requests.recv().await.unwrap(), PdRequest::NodeHeartbeat { .. }) {}
+    };
+    tokio::select! {
+        ended = speak(&keeper, &client, register.clone(), &stop) => panic!("{ended:?}"),
+        () = heard => {}
+    }
+    pd.shutdown().await;
+
+    // One that stays alive has the name.
+    let (pd, client, _requests) = pd_that_answers(&authority, vec![taken(true); 1000]).await;
+    let ended = speak(&keeper, &client, register, &stop).await;
+    assert_eq!(ended.as_deref(), Some("alive at h:1"));
+    pd.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_starts_waits_for_the_process_before_it_to_fall_silent() {
+    let home = Home::new().await;
+    let authority = Authority::create("test", 1).unwrap();
+    let answers = vec![taken(true), taken(true), registered()];
+    let (pd, client, _requests) = pd_that_answers(&authority, answers).await;
+    let (keeper, stop) = (home.keeper(), CancellationToken::new());
+    join(keeper.clone(), client, home.info(), 1, stop.clone()).await.unwrap();
+    assert!(keeper.places.map().is_some());
+    stop.cancel();
+    pd.shutdown().await;
+
+    let (pd, client, _requests) = pd_that_answers(&authority, vec![taken(false)]).await;
+    let stop = CancellationToken::new();
+    let refused = join(keeper, client, home.info(), 1, stop).await;
+    assert!(matches!(refused, Err(StartError::Refused(_))), "another directory stays another one");
+    pd.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn under_pressure_writes_are_delayed_then_refused_and_reads_go_on() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    keeper.reconcile(&home.map(5, 2, 3)).await;
+    home.both_are_born().await;
+    let group = keeper.places.group(GroupId(1)).unwrap();
+    let mut status = group.raft.watch();
+    let ready = status.wait_for(|status| status.ready());
+    tokio::time::timeout(Duration::from_secs(30), ready).await.expect("it leads").unwrap();
+    let command = |words: &[&[u8]]| {
+        vec![Command::parse(words.iter().map(|word| word.to_vec().into()).collect()).unwrap()]
+    };
+    let set = |bytes| group.exec(command(&[b"SET", b"b", &vec![7; bytes]]));
+    let (done, start) = ([Outcome::Done(Reply::Ok)], Instant::now());
+    home.engine.throttle().set(1.0, start); // 256 KiB a second at most
+    for _ in 0..6 {
+        assert_eq!(set(32 << 10).await, done);
+    }
+    assert!(start.elapsed() > Duration::from_millis(500));
+    home.engine.throttle().charge(Writes::Led, 1 << 30, start);
+    assert_eq!(set(1).await, [Outcome::NotApplied { leader: None }]);
+    let barrier = group.tick(1).await.unwrap();
+    let read = group.read(&command(&[b"STRLEN", b"b"]), barrier).await.unwrap();
+    assert_eq!(read, [Reply::Int(32 << 10)]);
+    home.engine.throttle().set(0.0, start);
+    assert_eq!(set(1).await, done);
+    keeper.stop().await;
+}

@@ -1,0 +1,381 @@
+//! What must be done now and then: purging logs below what everybody has, watching the disk,
+//! telling metrics.
+//!
+//! The purge floor of a synced group is the smallest position that a live peer has acknowledged,
+//! as written through the group itself, so that every replica, also the next leader, respects it.
+//! It is capped by a budget: beyond so many bytes or so much time of a group's log (PD's map says
+//! how much) the floor gives way, and the link that needed it has to merge full state. All groups of a node
+//! may use their budgets at the same time. Only when its logs take more than that, or more than
+//! [`LOGS_BYTES_MIN`] of a disk that runs short, each group is held to an equal share: who keeps less, keeps it.
+
+use crate::process::backlog::Backlog;
+use crate::process::disk::Disk;
+use crate::process::groups::GroupKeeper;
+use crate::router::Router;
+use flotilla_engine::rocks::Engine;
+use flotilla_group::replica::Group;
+use flotilla_group::sync::live_set::LiveSet;
+use flotilla_raft::Lags;
+use flotilla_topology::api::{BacklogBudget, ClusterMap, PeerCluster, Standing};
+use flotilla_topology::ids::GroupId;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// About what the fastest load takes to fill a write buffer.
+const PRESSURE_INTERVAL: Duration = Duration::from_millis(100);
+/// Entries kept behind the applied position, so that a replica that was away for a moment is
+/// served from the log and needs no snapshot, whoever leads then.
+const KEPT_ENTRIES: u64 = 10_000;
+/// The same of a group that holds old files of the log (`LogStore::take_in_the_way`): what is kept there has to be
+/// copied forward in the end, so it must be little.
+const KEPT_ENTRIES_OLD: u64 = 1_000;
+const KEPT_OLD: BacklogBudget = BacklogBudget { bytes: 1 << 20, age_seconds: u64::MAX };
+/// Entries that a leader keeps for replicas that lack them, and how many bytes of them for how long. It costs
+/// the log's index some 50 bytes of memory for each.
+const LAG_ENTRIES_MAX: u64 = 100_000;
+const LAG_MAX: BacklogBudget = BacklogBudget { bytes: 128 << 20, age_seconds: 3600 };
+/// Purging is worth its flush only from so many entries on, or so many bytes.
+const PURGE_STEP: u64 = 10_000;
+const PURGE_STEP_BYTES: u64 = 16 << 20;
+/// What the logs of a node may take in any case, whatever the budgets are and however scarce its disk is.
+const LOGS_BYTES_MIN: u64 = 8 << 30;
+
+/// Starts upkeep; it ends with `stop`.
+pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: CancellationToken) {
+    tokio::spawn(stop.clone().run_until_cancelled_owned(follow_pressure(keeper.engine.clone())));
+    tokio::spawn(async move {
+        let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut backlogs: BTreeMap<GroupId, Backlog> = BTreeMap::new();
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                _ = tick.tick() => {}
+            }
+            disk.look(&keeper.engine, &router);
+            let synced = keeper.places.map().map(|map| wanted_synced(&map)).unwrap_or_default();
+            let groups = keeper.places.groups();
+            let sharers = groups.iter().filter(|group| group.synced().is_on()).count() as u64;
+            let budget = keeper.places.map().map(|map| map.backlog).unwrap_or_default();
+            let logs_bytes = keeper.logs.disk_bytes() as u64;
+            let share = share(logs_bytes, budget.bytes, sharers, || disk.is_scarce());
+            let in_the_way = keeper.logs.take_in_the_way();
+            let (mut purges, mut kept) = (Vec::new(), Kept::default());
+            for group in groups {
+                tell_metrics(&group);
+                follow_mesh(&keeper, &group, &synced);
+                let backlog = backlogs.entry(group.context.group).or_default();
+                let applied = group.applied();
+                backlog.note(Instant::now(), applied.log_id.index, applied.bytes);
+                let old = in_the_way.contains(&group.context.group);
+                let pressure = Pressure { budget, share, old };
+                let upto = purge_upto(&keeper, &group, pressure, backlog, &mut kept);
+                // Nothing is flushed for a purge that waits for somebody.
+                let upto = upto.filter(|_| !group.raft.purge_waits());
+                purges.extend(upto.map(|upto| (group, upto)));
+            }
+            keeper.logs.set_kept(kept.bytes, kept.former);
+            purge(&keeper, purges).await;
+            backlogs.retain(|group, _| keeper.places.group(*group).is_some());
+            metrics::gauge!("flotilla_log_disk_bytes").set(keeper.logs.disk_bytes() as f64);
+            let estimate = keeper.engine.property("rocksdb.estimate-num-keys");
+            metrics::gauge!("flotilla_storage_rows_estimate").set(estimate as f64);
+            let pending = keeper.engine.property("rocksdb.estimate-pending-compaction-bytes");
+            metrics::gauge!("flotilla_storage_pending_compaction_bytes").set(pending as f64);
+            let cached = keeper.engine.property("rocksdb.block-cache-usage");
+            metrics::gauge!("flotilla_storage_block_cache_bytes").set(cached as f64);
+            let rows = keeper.engine.row_cache();
+            metrics::gauge!("flotilla_storage_row_cache_bytes").set(rows.bytes() as f64);
+            let (hits, misses) = rows.hits_and_misses();
+            metrics::counter!("flotilla_storage_row_cache_hits_total").absolute(hits);
+            metrics::counter!("flotilla_storage_row_cache_misses_total").absolute(misses);
+        }
+    });
+}
+
+/// Throttles writes by the store's pressure, and paces compactions. By itself: the rest of upkeep waits for flushes.
+async fn follow_pressure(engine: Arc<Engine>) {
+    let gauge = metrics::gauge!("flotilla_storage_pressure");
+    loop {
+        let pressure = engine.pressure();
+        engine.throttle().set(pressure, Instant::now());
+        engine.pace_compactions();
+        gauge.set(pressure);
+        tokio::time::sleep(PRESSURE_INTERVAL).await;
+    }
+}
+
+fn tell_metrics(group: &Group) {
+    let label = group.context.group.to_string();
+    let applied = group.applied().log_id.index as f64;
+    metrics::gauge!("flotilla_group_applied_index", "group" => label.clone()).set(applied);
+    let leads = if group.leads() { 1.0 } else { 0.0 };
+    metrics::gauge!("flotilla_group_leads", "group" => label).set(leads);
+}
+
+/// Has a group be synced if the map wants that, and go by the map's set of live clusters, if it leads
+/// and its own is older.
+fn follow_mesh(keeper: &GroupKeeper, group: &Arc<Group>, synced: &HashSet<GroupId>) {
+    let Some(map) = keeper.places.map().filter(|_| group.leads()) else { return };
+    if !group.synced().is_on() {
+        if synced.contains(&group.context.group) {
+            let group = Arc::clone(group);
+            // Not waited for: the next round sees whether it was done.
+            tokio::spawn(async move { group.switch_on().await });
+        }
+        return;
+    }
+    let known = match group.live_set() {
+        Ok(known) => known,
+        Err(error) => {
+            return tracing::error!(group = %group.context.group, %error, "cannot read live set");
+        }
+    };
+    let current = match group.is_life_current() {
+        Ok(current) => current,
+        Err(error) => {
+            return tracing::error!(group = %group.context.group, %error, "cannot read life");
+        }
+    };
+    if current && known.is_some_and(|known| known.version >= map.mesh_version) {
+        return;
+    }
+    let (fenced, live): (Vec<_>, Vec<_>) =
+        map.peers.iter().partition(|peer| peer.standing == Standing::Fenced);
+    let ids = |peers: Vec<&PeerCluster>| peers.into_iter().map(|peer| peer.id).collect();
+    let set = LiveSet {
+        version: map.mesh_version,
+        live: ids(live),
+        fenced: ids(fenced),
+        ..LiveSet::default()
+    };
+    let group = Arc::clone(group);
+    // Not waited for: the next round sees whether it was done.
+    tokio::spawn(async move { group.set_live(set).await });
+}
+
+/// The groups of namespaces that the map wants to be synced.
+fn wanted_synced(map: &ClusterMap) -> HashSet<GroupId> {
+    let synced = map.namespaces.iter().filter(|ns| ns.spec.synced);
+    let synced: HashSet<_> = synced.map(|ns| ns.id).collect();
+    let groups = map.groups.iter().filter(|info| synced.contains(&info.namespace));
+    groups.map(|info| info.id).collect()
+}
+
+/// What is kept of all logs because somebody is known to lack it.
+#[derive(Default)]
+struct Kept {
+    bytes: u64,
+    /// Some of it is from before this start: more than is kept without a reason. A few entries always are, since
+    /// what somebody has acknowledged is an entry itself.
+    former: bool,
+}
+
+impl Kept {
+    fn add(&mut self, from: u64, applied_bytes: u64, backlog: &Backlog) {
+        self.bytes += backlog.bytes_behind(from, applied_bytes);
+        self.former |= from + KEPT_ENTRIES < backlog.began_at();
+    }
+}
+
+/// What each of so many synced groups may keep for peers, if the logs of this node take too much.
+fn share(
+    logs_bytes: u64,
+    budget: u64,
+    sharers: u64,
+    disk_is_scarce: impl FnOnce() -> bool,
+) -> Option<u64> {
+    if logs_bytes <= LOGS_BYTES_MIN {
+        return None;
+    }
+    let budgets = if disk_is_scarce() { 0 } else { budget.saturating_mul(sharers) };
+    let all = budgets.max(LOGS_BYTES_MIN);
+    (logs_bytes > all).then(|| all / sharers.max(1))
+}
+
+/// What presses for a group's log to be purged.
+#[derive(Clone, Copy)]
+struct Pressure {
+    /// What the map lets every group keep.
+    budget: BacklogBudget,
+    /// The logs of this node take too much: nothing is kept for replicas, and so many bytes for peers.
+    share: Option<u64>,
+    /// This group's entries alone keep old files.
+    old: bool,
+}
+
+impl Pressure {
+    /// Up to where the log goes, whoever lacks it; `spared` as by [`Pressure::spares`].
+    fn forces(self, spared: u64, backlog: &Backlog, (now, bytes): (Instant, u64)) -> u64 {
+        let Some(share) = self.share else { return backlog.beyond(now, bytes, self.budget) };
+        let budget = BacklogBudget { bytes: self.budget.bytes.min(share), ..self.budget };
+        // What is from before this start has no known size, so it cannot be held to a share.
+        backlog.beyond(now, bytes, budget).max(spared.min(backlog.began_at()))
+    }
+
+    /// Up to where the log may go if nobody is known to lack it: the rest is for who was away for a moment.
+    fn spares(self, last: u64, backlog: &Backlog, (now, bytes): (Instant, u64)) -> u64 {
+        match self.old {
+            false => last.saturating_sub(KEPT_ENTRIES),
+            true => {
+                let beyond = backlog.beyond(now, bytes, KEPT_OLD);
+                last.saturating_sub(KEPT_ENTRIES_OLD).max(beyond)
+            }
+        }
+    }
+}
+
+/// Up to which index a group's log is to be purged, if that is worth it; what is kept for others goes to `kept`.
+fn purge_upto(
+    keeper: &GroupKeeper,
+    group: &Group,
+    pressure: Pressure,
+    backlog: &Backlog,
+    kept: &mut Kept,
+) -> Option<u64> {
+    let (applied, purged, now) = (group.applied(), group.raft.purged().index, Instant::now());
+    let last = applied.log_id.index;
+    let spared = pressure.spares(last, backlog, (now, applied.bytes));
+    let beyond = pressure.forces(spared, backlog, (now, applied.bytes));
+    let mut lacked = last;
+    // Nearly all groups of a node that has many have nothing to purge: nobody is asked what they lack.
+    if spared > purged && pressure.share.is_none() {
+        let lag_max = backlog.beyond(now, applied.bytes, LAG_MAX);
+        let lag_max = lag_max.max(last.saturating_sub(LAG_ENTRIES_MAX));
+        lacked = lacked_from(group.raft.lags(), last, lag_max);
+    }
+    match floor(keeper, group) {
+        Ok(Some(floor)) => {
+            let behind = backlog.bytes_behind(floor, applied.bytes) as f64;
+            let label = group.context.group.to_string();
+            metrics::gauge!("flotilla_backlog_bytes", "group" => label).set(behind);
+            lacked = lacked.min(floor);
+        }
+        Ok(None) => {}
+        Err(error) => {
+            tracing::error!(group = %group.context.group, %error, "cannot read link floors");
+            return None;
+        }
+    }
+    // Entries may be large: what is kept for replicas has the same budget as what is kept for peers.
+    let lacked = lacked.max(beyond);
+    kept.add(lacked.max(purged), applied.bytes, backlog);
+    let upto = lacked.min(spared.max(beyond));
+    let bytes = |index| backlog.bytes_behind(index, applied.bytes);
+    let many = (pressure.old && upto > purged)
+        || upto >= purged + PURGE_STEP
+        || bytes(purged).saturating_sub(bytes(upto)) >= PURGE_STEP_BYTES;
+    many.then_some(upto)
+}
+
+/// From where on others lack something of a log that goes up to `last`; those that are sent entries hold nothing
+/// back up to `lag_max`. Who is sent a snapshot lacks all behind it.
+fn lacked_from(lags: Lags, last: u64, lag_max: u64) -> u64 {
+    let log = lags.log.map(|index| index.max(lag_max));
+    [log, lags.snapshot].into_iter().flatten().fold(last, u64::min)
+}
+
+/// Purges logs. What is applied up to there must be on the disk, so one flush, beside the groups' work,
+/// serves all of them; none is needed where memtables were written since anyway.
+async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
+    let on_disk = |group: &Group| keeper.engine.group_on_disk(group.context.group);
+    let is_behind = |(group, upto): &(Arc<Group>, u64)| !matches!(on_disk(group), Ok(Some(meta)) if meta.applied.index >= *upto);
+    if purges.iter().any(is_behind) {
+        let engine = keeper.engine.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || engine.flush()).await {
+            tracing::warn!(%error, "flush failed: logs are purged less far");
+        }
+    }
+    for (group, upto) in purges {
+        if let Err(error) = group.raft.purge(upto).await {
+            tracing::warn!(group = %group.context.group, %error, "log not purged");
+        }
+    }
+}
+
+/// The smallest position that a live peer has acknowledged; `None` if nobody follows this group.
+/// Who is fenced holds nothing back.
+fn floor(keeper: &GroupKeeper, group: &Group) -> std::io::Result<Option<u64>> {
+    let Some(map) = keeper.places.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
+    let positions = group.acknowledged(map.peers.iter().filter(|peer| peer.counts()))?;
+    Ok(positions.into_iter().map(|(_, index)| index).min())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_kept_from_before_this_start_is_known_of() {
+        let (now, mut backlog) = (Instant::now(), Backlog::default());
+        backlog.note(now, 30_000, 0);
+        backlog.note(now + Duration::from_secs(1), 30_100, 500);
+        let kept = |from| {
+            let mut kept = Kept::default();
+            kept.add(from, 700, &backlog);
+            (kept.bytes, kept.former)
+        };
+        assert_eq!(kept(9_000), (700, true));
+        assert_eq!(kept(29_999), (700, false), "an acknowledgement that nobody has acknowledged");
+        assert_eq!(kept(30_100), (200, false));
+    }
+
+    const GIB: u64 = 1 << 30;
+
+    fn pressure(share: Option<u64>, old: bool) -> Pressure {
+        let budget = BacklogBudget { bytes: 10 * GIB, age_seconds: 9000 };
+        Pressure { budget, share, old }
+    }
+
+    #[test]
+    fn all_groups_may_use_their_budgets_while_the_disk_has_room() {
+        let share = |logs, budget, sharers, scarce| {
+            share(logs * GIB, budget * GIB, sharers, || scarce).map(|share| share / GIB)
+        };
+        assert_eq!(share(39, 10, 4, false), None);
+        assert_eq!(share(41, 10, 4, false), Some(10));
+        assert_eq!(share(15, 1, 16, false), None);
+        assert_eq!(share(9, 10, 4, true), Some(2));
+        assert_eq!(share(8, 10, 4, true), None, "it is not the logs that fill the disk");
+        assert_eq!(share(9, 10, 0, false), Some(8));
+    }
+
+    #[test]
+    fn who_keeps_less_than_its_share_keeps_it() {
+        let start = Instant::now();
+        let forced = |share, grown: u64| {
+            let (mut backlog, mut now) = (Backlog::default(), start);
+            for second in 0..=100 {
+                now = start + Duration::from_secs(second);
+                backlog.note(now, 50_000 + second * 1000, second * grown / 100);
+            }
+            pressure(share, false).forces(140_000, &backlog, (now, grown))
+        };
+        assert_eq!(forced(None, 4 * GIB), 0);
+        assert_eq!(forced(Some(2 * GIB), 4 * GIB), 99_000, "half of it");
+        assert_eq!(forced(Some(2 * GIB), GIB), 50_000, "all since this start is kept");
+    }
+
+    #[test]
+    fn who_holds_old_files_keeps_little() {
+        let (now, mut backlog) = (Instant::now(), Backlog::default());
+        let kept =
+            |old, backlog: &Backlog| pressure(None, old).spares(20_000, backlog, (now, 8 << 20));
+        assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_000));
+        backlog.note(now, 19_900, 6 << 20); // large entries: two MiB of them stand behind this one
+        assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_900));
+    }
+
+    #[test]
+    fn a_leader_keeps_what_others_lack_within_bounds() {
+        let kept = |log, snapshot| lacked_from(Lags { log, snapshot }, 1000, 500);
+        assert_eq!(kept(None, None), 1000);
+        assert_eq!(kept(Some(2000), Some(2000)), 1000, "nobody is behind what is kept anyway");
+        assert_eq!(kept(Some(700), None), 700);
+        assert_eq!(kept(Some(200), None), 500, "it has been away for too long");
+        assert_eq!(kept(Some(700), Some(200)), 200, "it is being brought up");
+    }
+}

@@ -1,0 +1,282 @@
+//! Clients' writes leave a node in waves: group commit over all groups, begun where the writes come in.
+//!
+//! Most of what a small write costs is the same for one and for fifty: an entry, messages to other nodes and their
+//! answers, a sync on each disk, and the threads that wake for these. Writes that leave as they come share little of
+//! that, and a node that is half loaded is all busy. So what comes while a wave is under way waits for its end, and
+//! leaves together, as one request for each group: it shares each of those steps at every node.
+//!
+//! Nobody waits at an idle node, none for longer than `wave_wait_ms`, and none once so much waits that more would gain
+//! nothing. A client's commands stand side by side in one request, in their order, and each has an outcome of its own.
+
+use flotilla_base::threads::Workers;
+use flotilla_group::messages::exec::{COMMANDS_MAX, Outcome};
+use flotilla_protocol::command::Command;
+use flotilla_topology::ids::GroupId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, oneshot};
+
+/// Turns of the runtime for which a wave gathers writes, at most: those who were just answered come again.
+const TURNS_MAX: usize = 3;
+/// So many bytes of commands are a wave, whatever is under way.
+const FULL_BYTES: usize = 64 << 10;
+/// Commands of one request take so many bytes at most.
+const REQUEST_BYTES_MAX: usize = 2 * FULL_BYTES;
+
+/// What takes a wave's requests to their groups.
+pub trait Carrier: Send + Sync + 'static {
+    /// Tries commands once, in their order; one outcome for each.
+    fn carry(
+        &self,
+        group: GroupId,
+        commands: Vec<Command>,
+    ) -> impl Future<Output = Vec<Outcome>> + Send;
+}
+
+/// See the module.
+pub struct Waves<C>(Arc<Shared<C>>);
+
+struct Shared<C> {
+    carrier: C,
+    workers: Workers,
+    wait_max: Duration,
+    next: Mutex<Next>,
+    /// A wave has ended, or the next one is full.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Next {
+    /// One for each group, unless it is full. A connection is in one of a group at most.
+    requests: BTreeMap<GroupId, Vec<Request>>,
+    bytes: usize,
+    /// Whether a task is there to start it.
+    driven: bool,
+}
+
+/// Commands of several clients for one group.
+#[derive(Default)]
+struct Request {
+    commands: Vec<Command>,
+    bytes: usize,
+    /// In the same order: how many of them are whose.
+    clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
+}
+
+impl Next {
+    fn add(&mut self, group: GroupId, commands: &[Command], tell: oneshot::Sender<Vec<Outcome>>) {
+        let (requests, bytes) = (self.requests.entry(group).or_default(), bytes_of(commands));
+        let has_room = |last: &mut Request| {
+            last.commands.len() + commands.len() <= COMMANDS_MAX
+                && last.bytes + bytes <= REQUEST_BYTES_MAX
+        };
+        let mut request = requests.pop_if(has_room).unwrap_or_default();
+        request.commands.extend_from_slice(commands);
+        request.bytes += bytes;
+        request.clients.push((commands.len(), tell));
+        requests.push(request);
+        self.bytes += bytes;
+    }
+}
+
+fn bytes_of(commands: &[Command]) -> usize {
+    commands.iter().map(Command::size).sum()
+}
+
+/// Under way for as long as one of its requests holds it.
+struct Wave<C>(Arc<Shared<C>>);
+
+impl<C: Carrier> Wave<C> {
+    async fn carry(self: Arc<Self>, group: GroupId, request: Request) {
+        let mut outcomes = self.0.carrier.carry(group, request.commands).await.into_iter();
+        for (count, tell) in request.clients {
+            let _ = tell.send(outcomes.by_ref().take(count).collect()); // that client is gone
+        }
+    }
+}
+
+impl<C> Drop for Wave<C> {
+    fn drop(&mut self) {
+        self.0.changed.notify_one();
+    }
+}
+
+impl<C: Carrier> Waves<C> {
+    /// A wave holds up the next one for `wait_max` at most, since its leaders may be silent. With zero there are none.
+    pub fn new(carrier: C, workers: Workers, wait_max: Duration) -> Waves<C> {
+        let (next, changed) = Default::default();
+        Waves(Arc::new(Shared { carrier, workers, wait_max, next, changed }))
+    }
+
+    /// Whether these writes are for a wave. Large ones gain nothing by it. Those that may wait for a key are not
+    /// tried again at once, so they are not to be refused for the large replies of others before them.
+    pub fn takes(&self, commands: &[Command]) -> bool {
+        !self.0.wait_max.is_zero()
+            && bytes_of(commands) < FULL_BYTES
+            && commands.iter().all(|command| !command.spec.is_blocking())
+    }
+
+    /// Has commands that it [takes](Waves::takes) tried once, with the next wave; one outcome for each.
+    pub async fn join(&self, group: GroupId, commands: &[Command]) -> Vec<Outcome> {
+        let (tell, told) = oneshot::channel();
+        let (driven, full) = {
+            let mut next = self.0.next.lock();
+            next.add(group, commands, tell);
+            (std::mem::replace(&mut next.driven, true), next.bytes >= FULL_BYTES)
+        };
+        if !driven {
+            self.0.workers.spawn(drive(self.0.clone()));
+        } else if full {
+            self.0.changed.notify_one();
+        }
+        told.await.unwrap_or_else(|_| vec![Outcome::Unknown; commands.len()])
+    }
+}
+
+/// Starts one wave after the other, while somebody waits.
+async fn drive<C: Carrier>(shared: Arc<Shared<C>>) {
+    loop {
+        gather(&shared).await;
+        let groups = {
+            let mut next = shared.next.lock();
+            (next.bytes, next.driven) = (0, !next.requests.is_empty());
+            std::mem::take(&mut next.requests)
+        };
+        if groups.is_empty() {
+            return;
+        }
+        let wave = Arc::new(Wave(shared.clone()));
+        let under_way = Arc::downgrade(&wave);
+        for (group, requests) in groups {
+            for request in requests {
+                shared.workers.spawn(wave.clone().carry(group, request));
+            }
+        }
+        drop(wave);
+        let due = async {
+            while under_way.strong_count() > 0 && shared.next.lock().bytes < FULL_BYTES {
+                shared.changed.notified().await;
+            }
+        };
+        let _ = tokio::time::timeout(shared.wait_max, due).await;
+    }
+}
+
+/// Lets connections read their sockets, for as long as that brings more writes.
+async fn gather<C>(shared: &Shared<C>) {
+    let mut before = shared.next.lock().bytes;
+    for _ in 0..TURNS_MAX {
+        tokio::task::yield_now().await;
+        let bytes = shared.next.lock().bytes;
+        if bytes == before || bytes >= FULL_BYTES {
+            return;
+        }
+        before = bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+    use flotilla_protocol::resp::Reply;
+    use futures::FutureExt;
+    use futures::future::{join_all, join3};
+    use tokio::time::timeout;
+
+    const NEVER: Duration = Duration::from_secs(3600);
+    const PATIENCE: Duration = Duration::from_secs(30);
+    const A_WHILE: Duration = Duration::from_millis(20);
+    const ONE: GroupId = GroupId(1);
+    const OTHER: GroupId = GroupId(2);
+    /// It answers when it is told to.
+    const SLOW: GroupId = GroupId(3);
+
+    /// Answers each command with its key, and notes how many each request had.
+    #[derive(Default)]
+    struct Echo {
+        requests: Mutex<Vec<(GroupId, usize)>>,
+        go_on: Notify,
+    }
+
+    impl Carrier for Echo {
+        async fn carry(&self, group: GroupId, commands: Vec<Command>) -> Vec<Outcome> {
+            self.requests.lock().push((group, commands.len()));
+            if group == SLOW {
+                self.go_on.notified().await;
+            }
+            echo(&commands)
+        }
+    }
+
+    fn echo(commands: &[Command]) -> Vec<Outcome> {
+        commands.iter().map(|one| Outcome::Done(Reply::Bulk(one.args[1].clone()))).collect()
+    }
+
+    /// Such as `DEL a,DEL b`.
+    fn run(lines: &str) -> Vec<Command> {
+        let args = |line: &str| line.split(' ').map(|arg| Bytes::from(arg.to_owned())).collect();
+        lines.split(',').map(|line| Command::parse(args(line)).unwrap()).collect()
+    }
+
+    fn of_size(bytes: usize) -> Vec<Command> {
+        run(&format!("SET k {}", "v".repeat(bytes)))
+    }
+
+    fn idle(wait_max: Duration) -> Waves<Echo> {
+        Waves::new(Echo::default(), Workers::current(), wait_max)
+    }
+
+    /// With a wave under way.
+    async fn busy(wait_max: Duration) -> Waves<Echo> {
+        let waves = idle(wait_max);
+        assert!(waves.join(SLOW, &run("DEL k")).now_or_never().is_none());
+        while waves.0.carrier.requests.lock().pop().is_none() {
+            tokio::task::yield_now().await;
+        }
+        waves
+    }
+
+    #[tokio::test]
+    async fn who_comes_during_a_wave_shares_a_request_of_the_next_and_has_its_own_outcomes() {
+        let waves = busy(NEVER).await;
+        assert!(waves.join(ONE, &run("DEL gone")).now_or_never().is_none());
+        let [a, b, c] = ["DEL a1,DEL a2", "DEL b", "DEL c"].map(run);
+        let later = join3(waves.join(ONE, &a), waves.join(OTHER, &b), waves.join(ONE, &c));
+        let mut later = std::pin::pin!(later);
+        assert!(timeout(A_WHILE, &mut later).await.is_err());
+        waves.0.carrier.go_on.notify_one();
+        assert_eq!(timeout(PATIENCE, later).await.unwrap(), (echo(&a), echo(&b), echo(&c)));
+        assert_eq!(*waves.0.carrier.requests.lock(), [(ONE, 4), (OTHER, 1)]);
+        timeout(PATIENCE, waves.join(ONE, &a)).await.expect("it is idle again");
+    }
+
+    #[tokio::test]
+    async fn a_wave_that_never_ends_holds_up_little_and_not_for_long() {
+        for (wait_max, bytes) in [(NEVER, FULL_BYTES / 2), (A_WHILE, 1)] {
+            let (waves, commands) = (busy(wait_max).await, of_size(bytes));
+            let next = join_all([ONE, OTHER].map(|group| waves.join(group, &commands)));
+            timeout(PATIENCE, next).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_full_request_ends_between_two_clients() {
+        for commands in [run(&["DEL k"; 300].join(",")), of_size(FULL_BYTES / 2)] {
+            let (waves, each) = (idle(NEVER), commands.len());
+            let told = join_all([ONE; 4].map(|group| waves.join(group, &commands))).await;
+            assert_eq!(told, vec![echo(&commands); 4]);
+            assert_eq!(*waves.0.carrier.requests.lock(), [(ONE, 3 * each), (ONE, each)]);
+        }
+    }
+
+    #[tokio::test]
+    async fn what_is_large_or_may_wait_goes_alone() {
+        assert!(idle(NEVER).takes(&of_size(1)));
+        assert!(!idle(NEVER).takes(&of_size(FULL_BYTES)));
+        assert!(!idle(NEVER).takes(&run("BLPOP k 0")));
+        assert!(!idle(Duration::ZERO).takes(&of_size(1)));
+    }
+}

@@ -1,0 +1,422 @@
+//! A client's socket with its buffers: reading, writing, and the memory that they take.
+
+use super::batch::{Answer, BATCH_BYTES_MAX};
+use super::clients::ClientRecord;
+use super::input::{Input, READ_BYTES_MAX, READ_BYTES_MIN};
+use super::listener::Shared;
+use super::memory::{Charge, FREE_BYTES};
+use bytes::{Buf, BufMut, BytesMut};
+use flotilla_protocol::resp::{Protocol, Reply};
+use std::future::poll_fn;
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio_util::sync::CancellationToken;
+
+/// Who has read so much at once lets others go first: a large value takes many such turns.
+const TURN_BYTES: usize = 64 * 1024;
+/// From so many bytes of a request on its client takes turns with others like it.
+const LARGE_BYTES: usize = 1 << 20;
+/// Replies are written when so much has been encoded: one write for most batches, and large
+/// replies are not held twice.
+const WRITE_BYTES: usize = 256 * 1024;
+/// Who may send no more for want of memory is asked again so soon.
+const ASK_AGAIN: Duration = Duration::from_millis(100);
+/// Replies that a client may leave unread while its commands are executed on, if these are larger: many send
+/// all of a pipeline before they read any of it.
+pub(super) const UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// What is read and thrown away after an error, so that the client sees the error and not a reset.
+const LINGER_BYTES_MAX: usize = 1024 * 1024;
+/// How long that may take.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+/// Bytes that are kept of what a client sends behind a command that waits. Of a client that sends
+/// more, nothing is read before its wait is over, also not that it is gone.
+pub(super) const KEPT_BYTES_MAX: usize = BATCH_BYTES_MAX;
+
+/// Why a connection ends.
+#[derive(Debug)]
+pub(super) enum End {
+    /// The client closed, or the socket broke.
+    Gone,
+    /// Told, or asked to be.
+    Closing,
+    /// There is no memory for what it sends; all that was executed is answered. It is still to be told.
+    Full,
+    /// By the server, for the reason that metrics and logs show.
+    Because(&'static str),
+}
+
+/// What has moved.
+enum Moved {
+    /// So much was written.
+    Out(usize),
+    /// So much was read; 0 is the end.
+    In(usize),
+}
+
+impl From<io::Error> for End {
+    fn from(_: io::Error) -> End {
+        End::Gone // a client's broken connection is its own business
+    }
+}
+
+/// See the module. `S` hands on what is written by itself, as sockets do.
+pub(super) struct Line<S> {
+    stream: S,
+    shared: Arc<Shared>,
+    record: Arc<ClientRecord>,
+    charge: Charge,
+    pub(super) input: Input,
+    /// The client has ended its side; it may still read.
+    ended: bool,
+    /// Replies that the client has not taken.
+    output: BytesMut,
+    /// As many of them as others are shown.
+    shown: usize,
+    /// Some were taken alone: the buffer is larger than it says.
+    parted: bool,
+    /// What the connection holds beside its input, as it said last.
+    beside: usize,
+    /// Bytes of what was read and is being executed.
+    pub(super) batch_bytes: usize,
+    /// Since when the client has not told the password that is wanted. Such a one may hold little, and not for long:
+    /// it would take the memory and the places of those who have.
+    stranger_since: Option<Instant>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
+    pub(super) fn new(
+        stream: S,
+        shared: Arc<Shared>,
+        record: Arc<ClientRecord>,
+        charge: Charge,
+    ) -> Line<S> {
+        let (input, output) = (Input::new(shared.promised.clone()), BytesMut::new());
+        Line {
+            stream,
+            shared,
+            record,
+            charge,
+            input,
+            ended: false,
+            output,
+            shown: 0,
+            parted: false,
+            beside: 0,
+            batch_bytes: 0,
+            stranger_since: None,
+        }
+    }
+
+    /// Whether the client has told the password, if one is wanted.
+    pub(super) fn set_known(&mut self, known: bool) {
+        self.stranger_since = match known {
+            true => None,
+            false => self.stranger_since.or_else(|| Some(Instant::now())),
+        };
+    }
+
+    /// Reads what comes next, on the way to `needed` bytes if that is known and not 0. The connection
+    /// holds `queued` bytes beside.
+    pub(super) async fn read(
+        &mut self,
+        needed: usize,
+        queued: usize,
+        stop: &CancellationToken,
+    ) -> Result<(), End> {
+        self.input.shrink();
+        // Less than before: the batch is gone.
+        let _ = self.holds(queued);
+        if !self.output.is_empty() {
+            return self.read_ahead(stop).await;
+        }
+        // Who says RESET may have sent much before.
+        if self.stranger_since.is_some() && self.input.buffer.len() < FREE_BYTES {
+            self.input.make_little_room();
+        } else {
+            self.input.make_room(needed);
+        }
+        let (silence, reason) = self.patience(self.shared.config.idle_max, "idle")?;
+        let mut room = (&mut self.input.buffer).limit(READ_BYTES_MAX);
+        let read = self.stream.read_buf(&mut room);
+        let read = tokio::select! {
+            biased;
+            () = stop.cancelled() => return Err(End::Because("shutdown")),
+            read = within(silence, read) => read.ok_or(End::Because(reason))??,
+        };
+        if read == 0 {
+            return Err(End::Gone);
+        }
+        self.received(read);
+        if !self.holds(queued) {
+            return Err(End::Full);
+        }
+        if read >= TURN_BYTES {
+            self.let_others_go_first().await;
+        }
+        Ok(())
+    }
+
+    /// How long nothing may move, and as what the client is closed then: `most` and `reason`, but a stranger has only
+    /// what is left of its time.
+    fn patience(
+        &self,
+        most: Duration,
+        reason: &'static str,
+    ) -> Result<(Duration, &'static str), End> {
+        let stranger_max = self.shared.config.stranger_max;
+        let Some(since) = self.stranger_since.filter(|_| !stranger_max.is_zero()) else {
+            return Ok((most, reason));
+        };
+        match stranger_max.saturating_sub(since.elapsed()) {
+            Duration::ZERO => Err(End::Because("stranger")),
+            left if most.is_zero() || left < most => Ok((left, "stranger")),
+            _ => Ok((most, reason)),
+        }
+    }
+
+    /// Reads what comes next while replies are still on their way, or writes some of these.
+    async fn read_ahead(&mut self, stop: &CancellationToken) -> Result<(), End> {
+        tokio::select! {
+            biased;
+            () = stop.cancelled() => return Err(End::Because("shutdown")),
+            moved = self.exchange() => moved?,
+        }
+        self.shrink();
+        if self.ended {
+            self.write_out(0).await?;
+            return Err(End::Gone);
+        }
+        Ok(())
+    }
+
+    /// Of those who send large values only one at a time stands in line with everybody else, so that a hundred
+    /// of them hold up nobody longer than one does.
+    async fn let_others_go_first(&self) {
+        let large = self.input.buffer.len() >= LARGE_BYTES;
+        // It is never closed.
+        let _turn = if large { self.shared.large_turn.acquire().await.ok() } else { None };
+        tokio::task::yield_now().await;
+    }
+
+    fn received(&mut self, bytes: usize) {
+        self.input.received(bytes);
+        self.shared.stats.received(bytes);
+    }
+
+    /// Keeps what comes while a command waits, and tells why it need not wait any more. It may be
+    /// given up at any time. The connection holds `queued` bytes beside.
+    pub(super) async fn watch(&mut self, queued: usize, stop: &CancellationToken) -> End {
+        loop {
+            let room = KEPT_BYTES_MAX.saturating_sub(self.input.buffer.len());
+            if room == 0 {
+                stop.cancelled().await;
+                return End::Because("shutdown");
+            }
+            self.input.make_room(0);
+            let mut input = (&mut self.input.buffer).limit(room);
+            let read = tokio::select! {
+                biased;
+                () = stop.cancelled() => return End::Because("shutdown"),
+                read = self.stream.read_buf(&mut input) => read,
+            };
+            match read {
+                Ok(0) | Err(_) => return End::Gone,
+                Ok(read) => self.received(read),
+            }
+            if !self.holds(self.batch_bytes + queued) {
+                self.input.clear(); // what the command may have popped by now needs room, too
+                return End::Full;
+            }
+        }
+    }
+
+    /// Asks the budget for what this connection holds: what was read, replies that were not taken, and `more`.
+    #[must_use]
+    pub(super) fn holds(&mut self, more: usize) -> bool {
+        self.beside = self.output.len() + more;
+        self.charge.set(self.input.held() + self.beside)
+    }
+
+    /// Writes replies, but for `left` bytes at most that the client does not take yet.
+    pub(super) async fn write(&mut self, answers: Vec<Answer>, left: usize) -> Result<(), End> {
+        let mut full = self.output.len() + WRITE_BYTES;
+        for answer in answers {
+            if let Some(reply) = answer.reply {
+                reply.encode(answer.protocol, &mut self.output);
+            }
+            if self.output.len() >= full {
+                self.write_out(left).await?;
+                full = self.output.len() + WRITE_BYTES;
+            }
+        }
+        self.write_out(left).await?;
+        self.shrink();
+        Ok(())
+    }
+
+    /// Lets go of a large buffer if nothing is in it.
+    fn shrink(&mut self) {
+        if self.output.is_empty() && (self.parted || self.output.capacity() > FREE_BYTES) {
+            (self.output, self.parted) = (BytesMut::new(), false);
+        }
+    }
+
+    async fn write_out(&mut self, left: usize) -> Result<(), End> {
+        while !self.output.is_empty() {
+            let written = futures::poll!(pin!(self.stream.write(&self.output)));
+            match written {
+                Poll::Ready(bytes) => self.written(bytes?)?,
+                Poll::Pending if self.output.len() <= left => break,
+                Poll::Pending => self.exchange().await?,
+            }
+        }
+        Ok(())
+    }
+
+    fn written(&mut self, bytes: usize) -> Result<(), End> {
+        if bytes == 0 {
+            return Err(End::Gone);
+        }
+        self.shared.stats.sent(bytes);
+        if bytes == self.output.len() {
+            self.output.clear();
+        } else {
+            self.output.advance(bytes);
+            self.parted = true;
+        }
+        self.show_unread();
+        Ok(())
+    }
+
+    /// Whether there are replies that the client has not taken.
+    pub(super) fn has_unread(&self) -> bool {
+        !self.output.is_empty()
+    }
+
+    /// Others see what a client does not take, which is nothing as a rule.
+    fn show_unread(&mut self) {
+        let bytes = self.output.len();
+        if self.shown != bytes {
+            self.shown = bytes;
+            self.record.update(|state| state.output_bytes = bytes);
+        }
+    }
+
+    /// Waits until the client takes some of its replies, or sends something, which is kept: it may be one that
+    /// reads nothing before it has sent everything.
+    async fn exchange(&mut self) -> Result<(), End> {
+        self.show_unread();
+        // The limit is on a time in which nothing moves: a slow client is no dead one.
+        let (stall, reason) = self.patience(self.shared.config.output_stall_max, "output_stall")?;
+        let Some(moved) = within(stall, self.next_move()).await else {
+            self.output.clear(); // nobody waits for it once more
+            return Err(End::Because(reason));
+        };
+        match moved? {
+            Moved::Out(bytes) => self.written(bytes)?,
+            Moved::In(0) => self.ended = true,
+            Moved::In(bytes) => {
+                self.received(bytes);
+                if bytes >= TURN_BYTES {
+                    self.let_others_go_first().await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn next_move(&mut self) -> io::Result<Moved> {
+        loop {
+            let room = self.room_ahead();
+            let Line { stream, input, output, .. } = &mut *self;
+            let moved = poll_fn(|cx| {
+                if let Poll::Ready(written) = Pin::new(&mut *stream).poll_write(cx, output) {
+                    return Poll::Ready(written.map(Moved::Out));
+                }
+                let Some(room) = room.filter(|room| *room > 0) else { return Poll::Pending };
+                let mut room = (&mut input.buffer).limit(room);
+                pin!(stream.read_buf(&mut room)).poll(cx).map_ok(Moved::In)
+            });
+            // Nobody tells when others give memory back.
+            let again = if room.is_none() { ASK_AGAIN } else { Duration::ZERO };
+            if let Some(moved) = within(again, moved).await {
+                return moved;
+            }
+        }
+    }
+
+    /// How much may be read at once from a client that has not taken its replies. In all it is as much as one
+    /// request may be, and what the budget has left: beyond that the client waits in its own socket. None: the
+    /// budget has nothing left now.
+    fn room_ahead(&mut self) -> Option<usize> {
+        let most = self.shared.config.limits.request_bytes;
+        let most = most.saturating_sub(self.input.buffer.len());
+        if self.ended || self.stranger_since.is_some() || most == 0 {
+            return Some(0);
+        }
+        self.input.make_room(0);
+        let next = most.min(READ_BYTES_MAX);
+        self.charge.set(self.input.held() + next + self.beside).then_some(next)
+    }
+
+    /// Has one last line written when the connection ends, behind all that was answered.
+    pub(super) fn say(&mut self, reply: &Reply, protocol: Protocol) {
+        reply.encode(protocol, &mut self.output);
+    }
+
+    /// Ends our side, and takes for a moment what the client still sends.
+    pub(super) async fn linger(&mut self) {
+        let most = self.shared.config.output_stall_max;
+        let told = within(most, async {
+            while !self.output.is_empty() {
+                self.input.clear(); // who is still sending comes to read once it is done
+                self.exchange().await?;
+            }
+            Ok::<(), End>(())
+        });
+        let told = matches!(told.await, Some(Ok(())));
+        self.input.clear();
+        self.output = BytesMut::new();
+        let _ = self.charge.set(0); // always granted
+        if told {
+            linger(&mut self.stream).await;
+        }
+    }
+}
+
+/// Ends our side of a stream so that what was written arrives: closing a socket with unread input
+/// resets it, and the client would lose the error that tells it why.
+pub(super) async fn linger<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) {
+    let drain = async {
+        stream.shutdown().await?;
+        let mut scratch = vec![0u8; READ_BYTES_MIN];
+        let mut left = LINGER_BYTES_MAX;
+        while left > 0 {
+            let read = stream.read(&mut scratch).await?;
+            if read == 0 {
+                break;
+            }
+            left = left.saturating_sub(read);
+        }
+        io::Result::Ok(())
+    };
+    // Whatever happens here, the connection is over.
+    let _ = tokio::time::timeout(LINGER_MAX, drain).await;
+}
+
+/// `None` when it takes longer than `max`; zero means without end.
+async fn within<T>(max: Duration, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = std::pin::pin!(work);
+    if max.is_zero() {
+        return Some(work.await);
+    }
+    // Most writes are done at once: a timer is for the others.
+    match futures::poll!(work.as_mut()) {
+        Poll::Ready(done) => Some(done),
+        Poll::Pending => tokio::time::timeout(max, work).await.ok(),
+    }
+}

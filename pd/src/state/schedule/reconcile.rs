@@ -1,0 +1,222 @@
+//! The clusters that go on level what they had of one that they fenced: each merges its state into the others, so
+//! that what the fenced one wrote last is everywhere or nowhere (`group::levelled` of the node).
+//!
+//! A cluster takes that only once its own groups have fenced that one, and operators do it at one cluster after the
+//! other. So each peer is sent our state once more when it says that it has.
+//!
+//! When it takes a fence back its groups forget what they were sent, and it may fence anew before we hear of either. So
+//! with every new version of its mesh it is sent our state again, as long as both have fenced the same cluster.
+
+use crate::state::links::PeerRecord;
+use crate::state::problems::count_groups;
+use crate::state::{Refusal, State, refuse};
+use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, View};
+use flotilla_topology::ids::ClusterId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The groups of a peer go by its fence some moments after its syncers tell of it.
+const SETTLE_MS: u64 = 5_000;
+
+/// How a peer's syncers refuse a group of a namespace that is not there, or not synced.
+const LACKS: [&str; 2] = [" here: create it first", " is not synced here"];
+
+/// Why a peer may have another part than we of what a fenced cluster sent last.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Apart {
+    /// It still takes what that one sends.
+    Counts,
+    /// It does not know that one, and was never sent what we had.
+    Stranger,
+    /// What it says of that one is not heard, and it was not sent what we had.
+    Unheard,
+    /// What we had is on its way.
+    Sent,
+    /// Whether it was sent what we had is not known: some syncers have just begun.
+    Untold,
+}
+
+impl State {
+    /// Asks for a merge to each peer that has fenced what we have fenced, once for each fence.
+    pub(in crate::state) fn level_peers(&mut self) {
+        let fenced = self.fenced_peers();
+        if fenced.is_empty() && self.live.agree_since.is_empty() {
+            return;
+        }
+        let (now_ms, known) = (self.live.now_ms, std::mem::take(&mut self.live.agree_since));
+        let mut agree = BTreeMap::new();
+        self.forget_levels(&fenced);
+        for by in self.durable.counting_peers().map(|peer| peer.id) {
+            let (levelled, mesh) = (&self.durable.peers[&by].levelled, self.mesh_of(by));
+            let news = fenced
+                .iter()
+                .filter(|of| !levelled.contains(of) && self.view(by, **of) == Some(View::Fenced));
+            agree.extend(news.map(|of| {
+                let fence = (by, *of, mesh);
+                (fence, known.get(&fence).copied().unwrap_or(now_ms))
+            }));
+        }
+        let due: BTreeSet<(ClusterId, ClusterId, u64)> = agree
+            .extract_if(.., |_, since| now_ms - *since >= SETTLE_MS)
+            .map(|(fence, _)| fence)
+            .collect();
+        self.live.agree_since = agree;
+        for (by, of, mesh) in &due {
+            let record = self.record_mut(*by);
+            record.levelled.insert(*of);
+            record.levelled_mesh = *mesh;
+        }
+        for by in due.into_iter().map(|(by, ..)| by).collect::<BTreeSet<_>>() {
+            self.peer_mut(by).merge_epoch += 1;
+        }
+    }
+
+    /// Asks for a merge to each peer that has begun another life: it drops what was deleted while it was given up, and
+    /// for that it must have all that we have. Of one that is heard for the first time nobody knows which life it was in
+    /// before: a later one than the first is taken for new.
+    pub(in crate::state) fn notice_lives(&mut self) {
+        let later = |record: &PeerRecord| {
+            let life = self.life_of(record.peer.id);
+            (life > record.life).then_some((record.peer.id, life))
+        };
+        let news: Vec<_> = self.durable.peers.values().filter_map(later).collect();
+        for (id, life) in news {
+            let record = self.record_mut(id);
+            record.peer.merge_epoch += u64::from(life.0 > 1);
+            record.life = life;
+        }
+    }
+
+    /// Who takes its fence back forgets what it was sent because of it.
+    fn forget_levels(&mut self, fenced: &[ClusterId]) {
+        let mut over = Vec::new();
+        for record in self.durable.peers.values() {
+            let by = record.peer.id;
+            let anew = self.mesh_of(by) > record.levelled_mesh;
+            let is_over = |of: &&ClusterId| match self.view(by, **of) {
+                Some(View::Counts | View::Overdue) => true,
+                Some(View::Fenced) => anew,
+                None => false, // not heard, or removed there, and it goes on with what it was sent
+            };
+            let levelled = record.levelled.iter().filter(|of| fenced.contains(of));
+            over.extend(levelled.filter(is_over).map(|of| (by, *of)));
+        }
+        for (by, of) in over {
+            self.record_mut(by).levelled.remove(&of);
+        }
+    }
+
+    /// Whether and why a peer may have another part than we of what a fenced cluster sent last.
+    fn apart(&self, by: &PeerCluster, of: ClusterId, links: &[LinkStatus]) -> Option<Apart> {
+        let levelled = self.durable.peers[&by.id].levelled.contains(&of);
+        match self.view(by.id, of) {
+            Some(View::Counts | View::Overdue) => Some(Apart::Counts),
+            None if !levelled && self.is_heard(by.id) => Some(Apart::Stranger),
+            None if !levelled => Some(Apart::Unheard),
+            _ if !levelled || self.unmerged(by, links).next().is_some() => Some(Apart::Sent),
+            _ if links.iter().filter(|link| link.peer == by.id).count() < self.synced_groups() => {
+                Some(Apart::Untold)
+            }
+            _ => None,
+        }
+    }
+
+    /// Links over which a peer is still to be sent what was asked for last. Of a namespace that it does not have, or
+    /// not synced, it has no part of what anybody sent: nobody waits for that.
+    fn unmerged<'a>(
+        &self,
+        by: &'a PeerCluster,
+        links: &'a [LinkStatus],
+    ) -> impl Iterator<Item = &'a LinkStatus> {
+        let lacks = |link: &LinkStatus| {
+            link.state == LinkState::Refused
+                && LACKS.iter().any(|words| link.detail.contains(words))
+        };
+        links.iter().filter(move |link| {
+            link.peer == by.id && !link.has_merged(by.merge_epoch) && !lacks(link)
+        })
+    }
+
+    /// Whether all groups have merged their states into a peer since that was asked for last.
+    pub(in crate::state) fn has_merged(&self, peer: &PeerCluster, links: &[LinkStatus]) -> bool {
+        let merged = |link: &&LinkStatus| link.peer == peer.id && link.has_merged(peer.merge_epoch);
+        links.iter().filter(merged).count() >= self.synced_groups()
+    }
+
+    /// Why a fenced peer must still be remembered, if it must.
+    pub(in crate::state) fn is_levelled(&self, id: ClusterId) -> Result<(), Refusal> {
+        let links = self.links();
+        for other in self.durable.counting_peers().filter(|peer| peer.id != id) {
+            let name = &other.name;
+            match self.apart(other, id, &links) {
+                Some(Apart::Counts) => refuse!(
+                    "cluster `{name}` has not fenced it: do that there first, or the two may go on with \
+                     different parts of what it sent last"
+                ),
+                Some(Apart::Unheard) => refuse!(
+                    "cluster `{name}` is not heard, and may have another part of what it sent last: try \
+                     again when the link to `{name}` is up, or fence that one too"
+                ),
+                Some(Apart::Sent) => refuse!(
+                    "cluster `{name}` is being sent what we have of it{}: try again when `flotilla link list` \
+                     shows no merge, here and there",
+                    self.waiting_groups(other, &links)
+                ),
+                Some(Apart::Untold) => refuse!(
+                    "syncers have not told yet whether cluster `{name}` has what we have of it: try again in \
+                     some seconds"
+                ),
+                Some(Apart::Stranger) | None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Which groups are not merged into a peer, and what the last of them says.
+    fn waiting_groups(&self, by: &PeerCluster, links: &[LinkStatus]) -> String {
+        let groups: Vec<_> = self.unmerged(by, links).map(|link| link.group).collect();
+        let detail = self.unmerged(by, links).map(|link| link.detail.as_str()).last();
+        match detail {
+            None => String::new(),
+            Some("") => format!(", {} not merged yet", count_groups(&groups)),
+            Some(detail) => format!(", {} not merged yet ({detail:.200})", count_groups(&groups)),
+        }
+    }
+
+    /// Clusters that wait for each other: what is deleted meanwhile leaves tombstones.
+    pub(in crate::state) fn level_problems(&self, lines: &mut Vec<String>) {
+        let links = self.links();
+        for of in self.fenced_peers() {
+            let Some(fenced) = self.durable.peers.get(&of).map(|record| &record.peer.name) else {
+                continue;
+            };
+            for by in self.durable.counting_peers() {
+                let (Some(apart), name) = (self.apart(by, of, &links), &by.name) else { continue };
+                let what = match apart {
+                    Apart::Counts => format!(
+                        "has not fenced `{fenced}`, this one has: deletes are not collected until `flotilla \
+                         link fence {fenced}` there or `flotilla link return {fenced}` here"
+                    ),
+                    Apart::Stranger => format!(
+                        "does not know `{fenced}`, which is fenced: deletes are not collected until \
+                         `flotilla link remove {fenced}` at every cluster that does"
+                    ),
+                    Apart::Unheard => format!(
+                        "is not heard since `{fenced}` was fenced: deletes are not collected until the link \
+                         to it is up, or `flotilla link fence {name}`"
+                    ),
+                    Apart::Untold => continue,
+                    Apart::Sent => format!(
+                        "is being sent what we had of `{fenced}`, which is fenced: deletes are not collected \
+                         until that is done; if it takes long, look at `flotilla link list`"
+                    ),
+                };
+                lines.push(format!("cluster `{name}` {what}"));
+            }
+        }
+    }
+
+    fn fenced_peers(&self) -> Vec<ClusterId> {
+        let fenced = self.durable.present_peers().filter(|peer| peer.standing == Standing::Fenced);
+        fenced.map(|peer| peer.id).collect()
+    }
+}

@@ -1,0 +1,275 @@
+//! The replicas of a node that never comes back are given to others.
+//!
+//! Invariants:
+//! * A replica is not moved but replaced: the new one has a number of its own and begins with nothing. Its group's
+//!   leader sends it what there is, and lets it vote in the place of the former one when it has that.
+//! * Until the leader says that the former one votes no more, it is kept in mind: should its node come back after
+//!   all, it goes on, since a majority may need it. No other replica of the group is placed there meanwhile.
+//! * A former replica that votes still, on a node that is alive again, takes its place back from a successor that does
+//!   not vote yet and is lost itself.
+//! * Where replicas stand keeps the rule for datacenters, or nothing is replaced.
+//! * Letting somebody in takes a majority of those who vote, so groups that have none are left as they are.
+//! * At most [`REPLACED_PER_STEP`] records of groups change in one step, so that a step is one transaction.
+
+use crate::state::durable::{CHANGES_MAX, GroupRecord};
+use crate::state::{Done, Refusal, State, refuse};
+use flotilla_topology::api::ReplicaInfo;
+use flotilla_topology::ids::{GroupId, ReplicaId};
+use flotilla_topology::placement::{CannotPlace, Host, add_voter};
+use std::collections::BTreeMap;
+
+/// See the module. Each may stand in another record, twice if former ones are forgotten in the same step; the
+/// counters need one more.
+const REPLACED_PER_STEP: usize = 24;
+const _: () = assert!(2 * REPLACED_PER_STEP + 72 <= CHANGES_MAX);
+
+/// Who votes in each group, as its leader says: the one of the highest term, if several claim to lead.
+type Voters<'a> = BTreeMap<GroupId, (u64, &'a [ReplicaId])>;
+
+/// One replica, and what takes its place.
+struct Replacement {
+    group: GroupId,
+    former: ReplicaId,
+    by: Successor,
+}
+
+enum Successor {
+    /// A new one, on this node.
+    New(String),
+    /// A former one that votes still.
+    Back(ReplicaInfo),
+}
+
+impl Successor {
+    fn node(&self) -> &str {
+        match self {
+            Successor::New(node) => node,
+            Successor::Back(replica) => &replica.node,
+        }
+    }
+}
+
+impl GroupRecord {
+    /// Who votes as long as no successor does: numbers only rise.
+    pub(in crate::state) fn voting(&self) -> Vec<&ReplicaInfo> {
+        let mut all: Vec<&ReplicaInfo> = self.replicas.iter().chain(&self.former).collect();
+        all.sort_by_key(|replica| replica.id);
+        all.truncate(self.replicas.len());
+        all
+    }
+}
+
+impl State {
+    /// Replaces the replicas of a node, or tells what that would do. Not done as long as some are left that can be
+    /// replaced: then it is to be asked again.
+    pub(in crate::state) fn replace_node(
+        &mut self,
+        name: &str,
+        dry_run: bool,
+    ) -> Result<Done, Refusal> {
+        let (mut all, left) = self.replacements(name)?;
+        if let (true, Some(why)) = (all.is_empty(), left.first()) {
+            refuse!("{why}");
+        }
+        let is_last = all.len() <= REPLACED_PER_STEP;
+        if !dry_run {
+            self.check_no_foreign_replicas()?;
+            all.truncate(REPLACED_PER_STEP);
+        }
+        let lines = what_it_means((name, self.former_on(name)), &all, &left);
+        if !dry_run && !all.is_empty() {
+            self.replace(name, all);
+        }
+        Ok(Done::Plan { lines, done: !dry_run && is_last })
+    }
+
+    /// Who takes the place of each replica of a node, and why some are left as they are.
+    fn replacements(&self, name: &str) -> Result<(Vec<Replacement>, Vec<String>), Refusal> {
+        if !self.durable.nodes.contains_key(name) {
+            refuse!("there is no node `{name:.80}`: `flotilla member list` names all");
+        }
+        if self.live.shown.nodes.contains(name) {
+            refuse!("node `{name}` is alive: only the replicas of one that is gone are replaced");
+        }
+        let mut hosts = self.hosts();
+        let voters = self.voters();
+        let (mut all, mut left) = (Vec::new(), Vec::new());
+        for group in self.durable.groups.values() {
+            let Some(former) = group.replicas.iter().find(|replica| replica.node == name) else {
+                continue;
+            };
+            let id = group.id;
+            if !self.has_majority(group, &voters) {
+                let why = format!(
+                    "group {id} has no leader with a majority: wait a moment, or start more of its nodes; \
+                     if there is no majority left, it needs `{name}` back"
+                );
+                left.push(why);
+                continue;
+            }
+            if let Some(back) = self.returned(group, former, &voters) {
+                all.push(Replacement { group: id, former: former.id, by: Successor::Back(back) });
+                continue;
+            }
+            match choose(&mut hosts, group, name) {
+                Ok(by) => {
+                    all.push(Replacement { group: id, former: former.id, by: Successor::New(by) });
+                }
+                Err(CannotPlace::TooFewNodes { .. }) => left.push(format!(
+                    "group {id} has a replica on each node that is alive: start another node first, \
+                     with an empty directory and a new name"
+                )),
+                Err(why) => left.push(format!("group {id}: {why}")),
+            }
+        }
+        Ok((all, left))
+    }
+
+    /// A former replica that votes still, on a node that is alive again and stands where that of `lost` does, if
+    /// `lost` does not vote yet.
+    fn returned(
+        &self,
+        group: &GroupRecord,
+        lost: &ReplicaInfo,
+        voters: &Voters<'_>,
+    ) -> Option<ReplicaInfo> {
+        let (_, voters) = voters.get(&group.id).filter(|(_, voters)| !voters.contains(&lost.id))?;
+        let alive = |node: &String| self.live.shown.nodes.contains(node);
+        let place = |node: &str| Some(self.durable.nodes.get(node)?.info.datacenter.clone());
+        let back = |it: &&ReplicaInfo| {
+            voters.contains(&it.id) && alive(&it.node) && place(&it.node) == place(&lost.node)
+        };
+        group.former.iter().find(back).cloned()
+    }
+
+    fn replace(&mut self, name: &str, all: Vec<Replacement>) {
+        let durable = self.durable_mut();
+        for Replacement { group, former, by } in all {
+            let group = durable.groups.get_mut(&group).expect("it was found just above");
+            let new = match by {
+                Successor::New(node) => {
+                    let id = ReplicaId(durable.counters.replica);
+                    durable.counters.replica += 1;
+                    ReplicaInfo { id, node }
+                }
+                Successor::Back(replica) => {
+                    group.former.retain(|former| *former != replica);
+                    replica
+                }
+            };
+            if group.preferred_leader == name {
+                group.preferred_leader.clone_from(&new.node);
+            }
+            let place = group.replicas.iter_mut().find(|replica| replica.id == former);
+            let former = std::mem::replace(place.expect("it was found just above"), new);
+            group.former.push(former);
+        }
+    }
+
+    /// Forgets replicas that were replaced and vote no more.
+    pub(in crate::state) fn forget_former(&mut self) {
+        let voters = self.voters();
+        let over = |group: &&GroupRecord| {
+            let voters = voters.get(&group.id).map(|(_, voters)| *voters);
+            voters.is_some_and(|all| group.former.iter().any(|former| !all.contains(&former.id)))
+        };
+        let over = self.durable.groups.values().filter(over).take(REPLACED_PER_STEP);
+        let over: Vec<(GroupId, Vec<ReplicaId>)> =
+            over.map(|group| (group.id, voters[&group.id].1.to_vec())).collect();
+        if over.is_empty() {
+            return;
+        }
+        let durable = self.durable_mut();
+        for (group, voters) in over {
+            let group = durable.groups.get_mut(&group).expect("it was found just above");
+            group.former.retain(|former| voters.contains(&former.id));
+        }
+    }
+
+    /// How many replicas of a node were replaced and count still.
+    pub(in crate::state) fn former_on(&self, name: &str) -> usize {
+        let former = self.durable.groups.values().flat_map(|group| &group.former);
+        former.filter(|replica| replica.node == name).count()
+    }
+
+    /// Groups that are letting another replica in, in a line.
+    pub(in crate::state) fn replacement_problems(&self, lines: &mut Vec<String>) {
+        let under_way =
+            self.durable.groups.values().filter(|group| !group.former.is_empty()).count();
+        if under_way > 0 {
+            lines.push(format!(
+                "{under_way} groups let a new replica take the place of another one: wait while it is sent \
+                 their data, and keep the other nodes up"
+            ));
+        }
+    }
+
+    fn voters(&self) -> Voters<'_> {
+        let alive = |name: &&String| self.live.shown.nodes.contains(*name);
+        let nodes = self.live.nodes.iter().filter(|(name, _)| alive(name));
+        let led = nodes.flat_map(|(_, node)| node.replicas.iter()).filter(|replica| replica.leads);
+        let mut all = Voters::new();
+        for replica in led.filter(|replica| !replica.voters.is_empty()) {
+            let told = all.entry(replica.group).or_insert((replica.term, &replica.voters));
+            if replica.term > told.0 {
+                *told = (replica.term, &replica.voters);
+            }
+        }
+        all
+    }
+
+    /// Whether more than half of those who vote in a group are on nodes that are alive.
+    fn has_majority(&self, group: &GroupRecord, voters: &Voters<'_>) -> bool {
+        let Some((_, voters)) = voters.get(&group.id) else { return false };
+        let alive = group.replicas.iter().chain(&group.former).filter(|replica| {
+            voters.contains(&replica.id) && self.live.shown.nodes.contains(&replica.node)
+        });
+        alive.count() * 2 > voters.len()
+    }
+}
+
+/// A live node that has and had no replica of the group, for the one that it has on `gone`.
+fn choose(hosts: &mut [Host], group: &GroupRecord, gone: &str) -> Result<String, CannotPlace> {
+    let stay = group.replicas.iter().map(|replica| &replica.node).filter(|node| *node != gone);
+    let stay: Vec<String> = stay.cloned().collect();
+    let had = |host: &Host| group.former.iter().any(|replica| replica.node == host.name);
+    // Datacenters count also where nobody can be placed.
+    let free = hosts.iter().map(|host| Host { alive: host.alive && !had(host), ..host.clone() });
+    let chosen = add_voter(&free.collect::<Vec<_>>(), &stay)?;
+    if let Some(host) = hosts.iter_mut().find(|host| host.name == chosen) {
+        host.replicas += 1;
+    }
+    Ok(chosen)
+}
+
+/// `former`: how many replicas of the node were replaced before and count still.
+fn what_it_means(
+    (name, former): (&str, usize),
+    all: &[Replacement],
+    left: &[String],
+) -> Vec<String> {
+    let mut given: BTreeMap<&str, usize> = BTreeMap::new();
+    for one in all {
+        *given.entry(one.by.node()).or_default() += 1;
+    }
+    let of = |(by, count)| format!("node `{by}` is given {count} replicas that `{name}` had");
+    let mut lines: Vec<String> = given.into_iter().map(of).collect();
+    if let Some(why) = left.first() {
+        lines.push(format!(
+            "{} groups are left as they are, and it is to be repeated: {why}",
+            left.len()
+        ));
+    }
+    lines.push(match (all.is_empty(), former) {
+        (true, 0) => format!("node `{name}` carries no replicas: `flotilla member remove {name}`"),
+        (true, _) => format!(
+            "the replicas of node `{name}` have been replaced, and {former} count until others have their \
+             data: wait, then `flotilla member remove {name}`"
+        ),
+        (false, _) => format!(
+            "each is sent its data by the leader of its group; `flotilla status` tells when all have it, \
+             and until then one more loss may stop a group; then `flotilla member remove {name}`"
+        ),
+    });
+    lines
+}

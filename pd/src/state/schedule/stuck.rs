@@ -1,0 +1,126 @@
+//! Syncers that reach PD but not the nodes: they are alive, and yet nothing is shipped of the groups that they hold.
+//!
+//! A group that has a leader, and that its syncer does not follow for [`STUCK_MS`], is given to another syncer that
+//! follows all of its own. The former one is given no groups of others for [`BARRED_MS`]: what is taken from it would
+//! come back at once to even things out, and if it is the group that cannot be followed it moves no more often.
+
+use crate::state::State;
+use crate::state::problems::{count_groups, hears_nothing};
+use flotilla_topology::api::LinkStatus;
+use flotilla_topology::ids::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A syncer follows a group some seconds after it was given it.
+pub const STUCK_MS: u64 = 20_000;
+
+/// Half of that is worth a word.
+const TOLD_MS: u64 = STUCK_MS / 2;
+
+/// See the module.
+pub const BARRED_MS: u64 = 600_000;
+
+/// How often groups are looked at.
+const LOOK_MS: u64 = 1_000;
+
+/// Groups that have a leader, and that their syncers do not follow.
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct Waits {
+    looked_ms: u64,
+    since: BTreeMap<GroupId, Wait>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    /// In which life of a syncer.
+    life: u64,
+    since_ms: u64,
+}
+
+impl State {
+    /// Groups that are to be taken from their syncers now, since others can follow them. These syncers are barred.
+    pub(in crate::state) fn stuck(&mut self) -> BTreeSet<GroupId> {
+        let now_ms = self.live.now_ms;
+        if now_ms.saturating_sub(self.live.waits.looked_ms) < LOOK_MS {
+            return BTreeSet::new();
+        }
+        let waiting = self.unfollowed();
+        let waits = &mut self.live.waits;
+        waits.looked_ms = now_ms;
+        let since = |(group, life): (GroupId, u64)| {
+            let known = waits.since.get(&group).filter(|wait| wait.life == life);
+            (group, known.copied().unwrap_or(Wait { life, since_ms: now_ms }))
+        };
+        waits.since = waiting.into_iter().map(since).collect();
+        let (groups, holders) = self.waiting_for(STUCK_MS);
+        let syncers = &self.live.shown.syncers;
+        if !syncers.iter().any(|name| !holders.contains_key(name) && self.live.is_steady(name)) {
+            return BTreeSet::new();
+        }
+        for name in holders.keys() {
+            if let Some(syncer) = self.live.syncers.get_mut(name) {
+                syncer.barred_until_ms = now_ms + BARRED_MS;
+            }
+        }
+        groups
+    }
+
+    /// Groups that have a leader and are not followed by the live syncer that holds them, with its life.
+    fn unfollowed(&self) -> BTreeMap<GroupId, u64> {
+        if self.durable.present_peers().next().is_none() {
+            return BTreeMap::new(); // they are followed for somebody
+        }
+        let deaf = |(link, _): &&(LinkStatus, _)| hears_nothing(link);
+        let of = |name: &String| self.live.syncers.get(name).map(|syncer| &*syncer.links);
+        let deaf: BTreeSet<(&String, GroupId)> = (self.live.shown.syncers.iter())
+            .flat_map(|name| {
+                let links = of(name).into_iter().flatten().filter(deaf);
+                links.map(move |(link, _)| (name, link.group))
+            })
+            .collect();
+        let mut waiting = BTreeMap::new();
+        for group in self.durable.groups.values().filter(|group| self.is_synced(group)) {
+            let Some(tenure) = self.tenure(group) else { continue };
+            let follows = tenure.ready && !deaf.contains(&(&tenure.syncer, group.id));
+            if !follows && self.live.shown.syncers.contains(&tenure.syncer) {
+                waiting.insert(group.id, tenure.life);
+            }
+        }
+        if !waiting.is_empty() {
+            let led = self.led();
+            waiting.retain(|group, _| led.contains(group));
+        }
+        waiting
+    }
+
+    /// Those that have waited for so long, and how many each syncer has of them.
+    fn waiting_for(&self, ms: u64) -> (BTreeSet<GroupId>, BTreeMap<String, Vec<GroupId>>) {
+        let long = |wait: &Wait| self.live.now_ms.saturating_sub(wait.since_ms) >= ms;
+        let mut holders: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
+        for (id, wait) in self.live.waits.since.iter().filter(|(_, wait)| long(wait)) {
+            let tenure = self.durable.groups.get(id).and_then(|group| self.tenure(group));
+            if let Some(tenure) = tenure.filter(|tenure| tenure.life == wait.life) {
+                holders.entry(tenure.syncer.clone()).or_default().push(*id);
+            }
+        }
+        (holders.values().flatten().copied().collect(), holders)
+    }
+
+    /// A line for each syncer that does not get to follow what it holds. Links that were followed tell it themselves.
+    pub(in crate::state) fn stuck_problems(&self, lines: &mut Vec<String>) {
+        let (_, holders) = self.waiting_for(TOLD_MS);
+        for (name, mut groups) in holders {
+            let ready = |id: &GroupId| {
+                let group = self.durable.groups.get(id);
+                group.and_then(|group| self.tenure(group)).is_some_and(|tenure| tenure.ready)
+            };
+            groups.retain(|id| !ready(id));
+            if !groups.is_empty() {
+                lines.push(format!(
+                    "{} not followed by syncer `{name}`, which holds them, and not shipped: look at its log, and \
+                     whether it reaches the nodes' `rpc` addresses",
+                    count_groups(&groups)
+                ));
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! What the sending group remembers of a peer that it is being merged into. The log behind the cut must
+//! stay, and what keeps it is the peer's floor; but the peer has nothing of the cut yet. A tenure that
+//! begins before the merge has ended must not take that floor for what the peer has.
+//!
+//! So such a floor also tells up to when the peer had everything: as the closed stamp of the group's own
+//! cluster, of which no vector speaks otherwise. The next floor that the peer acknowledges is without it.
+
+use flotilla_group::messages::sync::LinkFloor;
+use flotilla_group::sync::full::import_request::StateCut;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::stamp::{Hlc, Stamp};
+
+/// The floor of a peer that had everything up to a time, in milliseconds, when the merge of this cut
+/// into it began.
+pub fn floor(cut: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor {
+    let own = cut.origin.cluster;
+    let mut vector = cut.vector.clone();
+    vector.retain(|(cluster, _)| *cluster != own);
+    vector.push((own, Stamp { hlc: Hlc::from_ms(had_ms), cluster: own }));
+    LinkFloor {
+        group: cut.group,
+        peer,
+        position: cut.position,
+        fence: cut.fence,
+        closed: cut.closed,
+        vector,
+        merged: None,
+    }
+}
+
+/// Up to when the peer of a floor had everything, in milliseconds, if that is not what the floor says:
+/// a merge into it has begun, and did not end.
+pub fn had_ms(floor: &LinkFloor, own: ClusterId) -> Option<u64> {
+    let told = floor.vector.iter().find(|(cluster, _)| *cluster == own);
+    told.map(|(_, stamp)| stamp.hlc.ms())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_model::entry::Fence;
+    use flotilla_topology::ids::{GroupId, Incarnation, LogId, Origin};
+    use flotilla_topology::slot::SlotRange;
+
+    #[test]
+    fn a_floor_tells_what_a_peer_had_when_its_merge_began() {
+        let stamp = |ms, cluster| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(cluster) };
+        let cut = StateCut {
+            origin: Origin { cluster: ClusterId(1), incarnation: Incarnation(1) },
+            group: GroupId(4),
+            slots: SlotRange::ALL,
+            position: LogId { term: 2, index: 900 },
+            fence: Fence { term: 2, next_seq: 3 },
+            closed: stamp(90_000, 1),
+            vector: vec![(ClusterId(2), stamp(80_000, 2))],
+            forgotten_ms: 0,
+            heard: Vec::new(),
+            fenced: Vec::new(),
+        };
+        let floor = floor(&cut, ClusterId(2), 7000);
+        let read = LinkFloor::decode(&floor.encode()).unwrap();
+        assert_eq!((had_ms(&read, ClusterId(1)), read.position), (Some(7000), cut.position));
+        let acknowledged = LinkFloor { vector: cut.vector, ..floor };
+        assert_eq!(had_ms(&acknowledged, ClusterId(1)), None);
+    }
+}

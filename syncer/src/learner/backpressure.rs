@@ -1,0 +1,199 @@
+//! Holds back a leader that is faster than a link, so that a slow peer costs no memory.
+//!
+//! Each link of a group counts the bytes that were learned for it and are not acknowledged yet.
+//! While any of them is above the limit, appends for the group's learner wait at the door; the
+//! leader has few under way, so it stops sending, and the learner lags. That is all that happens:
+//! nobody waits for a learner. Heartbeats pass: a leader that gets no answer to them sends the same
+//! entries again and again.
+
+use bytes::Bytes;
+use flotilla_net::transport::{ReplyTo, RpcRefused};
+use flotilla_raft::{Settings, is_heartbeat};
+use parking_lot::Mutex;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+
+/// Appends that wait at a closed door. A leader that gets no answers gives them up after a while,
+/// opens a new stream and sends again; what it gave up makes room, what comes on top is refused.
+pub const HELD_MAX: usize = 64;
+/// Bytes that wait at a closed door; one append more may exceed it.
+pub const HELD_BYTES_MAX: usize = 32 << 20;
+
+/// Counts what one link of a group has not got acknowledged.
+#[derive(Clone, Default)]
+pub struct Gate {
+    bytes: Arc<AtomicUsize>,
+    moved: Arc<Notify>,
+}
+
+impl Gate {
+    /// Another gate of the same door.
+    pub fn beside(&self) -> Gate {
+        Gate { bytes: Arc::default(), moved: Arc::clone(&self.moved) }
+    }
+
+    /// More was learned.
+    pub fn add(&self, bytes: usize) {
+        self.bytes.fetch_add(bytes, Ordering::AcqRel);
+    }
+
+    /// This much is done with.
+    pub fn sub(&self, bytes: usize) {
+        self.bytes.fetch_sub(bytes, Ordering::AcqRel);
+        self.moved.notify_one(); // kept for the tender if it is busy
+    }
+
+    /// What is not acknowledged.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Acquire)
+    }
+}
+
+type Append = (u16, Bytes, ReplyTo);
+
+/// The door of one group's learner.
+pub struct Door {
+    gates: Vec<Gate>,
+    /// Bytes per link above which the door is closed.
+    limit: usize,
+    /// With the time at which each came.
+    held: Mutex<VecDeque<(Instant, Append)>>,
+    /// Leaders wait so long for an answer.
+    patience: Duration,
+    pass: Box<dyn Fn(Append) + Send + Sync>,
+}
+
+impl Door {
+    /// A door before `pass`, which must not block. All gates are made beside the first.
+    pub fn new(
+        gates: Vec<Gate>,
+        limit: usize,
+        pass: impl Fn((u16, Bytes, ReplyTo)) + Send + Sync + 'static,
+    ) -> Door {
+        let patience = Duration::from_millis(Settings::default().append_stall_ms);
+        Door { gates, limit, held: Mutex::default(), patience, pass: Box::new(pass) }
+    }
+
+    fn open(&self) -> bool {
+        self.gates.iter().all(|gate| gate.bytes() < self.limit)
+    }
+
+    /// Lets an append pass, or holds it, in the order of arrival.
+    pub fn append(&self, kind: u16, payload: Bytes, reply: ReplyTo) {
+        if is_heartbeat(&payload) {
+            return (self.pass)((kind, payload, reply));
+        }
+        let mut held = self.held.lock();
+        while held.pop_front_if(|(came, _)| came.elapsed() >= self.patience).is_some() {}
+        if held.is_empty() && self.open() {
+            return (self.pass)((kind, payload, reply));
+        }
+        let bytes: usize = held.iter().map(|(_, (_, payload, _))| payload.len()).sum();
+        if held.len() >= HELD_MAX || bytes >= HELD_BYTES_MAX {
+            drop(held);
+            let code = RpcRefused::FIRST_FREE;
+            return reply.send(Err(RpcRefused::new(code, "the links of this group are full")));
+        }
+        held.push_back((Instant::now(), (kind, payload, reply)));
+    }
+
+    /// Lets held appends pass when there is room again. Runs as long as the learner does, once.
+    pub async fn tend(&self) {
+        let Some(gate) = self.gates.first() else { return };
+        loop {
+            gate.moved.notified().await;
+            let mut held = self.held.lock();
+            while self.open()
+                && let Some((_, append)) = held.pop_front()
+            {
+                (self.pass)(append);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_base::codec::Encoder;
+    use flotilla_topology::ids::{GroupId, LogId, ReplicaId};
+
+    #[tokio::test]
+    async fn a_full_link_holds_appends_back_in_order_and_refuses_too_many() {
+        let gate = Gate::default();
+        let passed: Arc<Mutex<Vec<u8>>> = Arc::default();
+        let seen = Arc::clone(&passed);
+        let door = Arc::new(Door::new(vec![gate.clone()], 100, move |(_, payload, reply)| {
+            seen.lock().push(payload[0]);
+            reply.send(Ok(Bytes::new()));
+        }));
+        let send = |number: u8| {
+            let (reply, answer) = ReplyTo::local();
+            door.append(1, Bytes::from(vec![number]), reply);
+            answer
+        };
+        send(0).await.unwrap().unwrap();
+        gate.add(100);
+        let mut waiting: Vec<_> = (1..=HELD_MAX as u8).map(send).collect();
+        assert!(send(99).await.unwrap().is_err(), "one too many");
+        assert!(waiting[0].try_recv().is_err());
+        let tender = tokio::spawn({
+            let door = Arc::clone(&door);
+            async move { door.tend().await }
+        });
+        gate.sub(1);
+        let last = waiting.pop().unwrap();
+        tokio::time::timeout(Duration::from_secs(5), last).await.unwrap().unwrap().unwrap();
+        assert_eq!(*passed.lock(), (0..=HELD_MAX as u8).collect::<Vec<_>>());
+        tender.abort();
+    }
+
+    /// An append as nodes write it: of a stream (0: it stands alone), with so many blank entries.
+    fn append(stream: u64, entries: u64) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(1);
+        out.put_group(GroupId(5));
+        out.put_replica(ReplicaId(2));
+        out.put_replica(ReplicaId(1));
+        out.put_u64(stream);
+        out.put_varint(0);
+        out.put_varint(3);
+        out.put_varint(1);
+        out.put_bool(true);
+        out.put_log_id(LogId { term: 3, index: 7 });
+        out.put_log_id(LogId { term: 3, index: 7 });
+        out.put_varint(entries);
+        for index in 8..8 + entries {
+            out.put_u8(0);
+            out.put_log_id(LogId { term: 3, index });
+            out.put_bytes(b"");
+        }
+        out.into_bytes()
+    }
+
+    #[tokio::test]
+    async fn heartbeats_pass_a_closed_door_and_what_leaders_gave_up_makes_room() {
+        let gate = Gate::default();
+        let pass = |(_, _, reply): Append| reply.send(Ok(Bytes::new()));
+        let mut door = Door::new(vec![gate.clone()], 100, pass);
+        let send = |door: &Door, payload: Bytes| {
+            let (reply, answer) = ReplyTo::local();
+            door.append(1, payload, reply);
+            answer
+        };
+        gate.add(100);
+        for _ in 0..2 * HELD_MAX {
+            let answer = send(&door, append(0, 0)).try_recv();
+            assert!(matches!(answer, Ok(Ok(_))), "it says that the learner is there: {answer:?}");
+        }
+        let mut held: Vec<_> = (0..HELD_MAX).map(|_| send(&door, append(9, 1))).collect();
+        assert!(held[0].try_recv().is_err() && send(&door, append(9, 1)).await.unwrap().is_err());
+        door.patience = Duration::ZERO;
+        let mut next = send(&door, append(11, 1));
+        assert!(next.try_recv().is_err(), "it waits, and is not refused");
+        assert!(held[0].try_recv().unwrap().is_err());
+    }
+}

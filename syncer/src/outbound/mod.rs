@@ -1,0 +1,475 @@
+//! Drives one [`Shipper`]: carries what the tap learned and what the stream says to it, and does
+//! what it wants done. All waiting of the outgoing side is in the loop of [`Outbound::run`].
+
+mod merging;
+pub(crate) mod shipper;
+mod slow_peer;
+mod status;
+mod stream;
+
+pub use merging::{Merger, Merges};
+pub use slow_peer::SHED_AFTER;
+
+use crate::audit::shown::Shown;
+use crate::learner::News;
+use crate::learner::backpressure::Gate;
+use crate::learner::learned::Position;
+use crate::link::LinkError;
+use crate::link::dial::{Link, LinkStatus as Connection};
+use crate::link::lag::Lag;
+use crate::link::stream::Wire;
+use crate::outbound::shipper::{Action, Event, Shipper};
+use crate::route::Route;
+use crate::wire::Message;
+use flotilla_base::clock;
+use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing};
+use flotilla_topology::ids::LogId;
+use merging::Merging;
+use parking_lot::Mutex;
+use slow_peer::Patience;
+use status::Gauges;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use stream::{next, open, opened, stage};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep_until, timeout};
+
+/// A stream must be opened and answered with a cursor within this; elections there take a second.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+/// First wait before a stream is opened anew; it doubles.
+const REOPEN_MIN: Duration = Duration::from_millis(50);
+/// Longest wait before a stream is opened anew.
+const REOPEN_MAX: Duration = Duration::from_secs(1);
+/// Wait after the receiver refused, or cannot be served: somebody has to do something first.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+/// How often the status is brought up to date when nothing happens.
+const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a peer that the log must be read anew for waits for merges of other peers.
+const REWIND_PATIENCE: Duration = Duration::from_secs(30);
+
+/// Where a link begins.
+#[derive(Debug, Clone, Default)]
+pub struct Begin {
+    /// The learner tells what comes behind this.
+    pub base: Position,
+    /// What the peer has, if the group remembers anything.
+    pub had: Option<Position>,
+    /// It has less: a merge that would have brought it there did not end. It had everything up to then, in
+    /// milliseconds.
+    pub lacks_since: Option<u64>,
+    /// The merge that an operator asked for and the peer has had.
+    pub merged: u64,
+    /// It is away, and the learner does not begin where it is: see [`Event::Shed`].
+    pub shed: bool,
+}
+
+/// What others may look at.
+#[derive(Clone)]
+pub struct Window {
+    /// For PD and people.
+    pub status: Arc<Mutex<LinkStatus>>,
+    /// What the receiver has committed last, for the group to remember.
+    pub floor: watch::Receiver<Option<Position>>,
+    /// What comparing has shown.
+    pub audit: Shown,
+}
+
+/// See the module's text.
+pub struct Outbound {
+    route: Route,
+    shipper: Shipper,
+    gate: Gate,
+    news: mpsc::UnboundedReceiver<News>,
+    link: watch::Receiver<Connection>,
+    /// The peer, as operators want it.
+    told: watch::Receiver<PeerCluster>,
+    held: Option<Hold>,
+    rewind_epoch: u64,
+    up: Option<Arc<Link>>,
+    /// Why there is none, as the dialer said last.
+    why_down: String,
+    /// The peer is away since then.
+    away_since: Option<Instant>,
+    patience: Patience,
+    /// The tap has to begin anew, where the peer is; wanted since then.
+    rewind: Option<Instant>,
+    merging: Merging,
+    wire: Option<Wire>,
+    opening: Option<tokio::task::JoinHandle<Result<(Wire, Message), LinkError>>>,
+    reopen_at: Instant,
+    reopen_pause: Duration,
+    lag: Lag,
+    /// Bytes and log entries that were learned, for their mean.
+    learned: (usize, u64),
+    acknowledged_at: Option<Instant>,
+    status: Arc<Mutex<LinkStatus>>,
+    gauges: Option<Gauges>,
+    floor: watch::Sender<Option<Position>>,
+}
+
+impl Outbound {
+    /// Ships what comes out of `news` to the peer that is `told`.
+    pub fn new(
+        route: Route,
+        begin: Begin,
+        gate: Gate,
+        news: mpsc::UnboundedReceiver<News>,
+        link: watch::Receiver<Connection>,
+        told: watch::Receiver<PeerCluster>,
+        merges: Merges,
+    ) -> (Outbound, Window) {
+        let now = Instant::now();
+        let (rewind_epoch, merge_epoch) = {
+            let told = told.borrow();
+            (told.rewind_epoch, told.merge_epoch)
+        };
+        let (floor, floors) = watch::channel(None);
+        let status = Arc::new(Mutex::new(LinkStatus {
+            detail: "not connected yet".into(),
+            merged: Some(begin.merged),
+            cursor: begin.had.as_ref().unwrap_or(&begin.base).id,
+            ..LinkStatus::new(route.group, route.peer, LinkState::Disconnected)
+        }));
+        let audit = Shown::default();
+        let window = Window { status: Arc::clone(&status), floor: floors, audit };
+        let mut shipper = Shipper::new(begin.base, now).beginning(clock::wall_ms());
+        if let Some(had) = &begin.had {
+            shipper = shipper.remembering(had, begin.lacks_since);
+        }
+        if begin.shed {
+            shipper.step(now, Event::Shed, &mut Vec::new());
+        }
+        let gauges = Some(Gauges::of(&route));
+        let outbound = Outbound {
+            route,
+            shipper,
+            gate,
+            news,
+            link,
+            held: None,
+            rewind_epoch,
+            told,
+            up: None,
+            why_down: String::new(),
+            away_since: Some(now),
+            patience: Patience::new(now),
+            rewind: None,
+            merging: Merging::new(merges, merge_epoch, begin.merged),
+            wire: None,
+            opening: None,
+            reopen_at: now,
+            reopen_pause: REOPEN_MIN,
+            lag: Lag::default(),
+            learned: (0, 0),
+            acknowledged_at: None,
+            status,
+            gauges,
+            floor,
+        };
+        (outbound, window)
+    }
+
+    /// Runs until the tap is gone, or has to begin anew.
+    pub async fn run(mut self) {
+        let mut publish_at = Instant::now();
+        loop {
+            self.look_at_peer();
+            self.look_at_link();
+            self.merge_if_due();
+            self.open_if_due();
+            if self.must_rewind() {
+                return;
+            }
+            if Instant::now() >= publish_at {
+                self.shed_if_due();
+                self.publish();
+                publish_at = Instant::now() + STATUS_INTERVAL;
+            }
+            let wake = self.wake_at().min(publish_at);
+            tokio::select! {
+                news = self.news.recv() => match news {
+                    Some(news) => self.take_news(news),
+                    None => return,
+                },
+                changed = self.link.changed() => if changed.is_err() { return self.pour_away().await },
+                changed = self.told.changed() => if changed.is_err() { return self.pour_away().await },
+                opened = opened(&mut self.opening) => self.opened(opened),
+                message = next(&mut self.wire) => self.message(message),
+                merged = self.merging.ended() => self.merged(merged),
+                () = sleep_until(wake.into()) => self.step(Event::Tick),
+            }
+        }
+    }
+
+    /// To begin anew ends the merges of other peers, which then compare all over again: it waits for
+    /// them, for a while.
+    fn must_rewind(&self) -> bool {
+        self.rewind
+            .is_some_and(|since| !self.merging.any_active() || since.elapsed() > REWIND_PATIENCE)
+    }
+
+    fn wake_at(&self) -> Instant {
+        let far = Instant::now() + STATUS_INTERVAL;
+        let may_open = self.up.is_some() && self.held.is_none();
+        let idle = may_open && self.wire.is_none() && self.opening.is_none();
+        let idle = idle && !self.merging.is_active();
+        let reopen = match self.waits_for_merge() {
+            true => idle.then(|| self.merging.retry_at()),
+            false => idle.then_some(self.reopen_at),
+        };
+        self.shipper.deadline().into_iter().chain(reopen).min().unwrap_or(far)
+    }
+
+    /// The cluster is no peer any more. The group's other links go on: what is learned for this one
+    /// is forgotten at once, so that it holds nobody back.
+    async fn pour_away(mut self) {
+        // Others that want the log anew would wait for its end.
+        self.merging.stop();
+        self.gauges = None;
+        self.close("no peer any more".into());
+        self.step(Event::Shed);
+        while let Some(news) = self.news.recv().await {
+            if let News::Committed(entries) = news {
+                self.gate.sub(entries.iter().map(|entry| entry.bytes).sum());
+            }
+        }
+    }
+
+    fn look_at_peer(&mut self) {
+        let (held, epoch, merge_epoch) = {
+            let peer = self.told.borrow_and_update();
+            (Hold::of(&peer), peer.rewind_epoch, peer.merge_epoch)
+        };
+        self.merging.asked(merge_epoch);
+        let rewound = std::mem::replace(&mut self.rewind_epoch, epoch) != epoch;
+        if held == self.held && !rewound {
+            return;
+        }
+        let why = held.map_or("an operator has it begin anew", Hold::reason);
+        let (group, peer) = (self.route.group, &self.route.peer_name);
+        tracing::info!(%group, %peer, why = if held.is_some() || rewound { why } else { "resumed" });
+        self.close(why.into());
+        if held.is_some() {
+            self.merging.stop();
+        }
+        self.held = held;
+        self.reopen_at = Instant::now();
+        self.reopen_pause = REOPEN_MIN;
+        if held == Some(Hold::Fenced) {
+            // It holds nothing back, neither memory; when it returns it merges anyway.
+            self.step(Event::Shed);
+        }
+    }
+
+    fn look_at_link(&mut self) {
+        let (up, detail) = match &*self.link.borrow_and_update() {
+            Connection::Up(link) => (Some(Arc::clone(link)), String::new()),
+            Connection::Down(reason) => (None, reason.clone()),
+        };
+        let same = match (&self.up, &up) {
+            (Some(old), Some(new)) => Arc::ptr_eq(old, new),
+            (None, None) => {
+                if self.why_down != detail {
+                    self.why_down.clone_from(&detail);
+                    self.step(Event::LinkDown(detail.clone()));
+                }
+                true
+            }
+            _ => false,
+        };
+        if !same {
+            self.close(detail);
+            self.up = up;
+            self.reopen_at = Instant::now();
+            self.reopen_pause = REOPEN_MIN;
+        }
+    }
+
+    fn open_if_due(&mut self) {
+        let Some(link) = &self.up else { return };
+        let busy = self.wire.is_some() || self.opening.is_some();
+        let busy = busy || self.waits_for_merge() || self.merging.is_active();
+        if busy || self.held.is_some() || Instant::now() < self.reopen_at {
+            return;
+        }
+        let (link, route) = (Arc::clone(link), self.route.clone());
+        self.opening = Some(tokio::spawn(async move {
+            timeout(OPEN_TIMEOUT, open(&link, &route)).await.unwrap_or_else(|_| {
+                link.served.waited_in_vain();
+                Err(LinkError::Lost(format!("no cursor within {OPEN_TIMEOUT:?}")))
+            })
+        }));
+    }
+
+    fn opened(&mut self, opened: Result<(Wire, Message), LinkError>) {
+        self.opening = None;
+        match opened {
+            Ok((wire, first)) => {
+                self.wire = Some(wire);
+                self.message(Ok(first));
+            }
+            Err(error) => self.lost(error.to_string()),
+        }
+    }
+
+    fn close(&mut self, reason: String) {
+        if let Some(opening) = self.opening.take() {
+            opening.abort();
+        }
+        self.wire = None;
+        self.away_since = self.away_since.or_else(|| Some(Instant::now()));
+        self.step(Event::LinkDown(reason));
+        self.tell_others();
+    }
+
+    /// The stream is gone; the connection may still stand.
+    fn lost(&mut self, reason: String) {
+        self.close(reason);
+        let stuck = matches!(self.shipper.state().0, LinkState::Refused | LinkState::NeedsMerge);
+        let pause = if stuck { REFUSED_PAUSE } else { self.reopen_pause };
+        self.reopen_at = Instant::now() + pause;
+        self.reopen_pause = (self.reopen_pause * 2).min(REOPEN_MAX);
+    }
+
+    fn take_news(&mut self, news: News) {
+        match news {
+            News::Committed(entries) => {
+                let first = entries.first().map_or(0, |entry| entry.prev.index);
+                let last = entries.last().map_or(first, |entry| entry.at.id.index);
+                self.learned.0 += entries.iter().map(|entry| entry.bytes).sum::<usize>();
+                self.learned.1 += last.saturating_sub(first);
+                self.step(Event::Committed(entries));
+            }
+            News::Jumped(to) => {
+                self.step(Event::Jumped(to));
+                self.lost("the log no longer reaches back".into());
+            }
+        }
+    }
+
+    fn message(&mut self, message: Result<Message, LinkError>) {
+        let (route, offset_ms) = (&self.route, self.offset_ms());
+        match message {
+            Ok(Message::Cursor { group, cursor }) if group == route.group => {
+                self.away_since = None;
+                self.served();
+                self.step(Event::LinkUp(cursor));
+                self.tell_others();
+                self.reopen_pause = REOPEN_MIN;
+                if self.shipper.state().0 == LinkState::NeedsMerge {
+                    self.lost("needs-merge".into());
+                } else if cursor == LogId::default() && self.begins_with_state() {
+                    self.merging.need();
+                    self.lost("it begins with the full state".into());
+                }
+            }
+            Ok(Message::Ack { group, cursor, received_ms, committed_ms })
+                if group == route.group =>
+            {
+                stage("commit_there", committed_ms.saturating_sub(received_ms));
+                self.served();
+                self.acked(Event::Acked(cursor), committed_ms, offset_ms);
+            }
+            Ok(Message::Gap { group, cursor }) if group == route.group => {
+                tracing::info!(group = %route.group, peer = %route.peer_name, %cursor, "rewinds");
+                self.step(Event::Gap(cursor));
+            }
+            Ok(Message::Parked { group, ahead_ms }) if group == route.group => {
+                self.patience.parked(Instant::now());
+                self.step(Event::Parked { ahead_ms });
+            }
+            Ok(Message::Refused { reason }) => {
+                tracing::warn!(group = %route.group, peer = %route.peer_name, %reason, "refused");
+                self.step(Event::Refused(reason.clone()));
+                self.lost(reason);
+            }
+            Ok(other) => self.lost(format!("not for a sender: {other:?}")),
+            Err(error) => self.lost(error.to_string()),
+        }
+    }
+
+    /// A log alone would bring back what was deleted and forgotten: the peer came later, or one of
+    /// the two comes back.
+    fn begins_with_state(&self) -> bool {
+        self.told.borrow().merge_epoch > 0 || self.route.origin.incarnation.0 > 1
+    }
+
+    /// The peer's nodes have answered.
+    fn served(&self) {
+        self.up.iter().for_each(|link| link.served.note());
+    }
+
+    fn offset_ms(&self) -> i64 {
+        self.up.as_ref().map_or(0, |link| link.clock.lock().offset_ms())
+    }
+
+    fn step(&mut self, event: Event) {
+        self.acked(event, 0, 0);
+    }
+
+    fn acked(&mut self, event: Event, committed_ms: u64, offset_ms: i64) {
+        let fresh = match &event {
+            Event::Committed(entries) => entries.iter().map(|entry| entry.bytes).sum(),
+            _ => 0,
+        };
+        let (now, before) = (Instant::now(), self.shipper.backlog().bytes);
+        let mut actions = Vec::new();
+        self.shipper.step(now, event, &mut actions);
+        self.gate.sub((before + fresh).saturating_sub(self.shipper.backlog().bytes));
+        for action in actions {
+            match action {
+                Action::Send(parcel) => self.send(parcel),
+                Action::Floor(position) => {
+                    self.acknowledged_at = Some(now);
+                    self.floor.send_replace(Some(position));
+                }
+                Action::Delivered(born) => {
+                    for born_ms in born {
+                        self.lag.delivered(now, born_ms, committed_ms, offset_ms);
+                        let lag = committed_ms as f64 - offset_ms as f64 - born_ms as f64;
+                        metrics::histogram!(
+                            "flotilla_link_lag_seconds", "peer" => self.route.peer_name.clone()
+                        )
+                        .record((lag / 1000.0).max(0.0));
+                    }
+                }
+                Action::Rewind => self.begin_anew(now),
+                Action::Reset(reason) => {
+                    let (group, peer) = (self.route.group, &self.route.peer_name);
+                    tracing::warn!(%group, %peer, %reason, "opens the stream anew");
+                    self.lost(reason);
+                }
+            }
+        }
+    }
+}
+
+/// An operator holds the link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Hold {
+    Paused,
+    Fenced,
+}
+
+impl Hold {
+    fn of(peer: &PeerCluster) -> Option<Hold> {
+        match peer.standing {
+            Standing::Fenced => Some(Hold::Fenced),
+            Standing::Live | Standing::Returning => peer.paused.then_some(Hold::Paused),
+        }
+    }
+
+    fn state(self) -> LinkState {
+        match self {
+            Hold::Paused => LinkState::Paused,
+            Hold::Fenced => LinkState::Fenced,
+        }
+    }
+
+    fn reason(self) -> &'static str {
+        match self {
+            Hold::Paused => "paused by an operator: flotilla link resume",
+            Hold::Fenced => "fenced by this cluster: flotilla link return",
+        }
+    }
+}

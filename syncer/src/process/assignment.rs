@@ -1,0 +1,480 @@
+//! One tenure of this syncer in one group: a learner under a Raft node id that is used once, the
+//! shippers of all its links, and what the group is told of their progress.
+//!
+//! Nothing of it is on disk. A tenure begins where the group itself recorded that every peer had
+//! come to (its link floors), so a syncer may be killed at any time and lose nothing: the next one
+//! starts there, and receivers skip what they have.
+
+use crate::audit::Audits;
+use crate::audit::run::{Audit, run as run_audit};
+use crate::full_sync::{pin, send};
+use crate::learner::backpressure::{Door, Gate};
+use crate::learner::learned::Position;
+use crate::learner::{Outlets, Tap, seed_position};
+use crate::link::dial::LinkStatus as Connection;
+use crate::local::leaders::Leaders;
+use crate::outbound::{Begin, Merger, Merges, Outbound, SHED_AFTER, Window};
+use crate::process::ports::Doors;
+use crate::route::{Peer, Route};
+use flotilla_group::messages::sync::{LinkFloor, Seed, SeedRequest};
+use flotilla_net::transport::{Class, kinds};
+use flotilla_raft::log::MemoryLog;
+use flotilla_raft::{RaftGroup, RaftGroups, RaftRole, Settings, Start};
+use flotilla_topology::api::{Assignment, LinkStatus, Standing};
+use flotilla_topology::ids::{ClusterId, GroupId, Origin};
+use flotilla_topology::slot::SlotRange;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+/// How often progress is told to the group, when there is any.
+const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the learner's log is looked at.
+const PURGE_INTERVAL: Duration = Duration::from_millis(200);
+/// The learner's log is emptied of what was handed on when it holds so much ...
+const PURGE_BYTES: usize = 256 << 10;
+/// ... or after so long.
+const PURGE_AFTER: Duration = Duration::from_secs(5);
+/// One question to a leader.
+const ASK_DEADLINE: Duration = Duration::from_secs(2);
+
+/// A syncer that has just started dials its peers: so long it waits for one that seems to be away.
+const LINK_PATIENCE: Duration = Duration::from_secs(2);
+
+/// So few log entries are soon read again, whoever they are for.
+const NEAR_ENTRIES: u64 = 1024;
+
+/// What all tenures of a process share.
+#[derive(Clone)]
+pub struct Context {
+    /// This cluster, in its present life.
+    pub own: Origin,
+    /// Speaks to the nodes of this cluster.
+    pub leaders: Leaders,
+    /// The learners of this process.
+    pub groups: RaftGroups,
+    /// Their doors.
+    pub doors: Doors,
+    /// Where Raft runs.
+    pub runtime: Handle,
+    /// How groups are compared with those of peers.
+    pub audits: Audits,
+}
+
+/// What a tenure is for.
+#[derive(Clone)]
+pub struct Task {
+    /// Group and Raft node id.
+    pub assignment: Assignment,
+    /// Name of the group's namespace.
+    pub namespace: String,
+    /// The group's slots.
+    pub slots: SlotRange,
+    /// All peers.
+    pub peers: Vec<Peer>,
+    /// Bytes that each peer may have unacknowledged.
+    pub memory: usize,
+}
+
+/// The states of a tenure's links, for heartbeats.
+pub type Windows = Arc<Mutex<Vec<Window>>>;
+
+/// The states of all links in these windows.
+pub fn statuses(windows: &Windows) -> Vec<LinkStatus> {
+    let status = |window: &Window| LinkStatus {
+        audit: window.audit.status(),
+        ..window.status.lock().clone()
+    };
+    windows.lock().iter().map(status).collect()
+}
+
+/// Runs a tenure until it cannot go on; dropping the future ends it at once. `ready` is called when
+/// the learner runs and may be added to the group.
+pub async fn run(
+    context: Context,
+    task: Task,
+    windows: Windows,
+    ready: impl AsyncFnOnce() -> Result<(), String>,
+) -> String {
+    let group = task.assignment.group;
+    let (base, seed, away) = match base(&context, &task).await {
+        Ok(found) => found,
+        Err(reason) => return format!("the group gives no place to begin: {reason}"),
+    };
+    tracing::info!(%group, learner = %task.assignment.learner, from = %base.id, "tenure begins");
+    let (mut links, outlets, mut gates) = (JoinSet::new(), Outlets::default(), Vec::new());
+    let mut audits = JoinSet::new();
+    let merges = Merges::new(merger(&context));
+    for peer in &task.peers {
+        // A peer of which nothing is known yet has had no merge.
+        let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
+        let begin = Begin {
+            base: base.clone(),
+            had: floor.map(|floor| seed_position(Some(floor))),
+            lacks_since: floor.and_then(|floor| pin::had_ms(floor, context.own.cluster)),
+            merged: floor.and_then(|floor| floor.merged).unwrap_or_default(),
+            shed: away.contains(&peer.id),
+        };
+        let ends = (&outlets, &mut gates);
+        let window = start_link(&context, &task, peer, begin, &merges, ends, &mut links);
+        if let Some(audit) = audit(&context, &task, peer, &window) {
+            audits.spawn(audit);
+        }
+        windows.lock().push(window);
+    }
+    let log = MemoryLog::seeded(base.id);
+    let tap = Tap::new(group, context.own, task.slots, base.clone(), outlets);
+    let start = Start {
+        group,
+        me: task.assignment.learner,
+        settings: Settings::default(),
+        network: Arc::new(context.leaders.clone()),
+        runtime: context.runtime.clone(),
+    };
+    let raft = match RaftGroup::start(start, log.clone(), Box::new(tap)).await {
+        Ok((raft, _completions)) => raft,
+        Err(error) => return error.to_string(),
+    };
+    let _guard = Guard::open(&context, raft.clone(), gates, task.memory);
+    if let Err(reason) = ready().await {
+        return reason;
+    }
+    let end = tokio::select! {
+        reason = tend(&raft, &log) => reason,
+        () = tell_floors(&context, group, &windows) => "no links".into(),
+        ended = links.join_next() => match ended {
+            Some(Err(error)) => format!("a link failed: {error}"),
+            _ => "the log must be read anew for a peer".into(),
+        },
+    };
+    raft.shutdown().await;
+    end
+}
+
+/// Removes a learner from the process when its tenure ends, however it ends.
+struct Guard {
+    context: Context,
+    raft: RaftGroup,
+    tender: tokio::task::AbortHandle,
+}
+
+impl Guard {
+    fn open(context: &Context, raft: RaftGroup, gates: Vec<Gate>, memory: usize) -> Guard {
+        let behind = raft.clone();
+        let pass = move |(kind, payload, reply)| behind.handle(kind, &payload, reply);
+        let door = Arc::new(Door::new(gates, memory, pass));
+        context.doors.lock().insert(raft.group(), Arc::clone(&door));
+        context.groups.insert(raft.clone());
+        let tender = tokio::spawn(async move { door.tend().await }).abort_handle();
+        Guard { context: context.clone(), raft, tender }
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        self.tender.abort();
+        let (group, me) = (self.raft.group(), self.raft.me());
+        // A later tenure may stand there already.
+        if self.context.groups.get(group).is_some_and(|raft| raft.me() == me) {
+            self.context.groups.remove(group);
+            self.context.doors.lock().remove(&group);
+        }
+        let raft = self.raft.clone();
+        self.context.runtime.spawn(async move { raft.shutdown().await });
+    }
+}
+
+/// Merges full states as this cluster can.
+fn merger(context: &Context) -> Merger {
+    let leaders = context.leaders.clone();
+    Arc::new(move |route, link, order, progress| {
+        let leaders = leaders.clone();
+        Box::pin(send::run(route, link, leaders, order, progress))
+    })
+}
+
+fn route_to(context: &Context, task: &Task, peer: ClusterId) -> Route {
+    Route {
+        origin: context.own,
+        namespace: task.namespace.clone(),
+        group: task.assignment.group,
+        slots: task.slots,
+        tenure: task.assignment.epoch,
+        peer,
+        peer_name: String::new(),
+        shed_bytes: None,
+    }
+}
+
+fn start_link(
+    context: &Context,
+    task: &Task,
+    peer: &Peer,
+    begin: Begin,
+    merges: &Merges,
+    (outlets, gates): (&Outlets, &mut Vec<Gate>),
+    links: &mut JoinSet<()>,
+) -> Window {
+    let shed_bytes = (task.peers.len() > 1).then_some(task.memory / 2);
+    let route =
+        Route { peer_name: peer.name.clone(), shed_bytes, ..route_to(context, task, peer.id) };
+    let gate = gates.first().map_or_else(Gate::default, Gate::beside);
+    let news = outlets.add(gate.clone());
+    gates.push(gate.clone());
+    let (link, told) = (peer.link.clone(), peer.told.clone());
+    let merges = merges.in_turn(&peer.turns);
+    let (outbound, window) = Outbound::new(route, begin, gate, news, link, told, merges);
+    links.spawn(outbound.run());
+    window
+}
+
+/// Compares the group with a peer's, if that is wanted.
+fn audit(
+    context: &Context,
+    task: &Task,
+    peer: &Peer,
+    window: &Window,
+) -> Option<impl Future<Output = ()> + Send + 'static> {
+    if context.audits.every.is_zero() {
+        return None;
+    }
+    Some(run_audit(Audit {
+        route: Route { peer_name: peer.name.clone(), ..route_to(context, task, peer.id) },
+        peer: peer.clone(),
+        leaders: context.leaders.clone(),
+        audits: context.audits.clone(),
+        status: Arc::clone(&window.status),
+        shown: window.audit.clone(),
+    }))
+}
+
+async fn seed(context: &Context, group: GroupId) -> Result<Seed, String> {
+    let request = SeedRequest { group }.encode();
+    context.leaders.ask_until_answered(group, kinds::LINK_SEED, request, ASK_DEADLINE).await
+}
+
+/// Where a tenure begins, and without whom. When no peer can be served from the log, at the group's
+/// present end: who lacks more merges a full state.
+async fn base(context: &Context, task: &Task) -> Result<(Position, Seed, Vec<ClusterId>), String> {
+    let seed = seed(context, task.assignment.group).await?;
+    let away = away(&seed, &task.peers).await;
+    let there = task.peers.iter().filter(|peer| !away.contains(&peer.id));
+    if let Some(lowest) = lowest(&seed, &there.cloned().collect::<Vec<_>>()) {
+        return Ok((lowest, seed, away));
+    }
+    let route = route_to(context, task, task.peers.first().map_or(ClusterId(0), |peer| peer.id));
+    let (_, _, cut) = send::cut(&context.leaders, &route, seed.start, false).await?;
+    let vector = Arc::new(cut.vector);
+    let base = Position { id: cut.position, fence: cut.fence, closed: cut.closed, vector };
+    Ok((base, seed, Vec::new()))
+}
+
+/// Who has been away for long while others were not. To begin where it is would have these wait until
+/// all that it lacks was read again, for nobody: the log is read anew when it is back.
+async fn away(seed: &Seed, peers: &[Peer]) -> Vec<ClusterId> {
+    let waits = behind(seed, peers).into_iter().map(|mut peer| async move {
+        let up = peer.link.wait_for(|link| matches!(link, Connection::Up(_)));
+        let up = timeout(LINK_PATIENCE, up).await.is_ok_and(|up| up.is_ok());
+        (!up || peer.told.borrow().paused).then_some(peer.id)
+    });
+    futures::future::join_all(waits).await.into_iter().flatten().collect()
+}
+
+/// Who can be served from the log, but is far behind another.
+fn behind(seed: &Seed, peers: &[Peer]) -> Vec<Peer> {
+    // Time, and log entries.
+    let had = |peer: &Peer| {
+        let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
+        floor.map_or((0, 0), |floor| (floor.closed.hlc.ms(), floor.position.index))
+    };
+    let live = || peers.iter().filter(|peer| counts(seed, peer));
+    let newest = live().map(had).max().unwrap_or_default();
+    let old = |peer: &&Peer| {
+        let (ms, index) = had(peer);
+        u128::from(newest.0.saturating_sub(ms)) > SHED_AFTER.as_millis()
+            && newest.1.saturating_sub(index) > NEAR_ENTRIES
+            && index >= seed.start.index
+    };
+    live().filter(old).cloned().collect()
+}
+
+/// Whether the log is read for a peer. One that returns is merged first, and is live only when the log has
+/// served it behind that.
+fn counts(seed: &Seed, peer: &Peer) -> bool {
+    let told = peer.told.borrow();
+    let merged = || seed.floors.iter().find(|floor| floor.peer == peer.id)?.merged;
+    match told.standing {
+        Standing::Live => true,
+        Standing::Returning => merged() == Some(told.merge_epoch),
+        Standing::Fenced => false,
+    }
+}
+
+/// The lowest floor of those peers that the log still reaches back to, first of those that count. Others do
+/// not: who is fenced holds nothing back, and who has less than the log merges a full state;
+/// to begin where the log does not reach would cost everybody their links.
+fn lowest(seed: &Seed, peers: &[Peer]) -> Option<Position> {
+    let served = |first: bool| {
+        let mut positions = Vec::new();
+        let fenced = |peer: &Peer| peer.told.borrow().standing == Standing::Fenced;
+        for peer in peers.iter().filter(|peer| !fenced(peer) && counts(seed, peer) == first) {
+            let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
+            let at = floor.map_or(0, |floor| floor.position.index);
+            if at >= seed.start.index {
+                positions.push((at, seed_position(floor)));
+            }
+        }
+        positions.into_iter().min_by_key(|(at, _)| *at).map(|(_, position)| position)
+    };
+    served(true).or_else(|| served(false))
+}
+
+/// Empties the learner's log of what was handed on; says why the learner stopped.
+async fn tend(raft: &RaftGroup, log: &MemoryLog) -> String {
+    let mut ticks = interval(PURGE_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut last = Instant::now();
+    loop {
+        ticks.tick().await;
+        if raft.status().role == RaftRole::Stopped {
+            return "the learner has stopped, see its error above".into();
+        }
+        if log.bytes() < PURGE_BYTES && last.elapsed() < PURGE_AFTER {
+            continue;
+        }
+        last = Instant::now();
+        if let Err(stopped) = raft.purge(raft.applied().index).await {
+            return stopped.to_string();
+        }
+    }
+}
+
+/// Writes what peers have acknowledged into the group, so that its log may be purged and the next
+/// tenure starts there.
+async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
+    let mut ticks = interval(FLOOR_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut told: BTreeMap<ClusterId, u64> = BTreeMap::new();
+    loop {
+        ticks.tick().await;
+        let floors: Vec<(ClusterId, Option<Position>)> = windows
+            .lock()
+            .iter()
+            .map(|window| (window.status.lock().peer, window.floor.borrow().clone()))
+            .collect();
+        for (peer, position) in floors {
+            let Some(position) = position else { continue };
+            if told.get(&peer).is_some_and(|index| *index >= position.id.index) {
+                continue;
+            }
+            let index = position.id.index;
+            let floor = LinkFloor {
+                group,
+                peer,
+                position: position.id,
+                fence: position.fence,
+                closed: position.closed,
+                vector: position.vector.to_vec(),
+                merged: None,
+            };
+            let (leaders, payload) = (&context.leaders, floor.encode());
+            let told_it = leaders
+                .ask::<()>(group, Class::Control, kinds::LINK_FLOOR, payload, ASK_DEADLINE)
+                .await;
+            match told_it {
+                Ok(()) => drop(told.insert(peer, index)),
+                // The next round tells a newer one.
+                Err(error) => tracing::debug!(%group, %peer, ?error, "floor not recorded"),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::turns;
+    use flotilla_model::entry::Fence;
+    use flotilla_topology::api::PeerCluster;
+    use flotilla_topology::ids::LogId;
+    use flotilla_topology::stamp::{Hlc, Stamp};
+    use tokio::sync::watch;
+
+    fn floor(peer: u8, index: u64) -> LinkFloor {
+        LinkFloor {
+            group: GroupId(1),
+            peer: ClusterId(peer),
+            position: LogId { term: 1, index },
+            fence: Fence { term: 1, next_seq: index },
+            closed: Stamp::ZERO,
+            vector: vec![],
+            merged: None,
+        }
+    }
+
+    #[test]
+    fn a_tenure_begins_where_the_slowest_peer_is() {
+        let peer = |id: u8| {
+            let (_, link) = watch::channel(Connection::Down(String::new()));
+            let (_, told) = watch::channel(PeerCluster::default());
+            let (name, turns) = (format!("c{id}"), turns());
+            Peer { id: ClusterId(id), name, number: 0, link, told, turns }
+        };
+        let with = |id: u8, standing| {
+            let (_, told) = watch::channel(PeerCluster { standing, ..PeerCluster::default() });
+            Peer { told, ..peer(id) }
+        };
+        let seed = |start: u64| Seed {
+            floors: vec![floor(2, 70), floor(3, 50), floor(4, 10)],
+            start: LogId { term: 1, index: start },
+        };
+        let at = |start, peers: &[Peer]| lowest(&seed(start), peers).map(|base| base.id.index);
+        assert_eq!(at(0, &[peer(2), peer(3)]), Some(50));
+        assert_eq!(lowest(&seed(0), &[peer(2)]).unwrap().fence.next_seq, 70);
+        assert_eq!(at(0, &[peer(2), peer(9)]), Some(0), "9 has nothing yet, and the log is whole");
+        assert_eq!(at(20, &[peer(2), peer(9)]), Some(70), "9 needs a full state");
+        assert_eq!(at(60, &[peer(2), peer(3)]), Some(70), "3 needs a full state");
+        assert_eq!(at(80, &[peer(2), peer(3)]), None);
+        let (fenced, returning) =
+            (|id| with(id, Standing::Fenced), |id| with(id, Standing::Returning));
+        assert_eq!(at(0, &[peer(2), returning(3), fenced(4)]), Some(70));
+        assert_eq!(at(0, &[returning(3), fenced(4)]), Some(50));
+        assert_eq!(at(0, &[fenced(3), fenced(4)]), None, "nothing is shipped");
+
+        // To begin behind what it has merged would have it merge again, for ever.
+        let merged = Seed {
+            floors: vec![floor(2, 70), LinkFloor { merged: Some(0), ..floor(3, 50) }],
+            ..seed(0)
+        };
+        assert_eq!(lowest(&merged, &[peer(2), returning(3)]).unwrap().id.index, 50);
+    }
+
+    #[tokio::test]
+    async fn a_tenure_begins_without_who_is_away_while_others_are_there() {
+        let peer = |id: u8| {
+            let (_, link) = watch::channel(Connection::Down(String::new()));
+            let (_, told) = watch::channel(PeerCluster::default());
+            let (name, turns) = (format!("c{id}"), turns());
+            Peer { id: ClusterId(id), name, number: 0, link, told, turns }
+        };
+        let had = |id: u8, seconds: u64, entries: u64| {
+            let closed = Stamp { hlc: Hlc::from_ms(seconds * 1000), cluster: ClusterId(1) };
+            LinkFloor { closed, ..floor(id, seconds * entries) }
+        };
+        let seed = |floors| Seed { floors, start: LogId::default() };
+        let peers = [peer(2), peer(3)];
+        let of = async |floors, peers: &[Peer]| {
+            away(&seed(floors), peers).await.into_iter().map(|id| id.0).collect::<Vec<u8>>()
+        };
+        let two = |seconds, entries| vec![had(2, 100, entries), had(3, seconds, entries)];
+        assert_eq!(of(two(80, 1000), &peers).await, [3]);
+        assert!(of(two(95, 1000), &peers).await.is_empty(), "all have just stopped");
+        assert!(of(two(80, 10), &peers).await.is_empty(), "hardly anything was written");
+        assert!(of(two(80, 1000), &peers[1..]).await.is_empty(), "nobody else waits");
+        assert_eq!(of(vec![had(2, 100, 1000)], &peers).await, [3], "it was never there");
+    }
+}
