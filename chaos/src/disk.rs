@@ -33,7 +33,7 @@ pub struct SmallDisk {
 
 /// Why there is none.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot mount a small file system at {mount}: {why}; that takes root and loop devices")]
+#[error("cannot mount a small file system at {mount}: {why}; this requires root and loop devices")]
 pub struct NoDisk {
     mount: String,
     why: String,
@@ -133,7 +133,7 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         // Lazily: a process that is about to end may still hold a file.
         if let Err(why) = run(Command::new("umount").arg("-l").arg(&self.mount)) {
-            tracing::error!(mount = %self.mount.display(), why, "stays mounted");
+            tracing::error!(mount = %self.mount.display(), why, "cannot unmount the file system");
         }
         let _ = std::fs::remove_file(&self.image);
     }
@@ -146,7 +146,7 @@ fn run(command: &mut Command) -> Result<(), String> {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{name}: {}", said.lines().next().unwrap_or("it failed and said nothing").trim()))
+    Err(format!("{name}: {}", said.lines().next().unwrap_or("failed with no output").trim()))
 }
 
 #[cfg(test)]

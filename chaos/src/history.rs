@@ -57,11 +57,11 @@ pub enum Answer {
 /// One operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Who asked.
+    /// ID of the client that issued it.
     pub client: u32,
-    /// The key.
+    /// The key operated on.
     pub key: String,
-    /// What was asked.
+    /// The command.
     pub op: Op,
     /// When it was asked, in nanoseconds since the history began.
     pub invoked: u64,

@@ -1,8 +1,8 @@
-//! The harness that runs real Flotilla clusters, breaks them, checks what their clients saw, and
-//! measures them. A library: it is handed the path of a `flotilla` binary or the addresses of
-//! running nodes, and knows nothing of what is inside them. The command line is in `deploy`.
+//! Black-box test harness: runs real Flotilla clusters, injects faults, checks client histories,
+//! and benchmarks them. It is given the path of a `flotilla` binary or the addresses of running
+//! nodes, and knows nothing of their internals. The command line is in `deploy`.
 //!
-//! The modules stand in the order in which a scenario uses them.
+//! The modules are listed in the order in which a scenario uses them.
 
 pub mod disk;
 pub mod process;

@@ -47,7 +47,7 @@ impl Default for Processors {
 impl fmt::Display for Shares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [idle, stolen] = [self.idle, self.stolen].map(|share| share * 100.0);
-        write!(f, "processors idle for {idle:.0} %, taken by the hypervisor for {stolen:.0} %")
+        write!(f, "CPU idle {idle:.0} %, steal {stolen:.0} %")
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
         let after = [130, 0, 60, 1030, 30, 0, 5, 27];
         let told = shares(before, after).unwrap();
         assert_eq!(told, Shares { idle: 0.4, stolen: 0.2 });
-        assert_eq!(told.to_string(), "processors idle for 40 %, taken by the hypervisor for 20 %");
+        assert_eq!(told.to_string(), "CPU idle 40 %, steal 20 %");
         assert_eq!(shares(after, after), None);
         assert_eq!(parse("cpu  1 2 3"), None);
     }

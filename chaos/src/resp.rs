@@ -53,9 +53,9 @@ pub enum RespError {
     /// No connection: the command was certainly not carried out.
     #[error("cannot connect to {address}: {cause}")]
     NotSent {
-        /// Whom we wanted.
+        /// The server's address.
         address: String,
-        /// Why not.
+        /// The connection error.
         cause: std::io::Error,
     },
     /// The command may or may not have been carried out. The connection is unusable.
@@ -109,7 +109,9 @@ impl Client {
     {
         // Stays so when this future is dropped half way.
         if std::mem::replace(&mut self.broken, true) {
-            return Err(RespError::Unknown("the connection failed before".into()));
+            return Err(RespError::Unknown(
+                "the connection failed earlier and cannot be reused".into(),
+            ));
         }
         self.output.clear();
         for command in commands {
@@ -165,7 +167,11 @@ pub fn parse(input: &[u8], depth: usize) -> Parsed {
     let Some(&kind) = input.first() else { return Ok(None) };
     let window = &input[..input.len().min(LINE_BYTES_MAX)];
     let Some(end) = window.windows(2).position(|pair| pair == b"\r\n") else {
-        return if window.len() < LINE_BYTES_MAX { Ok(None) } else { Err("a line has no end") };
+        return if window.len() < LINE_BYTES_MAX {
+            Ok(None)
+        } else {
+            Err("unterminated line in the reply")
+        };
     };
     let (line, used) = (&input[1..end.max(1)], end + 2);
     let value = match kind {
@@ -181,8 +187,8 @@ pub fn parse(input: &[u8], depth: usize) -> Parsed {
 }
 
 fn number(line: &[u8]) -> Result<i64, &'static str> {
-    let text = std::str::from_utf8(line).map_err(|_| "a number is not text")?;
-    text.parse().map_err(|_| "a number is not a number")
+    let text = std::str::from_utf8(line).map_err(|_| "a number in the reply is not valid UTF-8")?;
+    text.parse().map_err(|_| "invalid number in the reply")
 }
 
 fn parse_bulk(input: &[u8], size: i64, used: usize) -> Parsed {
@@ -190,12 +196,12 @@ fn parse_bulk(input: &[u8], size: i64, used: usize) -> Parsed {
         return Ok(Some((Value::Nil, used)));
     }
     let size = usize::try_from(size).ok().filter(|size| *size <= REPLY_BYTES_MAX);
-    let end = used + size.ok_or("a string of impossible size")?;
+    let end = used + size.ok_or("invalid bulk string length")?;
     let Some(bytes) = input.get(used..end) else { return Ok(None) };
     match input.get(end..end + 2) {
         None => Ok(None),
         Some(b"\r\n") => Ok(Some((Value::Bulk(Bytes::copy_from_slice(bytes)), end + 2))),
-        Some(_) => Err("a string does not end where it should"),
+        Some(_) => Err("a bulk string does not end at its declared length"),
     }
 }
 
@@ -204,7 +210,7 @@ fn parse_array(input: &[u8], size: i64, mut used: usize, depth: usize) -> Parsed
         return Ok(Some((Value::Nil, used)));
     }
     let size = usize::try_from(size).ok().filter(|size| *size <= ARRAY_MAX);
-    let size = size.ok_or("an array of impossible size")?;
+    let size = size.ok_or("invalid array length")?;
     let depth = depth.checked_sub(1).ok_or("arrays are nested too deeply")?;
     let mut values = Vec::new();
     for _ in 0..size {
@@ -263,6 +269,6 @@ mod tests {
         assert!(matches!(client.call(&["PING"]).await, Err(RespError::Unknown(_))));
         server.write_all(b"+PONG\r\n").await.unwrap();
         let error = client.call(&["PING"]).await.unwrap_err().to_string();
-        assert!(error.contains("failed before"), "{error}");
+        assert!(error.contains("failed earlier"), "{error}");
     }
 }

@@ -21,7 +21,7 @@ const DEPTH_MAX: usize = 8;
 /// A process and its things.
 #[derive(Debug, Clone)]
 pub struct Vital {
-    /// Its name.
+    /// Process name.
     pub name: String,
     /// Its number just now.
     pub pid: u32,

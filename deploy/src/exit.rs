@@ -1,4 +1,4 @@
-//! Exit codes: the part of the command line that scripts rely on. See `README.md`.
+//! Process exit codes, which scripts rely on. Documented in `docs/cli.md`.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! What this node does for other processes: Raft messages, forwarded commands, read barriers,
-//! remote batches, digests. Requests of one connection are taken in the order in which they came.
+//! The node's internal RPC service: Raft messages, forwarded commands, read barriers, batches from
+//! other clusters, and digests. Requests on one connection are accepted in arrival order.
 
 use crate::router::Places;
 use bytes::Bytes;
@@ -114,7 +114,7 @@ impl NodeService {
         let group = self.group(group)?;
         let (answer, told) = oneshot::channel();
         if group.submit(Work::Wait { wait, answer }).is_err() {
-            return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: ask again"));
+            return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: try again"));
         }
         Ok(Box::pin(async move {
             let told = told.await.unwrap_or_else(|_| Told::NotLeader { leader: group.leader() });
@@ -202,7 +202,7 @@ impl NodeService {
             }
             let synced = group.synced();
             if !synced.is_on() {
-                let reason = format!("sync is not switched on in group {} yet", request.group);
+                let reason = format!("sync is not enabled in group {} yet", request.group);
                 return Ok(SeedAnswer::Refused { reason }.encode());
             }
             let floors = group.link_floors().map_err(|e| unreadable(&e))?;
@@ -379,7 +379,7 @@ impl Service for NodeService {
             FULL_STATE => self.full_state(&payload),
             _ => Err(RpcRefused::new(
                 RpcRefused::UNKNOWN_KIND,
-                format!("a node knows no request of kind {kind}: upgrade it"),
+                format!("this node does not support requests of kind {kind}: upgrade it"),
             )),
         };
         match pending {

@@ -1,8 +1,8 @@
-//! Configuration of a PD: one TOML file.
+//! PD configuration: one TOML file.
 //!
-//! Unknown keys are refused. [`Config::validate`] names both sides of a broken relation and reports
-//! everything that is wrong at once. What follows from the topology file is checked in
-//! [`Config::settings`], since that file is shared by all clusters.
+//! Unknown keys are rejected. [`Config::validate`] reports all errors at once, and names both keys
+//! when two conflict. Checks against the topology file are in [`Config::settings`], because all
+//! clusters share that file.
 
 use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
 use flotilla_base::config::{ConfigError, read_toml};
@@ -175,14 +175,19 @@ impl Config {
         for (key, name) in [("name", &self.name), ("cluster_name", &self.cluster_name)] {
             let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
             if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
-                problems.push(format!("{key} (`{name}`) must be 1 to 64 of a-z A-Z 0-9 . _ -"));
+                problems.push(format!(
+                    "{key} (`{name}`) must be 1 to 64 characters of a-z A-Z 0-9 . _ -"
+                ));
             }
         }
         if self.cluster.0 == 0 {
-            problems.push("cluster (0) must be 1 to 255: 0 means none in every stamp".to_owned());
+            problems.push(
+                "cluster (0) must be 1 to 255: 0 is reserved for `no cluster` in timestamps"
+                    .to_owned(),
+            );
         }
         if self.incarnation.0 == 0 {
-            problems.push("incarnation (0) counts from 1".to_owned());
+            problems.push("incarnation (0) must be at least 1".to_owned());
         }
         let Listen { rpc, http } = &self.listen;
         if rpc == http && !rpc.ends_with(":0") {
@@ -198,7 +203,7 @@ impl Config {
         }
         if self.backlog_budget_bytes < BACKLOG_BUDGET_MIN {
             problems.push(format!(
-                "backlog_budget_bytes ({}) must be {BACKLOG_BUDGET_MIN} at least",
+                "backlog_budget_bytes ({}) must be at least {BACKLOG_BUDGET_MIN}",
                 self.backlog_budget_bytes
             ));
         }
@@ -218,8 +223,9 @@ impl Config {
         };
         if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
             problems.push(format!(
-                "{key} (`{address}`) is no address that others can reach, and with store.etcd they are \
-                 sent there while this PD leads: set `advertise` to one that they can"
+                "{key} (`{address}`) is not reachable from other hosts, but with store.etcd \
+                 callers are redirected to it while this PD is the leader: set `advertise` to a \
+                 reachable address"
             ));
         }
     }
@@ -227,7 +233,7 @@ impl Config {
     fn validate_bootstrap(&self, problems: &mut Vec<String>) {
         let BootstrapConfig { nodes, partitions, replicas } = self.bootstrap;
         if nodes == 0 {
-            problems.push("bootstrap.nodes (0) must be 1 at least".to_owned());
+            problems.push("bootstrap.nodes (0) must be at least 1".to_owned());
         }
         if !(1..=PARTITIONS_MAX).contains(&partitions) {
             problems
@@ -239,8 +245,8 @@ impl Config {
         }
         if usize::from(replicas) > nodes {
             problems.push(format!(
-                "bootstrap.replicas ({replicas}) must not be above bootstrap.nodes ({nodes}): a node \
-                 carries one replica of a group at most"
+                "bootstrap.replicas ({replicas}) must not be above bootstrap.nodes ({nodes}): a \
+                 node hosts at most one replica of a group"
             ));
         }
     }
@@ -248,7 +254,7 @@ impl Config {
     /// What the state works with: this configuration and what the topology file says of it.
     pub fn settings(&self) -> Result<Settings, ConfigError> {
         if self.peers.is_some() {
-            tracing::warn!("`peers` does nothing any more: remove it from the configuration");
+            tracing::warn!("`peers` is obsolete and ignored: remove it from the configuration");
         }
         let (datacenters, peers) = match &self.topology {
             Some(path) => self.look_up(path)?,
@@ -296,7 +302,7 @@ impl Config {
         };
         if cluster.name != self.cluster_name {
             return invalid(format!(
-                "cluster_name (`{}`) differs from `{}`, as {shown} calls cluster {}",
+                "cluster_name (`{}`) differs from `{}`, the name that {shown} gives cluster {}",
                 self.cluster_name, cluster.name, self.cluster
             ));
         }
@@ -316,15 +322,14 @@ fn read_topology(path: &Path) -> Result<Topology, ConfigError> {
 impl EtcdConfig {
     fn validate(&self, problems: &mut Vec<String>) {
         if self.endpoints.is_empty() {
-            problems
-                .push("store.etcd.endpoints must name one member of the etcd at least".to_owned());
+            problems.push("store.etcd.endpoints must list at least one etcd member".to_owned());
         }
         for endpoint in self.endpoints.iter().filter(|e| !e.starts_with("http://")) {
             problems.push(format!("store.etcd.endpoints (`{endpoint}`) must be http://host:port"));
         }
         if !(2..=60).contains(&self.lease_seconds) {
             problems.push(format!(
-                "store.etcd.lease_seconds ({}) must be 2 to 60: etcd grants no shorter ones",
+                "store.etcd.lease_seconds ({}) must be 2 to 60: etcd does not grant shorter leases",
                 self.lease_seconds
             ));
         }

@@ -1,10 +1,10 @@
-//! Runs the state: takes requests one at a time, stores what changed, and only then answers and
-//! publishes. The only writer of the store.
+//! Drives the state machine: takes one request at a time, persists the changes, and only then
+//! replies and publishes. The store's only writer.
 //!
 //! Invariants:
-//! * What was not stored is neither answered nor published.
-//! * While this PD does not lead, nothing is published and every request is answered by
-//!   [`PdResponse::NotLeader`].
+//! * Nothing is returned or published before it is persisted.
+//! * While this PD is not the leader, it publishes nothing and answers every request with
+//!   `PdResponse::NotLeader`.
 
 use crate::state::durable::LoadError;
 use crate::state::{Assigned, Input, Settings, State};
@@ -48,7 +48,7 @@ pub enum Fatal {
 
 /// What watchers see of a state.
 pub struct View {
-    /// The map.
+    /// The cluster map.
     pub map: Arc<ClusterMap>,
     /// Assignments of all syncers.
     pub assigned: Arc<BTreeMap<String, Assigned>>,
@@ -119,7 +119,7 @@ impl Door {
     }
 }
 
-/// See the module.
+/// Owns the state machine and the store while this PD is the leader.
 pub struct Driver {
     settings: Settings,
     store: Arc<dyn Store>,
@@ -174,7 +174,7 @@ impl Driver {
             match end {
                 Ok(()) => return Ok(()),
                 Err(Fatal::Store(error @ (StoreError::Deposed | StoreError::Unavailable(_)))) => {
-                    tracing::warn!("this PD no longer leads: {error}");
+                    tracing::warn!("this PD is no longer the leader: {error}");
                     tokio::select! {
                         () = self.stop.cancelled() => return Ok(()),
                         () = tokio::time::sleep(REST) => {}
@@ -208,7 +208,7 @@ impl Driver {
         self.store.commit(reign, changes).await?;
         tracing::info!(
             cluster = %state.map().cluster, epoch = %state.map().epoch,
-            "leads, {} nodes, {} groups", state.map().nodes.len(), state.map().groups.len()
+            "now leader: {} nodes, {} groups", state.map().nodes.len(), state.map().groups.len()
         );
         self.publish(&state);
         let mut tick = tokio::time::interval(TICK);

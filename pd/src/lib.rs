@@ -1,7 +1,8 @@
-//! The placement driver of a cluster: it knows the members, decides where data stands, and tells
-//! everybody by one versioned map. The data path never waits for it.
+//! The placement driver (PD) of a cluster. It tracks membership, decides replica placement, and
+//! publishes both in one versioned cluster map. The data path never waits for it.
 //!
-//! The modules stand in the order in which a request goes through them; see `README.md`.
+//! Modules are listed in the order in which a request passes through them; see
+//! `docs/architecture.md`.
 
 pub mod config;
 

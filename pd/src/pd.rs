@@ -1,4 +1,4 @@
-//! A PD in this process: store, driver, and both ports.
+//! A running PD: wires together the store, the driver, and the RPC and HTTP ports.
 
 use crate::config::{Config, StoreConfig};
 use crate::driver::{Door, Driver, Fatal};
@@ -32,13 +32,13 @@ pub enum StartError {
     /// The configuration or the topology file.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The certificates.
+    /// The certificates cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The certificate is of somebody else.
     #[error(
-        "the certificate says {certificate}, the configuration flotilla://{cluster}/pd/{name}: let \
-         both be the same"
+        "the certificate is for {certificate}, but the configuration is for \
+         flotilla://{cluster}/pd/{name}: they must match"
     )]
     Identity {
         /// Who the certificate names.
@@ -48,14 +48,17 @@ pub enum StartError {
         /// Name by the configuration.
         name: String,
     },
-    /// A port.
-    #[error("cannot listen on {address} ({key}): {source}; set another one or stop what uses it")]
+    /// A port cannot be bound.
+    #[error(
+        "cannot listen on {address} ({key}): {source}; use another address or stop the process \
+         that holds it"
+    )]
     Listen {
         /// The key of the configuration.
         key: &'static str,
-        /// Its value.
+        /// The configured address.
         address: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The store, which may be another cluster's, damaged or in use.
@@ -143,7 +146,7 @@ impl Pd {
             Ok(Err(fatal)) => fatal.to_string(),
             // Only `stop` ends it well, and that consumes the PD.
             Ok(Ok(())) => std::future::pending().await,
-            Err(error) => format!("PD's driver ended: {error}"),
+            Err(error) => format!("PD's driver task failed: {error}"),
         }
     }
 
@@ -179,7 +182,9 @@ pub async fn recover(config: &Config, map: &ClusterMap) -> Result<Vec<String>, S
     let store = open_store(config, me.clone())?;
     let reign = tokio::time::timeout(RECOVER_WAIT, store.campaign())
         .await
-        .map_err(|_| failed(&"another PD leads, or etcd does not answer: stop all PDs first"))?
+        .map_err(|_| {
+            failed(&"another PD is the leader, or etcd is not responding: stop all PDs first")
+        })?
         .map_err(|e| failed(&e))?;
     if !store.load(&reign).await.map_err(|e| failed(&e))?.is_empty() {
         return Err(failed(

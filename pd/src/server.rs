@@ -1,8 +1,8 @@
-//! PD's rpc port: one kind of request, JSON both ways, over mutual TLS.
+//! PD's RPC port: a single RPC kind with JSON requests and responses, over mutual TLS.
 //!
-//! Who may ask what follows from the certificate: a node speaks for itself, a syncer for itself,
-//! an operator's command line for the whole cluster. Watches wait here, on the published view, so
-//! that they cost the driver nothing.
+//! The peer's certificate determines what it may do: a node or syncer acts only for itself, and an
+//! operator's CLI for the whole cluster. Watches (long polls) are served here from the published
+//! view, so they put no load on the driver.
 
 use crate::driver::{Door, encode};
 use crate::state::Input;
@@ -32,7 +32,7 @@ pub const BUSY: u16 = RpcRefused::FIRST_FREE;
 /// A request that is no request.
 pub const MALFORMED: u16 = RpcRefused::FIRST_FREE + 1;
 
-/// See the module.
+/// Authorizes RPC requests, serves watches, and passes everything else to the driver.
 pub(crate) struct PdService {
     cluster: ClusterId,
     door: Door,
@@ -49,18 +49,21 @@ impl PdService {
 impl Service for PdService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
         if kind != kinds::PD_CALL {
-            let message = format!("PD serves kind {}, not {kind}", kinds::PD_CALL);
+            let message = format!("PD serves RPC kind {}, not {kind}", kinds::PD_CALL);
             return reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
         }
         if payload.len() > REQUEST_BYTES_MAX {
-            let message = format!("{} bytes: PD takes {REQUEST_BYTES_MAX}", payload.len());
+            let message = format!(
+                "request of {} bytes exceeds PD's limit of {REQUEST_BYTES_MAX}",
+                payload.len()
+            );
             return reply.send(Err(RpcRefused::new(MALFORMED, message)));
         }
         let PdCall { seen_epoch, process, request }: PdCall = match serde_json::from_slice(&payload)
         {
             Ok(call) => call,
             Err(error) => {
-                let message = format!("not a request that this PD knows: {error}");
+                let message = format!("malformed or unknown PD request: {error}");
                 return reply.send(Err(RpcRefused::new(MALFORMED, message)));
             }
         };
@@ -119,7 +122,7 @@ async fn serve(
 }
 
 fn busy() -> RpcRefused {
-    RpcRefused::new(BUSY, "PD has too much in hand: try again")
+    RpcRefused::new(BUSY, "PD is overloaded: try again")
 }
 
 async fn watch_map(door: &Door, revision: u64, stop: CancellationToken) -> Bytes {
@@ -181,7 +184,9 @@ pub(crate) fn is_welcome(cluster: ClusterId, peer: &Identity) -> bool {
 fn authorize_other_cluster(peer: &Identity, request: &PdRequest) -> Result<(), String> {
     match request {
         PdRequest::Status if peer.role == Role::Pd => Ok(()),
-        _ => Err(format!("{peer} is of another cluster: it may only read how this one stands")),
+        _ => Err(format!(
+            "{peer} belongs to another cluster: it may only read this cluster's status"
+        )),
     }
 }
 
@@ -219,8 +224,8 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{peer} may not speak for {} `{speaks_for:.80}`: let the name in its configuration and in \
-         its certificate be the same",
+        "{peer} may not act as {} `{speaks_for:.80}`: the names in its configuration and its \
+         certificate must match",
         role.as_str()
     ))
 }

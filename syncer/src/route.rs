@@ -7,43 +7,38 @@ use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// What does not change during the tenure of a group at a peer.
+/// What stays fixed while this syncer ships one group to one peer.
 #[derive(Debug, Clone)]
 pub struct Route {
     /// This cluster.
     pub origin: Origin,
     /// Name of the group's namespace.
     pub namespace: String,
-    /// The group.
     pub group: GroupId,
-    /// Its slots.
     pub slots: SlotRange,
-    /// Which tenure of the group this is: rises with each.
+    /// Number of the group's assignment; it rises with each new one.
     pub tenure: u64,
     /// The receiving cluster.
     pub peer: ClusterId,
-    /// Its name.
     pub peer_name: String,
-    /// Backlog above which it is shed while it is away; at twice of it the learner is held back.
-    /// `None` if nobody else would wait for it.
+    /// Backlog above which a disconnected peer is detached. At twice this size the learner is held
+    /// back. `None` if no other peer would have to wait.
     pub shed_bytes: Option<usize>,
 }
 
 /// A cluster to ship to.
 #[derive(Clone)]
 pub struct Peer {
-    /// Its id.
     pub id: ClusterId,
-    /// Its name.
     pub name: String,
-    /// Tells this peer from one of the same id that was removed before.
+    /// Distinguishes this peer from a removed one with the same id.
     pub number: u64,
     /// The connection to it.
     pub link: watch::Receiver<Connection>,
-    /// What PD says of it, as it changes: its standing, whether it is paused, which merge and which
-    /// rewind an operator asked for last.
+    /// PD's current record of the peer: its status, whether it is paused, and the last full sync and
+    /// rewind that an operator requested.
     pub told: watch::Receiver<PeerCluster>,
-    /// In which groups are merged into it.
+    /// Limits the concurrent full syncs into this peer.
     pub turns: Turns,
 }
 
@@ -51,10 +46,10 @@ pub struct Peer {
 /// node, which keeps few, and four of them fill a path. Who waits is served by the log meanwhile, if it can be.
 pub const MERGES_MAX: usize = 4;
 
-/// The turns of all groups that are to be merged into one peer.
+/// Permits for full syncs, shared by all groups that ship to one peer.
 pub type Turns = Arc<Semaphore>;
 
-/// So many as may be taken at once.
+/// A new set of [`MERGES_MAX`] permits.
 pub fn turns() -> Turns {
     Arc::new(Semaphore::new(MERGES_MAX))
 }

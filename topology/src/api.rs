@@ -1,8 +1,8 @@
-//! What PD tells and what PD is told: the JSON types of its `rpc` port (mutual TLS, see
-//! `flotilla_node::transport`) and of its read-only `http` port.
+//! PD's API: the JSON types of its `rpc` port (mutual TLS, see `transport` in `node/net`) and of
+//! its read-only `http` port.
 //!
-//! The [`ClusterMap`] is the one versioned fact that nodes, syncers and tools share. Everything in
-//! it is desired state: nodes and group leaders make it so, by themselves, and repeating is safe.
+//! The [`ClusterMap`] is the single versioned state that nodes, syncers and tools share. Everything
+//! in it is desired state: nodes and group leaders converge to it on their own, idempotently.
 
 mod calls;
 mod links;
@@ -137,9 +137,9 @@ pub struct LeaderHint {
 pub struct GroupInfo {
     /// Its number, never reused.
     pub id: GroupId,
-    /// Whose slots it carries.
+    /// The namespace that it belongs to.
     pub namespace: NamespaceId,
-    /// Which of them.
+    /// The slots that it owns.
     pub slots: SlotRange,
     /// First membership, fixed at birth: each of these may initialize the group with just this.
     pub birth: Vec<ReplicaInfo>,
@@ -162,11 +162,11 @@ pub struct GroupInfo {
 /// The partition map of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClusterMap {
-    /// Whose map this is.
+    /// The cluster that this map describes.
     pub cluster: ClusterId,
-    /// Its name.
+    /// The cluster's name.
     pub name: String,
-    /// Its present life.
+    /// The cluster's current incarnation.
     pub incarnation: Incarnation,
     /// Version; rises with every change of anything below but liveness and leader hints.
     pub epoch: Epoch,
@@ -223,9 +223,9 @@ impl ClusterMap {
 /// How much log a group keeps for a peer that lags; beyond either, the peer merges a full state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BacklogBudget {
-    /// In bytes of entries.
+    /// The size limit, in bytes of entries.
     pub bytes: u64,
-    /// In seconds.
+    /// The age limit, in seconds.
     pub age_seconds: u64,
 }
 

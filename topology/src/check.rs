@@ -1,4 +1,4 @@
-//! What `flotilla topology check FILE` says, as text and as JSON.
+//! The output of `flotilla topology check FILE`, as text and as JSON.
 
 use crate::election::Timing;
 use crate::file::{Cluster, Link, Mode, Problem, Problems};
@@ -9,7 +9,7 @@ use std::fmt::Write;
 /// The answer to a file: a plan, or what is wrong.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Check {
-    /// Whether the file holds.
+    /// Whether the file is valid.
     pub ok: bool,
     /// What is wrong with it, by line.
     pub problems: Vec<Problem>,
@@ -22,7 +22,7 @@ pub struct Check {
 pub struct Plan {
     /// Declared or selected.
     pub mode: Mode,
-    /// Why, in one sentence.
+    /// The reason for the mode, in one sentence.
     pub why: String,
     /// Whether the clusters are our proposal; the file needs them before anything can run.
     pub proposed: bool,
@@ -70,7 +70,7 @@ impl Check {
             (_, Some(problems)) => {
                 let n = problems.all().len();
                 let s = if n == 1 { "" } else { "s" };
-                format!("{}{file} does not hold: {n} problem{s}\n", problems.text(file))
+                format!("{}{file} is invalid: {n} problem{s}\n", problems.text(file))
             }
             (None, None) => String::new(),
         }
@@ -111,7 +111,7 @@ impl Plan {
         writeln!(out, "mode {}: {}", self.mode, self.why)?;
         if self.proposed {
             let advice =
-                "the clusters below are proposed; list them with their addresses to run it";
+                "the clusters below are a proposal; to deploy them, list them with their addresses";
             writeln!(out, "{advice}")?;
         }
         writeln!(out)?;

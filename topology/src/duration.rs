@@ -15,7 +15,7 @@ impl Ms {
         (ms.is_finite() && ms >= 0.0).then_some(Ms(ms + 0.0))
     }
 
-    /// How many milliseconds.
+    /// The duration in milliseconds.
     pub fn ms(self) -> f64 {
         self.0
     }

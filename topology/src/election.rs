@@ -1,8 +1,9 @@
-//! How long Raft waits, as a function of the round trip time between voters.
+//! Raft timeouts as a function of the round trip time between voters.
 //!
-//! A follower that has heard nothing for the leader's lease (`election_max_ms`) and its own random
-//! timeout (`election_min_ms` to `election_max_ms`) asks for votes. So a dead leader is replaced
-//! within 2 x `election_max_ms` and two round trips (a trial vote, then the vote).
+//! A follower starts an election when it has heard nothing for the leader's lease
+//! (`election_max_ms`) plus its own random timeout (`election_min_ms` to `election_max_ms`). A dead
+//! leader is therefore replaced within 2 x `election_max_ms` plus two round trips (pre-vote, then
+//! vote).
 
 use serde::Serialize;
 

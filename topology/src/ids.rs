@@ -113,7 +113,7 @@ impl Role {
 pub struct Identity {
     /// The cluster it belongs to.
     pub cluster: ClusterId,
-    /// What it is there.
+    /// Its role in that cluster.
     pub role: Role,
     /// Its name, unique among the processes of that role in the cluster.
     pub name: String,

@@ -1,7 +1,7 @@
-//! Vocabulary and pure decisions of Flotilla. No IO, no clock, no async: every function here is
-//! a function of its arguments.
+//! Flotilla's shared types and pure decision logic. No I/O, no clock, no async: every function here
+//! depends only on its arguments.
 //!
-//! The modules stand in the order in which a reader needs them.
+//! The modules are listed in reading order.
 
 #![warn(missing_docs)]
 

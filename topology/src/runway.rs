@@ -1,4 +1,4 @@
-//! How long a backlog may go on growing before it exceeds its budget.
+//! Estimates the time until a growing backlog exceeds its budget.
 
 use std::collections::VecDeque;
 

@@ -1,8 +1,8 @@
-//! Stamps: the total order that merge uses.
+//! HLC timestamps: the total order used for last-writer-wins merging.
 //!
-//! A stamp is a hybrid logical clock (48 bits of milliseconds since 1970, 16 bits of counter) and
-//! the id of the cluster that issued it. The stamps of one cluster id rise for ever, also across
-//! its incarnations.
+//! A [`Stamp`] is a hybrid logical clock (48 bits of milliseconds since 1970, 16 bits of counter)
+//! plus the id of the cluster that issued it. The timestamps of one cluster id always increase,
+//! even across its incarnations.
 
 use crate::ids::ClusterId;
 use serde::{Deserialize, Serialize};

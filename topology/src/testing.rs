@@ -1,4 +1,4 @@
-//! Topology files for tests: fixed ones and all that are right.
+//! Topology files for tests: fixed examples, and a generator of arbitrary valid ones.
 
 use crate::duration::Ms;
 use crate::file::{Cluster, Datacenter, Link, Mode, Rtt, TopologyFile, Wants};

@@ -1,4 +1,4 @@
-//! The words in which an operator says what a network is like: `150ms`, `1%`, `100mbit`.
+//! Parsers for durations, percentages and bit rates: `150ms`, `1%`, `100mbit`.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
 
 /// Parses a probability: `1%`, `0.1%`, `0`. The result is between 0 and 1.
 pub fn parse_share(text: &str) -> Result<f64, UnitError> {
-    const EXPECTED: &str = "a share between 0% and 100%, such as 0.1%";
+    const EXPECTED: &str = "a percentage between 0% and 100%, such as 0.1%";
     let number = scaled(text.strip_suffix('%').unwrap_or(text), &[("", 0.01)], EXPECTED)
         .map_err(|_| UnitError { text: text.into(), expected: EXPECTED })?;
     if number > 1.0 {

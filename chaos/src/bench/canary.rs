@@ -14,7 +14,7 @@ const FILE_BYTES: u64 = 1 << 20;
 /// How long it is measured: long enough for a thousand syncs of a good disk.
 const DURATION: Duration = Duration::from_millis(200);
 
-/// What it said.
+/// The result of one canary run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Canary {
     /// Syncs per second of one thread.

@@ -18,7 +18,7 @@ const LIST_FILL: usize = 100;
 /// Keys of MGET and MSET, members of ZRANGE.
 const SEVERAL: usize = 10;
 
-/// What is asked.
+/// A command to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum Command {
@@ -103,7 +103,7 @@ impl Command {
 /// One way to ask.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Case {
-    /// What.
+    /// The command to send.
     pub command: Command,
     /// Over how many connections.
     pub connections: usize,

@@ -18,7 +18,7 @@ use std::time::Instant;
 
 pub(super) use etcd_client::KvClient;
 
-/// Nodes.
+/// Size of the etcd cluster.
 const NODES: usize = 3;
 /// Bytes that a node may keep: all versions of all values of a run. Its default of 2 GiB is for less.
 const QUOTA: &str = "8589934592";
@@ -80,14 +80,15 @@ pub(super) async fn start(runner: &Runner, config: &Config) -> Result<Server> {
             health: None,
         };
         let started = runner.start(plan);
-        let pid = started.context("etcd is needed to compare with: `make setup` installs it")?;
+        let pid =
+            started.context("etcd is required for the comparison: `make setup` installs it")?;
         processes.push((name.clone(), pid));
     }
     let deadline = Instant::now() + PATIENCE;
     for address in &clients {
         while let Err(error) = connect(address).await {
             if Instant::now() > deadline {
-                bail!("etcd does not serve ({error:#}); its logs are in {}", dir.display());
+                bail!("etcd is not serving ({error:#}); its logs are in {}", dir.display());
             }
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         }
@@ -102,9 +103,9 @@ pub(super) async fn connect(address: &str) -> Result<KvClient> {
     let mut keys = client.kv_client();
     let read = tokio::time::timeout(PATIENCE, keys.get("bench", None)).await;
     read.ok()
-        .context("no answer in time")
+        .context("timed out")
         .and_then(|read| Ok(read?))
-        .with_context(|| format!("cannot ask etcd at {address}"))?;
+        .with_context(|| format!("cannot query etcd at {address}"))?;
     Ok(keys)
 }
 
@@ -154,7 +155,7 @@ pub(super) async fn load(targets: &[Target], keys: u32, value_bytes: usize) -> R
             async move { client.txn(txn).await }
         });
         let writes: Vec<_> = writes.collect();
-        futures::future::try_join_all(writes).await.context("etcd does not take the keys")?;
+        futures::future::try_join_all(writes).await.context("cannot load the keys into etcd")?;
     }
     Ok(Measured { operations: u64::from(keys), ..Measured::nothing()? })
 }

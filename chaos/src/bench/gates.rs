@@ -24,13 +24,13 @@ pub enum GateResult {
     AimMet,
     /// As good as needed.
     Passed,
-    /// Not so good.
+    /// Worse than required.
     Missed,
     /// There is no number, or there were errors in what it comes from.
     NotMeasured,
 }
 
-/// One of them.
+/// A performance target and its result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Gate {
     /// What is measured.
@@ -43,7 +43,7 @@ pub struct Gate {
     pub aim: Option<f64>,
     /// What was measured: median, least and most of the rounds.
     pub measured: Option<[f64; 3]>,
-    /// How it ended.
+    /// Whether the target was met.
     pub result: GateResult,
 }
 
@@ -148,8 +148,9 @@ fn cpu(closed: &Samples) -> Vec<Gate> {
 
 /// The table for people.
 pub(super) fn markdown(gates: &[Gate]) -> String {
-    let mut text = "### Gates, of `flotilla-one`\n\n\
-        | gate | needed | aim | measured | result |\n|---|---|---|---|---|\n"
+    let mut text = "### Performance targets for `flotilla-one`\n\n\
+         | target | required | aim | measured | result |\n\
+         |---|---|---|---|---|\n"
         .to_owned();
     for gate in gates {
         let sign = if gate.at_least { ">=" } else { "<=" };
@@ -166,7 +167,7 @@ pub(super) fn markdown(gates: &[Gate]) -> String {
         let _ = writeln!(text, "| {name} | {sign} {needed} | {aim} | {measured} | {result} |");
     }
     let held = gates.iter().filter(|gate| gate.holds()).count();
-    let _ = writeln!(text, "\n{held} of {} gates hold.", gates.len());
+    let _ = writeln!(text, "\n{held} of {} targets met.", gates.len());
     text
 }
 
@@ -221,7 +222,7 @@ mod tests {
         assert!(find(&gates, "SET c50 P1: ops/s as a multiple of redis").holds());
         let text = markdown(&gates);
         assert!(text.contains("| >= 0.65 | >= 0.8 | 0.70 (0.70 to 0.70) | passed |"), "{text}");
-        assert!(text.ends_with("2 of 13 gates hold.\n"), "{text}");
+        assert!(text.ends_with("2 of 13 targets met.\n"), "{text}");
     }
 
     #[test]

@@ -142,13 +142,13 @@ async fn in_own_thread(
         let measured = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
-            .context("cannot start the generator")
+            .context("cannot start the load generator")
             .and_then(|runtime| runtime.block_on(work));
         // Nobody waits any more: then nobody wants it.
         let _ = done.send(measured);
     };
     std::thread::Builder::new().name("generator".into()).spawn(run)?;
-    result.await.map_err(|_| anyhow!("the generator failed"))?
+    result.await.map_err(|_| anyhow!("the load generator failed"))?
 }
 
 async fn drive(seats: Vec<Seat>, pace: Pace) -> Result<Measured> {

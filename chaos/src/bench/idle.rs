@@ -21,7 +21,7 @@ const REST: Duration = Duration::from_millis(500);
 /// Memory of idle connections of one server.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct IdleRow {
-    /// The server.
+    /// The server that was measured.
     pub server: Kind,
     /// Connections, all to one process.
     pub connections: usize,
@@ -49,7 +49,8 @@ pub fn check(count: usize) -> Result<(), String> {
     let needed = count as u64 + OTHER_FILES;
     if files < needed {
         return Err(format!(
-            "--idle {count} takes {needed} open files, and {files} are allowed: `ulimit -n {needed}`"
+            "--idle {count} needs {needed} open files, but the limit is {files}: \
+             run `ulimit -n {needed}`"
         ));
     }
     Ok(())
@@ -67,7 +68,7 @@ pub(super) fn applies(kind: Kind, count: usize) -> bool {
 /// Opens the connections, each with one PING, and closes them again.
 pub(super) async fn measure(server: &Server, connections: usize) -> Result<IdleRow> {
     let address = &server.targets[0].address;
-    let (_, pid) = server.processes.first().context("no process")?;
+    let (_, pid) = server.processes.first().context("the server has no process to measure")?;
     tokio::time::sleep(REST).await;
     let before = usage::resident(*pid)?;
     let mut open = Vec::with_capacity(connections);
@@ -95,7 +96,7 @@ async fn ping(address: &str) -> Result<TcpStream> {
     let mut reply = [0; 7];
     stream.read_exact(&mut reply).await?;
     if &reply != b"+PONG\r\n" {
-        bail!("{} for PING", String::from_utf8_lossy(&reply));
+        bail!("unexpected reply to PING: {}", String::from_utf8_lossy(&reply));
     }
     Ok(stream)
 }
@@ -103,7 +104,7 @@ async fn ping(address: &str) -> Result<TcpStream> {
 /// The table for people.
 pub(super) fn markdown(rows: &[IdleRow]) -> String {
     let mut text = "### Memory of idle connections\n\n\
-        | server | connections | resident MiB without | with | bytes per connection |\n\
+        | server | connections | RSS MiB before | after | bytes per connection |\n\
         |---|---|---|---|---|\n"
         .to_owned();
     for IdleRow { server, connections, before, with, per_connection } in rows {

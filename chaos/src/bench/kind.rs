@@ -40,7 +40,7 @@ impl Kind {
         Kind::FlotillaCluster,
     ];
 
-    /// Its name.
+    /// The name used by `--servers` and in tables.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Redis => "redis",
@@ -59,7 +59,7 @@ impl Kind {
     pub fn parse(name: &str) -> Result<Kind, String> {
         let names = Self::CHOICE.map(Kind::name);
         let found = Self::CHOICE.into_iter().find(|kind| kind.name() == name);
-        found.ok_or_else(|| format!("there is no server `{name}`; there are {}", names.join(", ")))
+        found.ok_or_else(|| format!("unknown server `{name}`; valid servers: {}", names.join(", ")))
     }
 
     /// Whether it is a door of the cluster, and not a process of its own.
@@ -94,7 +94,7 @@ mod tests {
         let error = Kind::parse("flotila").unwrap_err();
         assert_eq!(
             error,
-            "there is no server `flotila`; there are redis, redis-unsynced, etcd, kvrocks, \
+            "unknown server `flotila`; valid servers: redis, redis-unsynced, etcd, kvrocks, \
              standalone, flotilla, flotilla-one, flotilla-cluster"
         );
         assert!(Kind::parse("flotilla-readonly").is_err(), "it takes no writes");

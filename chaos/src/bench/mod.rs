@@ -1,25 +1,25 @@
-//! Measures Flotilla nodes beside redis-server, etcd and others, on one machine.
+//! Benchmarks Flotilla against redis-server, etcd and others on one machine.
 //!
 //! Rules that make the numbers comparable:
-//! * Interleaved: in every round each case is measured on each server in turn, so that a machine
-//!   that is slow for a minute is slow for all. Ratios are taken within a round, then the median.
-//! * A sync canary (write and fdatasync of a small block) runs before each measurement and stands
-//!   beside the numbers: when it moves, the disk moved.
-//! * Closed loop: each connection has one batch in flight. The generator shares the machine; what
-//!   it uses is shown too. The open loop is told in `open`.
-//! * Errors, and reads that find nothing, are counted, and a case with any is marked, never
-//!   silently averaged. A gate is not passed with them.
+//! * Interleaving: every round measures each case on each server in turn, so a slow minute on the
+//!   machine affects all servers. Ratios are computed within a round, then the median is taken.
+//! * An fsync canary (write and fdatasync of a small block) runs before each measurement and is
+//!   reported with the results: a change in it means that the disk's speed changed.
+//! * Closed loop: each connection has one batch in flight. The load generator shares the machine,
+//!   so its resource usage is reported too. The open loop is described in `open`.
+//! * Errors and read misses are counted. A case with any is flagged, never silently averaged, and
+//!   cannot meet a performance target.
 //!
 //! | module | owns |
 //! |---|---|
-//! | `kind`, `peers`, `etcd`, `servers` | names; servers that are started here; the doors of the cluster |
-//! | `case`, `keys` | commands and their bytes; which keys |
-//! | `generator`, `worker`, `replies`, `open` | the load: connections, replies, the schedule of the open loop |
-//! | `mixed`, `timeline` | a mixed load on given nodes, at a fixed rate, with its times part by part |
-//! | `usage`, `canary`, `idle` | what processes use; what the disk does; what a connection costs |
-//! | `sample`, `table`, `open_table`, `report`, `gates` | numbers to rows, rows to text, aims |
+//! | `kind`, `peers`, `etcd`, `servers` | server names; servers started here; cluster endpoints |
+//! | `case`, `keys` | commands and their encoding; key distributions |
+//! | `generator`, `worker`, `replies`, `open` | load: connections, replies, open-loop schedule |
+//! | `mixed`, `timeline` | fixed-rate mixed load on given nodes; latency per interval |
+//! | `usage`, `canary`, `idle` | process resource usage; disk baseline; memory per connection |
+//! | `sample`, `table`, `open_table`, `report`, `gates` | aggregation, formatting, targets |
 //!
-//! Not here: starting the Flotilla cluster (its addresses and process numbers are handed in).
+//! The caller starts the Flotilla cluster and passes in its addresses and PIDs.
 
 mod canary;
 mod case;
@@ -71,7 +71,7 @@ pub const VALUE_BYTES: usize = 128;
 pub struct Node {
     /// Its name, as shown.
     pub name: String,
-    /// Its process.
+    /// Process ID.
     pub pid: u32,
     /// `host:port` of the plain port.
     pub resp: String,
@@ -82,7 +82,7 @@ pub struct Node {
 /// A Flotilla cluster to be measured.
 #[derive(Debug, Clone, Default)]
 pub struct Fleet {
-    /// The nodes.
+    /// The cluster's storage nodes.
     pub nodes: Vec<Node>,
     /// Other processes whose CPU belongs to it: placement drivers, syncers.
     pub others: Vec<(String, u32)>,
@@ -105,7 +105,7 @@ pub struct Config {
     pub rounds: usize,
     /// How long one measurement takes.
     pub duration: Duration,
-    /// Different keys.
+    /// Number of distinct keys.
     pub keys: u32,
     /// Bytes of a value.
     pub value_bytes: usize,

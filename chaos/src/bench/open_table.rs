@@ -10,9 +10,9 @@ use std::fmt::Write;
 /// and the most. Times count from when a request was due.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct OpenRow {
-    /// The case.
+    /// Command, connections and pipeline depth.
     pub case: Case,
-    /// The server.
+    /// The server that was measured.
     pub server: Kind,
     /// Requests per second that were due.
     pub rate: f64,
@@ -68,8 +68,8 @@ impl OpenRow {
 
 /// The table for people.
 pub(super) fn markdown(rows: &[OpenRow]) -> String {
-    let mut text = "### Open loop: times from when a request was due\n\n\
-        | case | server | due/s | answered/s | p50 ms | p99 ms | p99.9 ms \
+    let mut text = "### Open loop: latency from each request's scheduled time\n\n\
+        | case | server | scheduled/s | answered/s | p50 ms | p99 ms | p99.9 ms \
         | p50 in canaries | p99 in canaries | p99.9 in canaries |\n\
         |---|---|---|---|---|---|---|---|---|---|\n"
         .to_owned();

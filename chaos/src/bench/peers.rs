@@ -25,7 +25,7 @@ pub(super) async fn start(kind: Kind, runner: &Runner, config: &Config) -> Resul
         Kind::Kvrocks => kvrocks(runner, config).await,
         Kind::Etcd => etcd::start(runner, config).await,
         Kind::Standalone => standalone(runner, config).await,
-        kind => bail!("{kind} is a door of the cluster"),
+        kind => bail!("{kind} is a cluster endpoint, not a separate server"),
     }
 }
 
@@ -67,7 +67,7 @@ async fn redis(kind: Kind, synced: bool, runner: &Runner, config: &Config) -> Re
 }
 
 async fn kvrocks(runner: &Runner, config: &Config) -> Result<Server> {
-    let program = config.kvrocks.clone().context("kvrocks is measured with --kvrocks PATH only")?;
+    let program = config.kvrocks.clone().context("measuring kvrocks requires --kvrocks PATH")?;
     let dir = empty_dir(config.dir.join(Kind::Kvrocks.name()))?;
     let port = HeldPort::any()?;
     // Written as redis-server is asked to: the log is synced before a write is acknowledged.
@@ -104,7 +104,7 @@ fn ports_in_a_row() -> Result<(HeldPort, Vec<HeldPort>)> {
             return Ok((first, others));
         }
     }
-    bail!("there are no {STANDALONE_PORTS} free ports in a row")
+    bail!("cannot find {STANDALONE_PORTS} consecutive free ports")
 }
 
 /// Starts a RESP server at a port that is held until now, and waits until it answers.
@@ -127,7 +127,8 @@ async fn serve(
         health: None,
     };
     drop(port);
-    let pid = runner.start(plan).with_context(|| format!("{kind} is needed to compare with"))?;
+    let pid =
+        runner.start(plan).with_context(|| format!("{kind} is required for the comparison"))?;
     let deadline = Instant::now() + PATIENCE;
     while let Err(error) = ping(&address).await {
         if Instant::now() > deadline {
@@ -141,5 +142,9 @@ async fn serve(
 
 async fn ping(address: &str) -> Result<()> {
     let reply = Client::connect(address, PATIENCE).await?.call(&["PING"]).await?;
-    if reply.text().as_deref() == Some("PONG") { Ok(()) } else { bail!("{reply:?} for PING") }
+    if reply.text().as_deref() == Some("PONG") {
+        Ok(())
+    } else {
+        bail!("unexpected reply to PING: {reply:?}")
+    }
 }

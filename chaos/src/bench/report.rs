@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 pub struct Report {
     /// Version of this document.
     pub schema: u32,
-    /// Rounds.
+    /// Number of rounds.
     pub rounds: usize,
     /// Seconds per measurement.
     pub seconds: f64,
-    /// Different keys.
+    /// Number of distinct keys.
     pub keys: u32,
     /// Bytes of a value.
     pub value_bytes: usize,
@@ -75,10 +75,12 @@ impl Report {
     /// The tables for people.
     pub fn markdown(&self) -> String {
         let mut text = format!(
-            "{}\nEvery write is synced on a majority; `redis` has `appendfsync always`. All servers \
-             and the load generator\nshare {} processors. {} rounds of {:.1} s, interleaved; medians \
-             (least to most). {} keys, values of {} bytes.\nSync canary (one write and fdatasync): \
-             {} per second, p50 {} us. Of the processors' time the hypervisor gave {} % to others.\n",
+            "{}\n\
+             Every write is synced on a majority; `redis` has `appendfsync always`. All servers \
+             and the load generator\n\
+             share {} processors. {} rounds of {:.1} s, interleaved; medians (min to max). {} \
+             keys, values of {} bytes.\n\
+             Sync canary (one write and fdatasync): {} per second, p50 {} us. CPU steal: {} %.\n",
             self.cluster,
             self.processors,
             self.rounds,

@@ -58,7 +58,11 @@ impl fmt::Display for Sample {
         }
         write!(f, "{case} {kind}: {per_second:.0}/s, p50 {p50_us} us, p99 {p99_us} us")?;
         if let Some(rate) = self.rate {
-            write!(f, ", p99.9 {} us at {rate:.0}/s due, {} unsent", self.p999_us, self.unsent)?;
+            write!(
+                f,
+                ", p99.9 {} us at {rate:.0}/s scheduled, {} unsent",
+                self.p999_us, self.unsent
+            )?;
         }
         write!(f, ", {errors} errors, ")?;
         if *nothing > 0 {
@@ -66,7 +70,7 @@ impl fmt::Display for Sample {
         }
         write!(f, "canary {:.0} syncs/s", self.canary.per_second)?;
         match self.stolen {
-            Some(stolen) => write!(f, ", {:.0} % stolen", stolen * 100.0),
+            Some(stolen) => write!(f, ", {:.0} % CPU steal", stolen * 100.0),
             None => Ok(()),
         }
     }

@@ -27,10 +27,10 @@ pub(super) async fn door(kind: Kind, fleet: &Fleet, keys: u32) -> Result<Server>
             let door = cluster_ports().next().context("the nodes have no cluster ports")?;
             leaders(door, fleet, keys).await?
         }
-        kind => bail!("{kind} is not of the cluster"),
+        kind => bail!("{kind} is not a cluster endpoint"),
     };
     if targets.is_empty() {
-        bail!("{kind}: there is no node to ask");
+        bail!("{kind}: no node to connect to");
     }
     Ok(Server::new(kind, targets, processes))
 }
@@ -43,14 +43,14 @@ async fn leaders(door: &str, fleet: &Fleet, keys: u32) -> Result<Vec<Target>> {
     for number in 0..keys {
         let slot = i64::from(Slot::of(case::key(number).as_bytes()).0);
         let range = ranges.iter().find(|(first, last, _)| (*first..=*last).contains(&slot));
-        let (_, _, leader) = range.with_context(|| format!("nobody leads slot {slot}"))?;
+        let (_, _, leader) = range.with_context(|| format!("slot {slot} has no leader"))?;
         led.entry(leader.clone()).or_default().push(number);
     }
     let known = |node: &Node, address: &String| node.cluster_resp.as_ref() == Some(address);
     if let Some(stranger) =
         led.keys().find(|address| !fleet.nodes.iter().any(|node| known(node, address)))
     {
-        tracing::warn!(stranger, "CLUSTER SLOTS names a node that is not measured");
+        tracing::warn!(stranger, "CLUSTER SLOTS names a node that is not part of the benchmark");
     }
     Ok(led
         .into_iter()

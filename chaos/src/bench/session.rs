@@ -24,11 +24,11 @@ const PREPARE_PIPELINE: usize = 16;
 pub struct Variation {
     /// What is different, as in `8 groups`; empty where nothing is.
     pub label: String,
-    /// The cases.
+    /// The cases to measure.
     pub cases: Vec<Case>,
     /// The servers, in their order.
     pub kinds: Vec<Kind>,
-    /// Different keys.
+    /// Number of distinct keys.
     pub keys: u32,
     /// Bytes of a value.
     pub value_bytes: usize,
@@ -36,7 +36,7 @@ pub struct Variation {
     pub zipf: bool,
 }
 
-/// A run.
+/// A benchmark run.
 pub struct Session<'a> {
     config: &'a Config,
     runner: Runner,
@@ -102,7 +102,10 @@ impl<'a> Session<'a> {
         let mut rows = Vec::new();
         for server in self.servers.iter().filter(|server| kinds.contains(&server.kind)) {
             if !idle::applies(server.kind, count) {
-                (self.tell)(&format!("{}: is not asked for idle connections", server.kind));
+                (self.tell)(&format!(
+                    "{}: idle connections are not measured for this server",
+                    server.kind
+                ));
                 continue;
             }
             let row = idle::measure(server, count).await?;

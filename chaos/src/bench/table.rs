@@ -15,9 +15,9 @@ pub(super) const NONE: &str = "-";
 pub struct Row {
     /// What is different from other rows with the same case and server; empty where nothing is.
     pub label: String,
-    /// The case.
+    /// Command, connections and pipeline depth.
     pub case: Case,
-    /// The server.
+    /// The server that was measured.
     pub server: Kind,
     /// Operations per second.
     pub per_second: [f64; 3],
@@ -139,7 +139,7 @@ impl Table {
         if self.costs {
             text.push('\n');
             let sum = "CPU ms per 1000 ops";
-            let heads = [sum, "x standalone", "of each process", "disk bytes per user byte"];
+            let heads = [sum, "x standalone", "per process", "disk bytes per user byte"];
             self.head(&mut text, &heads);
             for row in &self.rows {
                 let each = row.cpu_ms_per_1000_of.iter();

@@ -55,7 +55,7 @@ impl Timeline {
         self.parts.lock().get(number).and_then(Times::of)
     }
 
-    /// Everything.
+    /// Latencies over all intervals.
     pub fn all(&self) -> Option<Times> {
         let mut all = empty();
         for part in self.parts.lock().iter() {

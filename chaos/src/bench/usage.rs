@@ -12,7 +12,8 @@ const SECTOR_BYTES: u64 = 512;
 /// CPU seconds that each process has used, user and system.
 pub(super) fn seconds_of_all(processes: &[(String, u32)]) -> Result<Vec<f64>> {
     let seconds = processes.iter().map(|(name, pid)| {
-        seconds(&format!("/proc/{pid}/stat")).with_context(|| format!("{name} (pid {pid}) is gone"))
+        seconds(&format!("/proc/{pid}/stat"))
+            .with_context(|| format!("{name} (pid {pid}) has exited"))
     });
     seconds.collect()
 }
@@ -30,8 +31,9 @@ pub(super) fn written_to_disk_of(dir: &Path) -> Result<u64> {
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let disks =
         std::fs::read_to_string("/proc/diskstats").context("cannot read /proc/diskstats")?;
-    written_to(&disks, major, minor)
-        .with_context(|| format!("{} is on no disk: device {major}:{minor}", dir.display()))
+    written_to(&disks, major, minor).with_context(|| {
+        format!("{} is not on a block device: device {major}:{minor}", dir.display())
+    })
 }
 
 fn written_to(disks: &str, major: u32, minor: u32) -> Option<u64> {
@@ -58,7 +60,7 @@ pub(super) fn open_files_max() -> Result<u64> {
 /// The first number behind a name that begins a line.
 fn field(path: &str, name: &str) -> Result<u64> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-    number_of(&text, name).with_context(|| format!("{path} has no number of {name}"))
+    number_of(&text, name).with_context(|| format!("{path} has no numeric value for {name}"))
 }
 
 fn number_of(text: &str, name: &str) -> Option<u64> {
@@ -69,7 +71,7 @@ fn number_of(text: &str, name: &str) -> Option<u64> {
 
 fn seconds(path: &str) -> Result<f64> {
     let stat = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-    parse(&stat).with_context(|| format!("{path} is not as expected: {stat}"))
+    parse(&stat).with_context(|| format!("{path} has an unexpected format: {stat}"))
 }
 
 fn parse(stat: &str) -> Option<f64> {

@@ -85,7 +85,9 @@ fn broken_value(writes: &[&Record], deletes: &[&Record], value: &str) -> Option<
     let source = writes
         .iter()
         .find(|record| written(&record.op) == Some(value) && record.took_effect() != Some(false));
-    let Some(source) = source else { return Some(format!("reads `{value}`, which nobody wrote")) };
+    let Some(source) = source else {
+        return Some(format!("reads `{value}`, which was never written"));
+    };
     let covered = writes
         .iter()
         .chain(deletes)
@@ -126,14 +128,16 @@ fn broken_counter(
         None => 0,
     };
     if !(acked..=acked + open).contains(&number) {
-        return Some(format!("reads {number} after {acked} acknowledged and {open} open INCR"));
+        return Some(format!(
+            "reads {number} after {acked} acknowledged and {open} indeterminate INCR"
+        ));
     }
     let highest = increments().filter_map(|record| match record.returned {
         Some((_, Answer::Int(value))) => Some(value),
         _ => None,
     });
     let highest = highest.max().unwrap_or(0);
-    (highest > number).then(|| format!("reads {number}, but INCR has answered {highest}"))
+    (highest > number).then(|| format!("reads {number}, but an INCR returned {highest}"))
 }
 
 fn written(op: &Op) -> Option<&str> {
@@ -174,7 +178,7 @@ mod tests {
         let lost = verdict(&history, Some("a")).unwrap();
         assert!(lost.starts_with("k: reads `a`, so the acknowledged Set(\"b\")"), "{lost}");
         assert!(verdict(&history, None).unwrap().contains("reads nothing"));
-        assert!(verdict(&history, Some("c")).unwrap().contains("nobody wrote"));
+        assert!(verdict(&history, Some("c")).unwrap().contains("never written"));
         let concurrent = [set("a", 0, Some(3)), set("b", 1, Some(2))];
         assert_eq!(verdict(&concurrent, Some("a")), None);
         assert_eq!(verdict(&concurrent, Some("b")), None);

@@ -25,7 +25,7 @@ pub enum Measure {
 }
 
 impl Measure {
-    /// All of them.
+    /// Every variant.
     pub const ALL: [Measure; 5] =
         [Measure::Memory, Measure::Data, Measure::Log, Measure::LogTail, Measure::Backlog];
 
@@ -45,7 +45,7 @@ impl Measure {
             Measure::Data => ("data directory", "data_max"),
             Measure::Log => ("logs on disk", "log_max"),
             Measure::LogTail => ("logs in memory", "log_tail_max"),
-            Measure::Backlog => ("backlog of links", "backlog_max"),
+            Measure::Backlog => ("link backlog", "backlog_max"),
         }
     }
 }
@@ -125,7 +125,7 @@ impl Peaks {
             Some(format!("{} {} ({process})", measure.words().0, shown(*most)))
         });
         let largest: Vec<String> = largest.collect();
-        format!("most of {} samples: {}", self.samples, largest.join(", "))
+        format!("peaks over {} samples: {}", self.samples, largest.join(", "))
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
             told,
             [
                 "east-n1: resident memory 1600.0 MiB, above memory_max = 1536.0 MiB",
-                "east-syncer: backlog of links 1025.0 MiB, above backlog_max = 1024.0 MiB"
+                "east-syncer: link backlog 1025.0 MiB, above backlog_max = 1024.0 MiB"
             ],
             "the peak counts, once, and a limit that is just reached is kept"
         );

@@ -25,7 +25,9 @@ pub fn check_verified(verified: &Verified) -> Option<Violation> {
     let what = match verified {
         Verified::Equal => return None,
         Verified::Different(what) => format!("verify finds differences: {what}"),
-        Verified::Moving(what) => format!("verify finds no rest: {what}"),
+        Verified::Moving(what) => {
+            format!("verify finds the clusters still changing or unreachable: {what}")
+        }
     };
     Some(Violation { invariant: INVARIANT, what })
 }
@@ -49,8 +51,10 @@ pub fn check(clusters: &[(String, Finals)]) -> Vec<Violation> {
             violations.push(Violation { invariant: INVARIANT, what });
         }
         if differ.len() > TOLD_MAX {
-            let what =
-                format!("{first} and {other} differ in {} more cells", differ.len() - TOLD_MAX);
+            let what = format!(
+                "{first} and {other} differ in {} more keys or fields",
+                differ.len() - TOLD_MAX
+            );
             violations.push(Violation { invariant: INVARIANT, what });
         }
     }
@@ -90,7 +94,7 @@ mod tests {
         let cells: Vec<_> = cells.iter().map(|key| (key.as_str(), Some("v"))).collect();
         let told = check(&[("east".into(), finals(&cells)), ("west".into(), finals(&[]))]);
         assert_eq!(told.len(), TOLD_MAX + 1);
-        assert_eq!(told[TOLD_MAX].what, "east and west differ in 20 more cells");
+        assert_eq!(told[TOLD_MAX].what, "east and west differ in 20 more keys or fields");
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Checkers: each is named as the invariant it checks, knows only what clients saw or what replicas
-//! say of themselves, and shares no code with the system.
+//! Invariant checkers, each named after its invariant. They use only what clients observed or what
+//! replicas report about themselves, and share no code with the system under test.
 
 pub mod acked_survives;
 pub mod bounded;

@@ -62,8 +62,8 @@ impl Deaths {
             let (key, field) = subject;
             let field = field.as_ref().map_or(String::new(), |field| format!(" field {field}"));
             let what = format!(
-                "{key}{field}: {cluster} reads `{found}`, {:.1?} after it was gone in all {} \
-                 clusters",
+                "{key}{field}: {cluster} reads `{found}`, {:.1?} after it was seen deleted in all \
+                 {} clusters",
                 asked - *since,
                 self.clusters
             );
@@ -132,7 +132,10 @@ mod tests {
     fn what_is_gone_everywhere_must_not_come_back_anywhere() {
         assert_eq!(told(&[("east", 1, None), ("west", 2, None), ("east", 9, None)]), None);
         let back = told(&[("east", 1, None), ("west", 2, None), ("west", 10, Some("v"))]);
-        assert_eq!(back.unwrap(), "k: west reads `v`, 7.0ms after it was gone in all 2 clusters");
+        assert_eq!(
+            back.unwrap(),
+            "k: west reads `v`, 7.0ms after it was seen deleted in all 2 clusters"
+        );
         let first = told(&[("west", 1, None), ("east", 2, None), ("west", 10, Some("v"))]);
         assert!(first.is_some(), "also where it was gone first");
     }

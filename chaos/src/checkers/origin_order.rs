@@ -50,7 +50,7 @@ impl Seen {
         } else if x < y {
             format!("x is {x} after y was {y}, although x was written first")
         } else if x > sent {
-            format!("x is {x}, but nobody has written more than {sent}")
+            format!("x is {x}, but the highest value written is {sent}")
         } else {
             return None;
         };
@@ -81,7 +81,8 @@ pub fn check_final(
 /// A value that no client of ours writes.
 pub fn check_text(pair: &str, cluster: &str, text: Option<&str>) -> Result<u64, Violation> {
     let Some(text) = text else { return Ok(0) };
-    text.parse().map_err(|_| violation(pair, cluster, &format!("reads `{text}`, no number")))
+    text.parse()
+        .map_err(|_| violation(pair, cluster, &format!("reads `{text}`, which is not a number")))
 }
 
 fn violation(pair: &str, cluster: &str, what: &str) -> Violation {
@@ -121,7 +122,7 @@ mod tests {
 
     #[test]
     fn what_nobody_wrote_is_told() {
-        assert!(told(&[(9, 10)]).unwrap().contains("nobody has written more than 9"));
+        assert!(told(&[(9, 10)]).unwrap().contains("the highest value written is 9"));
         assert_eq!(check_text("p", "west", None), Ok(0));
         assert_eq!(check_text("p", "west", Some("12")), Ok(12));
         assert!(check_text("p", "west", Some("-1")).is_err());

@@ -64,7 +64,9 @@ where
             Err(why) => why,
         };
         if Instant::now() > deadline {
-            let what = format!("the replicas do not meet within {patience:?}: {apart}");
+            let what = format!(
+                "the replicas did not reach the same applied index within {patience:?}: {apart}"
+            );
             return vec![Violation { invariant: INVARIANT, what }];
         }
         tokio::time::sleep(SAMPLE_PERIOD).await;

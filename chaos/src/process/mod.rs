@@ -1,16 +1,17 @@
-//! Runs processes by name, and hurts them: shared by the demo and the scenarios.
+//! Runs named child processes and injects process faults. Shared by the demo and the scenarios.
 //!
-//! The `Runner` owns its processes. Each has a keeper: a thread that spawns it, waits for its end
-//! and collects it.
+//! The `Runner` owns its processes. Each has a keeper thread that spawns it, waits for it to exit
+//! and reaps it.
 //!
 //! Invariants:
-//! * No process outlives the runner: it kills them when it is dropped, and the kernel does when the
-//!   runner's process dies in whatever way (the request is bound to the keeper's life, which is
-//!   why the keeper lives as long as its process).
-//! * A process is never restarted by itself. Its death is reported once, unless it was asked for.
-//! * A signal reaches the process it was meant for: a dead one is collected under the same lock
-//!   under which it is signalled, so its number cannot have passed to another.
-//! * Ctrl-C at a terminal does not reach the processes (they have their own process group): the
+//! * No process outlives the runner. The runner kills them when it is dropped, and the kernel does
+//!   if the runner's process dies for any reason. (The parent-death signal is tied to the spawning
+//!   thread, which is why the keeper lives as long as its process.)
+//! * A process is never restarted automatically. Its death is reported once, unless it was
+//!   requested.
+//! * A signal reaches only the intended process: reaping and signalling take the same lock, so the
+//!   PID cannot have been reused.
+//! * Ctrl-C at a terminal does not reach the processes, which have their own process group: the
 //!   runner decides when they stop.
 
 mod os;
@@ -66,14 +67,14 @@ pub struct Plan {
 pub enum State {
     /// It runs, or is stopped by SIGSTOP.
     Running {
-        /// Its number.
+        /// Process ID.
         pid: u32,
     },
-    /// It has ended.
+    /// The process has exited.
     Ended {
         /// The number it had.
         pid: u32,
-        /// How it ended.
+        /// Exit status.
         status: ExitStatus,
     },
 }
@@ -81,11 +82,11 @@ pub enum State {
 /// A process ended that was not told to.
 #[derive(Debug, Clone)]
 pub struct Death {
-    /// Its name.
+    /// Process name.
     pub name: String,
     /// The number it had.
     pub pid: u32,
-    /// How it ended.
+    /// Exit status.
     pub status: ExitStatus,
     /// Where it may have said why.
     pub log: PathBuf,
@@ -102,27 +103,27 @@ impl std::fmt::Display for Death {
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
     /// There is none of that name.
-    #[error("there is no process `{name}`; there are {known}")]
+    #[error("unknown process `{name}`; known processes: {known}")]
     NoSuchProcess {
         /// The name asked for.
         name: String,
-        /// All names.
+        /// Names of all known processes.
         known: String,
     },
     /// It must end before it can be started again.
-    #[error("{name} is running already (pid {pid})")]
+    #[error("{name} is already running (pid {pid})")]
     Running {
-        /// Its name.
+        /// Process name.
         name: String,
-        /// Its number.
+        /// Process ID.
         pid: u32,
     },
     /// It must run to be told something.
     #[error("{name} is not running ({status}); its log is {}", .log.display())]
     Ended {
-        /// Its name.
+        /// Process name.
         name: String,
-        /// How it ended.
+        /// Exit status.
         status: ExitStatus,
         /// Where it may have said why.
         log: PathBuf,
@@ -130,7 +131,7 @@ pub enum ProcessError {
     /// It runs, but does not answer.
     #[error("{name} is not ready after {patience:?} ({last}); its log is {}", .log.display())]
     NotReady {
-        /// Its name.
+        /// Process name.
         name: String,
         /// How long it was waited for.
         patience: Duration,
@@ -139,14 +140,14 @@ pub enum ProcessError {
         /// Where it may have said why.
         log: PathBuf,
     },
-    /// The system refused.
+    /// A system call failed.
     #[error("{what} {name}: {cause}")]
     System {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// With which process.
+        /// Process name.
         name: String,
-        /// Why not.
+        /// The OS error.
         cause: io::Error,
     },
 }
@@ -251,7 +252,7 @@ impl Runner {
         if ended(&process, patience).await.is_ok() {
             return Ok(());
         }
-        tracing::warn!(process = name, ?patience, "did not end in time and is killed");
+        tracing::warn!(process = name, ?patience, "the process did not exit in time; killing it");
         self.tell(&process, Signal::Kill, true)?;
         ended(&process, KILL_PATIENCE).await
     }
@@ -289,7 +290,7 @@ impl Runner {
         for (name, result) in names.iter().zip(futures::future::join_all(stops).await) {
             match result {
                 Ok(()) | Err(ProcessError::Ended { .. }) => {}
-                Err(error) => tracing::error!(process = name, %error, "cannot be stopped"),
+                Err(error) => tracing::error!(process = name, %error, "cannot stop the process"),
             }
         }
     }
@@ -344,7 +345,7 @@ async fn ended(process: &Process, patience: Duration) -> Result<(), ProcessError
     match tokio::time::timeout(patience, end).await {
         Ok(_) => Ok(()),
         Err(_) => Err(ProcessError::System {
-            what: "waited in vain for the end of",
+            what: "timed out waiting for the exit of",
             name: process.plan.name.clone(),
             cause: io::ErrorKind::TimedOut.into(),
         }),
@@ -391,5 +392,6 @@ fn spawn(plan: Plan, deaths: mpsc::Sender<Death>) -> io::Result<Arc<Process>> {
         }
     };
     std::thread::Builder::new().name("keeper".into()).stack_size(256 << 10).spawn(keeper)?;
-    told.recv().unwrap_or_else(|_| Err(io::Error::other("the keeper thread ended early")))
+    told.recv()
+        .unwrap_or_else(|_| Err(io::Error::other("the process's keeper thread exited early")))
 }

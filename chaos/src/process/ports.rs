@@ -52,7 +52,7 @@ impl HeldPort {
         })
     }
 
-    /// Its number.
+    /// The port number.
     pub fn port(&self) -> u16 {
         self.port
     }

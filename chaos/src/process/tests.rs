@@ -46,7 +46,7 @@ async fn a_death_is_reported_once_with_its_log_and_a_kill_is_not() {
     assert!(deaths.try_recv().is_err(), "a kill that was asked for is no news");
     let error = runner.kill("b").await.unwrap_err().to_string();
     assert!(error.contains("b is not running"), "{error}");
-    assert!(runner.kill("c").await.unwrap_err().to_string().contains("there are a, b"));
+    assert!(runner.kill("c").await.unwrap_err().to_string().contains("known processes: a, b"));
 
     // Killed from outside, then restarted.
     let pid = runner.restart("b").unwrap();

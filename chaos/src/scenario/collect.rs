@@ -86,7 +86,7 @@ pub async fn collect(world: &dyn World, seed: u64, size: &Collect, settings: &Se
     let mut trial = Trial::idle(world, "collect", seed, settings).await;
     let clusters = trial.clusters();
     let before = trial.scan().await;
-    for (what, turn) in [("written", 0), ("ended", 1)] {
+    for (what, turn) in [("written", 0), ("deleted or expired", 1)] {
         let began = Instant::now();
         trial.everywhere(size, turn).await;
         let crossed = trial.settings.settle;
@@ -94,10 +94,13 @@ pub async fn collect(world: &dyn World, seed: u64, size: &Collect, settings: &Se
         let (keys, took) = (size.keys, began.elapsed());
         let rate = keys as f64 / took.as_secs_f64();
         trial.tell(format!(
-            "{keys} keys {what} and everywhere in {took:.1?}, {rate:.0} in a second"
+            "{keys} keys {what} and replicated everywhere in {took:.1?}, {rate:.0}/s"
         ));
         let garbage = trial.scan().await.iter().map(|rows| rows.garbage).max();
-        trial.tell(format!("{} wait to be collected on one node", garbage.unwrap_or_default()));
+        trial.tell(format!(
+            "up to {} rows per node await garbage collection",
+            garbage.unwrap_or_default()
+        ));
     }
     let began = Instant::now();
     let rows = loop {
@@ -108,12 +111,12 @@ pub async fn collect(world: &dyn World, seed: u64, size: &Collect, settings: &Se
         }
         tokio::time::sleep(PERIOD).await;
     };
-    trial.tell(format!("scanned {:.1?} after the last key has ended:", began.elapsed()));
+    trial.tell(format!("scan {:.1?} after the last key was deleted or expired:", began.elapsed()));
     for one in &rows {
         trial.tell(format!("{}: {}", one.node, one.told));
         if one.garbage > 0 {
             let took = began.elapsed();
-            let what = format!("{} after {took:.0?} of quiet: {}", one.node, one.told);
+            let what = format!("{} after {took:.0?} without writes: {}", one.node, one.told);
             trial.violation(Violation { invariant: INVARIANT, what });
         }
     }
@@ -166,10 +169,11 @@ impl Trial<'_> {
             .map(|(node, keys)| keys.saturating_sub(before.get(node).copied().unwrap_or_default()))
             .collect();
         let wanted = stay + self.crossed;
-        self.tell(format!("{stay} keys stay, and {} that crossed", self.crossed));
+        self.tell(format!("{stay} keys remain, plus {} replication marker keys", self.crossed));
         if more.iter().any(|more| *more != wanted) {
-            let what =
-                format!("{wanted} keys should be left, nodes have {more:?} more than before");
+            let what = format!(
+                "{wanted} keys should be left, but the nodes have {more:?} more than before"
+            );
             self.violation(Violation { invariant: INVARIANT, what });
         }
     }

@@ -61,7 +61,7 @@ async fn cross(
         Instant::now()
     };
     let in_time = tokio::time::timeout(patience, crossing).await;
-    in_time.map_err(|_| format!("writes of {from} are not seen in {to} within {patience:?}"))
+    in_time.map_err(|_| format!("writes from {from} did not reach {to} within {patience:?}"))
 }
 
 /// Repeats each command, by any node, until its reply is as wanted.
@@ -133,6 +133,6 @@ mod tests {
         let apart = clusters(&other).await;
         let patience = Duration::from_millis(200);
         let why = both_ways(&apart, "east", "b", patience).await.unwrap_err();
-        assert_eq!(why, "writes of east are not seen in west within 200ms");
+        assert_eq!(why, "writes from east did not reach west within 200ms");
     }
 }

@@ -144,7 +144,8 @@ impl Filler {
                 Said::Full(line) => return Ok(line),
                 Said::Done if age > LOOKS_WITHIN => {
                     return Err(format!(
-                        "{address} takes writes with {free} bytes free, {age:.1?} after it had its reserve"
+                        "{address} still accepts writes with {free} bytes free, {age:.1?} after \
+                         dropping below its disk reserve"
                     ));
                 }
                 Said::Done => client = Some(line),
@@ -152,7 +153,9 @@ impl Filler {
             }
         }
         let written = self.next.load(Relaxed);
-        Err(format!("{address} never refused, after {written} values in all; last: {last}"))
+        Err(format!(
+            "{address} never refused a write, after {written} values in total; last error: {last}"
+        ))
     }
 
     fn acked(&self) -> u64 {
@@ -184,12 +187,12 @@ impl Trial<'_> {
         }
         self.tell(format!("small disks; free: {}", self.free(nodes)));
         self.reserve(cluster, nodes, filler).await;
-        self.tell("give back what was taken of the disks");
+        self.tell("release the space withheld from the disks");
         for node in nodes {
             self.squeeze(node, None);
         }
         self.more_writes(&[cluster.to_owned()], self.settings.writes).await;
-        self.tell(format!("writes go on; free: {}", self.free(nodes)));
+        self.tell(format!("writes resumed; free: {}", self.free(nodes)));
         if !self.is_sound() {
             return;
         }
@@ -215,7 +218,7 @@ impl Trial<'_> {
         let said = futures::future::join_all(fills).await;
         for (node, said) in nodes.iter().zip(&said) {
             match said {
-                Ok(line) => self.tell(format!("{node} refuses: {line}")),
+                Ok(line) => self.tell(format!("{node} refuses writes: {line}")),
                 Err(why) => self.broken(why.clone()),
             }
         }
@@ -241,7 +244,7 @@ impl Trial<'_> {
         }
         tokio::time::sleep_until(until.into()).await;
         self.probe(&all, filler).await;
-        self.tell(format!("still refused; free: {}", self.free(nodes)));
+        self.tell(format!("writes still refused; free: {}", self.free(nodes)));
         self.expect_deaths(&[]);
     }
 
@@ -316,7 +319,7 @@ impl Trial<'_> {
         }
         self.settle().await;
         self.more_writes(&[cluster.to_owned()], self.settings.writes).await;
-        self.tell(format!("writes go on everywhere; free: {}", self.free(nodes)));
+        self.tell(format!("writes resumed on all nodes; free: {}", self.free(nodes)));
     }
 
     /// Who has died since this was last asked; a death of anybody else breaks a promise.
@@ -341,13 +344,13 @@ impl Trial<'_> {
         let get = |number| vec!["GET".to_owned(), filler.key(number)];
         let judge = |number: u64, reply: &Value| {
             let right = !acked.contains(&number) || reply.text() == Some(text(number, VALUE_BYTES));
-            (!right).then(|| format!("value {number} was acknowledged and is not there"))
+            (!right).then(|| format!("value {number} was acknowledged but is missing"))
         };
         match bulk.each(0..filler.next.load(Relaxed), get, judge).await {
             Ok(complaints) => complaints.into_iter().for_each(|what| self.broken(what)),
             Err(why) => self.violated(why),
         }
-        self.tell(format!("{} large values were acknowledged, all were looked for", acked.len()));
+        self.tell(format!("checked all {} acknowledged large values", acked.len()));
     }
 }
 
@@ -358,7 +361,7 @@ async fn ask(node: Node<'_>, filler: &Filler, numbers: &[u64]) -> Result<String,
         let read = client.call(&["GET", &filler.key(*number)]).await.map_err(told)?;
         if read.text() != Some(text(*number, VALUE_BYTES)) {
             let read: String = format!("{read:?}").chars().take(80).collect();
-            return Err(format!("a value that was acknowledged reads {read}"));
+            return Err(format!("an acknowledged value reads back as {read}"));
         }
     }
     // A compaction may have freed more than the reserve: then it takes some more until writes are refused.
@@ -369,7 +372,7 @@ async fn ask(node: Node<'_>, filler: &Filler, numbers: &[u64]) -> Result<String,
         said => format!("{said:?}"),
     };
     let count = numbers.len();
-    Ok(format!("{count} reads are answered, writes refused, a delete: {delete}"))
+    Ok(format!("{count} reads served, writes refused, DEL: {delete}"))
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ impl Trial<'_> {
         let found = tokio::task::spawn_blocking(move || linearizable::check(&history)).await;
         let found = found.expect("the checker does not panic");
         self.tell(format!(
-            "{cluster}: {} operations on {} keys, {} open",
+            "{cluster}: {} operations on {} keys, {} indeterminate",
             found.operations, found.keys, found.open
         ));
         self.report.violations.extend(found.violations);
@@ -120,7 +120,7 @@ impl Trial<'_> {
             }
             tokio::time::sleep(SETTLE_PERIOD).await;
         };
-        self.tell(format!("verify says {verified:?} after {:.1?}", stopped.elapsed()));
+        self.tell(format!("verify reports {verified:?} after {:.1?}", stopped.elapsed()));
         self.report.violations.extend(converge::check_verified(&verified));
         let mut merged = Finals::new();
         let loads = ran.iter().flat_map(|(_, own, shared)| [(own, false), (shared, true)]);
@@ -135,13 +135,14 @@ impl Trial<'_> {
             self.report.violations.extend(converge::check(&read));
             merged.extend(read.into_iter().next().filter(|_| is_shared).unwrap_or_default().1);
         }
-        // Who was given up has lost some of what it wrote, as the README says.
+        // A fenced cluster loses some of its writes; see docs/guarantees.md.
         if !self.fenced {
             let histories: Vec<History> =
                 ran.iter().map(|(_, _, shared)| shared.history()).collect();
             let lost = acked_survives::check_merged(&histories, &merged);
             self.tell(format!(
-                "acked_survives: {} cells that several clusters wrote are as merging promises",
+                "acked_survives: checked {} keys or fields written by several clusters against \
+                 the merge rules",
                 merged.len().saturating_sub(lost.len())
             ));
             self.report.violations.extend(lost);

@@ -66,9 +66,9 @@ enum Kind {
 impl Kind {
     fn name(self) -> &'static str {
         match self {
-            Kind::Greedy => "ask for large values and read nothing",
-            Kind::Deaf => "write small values and read nothing",
-            Kind::Huge => "send huge values but for the last byte",
+            Kind::Greedy => "request large values and never read",
+            Kind::Deaf => "write small values and never read",
+            Kind::Huge => "send all but the last byte of huge values",
         }
     }
 }
@@ -130,7 +130,7 @@ impl Trial<'_> {
         let flooders = match Flooders::start(&address, &large, huge as usize) {
             Ok(flooders) => flooders,
             Err(error) => {
-                self.violated(format!("cannot start a thread for flooders: {error}"));
+                self.violated(format!("cannot start the thread for flooding clients: {error}"));
                 return None;
             }
         };
@@ -154,13 +154,13 @@ impl Trial<'_> {
         }
         let (waited, group) = pulses.beats().worst(from, upto)?;
         self.tell(format!(
-            "others, through the same node, waited {waited:.1?} at most (group {group})"
+            "other clients of the same node waited at most {waited:.1?} (group {group})"
         ));
         if waited > OTHERS_WAIT_MAX {
-            let what = format!("others waited {waited:.1?}, more than {OTHERS_WAIT_MAX:?}");
+            let what = format!("other clients waited {waited:.1?}, more than {OTHERS_WAIT_MAX:?}");
             self.violation(Violation { invariant: INVARIANT, what });
         }
-        self.tell(format!("all clients may hold {} MiB", (clients + free) >> 20));
+        self.tell(format!("memory limit for all clients: {} MiB", (clients + free) >> 20));
         self.judge_memory(&rest, &most, size.memory + clients + free);
         self.beats(pulses, &groups, WRITES).await
     }
@@ -182,9 +182,12 @@ impl Trial<'_> {
             let before = rest.get(name).copied().unwrap_or_default();
             let grown = most.saturating_sub(before) >> 20;
             let (before, most) = (before >> 20, most >> 20);
-            self.tell(format!("{name}: {before} MiB before, {most} MiB at most"));
+            self.tell(format!("{name}: {before} MiB before, {most} MiB at peak"));
             if grown > max >> 20 {
-                let what = format!("{name} grew by {grown} MiB, {} are configured", max >> 20);
+                let what = format!(
+                    "{name} grew by {grown} MiB, more than the configured {} MiB",
+                    max >> 20
+                );
                 self.violation(Violation { invariant: INVARIANT, what });
             }
         }
@@ -304,7 +307,7 @@ async fn send_half(address: &str, key: &str, progress: &Progress) -> String {
     };
     let said: std::io::Result<String> = talk.await;
     match said {
-        Ok(line) if line.is_empty() => "closed and told nothing".to_owned(),
+        Ok(line) if line.is_empty() => "closed without an error reply".to_owned(),
         Ok(line) => line,
         Err(error) => format!("closed: {error}"),
     }
@@ -329,7 +332,7 @@ fn tell_of(all: &[Arc<Progress>]) -> Vec<(String, Option<String>)> {
         let ended: Vec<String> =
             ends.iter().map(|(end, count)| format!("{count} ended: {end}")).collect();
         let line = format!(
-            "{} clients that {}: {} MiB taken, {held} held back, {going} go on; {}",
+            "{} clients that {}: {} MiB accepted, {held} throttled, {going} still served; {}",
             mine.len(),
             kind.name(),
             sent >> 20,
@@ -337,8 +340,10 @@ fn tell_of(all: &[Arc<Progress>]) -> Vec<(String, Option<String>)> {
         );
         let told = ends.keys().any(|end| end.starts_with("-ERR "));
         let wrong = match kind {
-            Kind::Greedy if going > 0 => Some("clients that read nothing are still served"),
-            Kind::Huge if !told => Some("nobody was told that clients hold too much"),
+            Kind::Greedy if going > 0 => Some("clients that never read are still being served"),
+            Kind::Huge if !told => {
+                Some("no client got an error for exceeding the client memory limit")
+            }
             _ => None,
         };
         lines.push((line, wrong.map(str::to_owned)));

@@ -21,12 +21,18 @@ impl Trial<'_> {
         while !self.is_given_up(away).await {
             if began.elapsed() > self.settings.settle || !self.is_sound() {
                 let (victim, after) = (&away.victim, began.elapsed());
-                return self.violated(format!("{victim} is not fenced by all after {after:.1?}"));
+                return self.violated(format!(
+                    "{victim} is not fenced by all other clusters after {after:.1?}"
+                ));
             }
             tokio::time::sleep(PERIOD).await;
         }
         self.fenced = true;
-        self.tell(format!("{} is fenced by all after {:.1?}", away.victim, began.elapsed()));
+        self.tell(format!(
+            "{} is fenced by all other clusters after {:.1?}",
+            away.victim,
+            began.elapsed()
+        ));
         let began = Instant::now();
         loop {
             let rows = self.scan().await;
@@ -34,14 +40,18 @@ impl Trial<'_> {
             let left = living.map(|rows| rows.garbage).max().unwrap_or_default();
             if left <= away.size.deletes / LEFT_SHARE {
                 self.tell(format!(
-                    "of {} deleted keys {left} rows wait at most on one node, {:.1?} later",
+                    "of {} deleted keys, at most {left} rows per node await garbage collection \
+                     {:.1?} later",
                     away.size.deletes,
                     began.elapsed()
                 ));
                 return;
             }
             if began.elapsed() > self.settings.settle || !self.is_sound() {
-                let what = format!("{left} rows wait for {}, which is fenced", away.victim);
+                let what = format!(
+                    "{left} rows are still not garbage-collected although {} is fenced",
+                    away.victim
+                );
                 return self.violation(Violation { invariant: "collected", what });
             }
             tokio::time::sleep(PERIOD).await;
@@ -58,7 +68,7 @@ impl Trial<'_> {
     /// let it return.
     pub(super) async fn begin_another_life(&mut self, away: &Away) {
         let names = world::names_of(&self.world.members(), &away.victim);
-        self.tell(format!("{} begins another life with its data", away.victim));
+        self.tell(format!("{} restarts with its data under a new incarnation", away.victim));
         for name in &names {
             self.done(self.world.kill(name).await);
         }
@@ -81,7 +91,7 @@ impl Trial<'_> {
         for death in self.world.unexpected_deaths() {
             match world::who_died(&death, &names) {
                 Some(name) => self.done(self.world.restart(name).await),
-                None => self.violated(format!("died by itself: {death}")),
+                None => self.violated(format!("unexpected process exit: {death}")),
             }
         }
     }

@@ -72,7 +72,7 @@ pub async fn join(world: &dyn World, seed: u64, size: &Join, settings: &Settings
     let began = Instant::now();
     joining.kill_and_resume(&mut trial, began).await;
     joining.await_live(&mut trial, began).await;
-    tell_latency(&mut trial, "while it joined");
+    tell_latency(&mut trial, "during the join");
     for ((from, to), path) in usual {
         trial.done(world.set_path(&from, &to, path));
     }
@@ -126,7 +126,8 @@ fn read(mark: &str, number: u64, bytes: usize) -> (Vec<String>, String) {
 fn tell_latency(trial: &mut Trial<'_>, when: &str) {
     for (cluster, Latency { operations, p50, p99, max, .. }) in trial.take_latency() {
         trial.tell(format!(
-            "{cluster} {when}: {operations} operations, p50 {p50:.2?}, p99 {p99:.2?}, longest {max:.2?}"
+            "{cluster} {when}: {operations} operations, p50 {p50:.2?}, p99 {p99:.2?}, max \
+             {max:.2?}"
         ));
     }
 }
@@ -147,9 +148,12 @@ impl Joining<'_> {
         }
         let took = began.elapsed();
         let rate = keys as f64 / took.as_secs_f64();
-        trial.tell(format!("{keys} keys written in {took:.1?}, {rate:.0} in a second"));
+        trial.tell(format!("{keys} keys written in {took:.1?}, {rate:.0}/s"));
         trial.await_crossing(&self.old, patience).await;
-        trial.tell(format!("all are everywhere {:.1?} after the first", began.elapsed()));
+        trial.tell(format!(
+            "all keys replicated everywhere {:.1?} after the first write",
+            began.elapsed()
+        ));
         let rows = trial.scan().await;
         if let Some(one) = rows.iter().find(|one| self.old.contains(&one.cluster)) {
             trial.tell(format!("{}: {}", one.node, one.told));
@@ -160,7 +164,7 @@ impl Joining<'_> {
     fn narrow(&self, trial: &mut Trial<'_>) -> Vec<((String, String), Path)> {
         let Some(rate) = self.size.rate else { return vec![] };
         trial.tell(format!(
-            "{:.1} Mbit/s on each way to {}",
+            "{:.1} Mbit/s in each direction to {}",
             rate as f64 / 1e6,
             self.size.newcomer
         ));
@@ -180,7 +184,9 @@ impl Joining<'_> {
         for cluster in &self.old {
             match trial.world.as_seen(cluster, new) {
                 Ok(seen) => trial.operate(cluster, new, LinkOp::Add { peer: seen }).await,
-                Err(error) => trial.violated(format!("{cluster} cannot see {new}: {error:#}")),
+                Err(error) => trial.violated(format!(
+                    "cannot get the addresses of {new} for {cluster}: {error:#}"
+                )),
             }
         }
     }
@@ -194,12 +200,12 @@ impl Joining<'_> {
             }
             let victim = match self.victim(trial, kill).await {
                 Ok(victim) => victim,
-                Err(error) => return trial.violated(format!("nobody to kill: {error:#}")),
+                Err(error) => return trial.violated(format!("no process to kill: {error:#}")),
             };
             let rows = self.meters.total(MERGED_ROWS, &self.receivers);
             let after = began.elapsed();
             trial.tell(format!(
-                "kill -9 {victim} while it merges, {rows} rows have come in {after:.1?}"
+                "kill -9 {victim} during the full sync, {rows} rows received in {after:.1?}"
             ));
             trial.done(trial.world.kill(&victim).await);
             let others = self.old.clone();
@@ -254,12 +260,15 @@ impl Joining<'_> {
             let live = to_it.clone().all(|link| link.is_all(LinkState::Live));
             if rows > 0 && live && to_it.count() == self.old.len() {
                 trial.violated(format!(
-                    "the merge was over after {kills} kills: join more --keys, or give a lower --rate"
+                    "the full sync finished after only {kills} kills: raise --keys or lower --rate"
                 ));
                 return false;
             }
             if began.elapsed() > self.size.patience {
-                trial.violated(format!("only {rows} rows in {:?}: {links:?}", self.size.patience));
+                trial.violated(format!(
+                    "only {rows} rows synced in {:?}: {links:?}",
+                    self.size.patience
+                ));
                 return false;
             }
             tokio::time::sleep(PERIOD).await;
@@ -277,7 +286,7 @@ impl Joining<'_> {
             }
             if began.elapsed() > self.size.patience {
                 let patience = self.size.patience;
-                return trial.violated(format!("not live within {patience:?}: {links:?}"));
+                return trial.violated(format!("links not live within {patience:?}: {links:?}"));
             }
             tokio::time::sleep(PERIOD).await;
         }
@@ -295,8 +304,8 @@ impl Joining<'_> {
         let rows = of(MERGED_ROWS, &self.receivers);
         let back = of(MERGED_ROWS, &self.senders);
         trial.tell(format!(
-            "{rows} rows of full state came to {}, {back} from it; {:.1} MiB of full state and {:.1} \
-             MiB of logs were sent in all, as counted about every {PERIOD:?}",
+            "full sync sent {rows} rows to {} and {back} from it; in total {:.1} MiB of full sync \
+             and {:.1} MiB of logs were sent, sampled about every {PERIOD:?}",
             self.size.newcomer,
             (of(MERGED_BYTES, &self.senders) + of(MERGED_BYTES, &self.receivers)) as f64 / MIB,
             (of(SHIPPED_BYTES, &self.senders) + of(SHIPPED_BYTES, &self.receivers)) as f64 / MIB,
@@ -344,7 +353,7 @@ fn apart(rows: &[Rows], keys: u64) -> Option<String> {
         return Some(format!("nodes hold different numbers of keys and elements: {by_node:?}"));
     }
     let few = counts.iter().any(|(found, _)| *found < keys);
-    few.then(|| format!("{keys} keys were written, and fewer are there: {by_node:?}"))
+    few.then(|| format!("{keys} keys were written, but some are missing: {by_node:?}"))
 }
 
 /// Reads some keys in the new cluster.
@@ -401,7 +410,7 @@ mod tests {
         };
         let equal = [rows("n1", 10, 13), rows("n2", 10, 13)];
         assert_eq!(apart(&equal, 10), None);
-        assert!(apart(&equal, 11).unwrap().contains("fewer are there"));
+        assert!(apart(&equal, 11).unwrap().contains("some are missing"));
         let told = apart(&[rows("n1", 10, 13), rows("n2", 10, 12)], 10).unwrap();
         assert!(told.contains("different numbers"), "{told}");
     }

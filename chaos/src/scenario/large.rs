@@ -30,7 +30,7 @@ const SCAN_PERIOD: Duration = Duration::from_secs(2);
 /// How long one question may take. To load five million elements takes several times as long.
 const QUESTION_MAX: Duration = Duration::from_secs(1);
 
-/// How large.
+/// Sizes and limits of the `large` scenario.
 #[derive(Debug, Clone, Copy)]
 pub struct Large {
     /// Elements of each collection, some thousands.
@@ -176,13 +176,16 @@ pub async fn large(world: &dyn World, seed: u64, size: &Large, settings: &Settin
     trial.await_rows(before, began, size).await;
     let grown = memory.grown();
     if grown.is_empty() {
-        let what = "no node has told how large its block cache is".to_owned();
+        let what = "no node reported its block cache size".to_owned();
         trial.violation(Violation { invariant: INVARIANT, what });
     }
-    trial.tell(format!("memory grew, besides the caches: {}", told(&grown)));
+    trial.tell(format!("memory growth, excluding caches: {}", told(&grown)));
     for (node, bytes) in grown.into_iter().filter(|(_, bytes)| *bytes > size.growth_max) {
-        let what =
-            format!("{node} grew by {} MiB, {} are allowed", bytes >> 20, size.growth_max >> 20);
+        let what = format!(
+            "{node} grew by {} MiB, more than the allowed {} MiB",
+            bytes >> 20,
+            size.growth_max >> 20
+        );
         trial.violation(Violation { invariant: INVARIANT, what });
     }
     trial.finish().await
@@ -208,7 +211,7 @@ impl Trial<'_> {
         bulk.write(0..size.elements / CHUNK, |chunk| kind.add(key, chunk * CHUNK)).await?;
         let rate = size.elements as f64 / began.elapsed().as_secs_f64();
         let name = kind.name();
-        self.tell(format!("{name} of {} elements built, {rate:.0} in a second", size.elements));
+        self.tell(format!("built {name} of {} elements, {rate:.0}/s", size.elements));
         for (question, answer) in kind.questions(key, size.elements) {
             self.question(cluster, question, &answer).await;
         }
@@ -231,14 +234,14 @@ impl Trial<'_> {
         let wrong = match told {
             Ok(told) if told == *answer && took <= QUESTION_MAX => return,
             Ok(told) if told == *answer => format!("{line} took {took:.1?}"),
-            Ok(told) => format!("{line}: {}, not {}", short(&told), short(answer)),
+            Ok(told) => format!("{line}: got {}, expected {}", short(&told), short(answer)),
             Err(why) => format!("{line}: {why}"),
         };
         self.violation(Violation { invariant: INVARIANT, what: wrong });
     }
 
     async fn client(&self, cluster: &str) -> Result<Client, String> {
-        let address = self.addresses[cluster].first().ok_or("no node to ask")?;
+        let address = self.addresses[cluster].first().ok_or("no node to connect to")?;
         let client = Client::connect(address, self.settings.patience).await;
         client.map_err(|error| error.to_string())
     }
@@ -272,7 +275,7 @@ impl Trial<'_> {
             }
         }
         let took = began.elapsed();
-        self.tell(format!("{scan} to the end in {took:.1?}, the slowest step {slowest:.1?}"));
+        self.tell(format!("full {scan} took {took:.1?}, slowest step {slowest:.1?}"));
         if found != elements || slowest > QUESTION_MAX {
             let what =
                 format!("{scan} found {found} of {elements}, its slowest step took {slowest:.1?}");
@@ -294,10 +297,12 @@ impl Trial<'_> {
             let (rows, told) = self.most_rows().await;
             let took = began.elapsed();
             if rows <= before {
-                return self.tell(format!("no row of them is left {took:.1?} after the deletes"));
+                return self.tell(format!(
+                    "all their rows are garbage-collected {took:.1?} after the deletes"
+                ));
             }
             if took > size.patience || !self.is_sound() {
-                let what = format!("rows are left after {took:.0?}: {told}");
+                let what = format!("rows remain after {took:.0?}: {told}");
                 return self.violation(Violation { invariant: INVARIANT, what });
             }
             tokio::time::sleep(SCAN_PERIOD).await;

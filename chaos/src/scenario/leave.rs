@@ -103,7 +103,7 @@ pub async fn leave(
     }
     trial.judge(how, &all);
     let ran = pulses.stop().await;
-    trial.tell(format!("clients of the groups: {:?}", ran.counts));
+    trial.tell(format!("per-group clients: {:?}", ran.counts));
     trial.check_history(cluster, &ran).await;
     trial.finish().await
 }
@@ -162,8 +162,8 @@ impl Trial<'_> {
             None => "not measured".to_owned(),
         };
         self.tell(format!(
-            "{} {victim}, which led {} of {} groups: gone after {}, its groups at most {} without an \
-             acknowledged write, others {}; any in the second before: {}",
+            "{} {victim}, which led {} of {} groups: exited after {}; longest write gap: its \
+             groups {}, other groups {}, any group in the preceding second {}",
             how.signal(),
             led.len(),
             views.len(),
@@ -180,7 +180,10 @@ impl Trial<'_> {
         self.restart(&victim).await;
         self.await_spread(cluster).await?;
         let (back, whose) = pulses.beats().worst(restarted, pulses.now())?;
-        self.tell(format!("whole and spread again, at most {} (group {whose})", ms(back)));
+        self.tell(format!(
+            "node rejoined and leaders rebalanced; longest write gap {} (group {whose})",
+            ms(back)
+        ));
         pulses.rest().await;
         Some(Round { gone, usual, back })
     }
@@ -204,7 +207,9 @@ impl Trial<'_> {
         match pulses.more(groups, writes, patience).await {
             Ok(()) => Some(()),
             Err(group) => {
-                let what = format!("group {group} takes no {writes} writes within {patience:?}");
+                let what = format!(
+                    "group {group} did not acknowledge {writes} writes within {patience:?}"
+                );
                 self.violated(what);
                 None
             }
@@ -233,7 +238,8 @@ impl Trial<'_> {
             if Instant::now() > deadline {
                 let patience = self.settings.patience;
                 self.violated(format!(
-                    "{elsewhere} of {} groups are not led by whom PD prefers within {patience:?}",
+                    "{elsewhere} of {} groups did not return to their preferred leader within \
+                     {patience:?}",
                     views.len()
                 ));
                 return None;
@@ -255,16 +261,17 @@ impl Trial<'_> {
         let over = each.iter().filter(|gap| **gap > max).count();
         self.tell(format!("{over} of {} groups waited longer than {max:?}", each.len()));
         for (what, times, of) in [
-            ("a group without an acknowledged write", &mut each, "groups"),
-            ("the same of those that the node led", &mut led, "groups"),
-            ("the longest of each round", &mut worst, "rounds"),
-            ("the same of all groups in the second before", &mut usual, "rounds"),
-            ("the same while the node comes back", &mut back, "rounds"),
+            ("write gap per group", &mut each, "groups"),
+            ("write gap per group that the node led", &mut led, "groups"),
+            ("longest write gap per round", &mut worst, "rounds"),
+            ("longest write gap in the preceding second", &mut usual, "rounds"),
+            ("longest write gap while the node rejoins", &mut back, "rounds"),
         ] {
             self.tell(format!("{what}: {}", summary(times, of)));
         }
         if let Some(longest) = worst.last().filter(|longest| **longest > max) {
-            let what = format!("a group took no writes for {}, more than {max:?}", ms(*longest));
+            let what =
+                format!("a group accepted no writes for {}, more than {max:?}", ms(*longest));
             self.violation(Violation { invariant: how.name(), what });
         }
         if rounds.is_empty() {

@@ -109,8 +109,8 @@ impl Compared {
         self.writes.push(cut.writes as f64 / whole.writes.max(1) as f64);
         self.silence = self.silence.max(cut.silence);
         format!(
-            "p99 {:.2?} of {} operations, {} of them writes, while whole; {:.2?} of {} and {} while \
-             cut, ratio {ratio:.2}; at most {:.2?} without a write while cut",
+            "connected: p99 {:.2?} over {} operations ({} writes); cut: p99 {:.2?} over {} \
+             operations ({} writes); ratio {ratio:.2}; longest write gap while cut {:.2?}",
             whole.p99,
             whole.operations,
             whole.writes,
@@ -126,7 +126,7 @@ impl Compared {
         let mut broken = Vec::new();
         if waits > cuts.ratio_max {
             broken.push(format!(
-                "waits {waits:.2} times as long while the WAN is cut, more than {}",
+                "has {waits:.2} times its usual p99 latency while the WAN is cut, more than {}",
                 cuts.ratio_max
             ));
         }

@@ -46,7 +46,7 @@ impl Kept {
     }
 }
 
-/// See the module.
+/// Metric counters summed over a trial, across process restarts.
 pub(super) struct Meters {
     census: Census,
     counters: BTreeMap<(String, &'static str), Kept>,
@@ -57,7 +57,7 @@ pub(super) struct Meters {
 }
 
 impl Meters {
-    /// Looks once.
+    /// Takes the first sample.
     pub async fn new(census: Census) -> Meters {
         let (counters, merged, gauges) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut meters = Meters { census, counters, merged, gauges, processors: Processors::new() };

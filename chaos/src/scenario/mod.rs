@@ -1,8 +1,9 @@
-//! Scenarios: load, a fault, recovery, and then the checkers.
+//! Fault-injection scenarios: apply load, inject a fault, recover, then run the checkers.
 //!
-//! A scenario runs over a `World`, which the demo implements with real processes. It needs no fresh
-//! one: keys of each trial are its own. The seed decides the victims and what the clients do; time
-//! and the network decide the rest, so a replay is likely to show the same, not certain.
+//! A scenario runs against a `World`, which the demo implements with real processes. A world can be
+//! reused, because each trial has its own keys. The seed determines the fault targets and the
+//! client operations; timing and the network determine the rest, so a replay is likely, but not
+//! certain, to reproduce a failure.
 
 mod collect;
 mod crossing;
@@ -56,7 +57,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-/// What breaks.
+/// The fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scenario {
     /// kill -9 of the node that leads most groups of a cluster.
@@ -92,7 +93,7 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    /// All of them.
+    /// Every variant.
     pub const ALL: [Scenario; 15] = [
         Scenario::KillLeader,
         Scenario::KillFollower,
@@ -163,17 +164,19 @@ impl Scenario {
     pub fn needs(self) -> &'static str {
         match self {
             Scenario::KillLeader | Scenario::KillFollower | Scenario::PauseLeader => {
-                "a cluster of three nodes or more"
+                "a cluster of at least three nodes"
             }
-            Scenario::KillSyncer | Scenario::PauseSyncer => "a syncer, so linked clusters",
+            Scenario::KillSyncer | Scenario::PauseSyncer => {
+                "a syncer, and therefore linked clusters"
+            }
             Scenario::KillPd => "a placement driver",
             Scenario::KillCluster | Scenario::ClockJump => "a node",
-            Scenario::KillDatacenter => "one cluster over three datacenters or more",
-            Scenario::CutOneWay | Scenario::BadWan => "two datacenters or more",
+            Scenario::KillDatacenter => "one cluster spanning at least three datacenters",
+            Scenario::CutOneWay | Scenario::BadWan => "at least two datacenters",
             Scenario::LongCut | Scenario::LinkOps | Scenario::FenceReturn => {
-                "two linked clusters or more"
+                "at least two linked clusters"
             }
-            Scenario::Overrun => "two linked clusters or more, and a small backlog budget",
+            Scenario::Overrun => "at least two linked clusters and a small backlog budget",
         }
     }
 }
@@ -186,7 +189,10 @@ impl fmt::Display for Scenario {
 
 /// There is no such scenario.
 #[derive(Debug, thiserror::Error)]
-#[error("there is no scenario `{asked}`; there are {}", Scenario::ALL.map(Scenario::name).join(", "))]
+#[error(
+    "unknown scenario `{asked}`; valid scenarios: {}",
+    Scenario::ALL.map(Scenario::name).join(", ")
+)]
 pub struct NoSuchScenario {
     asked: String,
 }
@@ -205,7 +211,10 @@ pub async fn run(world: &dyn World, scenario: Scenario, seed: u64, settings: &Se
     let mut dice = SmallRng::seed_from_u64(seed);
     let mut trial = Trial::begin(world, scenario.name(), seed, settings).await;
     if !scenario.applies(world) {
-        trial.violated(format!("{scenario} breaks nothing here: it needs {}", scenario.needs()));
+        trial.violated(format!(
+            "{scenario} does not apply to this topology: it needs {}",
+            scenario.needs()
+        ));
     }
     trial.strike(scenario, &mut dice).await;
     trial.finish().await

@@ -39,7 +39,7 @@ impl Trial<'_> {
         while meters.total(MERGED_BYTES, &syncers) == before && !meters.is_blind() {
             if Instant::now() > deadline {
                 let patience = self.settings.patience;
-                self.violated(format!("no merge from {from} to {to} within {patience:?}"));
+                self.violated(format!("no full sync from {from} to {to} within {patience:?}"));
                 break;
             }
             tokio::time::sleep(PERIOD).await;
@@ -106,7 +106,7 @@ impl Trial<'_> {
         };
         let gate = self.gates[cluster].clone();
         let shut = gate.shut().await;
-        self.tell(format!("nobody asks {cluster} any more"));
+        self.tell(format!("stop client traffic to {cluster}"));
         let written = self.bulk(cluster).write(FALLEN, command(&["SET", "KEY", "v"])).await;
         self.done(written.map_err(anyhow::Error::msg));
         self.drain(cluster, &prefix).await;
@@ -124,7 +124,7 @@ impl Trial<'_> {
         for other in &others {
             self.operate(other, cluster, LinkOp::Return).await;
         }
-        self.tell(format!("{cluster} starts again, empty"));
+        self.tell(format!("{cluster} restarts with no data"));
         self.done(self.world.begin_life(cluster, true));
         for name in &names {
             self.done(self.world.restart(name).await);

@@ -45,7 +45,7 @@ pub async fn outage(world: &dyn World, seed: u64, cut: Duration, settings: &Sett
     }
     let (backlog, early) = trial.hold_outage((&victim, &living), cut, &mut meters, &mut dice).await;
     trial.tell(format!(
-        "heal after {} writes meanwhile, {:.1} MiB waited on one link as told",
+        "heal after {} writes during the cut; largest reported link backlog {:.1} MiB",
         trial.writes() - writes,
         backlog as f64 / MIB
     ));
@@ -56,17 +56,25 @@ pub async fn outage(world: &dyn World, seed: u64, cut: Duration, settings: &Sett
     let after = counted(&meters);
     let [bytes, rows, shipped] = [0, 1, 2].map(|n| after[n] - before[n]);
     trial.tell(format!(
-        "{:.1} MiB of logs travelled, {bytes} bytes and {rows} rows of full state",
+        "sent {:.1} MiB of logs, and {bytes} bytes and {rows} rows by full sync",
         shipped as f64 / MIB
     ));
     if let Some(link) = early.or(late) {
-        trial.over_budget(format!("within the budget, {} -> {} merges", link.from, link.to));
+        trial.over_budget(format!(
+            "within the budget, but link {} -> {} needed a full sync",
+            link.from, link.to
+        ));
     }
     if among > 0 {
-        trial.over_budget(format!("{among} bytes were merged between {}", living.join(" and ")));
+        trial.over_budget(format!(
+            "{among} bytes were sent by full sync between {}",
+            living.join(" and ")
+        ));
     }
     if living.len() < 2 && bytes + rows > 0 {
-        trial.over_budget(format!("within the budget, {rows} rows and {bytes} bytes were merged"));
+        trial.over_budget(format!(
+            "within the budget, but {rows} rows and {bytes} bytes were sent by full sync"
+        ));
     }
     trial.more_writes(&clusters, trial.settings.writes).await;
     trial.finish().await
@@ -147,7 +155,7 @@ impl Trial<'_> {
             }
             if healed.elapsed() > self.settings.settle {
                 let after = healed.elapsed();
-                self.violated(format!("not live {after:.1?} after the cut: {links:?}"));
+                self.violated(format!("links not live {after:.1?} after the cut: {links:?}"));
                 return merging;
             }
             let in_vain = |link: &LinkView| merges_in_vain(link, victim, living);

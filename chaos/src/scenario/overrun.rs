@@ -97,7 +97,9 @@ impl Trial<'_> {
     pub(super) async fn strike_overrun(&mut self, size: &Overrun, dice: &mut SmallRng) {
         let clusters = self.clusters();
         let Some(budget) = self.world.backlog() else {
-            return self.violated("no small backlog budget: give --backlog-budget".to_owned());
+            return self.violated(
+                "this scenario needs a small backlog budget: give --backlog-budget".to_owned(),
+            );
         };
         let Some(victim) = clusters.choose(dice).cloned() else { return };
         let living: Vec<String> = clusters.into_iter().filter(|one| *one != victim).collect();
@@ -149,10 +151,12 @@ impl Trial<'_> {
         drop(shut);
         meters.look().await;
         let rows = meters.total(MERGED_ROWS, &away.syncers) - merged;
-        self.tell(format!("{rows} rows of full state have come to {}", away.victim));
+        self.tell(format!("full sync sent {rows} rows to {}", away.victim));
         if rows == 0 && !meters.is_blind() {
             let written = samples.last().map_or(0, |sample| sample.written) as f64 / MIB;
-            self.over_budget(format!("no merge was needed after {written:.0} MiB beyond the cut"));
+            self.over_budget(format!(
+                "no full sync was needed although {written:.0} MiB were written during the cut"
+            ));
         }
         // What has not arrived is no resurrection.
         for place in if back { self.clusters() } else { away.living.clone() } {
@@ -171,7 +175,10 @@ impl Trial<'_> {
             self.done(written.map_err(anyhow::Error::msg));
         }
         self.await_crossing(&clusters, self.settings.patience).await;
-        self.tell(format!("{} keys that will be deleted are everywhere", away.size.deletes));
+        self.tell(format!(
+            "{} keys to be deleted later are replicated everywhere",
+            away.size.deletes
+        ));
     }
 
     /// The living delete them, each its part, and see them gone.
@@ -227,8 +234,8 @@ impl Trial<'_> {
         let logged = meters.total(LOGGED_BYTES, &away.nodes) - logged;
         if let Some(last) = samples.last() {
             self.tell(format!(
-                "{:.0} MiB overwritten in {} rounds; {:.0} MiB went into the logs of {} nodes, of \
-                 which {:.0} are left on one at most; its data directory takes {:.0}",
+                "{:.0} MiB overwritten in {} rounds; {:.0} MiB appended to the logs of {} nodes; \
+                 largest remaining log {:.0} MiB, largest data directory {:.0} MiB",
                 written as f64 / MIB,
                 samples.len(),
                 logged as f64 / MIB,
@@ -264,13 +271,18 @@ impl Trial<'_> {
         let began = Instant::now();
         while meters.total(SYNCER_SNAPSHOTS, &away.nodes) == before {
             if began.elapsed() > PURGE_WAIT_MAX {
-                return self.over_budget(format!("logs are kept {PURGE_WAIT_MAX:?} beyond it"));
+                return self.over_budget(format!(
+                    "logs are still retained {PURGE_WAIT_MAX:?} after exceeding the backlog budget"
+                ));
             }
             self.overwrite_once(away, began.elapsed().as_secs()).await;
             tokio::time::sleep(LOOK_PERIOD).await;
             meters.look().await;
         }
-        self.tell(format!("a log has left its syncer behind {:.1?} later", began.elapsed()));
+        self.tell(format!(
+            "a log was purged past its syncer's position {:.1?} later",
+            began.elapsed()
+        ));
     }
 
     /// Beyond the budget neither logs nor data may go on growing.
@@ -286,13 +298,13 @@ impl Trial<'_> {
             let most = |half: &[&Sample]| half.iter().map(|one| of(one)).max().unwrap_or_default();
             let (early, late) = (most(early), most(late));
             self.tell(format!(
-                "{what} on disk: {:.0} MiB at most in the earlier half beyond {LEVEL_FROM} times the \
-                 budget, {:.0} in the later one",
+                "{what} on disk after writing {LEVEL_FROM} times the budget: peak {:.0} MiB in \
+                 the first half, {:.0} MiB in the second",
                 early as f64 / MIB,
                 late as f64 / MIB
             ));
             if late as f64 > early as f64 * GROWTH_MAX + GROWTH_STEP as f64 {
-                self.over_budget(format!("{what} grows on from {early} to {late} bytes"));
+                self.over_budget(format!("{what} keeps growing, from {early} to {late} bytes"));
             }
         }
     }
@@ -315,7 +327,7 @@ impl Trial<'_> {
             first = if first + LOOKS < away.size.deletes { first + LOOKS } else { 0 };
             if healed.elapsed() > self.settings.settle {
                 let after = healed.elapsed();
-                self.violated(format!("not live {after:.1?} after the cut: {links:?}"));
+                self.violated(format!("links not live {after:.1?} after the cut: {links:?}"));
                 return false;
             }
             if !self.is_sound() {
@@ -323,7 +335,7 @@ impl Trial<'_> {
             }
             tokio::time::sleep(PERIOD).await;
         }
-        let seen = if merged { "a merge was told" } else { "no merge was told" };
+        let seen = if merged { "a full sync was reported" } else { "no full sync was reported" };
         self.tell(format!("all links are live {:.1?} after the cut, {seen}", healed.elapsed()));
         true
     }
@@ -349,7 +361,7 @@ mod tests {
         };
         assert_eq!(judged(&grows(1 << 20)).await, Vec::<String>::new(), "within a step");
         let told = judged(&grows(64 << 20)).await;
-        assert!(told.len() == 1 && told[0].starts_with("log grows on from"), "{told:?}");
+        assert!(told.len() == 1 && told[0].starts_with("log keeps growing, from"), "{told:?}");
         // Growth up to the budget is what it is there for.
         assert_eq!(judged(&grows(64 << 20)[..4]).await, Vec::<String>::new());
     }

@@ -13,7 +13,7 @@ const LOOKS_MIN: u64 = 100;
 /// Fewer subjects of one kind that were seen gone everywhere say nothing either.
 const BURIED_MIN: u64 = 2;
 
-/// Under way.
+/// The running probes.
 pub(super) struct Probes {
     clusters: usize,
     pairs: Pairs,
@@ -21,14 +21,14 @@ pub(super) struct Probes {
     watch: Watch,
 }
 
-/// At their end.
+/// The probes after they have stopped.
 pub(super) struct Stopped {
     pairs: PairsRan,
     graves: GravesRan,
     watch: Watch,
 }
 
-/// What they showed.
+/// The probes' results.
 #[derive(Default)]
 pub(super) struct Checked {
     pub(super) story: Vec<String>,
@@ -67,10 +67,16 @@ impl Probes {
         let (looks, buried) = (self.pairs.looks(), self.graves.least_buried());
         // Pairs are read in other clusters than their own.
         if self.clusters > 1 && looks < LOOKS_MIN {
-            let what = format!("not checked: pairs were seen {looks} times, not {LOOKS_MIN}");
+            let what = format!(
+                "not checked: key pairs were read {looks} times, fewer than the required \
+                 {LOOKS_MIN}"
+            );
             return Some(Violation { invariant: origin_order::INVARIANT, what });
         }
-        let what = format!("not checked: of one kind {buried} were seen gone, not {BURIED_MIN}");
+        let what = format!(
+            "not checked: for one kind of key only {buried} deletions were seen everywhere, fewer \
+             than the required {BURIED_MIN}"
+        );
         let invariant = no_resurrection::INVARIANT;
         (buried < BURIED_MIN).then_some(Violation { invariant, what })
     }
@@ -114,12 +120,14 @@ impl Stopped {
             }
         }
         let unexpected = self.pairs.unexpected.iter().chain(&self.graves.unexpected);
-        checked.unread.extend(unexpected.map(|error| format!("a probe was answered: {error}")));
+        checked
+            .unread
+            .extend(unexpected.map(|error| format!("a probe got an unexpected reply: {error}")));
         let peaks: Peaks = self.watch.peaks();
         checked.violations.extend(peaks.check(&settings.limits));
         checked.story = vec![
-            format!("origin_order: {} writes, {} looks", self.pairs.writes, self.pairs.looks),
-            format!("no_resurrection: {} seen gone everywhere", self.graves.buried),
+            format!("origin_order: {} writes, {} reads", self.pairs.writes, self.pairs.looks),
+            format!("no_resurrection: {} deletions seen in every cluster", self.graves.buried),
             format!("bounded: {}", peaks.told()),
         ];
         checked

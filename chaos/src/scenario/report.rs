@@ -5,8 +5,8 @@ use crate::workload::Counts;
 use std::fmt;
 use std::time::Duration;
 
-/// The invariant besides those of the design: a cluster that has a quorum acknowledges writes, and
-/// no process dies by itself.
+/// The availability invariant, in addition to those of the checkers: a cluster that has a quorum
+/// acknowledges writes, and no process exits unexpectedly.
 pub const SERVES: &str = "serves";
 
 /// The result of a trial.
@@ -18,7 +18,7 @@ pub struct Report {
     pub seed: u64,
     /// What happened when, since the start of the trial.
     pub story: Vec<(Duration, String)>,
-    /// Broken promises.
+    /// Invariant violations.
     pub violations: Vec<Violation>,
     /// Keys whose search was given up.
     pub undecided: Vec<String>,
@@ -34,14 +34,15 @@ impl Report {
         self.violations.is_empty() && self.undecided.is_empty()
     }
 
-    /// One line.
+    /// A one-line summary.
     pub fn summary(&self) -> String {
         let verdict = if self.passed() { "passed" } else { "FAILED" };
         let writes: u64 = self.counts.iter().map(|(_, counts, _)| counts.writes).sum();
         let unknown: u64 = self.counts.iter().map(|(_, counts, _)| counts.unknown).sum();
         let silence = self.counts.iter().map(|(_, _, silence)| *silence).max().unwrap_or_default();
         format!(
-            "{} seed {}: {verdict}, {writes} writes, {unknown} unknown, longest silence {silence:.1?}, took {:.1?}",
+            "{} seed {}: {verdict}, {writes} writes, {unknown} unknown, longest write gap \
+             {silence:.1?}, took {:.1?}",
             self.scenario, self.seed, self.took
         )
     }
@@ -54,13 +55,16 @@ impl fmt::Display for Report {
             writeln!(f, "  {:>8.3} s  {what}", at.as_secs_f64())?;
         }
         for (cluster, counts, silence) in &self.counts {
-            writeln!(f, "  {cluster}: {counts:?}, longest silence {silence:.1?}")?;
+            writeln!(f, "  {cluster}: {counts:?}, longest write gap {silence:.1?}")?;
         }
         for violation in &self.violations {
             writeln!(f, "  {violation}")?;
         }
         for key in &self.undecided {
-            writeln!(f, "  linearizable is undecided for {key}: too many operations in doubt")?;
+            writeln!(
+                f,
+                "  linearizable is undecided for {key}: too many operations with unknown outcome"
+            )?;
         }
         if !self.passed() {
             let Report { scenario, seed, .. } = self;

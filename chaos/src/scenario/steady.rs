@@ -103,7 +103,7 @@ impl Trial<'_> {
         let rate = maximum / 2.0;
         let speed = yardstick.look();
         self.tell(format!(
-            "maximum {maximum:.0} a second; half of it from now on: {rate:.0}{speed}"
+            "maximum throughput {maximum:.0}/s; continuing at half of it, {rate:.0}/s{speed}"
         ));
         let mut meters = Meters::new(self.world.census()).await;
         let logged = meters.total(LOGGED_BYTES, &nodes);
@@ -118,8 +118,8 @@ impl Trial<'_> {
         meters.look().await;
         let large = large.stop();
         self.tell(format!(
-            "beside it {large} values of {LARGE_BYTES} bytes were written over each other; logs took {} \
-             MiB in all, {} MiB of a node are left; {} MiB came by snapshots",
+            "background load: {large} overwrites of {LARGE_BYTES} bytes; {} MiB appended to logs \
+             in total, largest remaining log {} MiB; {} MiB transferred in snapshots",
             (meters.total(LOGGED_BYTES, &nodes) - logged) >> 20,
             meters.most(LOG_DISK, &nodes) >> 20,
             meters.total(SNAPSHOT_BYTES, &nodes) >> 20
@@ -178,7 +178,7 @@ impl Trial<'_> {
             Guest::Here(since)
                 if since.elapsed() >= size.here() && Instant::now() + size.away() * 2 < ends =>
             {
-                self.tell(format!("{guest} is told to leave"));
+                self.tell(format!("SIGTERM {guest}"));
                 let gone = self.world.terminate(guest).await;
                 self.done(gone);
                 Guest::Away(Instant::now())
@@ -198,7 +198,8 @@ impl Trial<'_> {
                 }
                 let snapshots = meters.total(SNAPSHOT_BYTES, &name) >> 20;
                 self.tell(format!(
-                    "{guest} has all and leads again {:.1?} after its start; {snapshots} MiB of snapshots so far",
+                    "{guest} has caught up and leads again {:.1?} after its start; {snapshots} \
+                     MiB of snapshots so far",
                     since.elapsed()
                 ));
                 Guest::Here(Instant::now())
@@ -216,8 +217,8 @@ impl Trial<'_> {
         (meters, yardstick): (&mut Meters, &mut Yardstick),
     ) {
         let beside = match state {
-            Guest::Here(_) => "here",
-            Guest::Away(_) => "away",
+            Guest::Here(_) => "up",
+            Guest::Away(_) => "down",
             Guest::Coming(_) => "catching up",
         };
         let nodes: Vec<String> =
@@ -225,12 +226,12 @@ impl Trial<'_> {
         let waits = meters.most(UNCOMPACTED, &nodes) >> 20;
         let line = match timeline.part(number) {
             Some(times) => shown(&times, part),
-            None => "nothing was answered".to_owned(),
+            None => "no request was answered".to_owned(),
         };
         let machine = meters.processors().map_or(String::new(), |shares| format!("; {shares}"));
         let (number, speed) = (number + 1, yardstick.look());
         self.tell(format!(
-            "part {number} of {part:?}: {line}; {guest} is {beside}, {waits} MiB wait for \
+            "interval {number} ({part:?}): {line}; {guest} is {beside}, {waits} MiB pending \
              compaction{machine}{speed}"
         ));
     }
@@ -240,17 +241,20 @@ impl Trial<'_> {
         match all {
             Some(times) => {
                 self.tell(format!(
-                    "in all {} operations: p50 {:.2?}, p99 {:.2?}, p99.9 {:.2?}, max {:.2?}",
+                    "{} operations in total: p50 {:.2?}, p99 {:.2?}, p99.9 {:.2?}, max {:.2?}",
                     times.operations, times.p50, times.p99, times.p999, times.max
                 ));
                 if times.p999 > P999_MAX {
                     wrong.push(format!("p99.9 is {:.2?}, more than {P999_MAX:?}", times.p999));
                 }
             }
-            None => wrong.push("nothing was answered".to_owned()),
+            None => wrong.push("no request was answered".to_owned()),
         }
         if held.unsent > 0 {
-            wrong.push(format!("{} requests were due and not sent: too far behind", held.unsent));
+            wrong.push(format!(
+                "{} scheduled requests were never sent: the load fell too far behind",
+                held.unsent
+            ));
         }
         if let Some(error) = &held.first_error {
             wrong.push(format!("{} errors, the first: {error}", held.errors));
@@ -264,7 +268,7 @@ impl Trial<'_> {
 fn shown(times: &Times, part: Duration) -> String {
     let Times { operations, p50, p99, p999, max } = times;
     let rate = *operations as f64 / part.as_secs_f64();
-    format!("{rate:.0} a second, p50 {p50:.2?}, p99 {p99:.2?}, p99.9 {p999:.2?}, max {max:.2?}")
+    format!("{rate:.0}/s, p50 {p50:.2?}, p99 {p99:.2?}, p99.9 {p999:.2?}, max {max:.2?}")
 }
 
 /// Large values, written over each other.
@@ -333,6 +337,6 @@ mod tests {
         let ms = Duration::from_millis;
         let times = Times { operations: 600, p50: ms(1), p99: ms(2), p999: ms(3), max: ms(4) };
         let line = shown(&times, ms(60_000));
-        assert_eq!(line, "10 a second, p50 1.00ms, p99 2.00ms, p99.9 3.00ms, max 4.00ms");
+        assert_eq!(line, "10/s, p50 1.00ms, p99 2.00ms, p99.9 3.00ms, max 4.00ms");
     }
 }

@@ -127,7 +127,9 @@ impl Trial<'_> {
         cluster: Option<String>,
         dice: &mut SmallRng,
     ) {
-        let Some(cluster) = cluster else { return self.tell("no cluster with a quorum to spare") };
+        let Some(cluster) = cluster else {
+            return self.tell("no cluster can lose a node and keep its quorum");
+        };
         let leader = match self.world.leader(&cluster).await {
             Ok(leader) => leader,
             Err(error) => return self.violated(format!("{cluster} has no leader: {error:#}")),
@@ -193,7 +195,7 @@ impl Trial<'_> {
     async fn settle_and_tell(&mut self) {
         let began = Instant::now();
         self.settle().await;
-        self.tell(format!("at rest {:.1?} after that", began.elapsed()));
+        self.tell(format!("settled {:.1?} later", began.elapsed()));
     }
 
     /// All directions are bad at once, for as long as the fault lasts.
@@ -202,13 +204,13 @@ impl Trial<'_> {
         let usual = directions.iter().map(|(from, to)| self.world.path(from, to));
         let usual: Vec<Path> = usual.collect();
         if let Some(path) = usual.first() {
-            self.tell(format!("everywhere: {}", bad(*path)));
+            self.tell(format!("degrade all WAN paths: {}", bad(*path)));
         }
         for ((from, to), usual) in directions.iter().zip(&usual) {
             self.done(self.world.set_path(from, to, bad(*usual)));
         }
         self.hold(&self.clusters()).await;
-        self.tell("as usual again");
+        self.tell("restore all WAN paths");
         for ((from, to), usual) in directions.iter().zip(&usual) {
             self.done(self.world.set_path(from, to, *usual));
         }
@@ -227,7 +229,7 @@ impl Trial<'_> {
         let victims = if dice.random_bool(0.5) { nodes } else { one.into_iter().collect() };
         let ms = if dice.random_bool(0.5) { JUMP_MS } else { -JUMP_MS };
         for ms in [ms, 0] {
-            self.tell(format!("clocks {ms:+} ms from now on: {}", victims.join(" ")));
+            self.tell(format!("set the clock offset to {ms:+} ms on {}", victims.join(" ")));
             for name in &victims {
                 self.done(self.world.shift_clock(name, ms));
             }
@@ -279,7 +281,7 @@ impl Trial<'_> {
     ) -> Option<(Duration, Duration)> {
         let groups = self.world.carried(name).await;
         let groups = groups.map_or("unknown".to_owned(), |groups| groups.to_string());
-        self.tell(format!("kill -9 {name}, which carries {groups} groups"));
+        self.tell(format!("kill -9 {name}, which is assigned {groups} groups"));
         let killed = Instant::now();
         self.done(self.world.kill(name).await);
         self.cross_without(cluster, name, killed).await
@@ -300,8 +302,8 @@ impl Trial<'_> {
             Ok((out, back)) => {
                 let (out, back) = (out - gone, back - gone);
                 self.tell(format!(
-                    "without {name}, writes of {cluster} are seen elsewhere after {out:.2?}, \
-                     others' writes there after {back:.2?}"
+                    "without {name}, writes from {cluster} reach the other clusters after \
+                     {out:.2?}, and theirs reach it after {back:.2?}"
                 ));
                 Some((out, back))
             }

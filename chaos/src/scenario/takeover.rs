@@ -56,7 +56,7 @@ async fn await_part(trial: &mut Trial<'_>, syncer: &str) {
     let deadline = Instant::now() + patience;
     while !matches!(trial.world.carried(syncer).await, Ok(1..)) {
         if Instant::now() > deadline {
-            return trial.violated(format!("{syncer} was given no group within {patience:?}"));
+            return trial.violated(format!("{syncer} was assigned no group within {patience:?}"));
         }
         tokio::time::sleep(PERIOD).await;
     }

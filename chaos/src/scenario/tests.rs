@@ -256,13 +256,16 @@ async fn a_syncer_is_taken_over_by_another_and_the_times_are_told() {
     let text = report.to_string();
     assert!(text.contains("takeover to others: median") && text.contains("of 5 rounds"), "{text}");
     let report = run(&world, Scenario::KillSyncer, 3, &quick()).await;
-    assert!(report.passed() && report.to_string().contains("are seen elsewhere after"), "{report}");
+    assert!(
+        report.passed() && report.to_string().contains("reach the other clusters after"),
+        "{report}"
+    );
 
     let apart = FakeWorld::with_syncers(false, 2).await;
     let settings = Settings { patience: Duration::from_secs(2), ..quick() };
     let report = syncer_takeover(&apart, 3, 5, &settings).await;
     let text = report.to_string();
-    assert!(text.contains("although there is another syncer: writes of"), "{text}");
+    assert!(text.contains("although there is another syncer: writes from"), "{text}");
     let alone = FakeWorld::new(true).await;
     let report = syncer_takeover(&alone, 3, 5, &quick()).await;
     assert!(report.to_string().contains("give --syncers 2"), "{report}");
@@ -280,7 +283,7 @@ async fn nodes_leave_and_come_back_and_silences_are_told() {
         let words: Vec<&str> = log.iter().filter_map(|line| line.split(' ').next()).collect();
         assert_eq!(words, [word, "restart"].repeat(2), "{log:?}");
         assert!(text.contains("led 1 of 2 groups"), "{text}");
-        assert!(text.contains("the longest of each round: median"), "{text}");
+        assert!(text.contains("longest write gap per round: median"), "{text}");
     }
     world.redis["east"].forget_every.store(50, Relaxed);
     let report = leave(&world, 3, Leave::Killed, 1, &quick()).await;
@@ -422,7 +425,10 @@ async fn increments_that_merging_loses_are_told_although_all_clusters_are_equal(
 async fn a_scenario_that_breaks_nothing_has_not_passed() {
     let world = FakeWorld::new(true).await;
     let report = run(&world, Scenario::KillDatacenter, 3, &quick()).await;
-    assert!(report.to_string().contains("kill-datacenter breaks nothing here"), "{report}");
+    assert!(
+        report.to_string().contains("kill-datacenter does not apply to this topology"),
+        "{report}"
+    );
 }
 
 #[tokio::test]

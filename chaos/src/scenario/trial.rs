@@ -264,8 +264,8 @@ impl<'a> Trial<'a> {
         for (cluster, (enough, silence)) in clusters.iter().zip(results) {
             if !enough {
                 self.violated(format!(
-                    "{cluster} does not acknowledge {count} writes within {patience:?}; \
-                     the last one was {silence:.1?} ago"
+                    "{cluster} did not acknowledge {count} writes within {patience:?}; the last \
+                     one was {silence:.1?} ago"
                 ));
             }
         }
@@ -298,10 +298,13 @@ impl<'a> Trial<'a> {
                 // The world has a patience of its own.
                 Ok(Err(_)) if began.elapsed() < patience => {}
                 Ok(Err(error)) => return self.violated(format!("{error:#}")),
-                Err(_) => return self.violated(format!("not at rest within {patience:?}")),
+                Err(_) => {
+                    return self
+                        .violated(format!("the clusters did not settle within {patience:?}"));
+                }
             }
         }
-        self.tell(format!("at rest {:.1?} after that", began.elapsed()));
+        self.tell(format!("settled {:.1?} later", began.elapsed()));
     }
 
     /// Waits until all groups have leaders and all links are live; a violation when they have not.
@@ -309,7 +312,7 @@ impl<'a> Trial<'a> {
         let patience = self.settings.patience;
         match tokio::time::timeout(patience, self.world.settled()).await {
             Ok(result) => self.done(result),
-            Err(_) => self.violated(format!("not at rest within {patience:?}")),
+            Err(_) => self.violated(format!("the clusters did not settle within {patience:?}")),
         }
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 pub struct Member {
     /// Its unique name.
     pub name: String,
-    /// What it is.
+    /// Node, PD or syncer.
     pub role: Role,
     /// The cluster that it belongs to.
     pub cluster: String,
@@ -89,9 +89,9 @@ impl GroupView {
 /// What a scan of all replicas on a node counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rows {
-    /// The cluster.
+    /// Cluster name.
     pub cluster: String,
-    /// The node.
+    /// Node name.
     pub node: String,
     /// Keys that are visible.
     pub keys: u64,
@@ -176,23 +176,23 @@ pub trait World: Send + Sync {
 
     /// Bytes that are free on the disk of a node, where nodes have disks of their own.
     fn disk_free(&self, node: &str) -> Result<u64> {
-        bail!("{node} has no disk of its own")
+        bail!("{node} has no dedicated disk")
     }
 
     /// Takes the disk of a node away but for so many bytes, or gives back what was taken.
     fn squeeze_disk(&self, node: &str, _leave: Option<u64>) -> Result<()> {
-        bail!("{node} has no disk of its own")
+        bail!("{node} has no dedicated disk")
     }
 
     /// Cuts the power of a node's disk: what was written to it and never synced is lost. Its process, which
     /// must be killed, cannot use it until `power_on`.
     fn cut_power(&self, node: &str) -> Result<()> {
-        bail!("{node} has no disk of its own")
+        bail!("{node} has no dedicated disk")
     }
 
     /// Mounts such a disk again, as it was left.
     fn power_on(&self, node: &str) -> Result<()> {
-        bail!("{node} has no disk of its own")
+        bail!("{node} has no dedicated disk")
     }
 
     /// Scans all replicas.

@@ -39,7 +39,7 @@ impl Yardstick {
         let mut costs: Vec<u128> = self.0.try_iter().map(|cost| cost.as_micros()).collect();
         costs.sort_unstable();
         let Some(slowest) = costs.last() else { return String::new() };
-        format!("; fixed work took {} us, {slowest} at most", costs[costs.len() / 2])
+        format!("; CPU calibration: median {} us, max {slowest} us", costs[costs.len() / 2])
     }
 }
 
@@ -72,7 +72,7 @@ mod tests {
         for micros in [90, 30, 40] {
             tell.send(Duration::from_micros(micros)).unwrap();
         }
-        assert_eq!(yardstick.look(), "; fixed work took 40 us, 90 at most");
+        assert_eq!(yardstick.look(), "; CPU calibration: median 40 us, max 90 us");
         assert_eq!(yardstick.look(), "");
     }
 }

@@ -1,24 +1,24 @@
-//! A wide area network in user space: relays TCP and UDP between datacenters of one machine.
+//! A user-space WAN emulator: relays TCP and UDP between datacenters on one machine.
 //!
-//! The `Relay` owns one `Lane` per directed pair of datacenters (`east` to `west` is another lane
-//! than `west` to `east`), and one listening socket per forwarded target. A process of one
-//! datacenter is told the relay's address instead of the target's; what it sends travels on its
-//! lane, what comes back travels on the opposite lane.
+//! The `Relay` owns one `Lane` per ordered pair of datacenters (`east` to `west` and `west` to
+//! `east` are separate lanes), and one listening socket per forwarded target. A process is given
+//! the relay's address instead of the target's; what it sends goes over its datacenter's lane, and
+//! replies use the opposite lane.
 //!
 //! Invariants:
-//! * Without jitter and reorder a lane keeps order: what was sent earlier arrives earlier, also when
-//!   its delay shrinks. A TCP connection keeps order always.
-//! * TCP never loses a byte. A cut holds bytes back and lets new connections hang, as a partition
-//!   does; after healing they flow. UDP loses what the loss rate, the bandwidth and a cut say, and
-//!   suffers what the other shares of a `Path` say.
-//! * Every queue has a limit: beyond it UDP drops and TCP pushes back on its sender.
-//! * Settings change at once for what is sent from then on.
+//! * Without jitter and reordering a lane is FIFO, even when its delay is reduced. A TCP connection
+//!   always preserves order.
+//! * TCP never loses a byte. A cut holds bytes back and makes new connections hang, like a network
+//!   partition; after healing they flow again. UDP drops datagrams according to the loss rate, the
+//!   bandwidth limit and cuts, and is subject to the other impairments of a `Path`.
+//! * Every queue is bounded: when one is full, UDP drops and TCP applies backpressure.
+//! * A settings change applies immediately to everything sent afterwards.
 //!
-//! A cut of one direction stops the data of that direction only. In a real network the
-//! acknowledgements of the other direction would be lost too, so that its sender would stall after
-//! a window of data; a relay that terminates TCP cannot show that.
+//! A one-way cut stops only the data in that direction. A real network would also lose the
+//! acknowledgements for the other direction, whose sender would stall after one window of data; a
+//! relay that terminates TCP cannot reproduce that.
 //!
-//! Not here: who dials whom, and which processes run (`process`, and the demo).
+//! Routing and process management are elsewhere: in the demo and in `process`.
 
 mod alarm;
 mod lane;

@@ -80,7 +80,7 @@ pub(super) enum Fate {
 /// How a datagram arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Arrival {
-    /// When.
+    /// Delivery time.
     pub(super) due: Instant,
     /// It was held back behind later ones.
     pub(super) held: bool,

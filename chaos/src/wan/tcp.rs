@@ -48,7 +48,7 @@ pub(super) async fn serve(listener: TcpListener, road: Road, stop: CancellationT
             let near = match listener.accept().await {
                 Ok((near, _)) => near,
                 Err(error) => {
-                    tracing::warn!(target = %road.target, %error, "the relay cannot accept");
+                    tracing::warn!(target = %road.target, %error, "relay accept failed");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }

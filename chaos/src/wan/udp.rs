@@ -152,7 +152,9 @@ impl Forward {
                 let client = inbox.metas[batch].addr;
                 match self.port_of(client).await {
                     Ok(port) => inbox.pass(batch, &self.out, &port, self.target),
-                    Err(error) => tracing::warn!(%client, %error, "no socket for a UDP client"),
+                    Err(error) => {
+                        tracing::warn!(%client, %error, "cannot open a UDP relay socket")
+                    }
                 }
             }
         }
@@ -225,7 +227,7 @@ impl Inbox {
         match port.receive(&mut self.buffers, &mut self.metas).await {
             Ok(received) => received,
             Err(error) => {
-                tracing::warn!(%error, "the relay cannot receive");
+                tracing::warn!(%error, "the relay cannot receive a datagram");
                 tokio::time::sleep(RECEIVE_PAUSE).await;
                 0
             }

@@ -111,7 +111,7 @@ async fn exchange<'a>(
     let mut client = match connection.take() {
         Some(client) => client,
         None => {
-            let address = addresses.next().ok_or("no node to ask")?;
+            let address = addresses.next().ok_or("no node to connect to")?;
             let client = Client::connect(address, EXCHANGE_PATIENCE).await;
             client.map_err(|error| error.to_string())?
         }

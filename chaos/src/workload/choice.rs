@@ -28,7 +28,7 @@ pub enum Family {
 }
 
 impl Family {
-    /// All of them.
+    /// Every variant.
     pub const ALL: [Family; 5] =
         [Family::Register, Family::Counter, Family::Tally, Family::Hash, Family::Once];
 

@@ -44,7 +44,7 @@ impl Oddities {
     }
 }
 
-/// See the module.
+/// A connection to any node of one cluster; switches nodes after a failure and periodically.
 pub(super) struct Door {
     addresses: Vec<String>,
     client: Option<Client>,

@@ -9,7 +9,7 @@ pub struct Gate {
     lock: Arc<RwLock<()>>,
 }
 
-/// Somebody is inside.
+/// Held by a client while its operation is in flight.
 pub type Pass = OwnedRwLockReadGuard<()>;
 
 /// Nobody is inside, and nobody comes in, until this is dropped.

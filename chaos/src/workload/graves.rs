@@ -94,7 +94,7 @@ struct Shared {
     clusters: Vec<String>,
     began: Instant,
     born: AtomicU64,
-    /// By kind.
+    /// Deletions seen in every cluster, per kind of key.
     buried: [AtomicU64; KINDS.len()],
     oddities: Oddities,
     yard: Mutex<Yard>,

@@ -1,13 +1,13 @@
-//! Load with a memory: clients that write and read keys through any node of a cluster, and record
-//! what they saw.
+//! Recorded workloads: clients that read and write keys through any node of a cluster and record a
+//! history of what they observed.
 //!
 //! Invariants:
-//! * Every text that is written is unique in its run, so that a read names the write it saw.
-//! * A key belongs to one family (`choice::Family`), so that no command meets a value of another
-//!   type, and is used for a bounded number of operations, so that its history can be checked.
-//! * An operation is left out of the history only when it was certainly not carried out.
+//! * Every value written is unique within its run, so a read identifies the write that it saw.
+//! * A key belongs to one family (`choice::Family`), so no command meets a value of another type,
+//!   and is used for a bounded number of operations, so its history stays checkable.
+//! * An operation is omitted from the history only if it was certainly not executed.
 //!
-//! The seed decides what each client does next; the threads and the network decide when.
+//! The seed determines each client's next operation; scheduling and the network determine when.
 
 mod bulk;
 mod choice;
@@ -126,7 +126,7 @@ pub struct Latency {
     pub max: Duration,
 }
 
-/// Load under way.
+/// A running workload.
 pub struct Load {
     shared: Arc<Shared>,
     clients: JoinSet<()>,

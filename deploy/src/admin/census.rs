@@ -1,5 +1,5 @@
-//! `flotilla census`: counts the rows of every replica of every cluster by a whole scan: what is
-//! live, and what waits to be collected. Exit code 0 when nothing waits, 6 when something does.
+//! `flotilla census`: scans every replica of every cluster and counts live rows and rows awaiting
+//! garbage collection. Exit code 0 when there is no garbage, 6 when there is.
 
 use crate::admin::find::{self, Known, Where};
 use crate::admin::state::ClientFiles;
@@ -26,13 +26,13 @@ const DEADLINE: Duration = Duration::from_secs(120);
 pub struct CensusArgs {
     #[command(flatten)]
     place: Where,
-    /// The authority's certificate; a state file names it already.
+    /// CA certificate. Not needed with a state file.
     #[arg(long, requires = "cert")]
     ca: Option<PathBuf>,
-    /// Certificate of role client of the cluster that is asked.
+    /// Certificate with role `client` for the cluster to scan.
     #[arg(long, requires = "key")]
     cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cert.
     #[arg(long, requires = "ca")]
     key: Option<PathBuf>,
 }
@@ -45,12 +45,20 @@ pub fn run(args: CensusArgs) -> anyhow::Result<ExitCode> {
         _ => None,
     };
     let counts = serve::block_on(count_all(known, given.as_ref()))?;
-    let headers = ["keys", "elements", "dead heads", "floors", "tombstones", "lapsed", "queued"];
-    println!("{:<20} {}", "replica", headers.map(|header| format!("{header:>11}")).concat());
+    let headers = [
+        "keys",
+        "elements",
+        "dead keys",
+        "key tombstones",
+        "tombstones",
+        "old expiries",
+        "gc queue",
+    ];
+    println!("{:<20} {}", "replica", headers.map(|header| format!("{header:>15}")).concat());
     for Counted { node, census, .. } in &counts {
         let Census { keys, elements, dead_heads, floors, tombstones, lapsed, queued } = *census;
         let numbers = [keys, elements, dead_heads, floors, tombstones, lapsed, queued];
-        println!("{node:<20} {}", numbers.map(|number| format!("{number:>11}")).concat());
+        println!("{node:<20} {}", numbers.map(|number| format!("{number:>15}")).concat());
     }
     let waits: u64 = counts.iter().map(|one| one.census.garbage()).sum();
     Ok(if waits == 0 { ExitCode::SUCCESS } else { ExitCode::from(exit::MOVING) })
@@ -60,7 +68,7 @@ pub fn run(args: CensusArgs) -> anyhow::Result<ExitCode> {
 pub struct Counted {
     /// Name of its cluster.
     pub cluster: String,
-    /// Its name.
+    /// Name of the node.
     pub node: String,
     /// All its replicas of synced namespaces together.
     pub census: Census,
@@ -74,7 +82,9 @@ pub async fn count_all(
     let mut all = Vec::new();
     for told in find::ask_all(known).await.all()? {
         let files = given.or(told.known.client.as_ref()).ok_or_else(|| {
-            Exit::usage("nodes ask for a certificate: give --state, or --ca, --cert and --key")
+            Exit::usage(
+                "nodes require a client certificate: pass --state, or --ca, --cert and --key",
+            )
         })?;
         let ClientFiles { ca, cert, key } = files.clone();
         let tls = Tls::load(&TlsFiles { ca, cert, key })?;
@@ -100,7 +110,7 @@ async fn count(tls: &Tls, map: &ClusterMap) -> anyhow::Result<BTreeMap<String, C
             let payload = encode_request(group.id);
             let answer = client.call(Class::Bulk, kinds::CENSUS, payload, DEADLINE).await;
             let answer =
-                answer.with_context(|| format!("node {} does not answer", replica.node))?;
+                answer.with_context(|| format!("node {} is not responding", replica.node))?;
             match Answer::<Census>::decode(&answer)? {
                 Answer::Done(census) => *counts.entry(replica.node.clone()).or_default() += census,
                 other => bail!("node {}: {other:?}", replica.node),

@@ -1,11 +1,12 @@
-//! `flotilla cert`: makes and shows the certificates with which processes know each other.
+//! `flotilla cert`: creates and inspects the certificates used for mutual TLS between processes.
 //!
 //! ```text
 //! flotilla cert authority --out ca/
 //! flotilla cert issue --authority ca/ --cluster 1 --role node --name east-n1 --out certs/
 //! flotilla cert show certs/node-east-n1.pem
 //! ```
-//! Nothing is ever overwritten. Private keys are readable by their owner alone and never printed.
+//! Existing files are never overwritten. Private keys are readable only by their owner and are
+//! never printed.
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
@@ -33,23 +34,24 @@ pub struct CertArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make an authority: ca.pem for everybody, ca.key to be kept away from all processes.
+    /// Create a certificate authority (CA). Give ca.pem to every process; keep ca.key away from all
+    /// of them.
     Authority {
         /// Directory for ca.pem and ca.key.
         #[arg(long)]
         out: PathBuf,
-        /// Name in the certificate.
+        /// Subject name of the CA certificate.
         #[arg(long, default_value = "Flotilla authority")]
         name: String,
-        /// How many days it is valid.
+        /// Validity period in days.
         #[arg(long, default_value_t = 3650)]
         days: u32,
     },
-    /// Issue the certificate of one process.
+    /// Issue a certificate for one process.
     Issue(IssueArgs),
-    /// Show what a certificate says. Exit code 1 if no process would accept it.
+    /// Print the contents of a certificate. Exit code 1 if no process would accept it.
     Show {
-        /// A certificate, PEM.
+        /// Certificate file in PEM format.
         file: PathBuf,
     },
 }
@@ -62,22 +64,22 @@ struct IssueArgs {
     /// Cluster id, 1 to 255.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     cluster: u8,
-    /// What the process is.
+    /// Role of the process.
     #[arg(long)]
     role: RoleArg,
-    /// Its name, unique among the processes of that role in the cluster.
+    /// Name of the process, unique for its role within the cluster.
     #[arg(long)]
     name: String,
     /// Directory for `<role>-<name>.pem`, `<role>-<name>.key` and `ca.pem`.
     #[arg(long)]
     out: PathBuf,
-    /// A host name for tools that look at it; Flotilla itself does not. May be repeated.
+    /// DNS name to include for other TLS tools; Flotilla does not check it. May be repeated.
     #[arg(long)]
     dns: Vec<String>,
-    /// An address for tools that look at it. May be repeated.
+    /// IP address to include for other TLS tools. May be repeated.
     #[arg(long)]
     ip: Vec<IpAddr>,
-    /// How many days it is valid.
+    /// Validity period in days.
     #[arg(long, default_value_t = 365)]
     days: u32,
 }
@@ -122,7 +124,8 @@ fn authority(out: &Path, name: &str, days: u32) -> anyhow::Result<Outcome> {
     Authority::create(name, days)?.save(out)?;
     let (cert, key) = (out.join("ca.pem"), out.join("ca.key"));
     let text = format!(
-        "{} (give it to every process)\n{} (whoever has it can be any process: keep it offline)",
+        "{} (give it to every process)\n{} (anyone with this key can impersonate any process: keep \
+         it offline)",
         cert.display(),
         key.display()
     );
@@ -151,7 +154,9 @@ fn issue(args: IssueArgs) -> anyhow::Result<Outcome> {
 fn checked_name(name: String) -> anyhow::Result<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.is_empty() || name.len() > 63 || !name.chars().all(plain) || name.starts_with('.') {
-        bail!("the name {name:?} cannot be used: give 1 to 63 letters, digits, `-`, `_` or `.`");
+        bail!(
+            "the name {name:?} cannot be used: it must be 1 to 63 letters, digits, `-`, `_` or `.`"
+        );
     }
     Ok(name)
 }
@@ -159,7 +164,7 @@ fn checked_name(name: String) -> anyhow::Result<String> {
 fn show(file: &Path) -> anyhow::Result<Outcome> {
     let pem = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     let Ok(der) = CertificateDer::from_pem_slice(&pem) else {
-        bail!("{} has no certificate in PEM form: give a .pem file", file.display());
+        bail!("{} has no certificate in PEM format: pass a .pem file", file.display());
     };
     let Ok((_, cert)) = X509Certificate::from_der(&der) else {
         bail!("{} is not an X.509 certificate", file.display());
@@ -171,7 +176,7 @@ fn show(file: &Path) -> anyhow::Result<Outcome> {
     let valid = from.timestamp() <= now_s && now_s <= until.timestamp();
     let who = match &identity {
         Ok(identity) => identity.to_string(),
-        Err(_) if cert.is_ca() => "an authority".to_owned(),
+        Err(_) if cert.is_ca() => "certificate authority".to_owned(),
         Err(error) => error.to_string(),
     };
     let text = format!(

@@ -1,4 +1,4 @@
-//! How commands find clusters: by a state file, or by the http ports of PDs.
+//! Cluster discovery for CLI commands: from a state file, or from the HTTP addresses of PDs.
 
 use crate::admin::link;
 use crate::admin::state::{ClientFiles, StateFile};
@@ -19,11 +19,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Args)]
 #[group(multiple = false)]
 pub struct Where {
-    /// Says where the clusters are: the state file of a demo, or one like deploy/examples/clusters.json. Where
-    /// neither this nor --pd is given, FLOTILLA_STATE names it.
+    /// State file that lists the clusters: a demo's, or one like deploy/examples/clusters.json.
+    /// Defaults to FLOTILLA_STATE unless --pd is given.
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// `host:port` of the http port of a PD; repeat it for the PDs of one or more clusters.
+    /// HTTP address (`host:port`) of a PD; repeat for the PDs of one or more clusters.
     #[arg(long, value_name = "ADDR")]
     pd: Vec<String>,
 }
@@ -54,7 +54,7 @@ impl Where {
         }
         let Some(file) = StateFile::chosen(self.state.as_ref()) else {
             return Err(Exit::usage(
-                "say which clusters: --pd HOST:PORT, --state FILE, or a file in FLOTILLA_STATE",
+                "no cluster specified: pass --pd HOST:PORT or --state FILE, or set FLOTILLA_STATE",
             ));
         };
         let clusters = StateFile::load(&file)?.clusters.into_iter();
@@ -77,11 +77,11 @@ impl Where {
 pub struct Told {
     /// How it was found.
     pub known: Known,
-    /// Its answer.
+    /// The status that its PD reported.
     pub status: ClusterStatus,
 }
 
-/// What was heard.
+/// The results of querying all clusters.
 pub struct Answers {
     /// From those that answer.
     pub told: Vec<Told>,
@@ -139,7 +139,7 @@ fn gather(answers: Vec<(Known, Result<ClusterStatus, NoStatus>)>) -> Answers {
     follow.retain(|(cluster, ..)| !cluster.is_some_and(|id| knows(&told, id)));
     silent.extend(follow.into_iter().map(|(_, name, why)| format!("{name}: {why}")));
     if told.is_empty() && silent.is_empty() {
-        silent.push("no cluster is named: is the state file whole?".to_owned());
+        silent.push("no clusters found: check that the state file is complete".to_owned());
     }
     Answers { told, silent }
 }
@@ -169,7 +169,7 @@ struct Refusal {
 
 /// Asks the PDs of one cluster, until one answers.
 pub async fn status_of(pds: &[String]) -> Result<ClusterStatus, NoStatus> {
-    let mut last = NoStatus::Unreachable("no PD is known".to_owned());
+    let mut last = NoStatus::Unreachable("no PD address is known".to_owned());
     for pd in pds {
         match ask(pd).await {
             Ok(status) => return Ok(status),
@@ -194,15 +194,18 @@ async fn ask(pd: &str) -> Result<ClusterStatus, NoStatus> {
         return Err(follows(pd, &answer.body));
     }
     if !answer.is_ok() {
-        return Err(unreachable(format!("answers {}: is this a PD's http port?", answer.status)));
+        return Err(unreachable(format!(
+            "returned status {}: is this a PD's HTTP port?",
+            answer.status
+        )));
     }
     serde_json::from_slice(&answer.body)
-        .map_err(|error| unreachable(format!("its answer cannot be read: {error}")))
+        .map_err(|error| unreachable(format!("cannot parse the response: {error}")))
 }
 
 fn follows(pd: &str, body: &[u8]) -> NoStatus {
     let Refusal { error, cluster } = serde_json::from_slice(body).unwrap_or_default();
-    let why = error.unwrap_or_else(|| "it does not lead".to_owned());
+    let why = error.unwrap_or_else(|| "not the leader".to_owned());
     NoStatus::Follows { cluster, why: format!("PD at http://{pd}: {why}") }
 }
 

@@ -1,5 +1,4 @@
-//! `flotilla lag`: how far each cluster is behind each other one. Exit code 1 when a link is not
-//! live.
+//! `flotilla lag`: prints the replication lag of every link. Exit code 1 when a link is not live.
 
 use crate::admin::find::{self, Told, Where};
 use crate::admin::link_summary::{self, LinkSummary};
@@ -17,10 +16,10 @@ const WATCH_PERIOD: Duration = Duration::from_secs(1);
 pub struct LagArgs {
     #[command(flatten)]
     place: Where,
-    /// Ask again each second, until Ctrl-C.
+    /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
-    /// Print as JSON; with --watch an array a line.
+    /// Print as JSON; with --watch, one array per line.
     #[arg(long)]
     json: bool,
 }
@@ -72,7 +71,7 @@ fn summaries(told: &[Told]) -> Vec<LinkSummary> {
 
 fn table(all: &[LinkSummary]) -> String {
     if all.is_empty() {
-        return "no links: one cluster needs none\n".to_owned();
+        return "no links: no peer clusters are configured\n".to_owned();
     }
     let mut rows =
         vec![["link", "state", "lag now", "p50", "p99", "entries", "bytes", ""].map(str::to_owned)];

@@ -1,8 +1,8 @@
-//! `flotilla link`: what operators do with the links between clusters, through PD.
+//! `flotilla link`: inspects and manages the replication links between clusters, through PD.
 //!
-//! `list` asks the read-only ports, as `status` does. Everything else changes something: it goes to
-//! the internal port of the PD of the *sending* cluster, with a certificate of role client, and with
-//! `--dry-run` only tells what would happen. Exit code 1 when PD refuses, 3 when none answers.
+//! `list` uses the read-only HTTP ports, like `status`. The other subcommands change state: they
+//! call the RPC port of the *sending* cluster's PD with a client certificate, and with `--dry-run`
+//! only print what would happen. Exit code 1 when PD refuses, 3 when no PD responds.
 
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
@@ -29,23 +29,25 @@ pub struct LinkArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show every link: standing, states of its groups, backlog, runway, floor, clocks.
+    /// List every link: peer status, group states, backlog, time until the backlog limit, age of
+    /// the last acknowledgement, clock offset and anti-entropy result.
     List(ListArgs),
-    /// Ship nothing to a peer until it is resumed. Logs are kept for it, up to the backlog budget.
+    /// Stop replicating to a peer until it is resumed. Logs are retained for it, up to the backlog
+    /// budget.
     Pause(PeerArgs),
-    /// Go on shipping to a paused peer.
+    /// Resume replication to a paused peer.
     Resume(PeerArgs),
-    /// Open all streams to a peer anew, at the cursors that it has. Costs nothing.
+    /// Reopen all streams to a peer, at the positions that the peer reports. This is cheap.
     Rewind(PeerArgs),
-    /// Compare all rows with a peer's and send what it lacks.
+    /// Run a full sync: compare all rows with a peer's and send those it is missing.
     Merge(PeerArgs),
-    /// Give a peer up: it holds nothing back any more, and its streams are refused.
+    /// Fence a peer: stop retaining logs and tombstones for it, and refuse its streams.
     Fence(PeerArgs),
-    /// Let a fenced peer come back; it merges its state first.
+    /// Let a fenced peer rejoin, starting with a full sync.
     Return(PeerArgs),
-    /// Add a peer while PD runs, or bring back one that was removed.
+    /// Add a peer without restarting PD, or re-add one that was removed.
     Add(AddArgs),
-    /// Forget a peer, which must be paused or fenced.
+    /// Remove a peer. It must be paused or fenced first.
     Remove(PeerArgs),
 }
 
@@ -60,7 +62,7 @@ struct ListArgs {
 
 #[derive(Debug, Args)]
 struct PeerArgs {
-    /// Name or id of the cluster at the other end.
+    /// Name or id of the peer cluster.
     peer: String,
     #[command(flatten)]
     operator: Operator,
@@ -70,44 +72,45 @@ struct PeerArgs {
 struct AddArgs {
     /// Name of the peer, as in its own configuration.
     peer: String,
-    /// Its id, 1 to 255; not needed for one that PD knows, from the topology file or from before.
+    /// The peer's cluster id, 1 to 255. Optional if PD already knows the peer, from the topology
+    /// file or as a former peer.
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..))]
     id: Option<u8>,
-    /// `host:port` (UDP) where one of its syncers takes links; repeat it for each. Not needed for one
-    /// that PD knows.
+    /// Link address (`host:port`, UDP) of one of the peer's syncers; repeat for each syncer.
+    /// Optional if PD already knows the peer.
     #[arg(long, value_name = "ADDR")]
     syncer: Vec<String>,
-    /// Round trip time to it; sizes windows and timeouts.
+    /// Round-trip time to the peer, used to size windows and timeouts.
     #[arg(long, value_parser = parse_duration)]
     rtt: Option<Duration>,
     #[command(flatten)]
     operator: Operator,
 }
 
-/// Where the PD of the cluster to change is (that which sends, for a link), and who asks.
+/// How to reach and authenticate to the PD of the cluster to change (for a link, the sender).
 #[derive(Debug, Args)]
 pub struct Operator {
-    /// Only tell what would happen.
+    /// Print what would happen without changing anything.
     #[arg(long)]
     pub dry_run: bool,
-    /// Names PDs and certificates: the state file of a demo, or one like deploy/examples/clusters.json. Where
-    /// neither this nor --pd-rpc is given, FLOTILLA_STATE names it.
+    /// State file that lists PDs and certificates: a demo's, or one like
+    /// deploy/examples/clusters.json. Defaults to FLOTILLA_STATE unless --pd-rpc is given.
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// The cluster to change in the state file (that which sends, for a link); needed when there are
-    /// several others than the peer.
+    /// Cluster in the state file to change (for a link, the sending cluster). Required if the file
+    /// lists more than one cluster besides the peer.
     #[arg(long, value_name = "NAME", conflicts_with = "pd_rpc")]
     cluster: Option<String>,
-    /// `host:port` of the internal port of a PD of that cluster; repeat it for all of them.
+    /// RPC address (`host:port`) of a PD of the cluster to change; repeat for each PD.
     #[arg(long, value_name = "ADDR", conflicts_with = "state", requires_all = ["ca", "cert", "key"])]
     pd_rpc: Vec<String>,
-    /// The authority's certificate.
+    /// CA certificate.
     #[arg(long, value_name = "FILE", requires = "pd_rpc")]
     ca: Option<PathBuf>,
-    /// Certificate of role client of the sending cluster.
+    /// Certificate with role `client` for the cluster to change (for a link, the sending cluster).
     #[arg(long, value_name = "FILE", requires = "pd_rpc")]
     cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key for --cert.
     #[arg(long, value_name = "FILE", requires = "pd_rpc")]
     key: Option<PathBuf>,
 }
@@ -153,10 +156,18 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
 
 fn table(all: &[LinkSummary]) -> String {
     if all.is_empty() {
-        return "no links: one cluster needs none\n".to_owned();
+        return "no links: no peer clusters are configured\n".to_owned();
     }
     let head = [
-        "link", "standing", "groups", "entries", "bytes", "runway", "floor", "clock", "compared",
+        "link",
+        "peer status",
+        "groups",
+        "entries",
+        "bytes",
+        "full in",
+        "last ack",
+        "clock",
+        "compared",
         "",
     ];
     let mut rows = vec![head.map(str::to_owned)];
@@ -204,7 +215,7 @@ pub async fn ask(
 ) -> anyhow::Result<(Vec<String>, bool)> {
     match call(addresses, files, request).await? {
         PdResponse::LinkPlan { lines, done } => Ok((lines, done)),
-        _ => anyhow::bail!("PD answers something else: is it of the same version?"),
+        _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
     }
 }
 
@@ -212,7 +223,7 @@ pub async fn ask(
 pub async fn status(addresses: Vec<String>, files: ClientFiles) -> anyhow::Result<ClusterStatus> {
     match call(addresses, files, PdRequest::Status).await? {
         PdResponse::Status { status } => Ok(*status),
-        _ => anyhow::bail!("PD answers something else: is it of the same version?"),
+        _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
     }
 }
 
@@ -240,8 +251,8 @@ impl Operator {
         }
         let Some(file) = StateFile::chosen(self.state.as_ref()) else {
             return Err(Exit::usage(
-                "say which PD to ask: --state FILE, a file in FLOTILLA_STATE, or --pd-rpc with --ca, --cert \
-                 and --key",
+                "no PD specified: pass --state FILE, set FLOTILLA_STATE, or pass --pd-rpc with \
+                 --ca, --cert and --key",
             ));
         };
         let mut clusters = StateFile::load(&file)?.clusters;
@@ -260,7 +271,9 @@ impl Operator {
         };
         let Some(files) = cluster.client.clone() else {
             let name = &cluster.name;
-            return Err(Exit::usage(format!("the state file names no certificate for {name}")));
+            return Err(Exit::usage(format!(
+                "the state file lists no client certificate for {name}"
+            )));
         };
         Ok((cluster.pd.iter().map(|pd| pd.rpc.clone()).collect(), files))
     }

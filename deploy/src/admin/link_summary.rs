@@ -1,4 +1,5 @@
-//! Links as people ask about them: all groups of a link together, the worst first.
+//! Per-link summaries for the CLI: aggregates the status of all groups on a link, and reports the
+//! worst state among them.
 
 use flotilla_topology::api::{
     ClusterStatus, LinkAudit, LinkState, LinkStatus, PeerCluster, Standing,
@@ -19,7 +20,7 @@ pub struct LinkSummary {
     pub detail: String,
     /// Groups that report.
     pub groups: usize,
-    /// Groups that should.
+    /// Groups that are expected to report.
     pub groups_wanted: usize,
     /// Age of the oldest entry that is not acknowledged, in seconds.
     pub lag_seconds: f64,
@@ -29,7 +30,7 @@ pub struct LinkSummary {
     pub lag_p99_seconds: Option<f64>,
     /// Entries that wait.
     pub backlog_entries: u64,
-    /// Their bytes.
+    /// Size of the backlog in bytes.
     pub backlog_bytes: u64,
     /// What the receiving cluster counts for at the sending one.
     pub standing: Standing,
@@ -114,7 +115,7 @@ fn summary(
         from: from.to_owned(),
         to: to.name.clone(),
         state: worst.map(|link| link.state),
-        detail: worst.map_or("no syncer reports", |link| &link.detail).to_owned(),
+        detail: worst.map_or("no syncer has reported", |link| &link.detail).to_owned(),
         groups: links.len(),
         groups_wanted,
         lag_seconds: most(|link| link.lag_seconds),

@@ -1,7 +1,7 @@
-//! `flotilla member`: the nodes and syncers of clusters, and what to do about those that are gone.
+//! `flotilla member`: lists the nodes and syncers of clusters, and replaces or removes lost ones.
 //!
-//! `list` asks the read-only ports. The others go to the internal port of a PD, with a certificate of
-//! role client. Exit code 1 when PD refuses, 3 when none answers.
+//! `list` uses the read-only HTTP ports. The other subcommands call a PD's RPC port with a client
+//! certificate. Exit code 1 when PD refuses, 3 when no PD responds.
 
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
@@ -21,13 +21,13 @@ pub struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show every node and syncer of every cluster.
+    /// List the nodes and syncers of every cluster.
     List(ListArgs),
-    /// Give the replicas of a node that never comes back to others, which are sent their data. Refused while
-    /// it is alive, and where a group has lost its majority.
+    /// Rebuild the replicas of a permanently lost node on other nodes. Refused while the node is
+    /// alive, and for groups that have lost their quorum.
     Replace(ReplaceArgs),
-    /// Take a node or a syncer out of the cluster. Refused while it is alive, and while a node carries
-    /// replicas.
+    /// Remove a node or syncer from the cluster. Refused while it is alive, or while a node still
+    /// hosts replicas.
     Remove(RemoveArgs),
 }
 
@@ -42,7 +42,7 @@ struct ListArgs {
 
 #[derive(Debug, Args)]
 struct ReplaceArgs {
-    /// The node that is gone.
+    /// Name of the lost node.
     name: String,
     #[command(flatten)]
     operator: Operator,
@@ -50,9 +50,9 @@ struct ReplaceArgs {
 
 #[derive(Debug, Args)]
 struct RemoveArgs {
-    /// Its name.
+    /// Name of the node or syncer.
     name: String,
-    /// What it is; needed when a node and a syncer have the same name.
+    /// Role of the member. Required if a node and a syncer share the name.
     #[arg(long)]
     role: Option<Member>,
     #[command(flatten)]
@@ -95,7 +95,7 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
     let RemoveArgs { name, role, operator } = args;
     if operator.dry_run {
         return Err(Exit::usage(
-            "removing a member has no dry run: it registers again when it is started again",
+            "`member remove` has no dry run: a removed member registers again when it is restarted",
         ));
     }
     let (addresses, files) = operator.find(None)?;
@@ -103,10 +103,10 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
         let status = link::status(addresses.clone(), files.clone()).await?;
         let cluster = &status.map.name;
         let Some(request) = removal(&status.map, &name, role)? else {
-            return Ok(format!("`{name}` is no member of cluster `{cluster}`: nothing changes"));
+            return Ok(format!("`{name}` is not a member of cluster `{cluster}`: nothing changes"));
         };
         link::call(addresses, files, request).await?;
-        anyhow::Ok(format!("`{name}` is no member of cluster `{cluster}` any more"))
+        anyhow::Ok(format!("removed `{name}` from cluster `{cluster}`"))
     })?;
     println!("{line}");
     Ok(ExitCode::SUCCESS)
@@ -124,7 +124,7 @@ fn removal(
     let name = name.to_owned();
     match (node, syncer) {
         (true, true) => Err(Exit::usage(format!(
-            "a node and a syncer are called `{name}`: say which one is meant with --role"
+            "both a node and a syncer are named `{name}`: choose one with --role"
         ))),
         (true, false) => Ok(Some(PdRequest::RemoveNode { name })),
         (false, true) => Ok(Some(PdRequest::RemoveSyncer { name })),

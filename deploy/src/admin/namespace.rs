@@ -1,8 +1,7 @@
-//! `flotilla namespace`: what namespaces there are, new ones, sync for one that has data, and the end
-//! of one.
+//! `flotilla namespace`: lists, creates and drops namespaces, and enables sync on existing ones.
 //!
-//! `list` asks the read-only ports. The others change something: they go to the internal port of a PD,
-//! with a certificate of role client. Exit code 1 when PD refuses, 3 when none answers.
+//! `list` uses the read-only HTTP ports. The other subcommands change state: they call a PD's RPC
+//! port with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
 
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
@@ -24,15 +23,15 @@ pub struct NamespaceArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show every namespace of every cluster.
+    /// List the namespaces of every cluster.
     List(ListArgs),
-    /// Create a namespace. Repeating the same is fine.
+    /// Create a namespace. Safe to repeat with the same settings.
     Create(CreateArgs),
-    /// Keep a namespace in step with the other clusters from now on, with the data that it has. Cannot
+    /// Start replicating a namespace, including its existing data, with the other clusters. Cannot
     /// be undone.
     Sync(SyncArgs),
-    /// Delete a namespace with all its data, in one cluster. Cannot be undone; without --yes it only
-    /// tells what would be deleted.
+    /// Delete a namespace and all its data in one cluster. Cannot be undone. Without --yes, only
+    /// prints what would be deleted.
     Drop(DropArgs),
 }
 
@@ -47,15 +46,15 @@ struct ListArgs {
 
 #[derive(Debug, Args)]
 struct CreateArgs {
-    /// 1 to 64 characters of `a-z A-Z 0-9 . _ -`.
+    /// Name of the namespace: 1 to 64 characters of `a-z A-Z 0-9 . _ -`.
     name: String,
-    /// How many groups share its slots, 1 to 1024.
+    /// Number of Raft groups that its slots are split across, 1 to 1024.
     #[arg(long, default_value_t = 8)]
     partitions: u32,
     /// Replicas of each group: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: u8,
-    /// Keep it in step with the other clusters from the beginning.
+    /// Replicate the namespace with the other clusters from the start.
     #[arg(long)]
     synced: bool,
     #[command(flatten)]
@@ -64,7 +63,7 @@ struct CreateArgs {
 
 #[derive(Debug, Args)]
 struct SyncArgs {
-    /// The namespace.
+    /// Name of the namespace.
     name: String,
     #[command(flatten)]
     operator: Operator,
@@ -72,9 +71,9 @@ struct SyncArgs {
 
 #[derive(Debug, Args)]
 struct DropArgs {
-    /// The namespace.
+    /// Name of the namespace.
     name: String,
-    /// Do it.
+    /// Confirm the deletion.
     #[arg(long, conflicts_with = "dry_run")]
     yes: bool,
     #[command(flatten)]
@@ -102,7 +101,7 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let CreateArgs { name, partitions, replicas, synced, operator } = args;
     if operator.dry_run {
         return Err(Exit::usage(format!(
-            "creating a namespace has no dry run: `flotilla namespace drop {name}` takes it back"
+            "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
         )));
     }
     let (addresses, files) = operator.find(None)?;
@@ -110,7 +109,7 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let request = PdRequest::CreateNamespace { spec };
     let answer = serve::block_on(link::call(addresses, files, request))?;
     let PdResponse::Namespace { namespace } = answer else {
-        anyhow::bail!("PD answers something else: is it of the same version?");
+        anyhow::bail!("unexpected response from PD: check that it runs the same version");
     };
     println!("{}", line(&namespace));
     Ok(ExitCode::SUCCESS)
@@ -133,7 +132,7 @@ fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
         Some(lines) => {
             link::print_plan(&lines, yes);
             if !yes {
-                println!("give --yes to do it");
+                println!("pass --yes to delete it");
             }
         }
     }
@@ -144,16 +143,20 @@ fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
 fn what_goes(map: &ClusterMap, name: &str) -> Option<Vec<String>> {
     let namespace = map.namespaces.iter().find(|known| known.spec.name == name)?;
     let mut lines = vec![format!(
-        "deleted in cluster `{}`, with all its data: {}; there is no way back",
+        "deleting from cluster `{}`, with all its data: {}; this cannot be undone",
         map.name,
         line(namespace)
     )];
     let peers: Vec<String> = map.peers.iter().map(|peer| format!("`{}`", peer.name)).collect();
     if namespace.spec.synced && !peers.is_empty() {
-        lines.push(format!("other clusters keep theirs: drop it at {} too", peers.join(", ")));
+        lines
+            .push(format!("other clusters keep their copies: drop it at {} too", peers.join(", ")));
     }
     if name == "default" {
-        lines.push("clients that name no namespace use this one; it is not made anew".to_owned());
+        lines.push(
+            "clients that select no namespace use this one; it is not recreated automatically"
+                .to_owned(),
+        );
     }
     Some(lines)
 }
@@ -195,7 +198,7 @@ fn sync_in_words(namespace: &NamespaceInfo) -> &'static str {
     match (namespace.spec.synced, namespace.switched) {
         (false, _) => "not synced",
         (true, false) => "synced",
-        (true, true) => "synced, switched on later",
+        (true, true) => "synced, enabled after creation",
     }
 }
 
@@ -252,6 +255,6 @@ mod tests {
         };
         assert_eq!(said(false, false), "jobs, 4 groups, 3 replicas, not synced");
         assert_eq!(said(true, false), "jobs, 4 groups, 3 replicas, synced");
-        assert!(said(true, true).ends_with("synced, switched on later"));
+        assert!(said(true, true).ends_with("synced, enabled after creation"));
     }
 }

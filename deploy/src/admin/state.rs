@@ -1,7 +1,7 @@
-//! The state file: where the processes of running clusters are, for tools and tests.
+//! The state file: lists the processes and addresses of running clusters, for tools and tests.
 //!
-//! The demo writes it, and whoever operates clusters of his own; all commands that ask or change clusters
-//! read it. It is replaced in one step, so a reader sees the old one or the new one.
+//! The demo writes one; operators write their own. Every command that queries or changes clusters
+//! reads it. It is replaced atomically, so a reader sees either the old or the new version.
 
 use crate::exit::Exit;
 use flotilla_topology::ids::ClusterId;
@@ -26,7 +26,7 @@ pub struct StateFile {
 /// A cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterState {
-    /// Its name.
+    /// Name, as in the configuration.
     pub name: String,
     /// Its storage servers.
     #[serde(default)]
@@ -36,7 +36,7 @@ pub struct ClusterState {
     /// Its syncers.
     #[serde(default)]
     pub syncers: Vec<SyncerState>,
-    /// Its id.
+    /// Cluster id.
     pub id: ClusterId,
     /// The certificate with which commands ask its internal ports. Paths may be relative to the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -46,22 +46,22 @@ pub struct ClusterState {
 /// A certificate for the command line, PEM files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientFiles {
-    /// The authority.
+    /// The CA certificate.
     pub ca: PathBuf,
-    /// The certificate.
+    /// The client certificate.
     pub cert: PathBuf,
-    /// Its key.
+    /// The certificate's private key.
     pub key: PathBuf,
 }
 
 /// A storage server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeState {
-    /// Its name.
+    /// Name, as in the configuration.
     pub name: String,
-    /// Where it stands.
+    /// The datacenter that it runs in.
     pub datacenter: String,
-    /// Its process.
+    /// Process id.
     pub pid: u32,
     /// Plain port.
     pub resp: String,
@@ -71,7 +71,7 @@ pub struct NodeState {
     pub http: String,
     /// Internal port.
     pub rpc: String,
-    /// Its log.
+    /// Path of the log file.
     pub log: PathBuf,
 }
 
@@ -79,28 +79,28 @@ pub struct NodeState {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PdState {
-    /// Its name.
+    /// Name, as in the configuration.
     pub name: String,
-    /// Where it stands.
+    /// The datacenter that it runs in.
     pub datacenter: String,
-    /// Its process.
+    /// Process id.
     pub pid: u32,
     /// The page and the JSON; empty where only its own machine reaches them.
     pub http: String,
     /// Internal port.
     pub rpc: String,
-    /// Its log.
+    /// Path of the log file.
     pub log: PathBuf,
 }
 
 /// A syncer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncerState {
-    /// Its name.
+    /// Name, as in the configuration.
     pub name: String,
-    /// Where it stands.
+    /// The datacenter that it runs in.
     pub datacenter: String,
-    /// Its process.
+    /// Process id.
     pub pid: u32,
     /// Metrics and health.
     pub http: String,
@@ -108,14 +108,14 @@ pub struct SyncerState {
     pub rpc: String,
     /// Where other clusters reach it, without the emulated WAN.
     pub link: String,
-    /// Its log.
+    /// Path of the log file.
     pub log: PathBuf,
 }
 
-/// The demo.
+/// The demo that runs the clusters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DemoState {
-    /// Its process.
+    /// Process id.
     pub pid: u32,
     /// `async`, `stretched` or `plain`.
     pub mode: String,
@@ -126,7 +126,7 @@ pub struct DemoState {
 }
 
 impl StateFile {
-    /// Reads it.
+    /// Reads the file and resolves certificate paths relative to it.
     pub fn load(path: &Path) -> anyhow::Result<StateFile> {
         let shown = path.display();
         let text = std::fs::read_to_string(path).map_err(|error| {

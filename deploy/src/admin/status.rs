@@ -1,4 +1,4 @@
-//! `flotilla status`: how each cluster stands. Exit code 1 when PD reports a problem.
+//! `flotilla status`: prints the status of each cluster. Exit code 1 when PD reports a problem.
 
 use crate::admin::find::{self, Told, Where};
 use crate::admin::link_summary;
@@ -14,7 +14,7 @@ use std::process::ExitCode;
 pub struct StatusArgs {
     #[command(flatten)]
     place: Where,
-    /// Print everything that the PDs say, as JSON.
+    /// Print the full status reported by each PD, as JSON.
     #[arg(long)]
     json: bool,
 }
@@ -75,7 +75,7 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
     for link in link_summary::outgoing(status) {
         writeln!(
             out,
-            "  link to {}: {}, lag p50 {} p99 {}, {} entries wait, {}",
+            "  link to {}: {}, lag p50 {} p99 {}, backlog {} entries, {}",
             link.to,
             link.state_word(),
             link_summary::shown_or_dash(link.lag_p50_seconds),

@@ -1,4 +1,4 @@
-//! `flotilla topology check`: whether a topology file holds, and what it amounts to.
+//! `flotilla topology check`: validates a topology file and summarizes the deployment it describes.
 
 use crate::exit::{self, Exit};
 use clap::{Args, Subcommand};
@@ -15,10 +15,10 @@ pub struct TopologyArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Check a topology file: its mode and why, its clusters and links, and what each loss leaves.
-    /// Exit code 1 if it does not hold.
+    /// Validate a topology file. Prints its mode and the reason for it, its clusters and links, and
+    /// the effect of each possible failure. Exit code 1 if the file is invalid.
     Check {
-        /// The file, TOML.
+        /// Path of the TOML topology file.
         file: PathBuf,
         /// Print the result as JSON.
         #[arg(long)]

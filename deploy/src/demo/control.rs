@@ -1,7 +1,8 @@
-//! Commands to a running demo: their words, and the socket on which they come from elsewhere.
+//! Commands for a running demo: their syntax, and the Unix socket on which other processes send
+//! them.
 //!
-//! One connection carries one command: a line `["kill","east-n1"]`, answered by a line
-//! `{"code":0,"text":"..."}`. The socket belongs to who started the demo.
+//! Each connection carries one command: a line `["kill","east-n1"]`, answered by a line
+//! `{"code":0,"text":"..."}`. Only the user who started the demo can access the socket.
 
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand};
@@ -24,76 +25,76 @@ const SOCKET_PATH_MAX: usize = 100;
 /// A client that connects says at once what it wants.
 const READ_PATIENCE: Duration = Duration::from_secs(10);
 
-/// What can be done to a running demo.
+/// Commands for a running demo.
 #[derive(Debug, Clone, PartialEq, Subcommand)]
 pub enum Verb {
     /// Change the network between two datacenters, in both directions.
     Wan {
-        /// One of them.
+        /// First datacenter.
         a: String,
-        /// The other.
+        /// Second datacenter.
         b: String,
         #[command(flatten)]
         change: Change,
     },
-    /// Drop what travels from one datacenter to another; the other direction stays.
+    /// Drop all traffic from one datacenter to another; the reverse direction is unaffected.
     Cut {
-        /// Where it comes from.
+        /// Source datacenter.
         from: String,
-        /// Where it would go.
+        /// Destination datacenter.
         to: String,
     },
-    /// Lift all cuts.
+    /// Remove all network cuts.
     Heal,
-    /// kill -9 of a process, or of all in a datacenter.
+    /// Kill a process, or every process in a datacenter (SIGKILL).
     Kill {
         /// Name of a process or a datacenter.
         name: String,
     },
-    /// Start a process again that was killed or died, or all such in a datacenter.
+    /// Restart a dead process, or every dead process in a datacenter.
     Restart {
         /// Name of a process or a datacenter.
         name: String,
     },
-    /// Stop a process in its tracks (SIGSTOP).
+    /// Suspend a process, or every process in a datacenter (SIGSTOP).
     Pause {
         /// Name of a process or a datacenter.
         name: String,
     },
-    /// Let it go on (SIGCONT).
+    /// Resume a suspended process, or every process in a datacenter (SIGCONT).
     Resume {
         /// Name of a process or a datacenter.
         name: String,
     },
     /// Show processes, clusters, network and lag.
     Status,
-    /// Stop everything and end the demo.
+    /// Stop all processes and exit the demo.
     #[command(visible_aliases = ["quit", "exit"])]
     Stop,
 }
 
-/// What changes in both directions; what is left out stays.
+/// Network settings for both directions; omitted settings keep their value.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Args)]
 pub struct Change {
-    /// Round trip time, as in 150ms.
+    /// Round-trip time, e.g. 150ms.
     #[arg(long, value_parser = parse_duration)]
     pub rtt: Option<Duration>,
-    /// What a datagram takes longer at most, by chance, as in 10ms.
+    /// Maximum random extra delay per datagram, e.g. 10ms.
     #[arg(long, value_parser = parse_duration)]
     pub jitter: Option<Duration>,
-    /// Share of datagrams that are lost, as in 1%.
+    /// Percentage of datagrams dropped, e.g. 1%.
     #[arg(long, value_parser = parse_share)]
     pub loss: Option<f64>,
-    /// Share of datagrams that arrive behind later ones, as in 1%.
+    /// Percentage of datagrams delivered out of order, e.g. 1%.
     #[arg(long, value_parser = parse_share)]
     pub reorder: Option<f64>,
-    /// Share of datagrams that arrive twice, as in 1%.
+    /// Percentage of datagrams delivered twice, e.g. 1%.
     #[arg(long, value_parser = parse_share)]
     pub duplicate: Option<f64>,
-    /// Share of datagrams that arrive with a bit flipped, as in 0.1%.
+    /// Percentage of datagrams delivered with one bit flipped, e.g. 0.1%.
     #[arg(long, value_parser = parse_share)]
     pub corrupt: Option<f64>,
-    /// Bandwidth in each direction, as in 100mbit, or none.
+    /// Bandwidth limit per direction, e.g. 100mbit, or none.
     #[arg(long, value_parser = rate)]
     pub rate: Option<Rate>,
 }
@@ -148,13 +149,13 @@ pub fn parse(words: &[String]) -> Result<Verb, Answer> {
 pub struct Answer {
     /// Exit code.
     pub code: u8,
-    /// For people.
+    /// Human-readable output.
     pub text: String,
 }
 
 /// A command and where its answer goes.
 pub struct Order {
-    /// Its words.
+    /// The command and its arguments.
     pub words: Vec<String>,
     /// Takes the answer.
     pub answer: oneshot::Sender<Answer>,
@@ -171,7 +172,7 @@ pub fn orders() -> (Orders, mpsc::Receiver<Order>) {
 /// Gives an order and waits for its answer.
 pub async fn give(orders: &Orders, words: Vec<String>) -> Answer {
     let (answer, answered) = oneshot::channel();
-    let ended = || Answer { code: 1, text: "the demo has ended".to_owned() };
+    let ended = || Answer { code: 1, text: "the demo has exited".to_owned() };
     if orders.send(Order { words, answer }).await.is_err() {
         return ended();
     }
@@ -193,7 +194,7 @@ pub async fn refuse_running(path: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     let shown = path.display();
-    let line = format!("another demo runs in this directory (it listens on {shown})");
+    let line = format!("another demo is running in this directory (listening on {shown})");
     Err(crate::exit::Exit::usage(line))
 }
 
@@ -215,7 +216,7 @@ pub async fn listen(path: &Path, orders: Orders) -> anyhow::Result<()> {
                     tokio::spawn(serve(stream, orders.clone()));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot take commands");
+                    tracing::warn!(%error, "cannot accept a connection on the control socket");
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
             }
@@ -231,7 +232,9 @@ async fn serve(stream: UnixStream, orders: Orders) -> Option<()> {
     tokio::time::timeout(READ_PATIENCE, read.read_line(&mut line)).await.ok()?.ok()?;
     let answer = match serde_json::from_str::<Vec<String>>(&line) {
         Ok(words) => give(&orders, words).await,
-        Err(error) => Answer { code: 2, text: format!("not a list of words: {error}") },
+        Err(error) => {
+            Answer { code: 2, text: format!("the command is not a JSON array of strings: {error}") }
+        }
     };
     let mut text = serde_json::to_string(&answer).ok()?;
     text.push('\n');
@@ -241,7 +244,7 @@ async fn serve(stream: UnixStream, orders: Orders) -> Option<()> {
 /// Sends a command to the demo that listens on `path`.
 pub async fn send(path: &Path, words: &[String]) -> anyhow::Result<Answer> {
     let stream = UnixStream::connect(path).await.map_err(|error| {
-        let line = format!("no demo listens on {}: {error}", path.display());
+        let line = format!("no demo is listening on {}: {error}", path.display());
         crate::exit::Exit::error(crate::exit::CANNOT_CONNECT, line)
     })?;
     let (read, mut write) = stream.into_split();
@@ -250,7 +253,7 @@ pub async fn send(path: &Path, words: &[String]) -> anyhow::Result<Answer> {
     write.write_all(line.as_bytes()).await?;
     let mut answer = String::new();
     BufReader::new(read.take(LINE_BYTES_MAX)).read_line(&mut answer).await?;
-    serde_json::from_str(&answer).context("the demo ended before it answered")
+    serde_json::from_str(&answer).context("the demo exited before replying")
 }
 
 #[cfg(test)]

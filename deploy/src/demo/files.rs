@@ -1,11 +1,11 @@
-//! What a demo writes before it starts anything: certificates, topology files, configurations.
+//! The files a demo writes before starting any process: certificates, topologies, configurations.
 //!
 //! ```text
-//! DIR/demo.json     which demo this is          DIR/certs/    an authority's certificates, of this run
+//! DIR/demo.json     identifies the demo         DIR/certs/    certificates from this run's CA
 //! DIR/config/       a TOML file per process     DIR/data/     kept between runs
-//! DIR/logs/         a log per process           DIR/state.json, DIR/control   unless told otherwise
-//! DIR/disks/        disks of nodes that have their own
-//! DIR/clocks/       how far clocks are shifted, where they are
+//! DIR/logs/         a log per process           DIR/state.json, DIR/control   default locations
+//! DIR/disks/        dedicated node disks, if used
+//! DIR/clocks/       per-process clock offsets, if set
 //! ```
 
 use super::layout::{Cluster, Layout, Node, Pd, Syncer};
@@ -49,7 +49,8 @@ pub fn prepare(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
             let there: Value = serde_json::from_str(&text).unwrap_or_default();
             if there != mine {
                 return Err(Exit::usage(format!(
-                    "--dir {shown} holds a demo of another shape ({there}): choose another directory"
+                    "--dir {shown} holds a demo with a different topology ({there}): choose \
+                     another directory"
                 )));
             }
         }
@@ -59,7 +60,9 @@ pub fn prepare(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
                 Err(_) => true,
             };
             if !empty {
-                let line = format!("--dir {shown} is not empty and no demo's: choose another one");
+                let line = format!(
+                    "--dir {shown} is not empty and is not a demo directory: choose another one"
+                );
                 return Err(Exit::usage(line));
             }
         }
@@ -110,8 +113,9 @@ pub fn mount_disks(dir: &Path, layout: &Layout) -> anyhow::Result<BTreeMap<Strin
         let disk = SmallDisk::mount(&dir.join("disks").join(&node.name), bytes)?;
         let inside = disk.path().join("data");
         std::fs::create_dir_all(&inside)?;
-        std::os::unix::fs::symlink(&inside, data(dir, &node.name))
-            .with_context(|| format!("{} is there already", node.name))?;
+        std::os::unix::fs::symlink(&inside, data(dir, &node.name)).with_context(|| {
+            format!("cannot link the data directory of {} to its disk", node.name)
+        })?;
         disks.insert(node.name.clone(), disk);
     }
     Ok(disks)
@@ -360,7 +364,7 @@ mod tests {
             prepare(dir.path(), &layout).unwrap();
             let other = self::layout(Async, &["x", "y"]);
             let error = prepare(dir.path(), &other).unwrap_err().to_string();
-            assert!(error.contains("another shape"), "{error}");
+            assert!(error.contains("different topology"), "{error}");
         }
     }
 

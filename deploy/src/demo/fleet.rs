@@ -1,5 +1,5 @@
-//! The processes of a demo and the network between them: the part that chaos and the benchmark
-//! share with it.
+//! Runs a demo's processes and the emulated network between them. Shared with `flotilla chaos` and
+//! `flotilla bench`.
 
 use super::files;
 use super::layout::{Layout, Process};
@@ -30,7 +30,7 @@ const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Running processes.
 pub struct Fleet {
-    /// What there is.
+    /// The clusters and their processes.
     pub layout: Layout,
     /// Where everything is kept.
     pub dir: PathBuf,
@@ -143,7 +143,7 @@ impl Fleet {
         }
         let names: Vec<&str> = all.iter().map(|one| one.name.as_str()).collect();
         Err(Exit::usage(format!(
-            "there is no process or datacenter `{name}`; there are {} and {}",
+            "unknown process or datacenter `{name}`; processes: {}; datacenters: {}",
             names.join(", "),
             self.layout.datacenters.join(", ")
         )))
@@ -155,7 +155,7 @@ impl Fleet {
             return Ok(());
         }
         let known = self.layout.datacenters.join(", ");
-        Err(Exit::usage(format!("there is no datacenter `{name}`; there are {known}")))
+        Err(Exit::usage(format!("unknown datacenter `{name}`; known datacenters: {known}")))
     }
 
     /// kill -9 of one process; returns when it is gone.
@@ -219,7 +219,7 @@ impl Fleet {
         let states = self.runner.states();
         for process in self.layout.processes().iter().filter(|one| one.cluster == cluster.id) {
             if let Some(State::Running { pid }) = states.get(&process.name) {
-                anyhow::bail!("{} still runs (pid {pid}): kill it first", process.name);
+                anyhow::bail!("{} is still running (pid {pid}): kill it first", process.name);
             }
         }
         if empty {
@@ -249,7 +249,7 @@ impl Fleet {
 
     /// The disk of a node that has its own.
     pub fn disk(&self, node: &str) -> anyhow::Result<&SmallDisk> {
-        self.disks.get(node).with_context(|| format!("{node} has no disk of its own"))
+        self.disks.get(node).with_context(|| format!("{node} has no dedicated disk"))
     }
 
     /// What each process does.
@@ -368,11 +368,11 @@ fn missing_in(
     let alive: Vec<&str> =
         map.nodes.iter().filter(|node| node.alive).map(|node| node.name.as_str()).collect();
     if alive.len() < nodes {
-        missing.push(format!("{name}: PD hears of {} of {nodes} nodes", alive.len()));
+        missing.push(format!("{name}: PD sees {} of {nodes} nodes alive", alive.len()));
     }
     let syncing = map.syncers.iter().filter(|syncer| syncer.alive).count();
     if syncing < syncers {
-        missing.push(format!("{name}: PD hears of {syncing} of {syncers} syncers"));
+        missing.push(format!("{name}: PD sees {syncing} of {syncers} syncers alive"));
     }
     if map.groups.is_empty() {
         missing.push(format!("{name}: no namespace yet"));

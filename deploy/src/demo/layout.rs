@@ -1,15 +1,15 @@
-//! Which processes a demo has, what they are called and where they listen. Pure.
+//! The processes of a demo, with their names and listen addresses. No I/O.
 //!
-//! Ports are fixed, so that what a person typed yesterday works today. Datacenter `i` (from 0) has
-//! the hundred ports from `--port` + 100 i on:
+//! Ports are fixed, so that the same commands work from one run to the next. Datacenter `i`
+//! (from 0) uses the 100 ports starting at `--port` + 100 i:
 //!
-//! | port | who |
+//! | port | listener |
 //! |---|---|
 //! | + 0 .. 19 | plain port of node 1, 2, ... |
 //! | + 20 .. 39 | their cluster ports |
 //! | + 40 .. 59 | their internal ports |
 //! | + 60 .. 79 | their metrics and health |
-//! | + 80, + 90 | the PD: internal port, page |
+//! | + 80, + 90 | the PD: internal port, web page |
 //! | + 81, + 82, + 83 | the syncer: internal port, link (UDP), metrics and health |
 //! | + 84 .. 86, + 87 .. 89 | the second and third syncer, likewise |
 //! | + 91 .. 93, + 94 .. 96, + 97 .. 99 | the fourth, fifth and sixth |
@@ -33,23 +33,23 @@ pub const PORTS: usize = 100;
 /// Groups of the namespace `default`: enough to spread leaders over some nodes.
 pub const PARTITIONS: u32 = 4;
 
-/// How the datacenters belong together.
+/// How the datacenters are joined.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mode {
-    /// A cluster in each datacenter, kept in step over links.
+    /// One cluster per datacenter, replicating asynchronously over links.
     Async,
-    /// One cluster over all of them.
+    /// One cluster spanning all datacenters.
     Stretched,
 }
 
-/// What is asked for.
+/// The requested topology.
 #[derive(Debug, Clone)]
 pub struct Wish {
-    /// How the datacenters belong together.
+    /// How the datacenters are joined.
     pub mode: Mode,
-    /// Their names.
+    /// Datacenter names.
     pub datacenters: Vec<String>,
-    /// Nodes in each.
+    /// Nodes per datacenter.
     pub nodes: Option<usize>,
     /// Syncers of each cluster that has peers.
     pub syncers: usize,
@@ -124,28 +124,25 @@ pub struct Layout {
     pub datacenters: Vec<String>,
     /// All clusters.
     pub clusters: Vec<Cluster>,
-    /// As in the wish.
+    /// Copied from `Wish`.
     pub apart: Vec<String>,
-    /// As in the wish.
+    /// Copied from `Wish`.
     pub backlog: Option<BacklogBudget>,
-    /// As in the wish.
+    /// Copied from `Wish`.
     pub fence_after: Option<u64>,
-    /// As in the wish.
+    /// Copied from `Wish`.
     pub make: Make,
-    /// As in the wish.
+    /// Copied from `Wish`.
     pub program: Option<PathBuf>,
 }
 
-/// A cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
     /// Its id, from 1.
     pub id: ClusterId,
-    /// Its name.
     pub name: String,
     /// Where its nodes stand.
     pub datacenters: Vec<String>,
-    /// Its nodes.
     pub nodes: Vec<Node>,
     /// Its placement driver, in the first of its datacenters.
     pub pd: Pd,
@@ -156,9 +153,8 @@ pub struct Cluster {
 /// A storage server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Node {
-    /// Its name.
     pub name: String,
-    /// Where it stands.
+    /// The datacenter it runs in.
     pub datacenter: String,
     /// Where it listens.
     pub at: NodeAddresses,
@@ -167,9 +163,8 @@ pub struct Node {
 /// A placement driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pd {
-    /// Its name.
     pub name: String,
-    /// Where it stands.
+    /// The datacenter it runs in.
     pub datacenter: String,
     /// Internal port.
     pub rpc: String,
@@ -177,12 +172,10 @@ pub struct Pd {
     pub http: String,
 }
 
-/// A syncer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Syncer {
-    /// Its name.
     pub name: String,
-    /// Where it stands.
+    /// The datacenter it runs in.
     pub datacenter: String,
     /// Internal port.
     pub rpc: String,
@@ -197,13 +190,13 @@ pub struct Syncer {
 pub struct Process {
     /// Its unique name.
     pub name: String,
-    /// What it is.
+    /// Node, PD or syncer.
     pub role: Role,
     /// Id of its cluster.
     pub cluster: ClusterId,
     /// Name of its cluster.
     pub cluster_name: String,
-    /// Where it stands.
+    /// The datacenter it runs in.
     pub datacenter: String,
     /// Metrics and health.
     pub http: String,
@@ -360,19 +353,19 @@ fn syncer(datacenter: &str, base: usize, n: usize) -> Syncer {
 fn check(wish: &Wish) -> anyhow::Result<()> {
     let names = &wish.datacenters;
     if names.is_empty() || names.len() > DATACENTERS_MAX {
-        let line = format!("--datacenters: give 1 to {DATACENTERS_MAX} names, as in east,west");
+        let line = format!("--datacenters: give 1 to {DATACENTERS_MAX} names, e.g. east,west");
         return Err(Exit::usage(line));
     }
     for name in names {
         let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         if name.is_empty() || name.len() > 32 || !name.chars().all(plain) {
             return Err(Exit::usage(format!(
-                "--datacenters: `{name}` must be 1 to 32 of a-z 0-9 -"
+                "--datacenters: `{name}` must be 1 to 32 characters from a-z, 0-9 and -"
             )));
         }
     }
     if names.iter().collect::<BTreeSet<_>>().len() < names.len() {
-        return Err(Exit::usage("--datacenters: each name can be given once"));
+        return Err(Exit::usage("--datacenters: names must be unique"));
     }
     if let Some(nodes) = wish.nodes
         && !(1..=NODES_MAX).contains(&nodes)
@@ -384,13 +377,13 @@ fn check(wish: &Wish) -> anyhow::Result<()> {
         return Err(Exit::usage(format!("--syncers ({syncers}) must be 1 to {SYNCERS_MAX}")));
     }
     if wish.syncers > 1 && (wish.mode == Mode::Stretched || names.len() < 2) {
-        let line = "--syncers: only clusters that have links have syncers; leave it out";
+        let line = "--syncers applies only to linked clusters; omit it";
         return Err(Exit::usage(line));
     }
     let last = usize::from(wish.port) + names.len() * PORTS;
     if wish.port < 1024 || last > 65_535 {
         return Err(Exit::usage(format!(
-            "--port ({}): each datacenter takes the next {PORTS} ports, between 1024 and 65535",
+            "--port ({}): each datacenter needs {PORTS} consecutive ports between 1024 and 65535",
             wish.port
         )));
     }

@@ -1,6 +1,6 @@
-//! `flotilla demo`: real processes on this machine, datacenters apart by an emulated network.
+//! `flotilla demo`: runs real processes on this machine, with an emulated WAN between datacenters.
 //!
-//! A process is never restarted by itself. Everything ends with the demo, in whatever way it ends.
+//! Processes are never restarted automatically. All of them exit with the demo, however it exits.
 
 mod control;
 mod files;
@@ -35,40 +35,41 @@ const START_PATIENCE: Duration = Duration::from_secs(90);
 /// The longest round trip that groups over several datacenters can be timed for.
 const RTT_MAX: Duration = Duration::from_secs(2);
 
-/// What `flotilla demo` takes.
+/// Arguments of `flotilla demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// A cluster in each datacenter with links between them, or one cluster over all.
+    /// One cluster per datacenter with links between them, or one cluster spanning all.
     #[arg(long, default_value = "async")]
     mode: Mode,
-    /// Names of the datacenters. With one there is one plain cluster.
+    /// Datacenter names. A single name starts one plain cluster.
     #[arg(long, value_delimiter = ',', default_value = "east,west")]
     datacenters: Vec<String>,
     /// Nodes in each datacenter. Default: 3, or 1 when stretched over three datacenters or more.
     #[arg(long)]
     nodes: Option<usize>,
-    /// Syncers of each cluster that has links.
+    /// Syncers per linked cluster.
     #[arg(long, default_value_t = 1)]
     syncers: usize,
-    /// Round trip time between any two datacenters.
+    /// Round-trip time between any two datacenters.
     #[arg(long, default_value = "60ms", value_parser = parse_duration)]
     rtt: Duration,
-    /// First port; each datacenter takes the next hundred.
+    /// First port; each datacenter uses the next 100 ports.
     #[arg(long, default_value_t = 7000)]
     port: u16,
-    /// Where configurations, certificates, logs and data go. Data there is used again. Default: a
-    /// directory that is deleted in the end.
+    /// Directory for configuration, certificates, logs and data. Existing data is reused. Default:
+    /// a temporary directory, deleted on exit.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Where the state file goes, for tools. Default: in the directory.
+    /// Path of the state file that other commands read. Default: state.json in the demo's
+    /// directory.
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// Take no commands from the standard input.
+    /// Do not read commands from standard input.
     #[arg(long)]
     no_prompt: bool,
 }
 
-/// What `flotilla demo-ctl` takes.
+/// Arguments of `flotilla demo-ctl`.
 #[derive(Debug, Args)]
 pub struct CtlArgs {
     /// State file of the demo.
@@ -84,7 +85,7 @@ pub struct CtlArgs {
 pub fn control(args: CtlArgs) -> anyhow::Result<ExitCode> {
     let state = StateFile::load(&args.state)?;
     let Some(demo) = state.demo else {
-        return Err(Exit::usage(format!("{} is not of a demo", args.state.display())));
+        return Err(Exit::usage(format!("{} is not a demo's state file", args.state.display())));
     };
     let answer = serve::block_on(control::send(&demo.control, &args.words))?;
     if answer.code == 0 {
@@ -162,7 +163,7 @@ async fn serve_demo(args: &DemoArgs, layout: Layout, place: &Place) -> anyhow::R
     let prompt = !args.no_prompt && !in_background();
     let screen = Screen::new(prompt);
     screen.say(&format!(
-        "starting {processes} processes, each with its log in {}",
+        "starting {processes} processes; logs are in {}",
         place.dir.join("logs").display()
     ));
     tokio::select! {

@@ -1,5 +1,5 @@
-//! Who dials what: inside a datacenter the process itself, across datacenters the relay's address
-//! for it.
+//! Routes: the address that each process dials. Within a datacenter that is the target itself;
+//! across datacenters it is the relay's address for the target.
 
 use super::layout::{Cluster, Layout};
 use anyhow::Context;

@@ -1,4 +1,4 @@
-//! A running demo: carries out commands, tells of deaths, keeps the state file.
+//! A running demo: executes commands, reports process deaths and maintains the state file.
 
 use super::control::{self, Answer, Change, Order, Verb};
 use super::fleet::Fleet;
@@ -19,9 +19,9 @@ const REST_PATIENCE: Duration = Duration::from_secs(10);
 /// Syncers report twice a second.
 const LIVE_PERIOD: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// A running demo.
 pub struct Demo {
-    /// What it runs.
+    /// Its processes and network.
     pub fleet: Fleet,
     /// Where it shows itself.
     pub screen: Screen,
@@ -84,7 +84,7 @@ impl Demo {
             Verb::Cut { from, to } => self.cut(&from, &to),
             Verb::Heal => {
                 self.fleet.relay.heal();
-                Ok("healed: everything passes again".to_owned())
+                Ok("healed: all network cuts removed".to_owned())
             }
             Verb::Kill { name } => self.kill(&name).await,
             Verb::Restart { name } => self.restart(&name).await,
@@ -115,7 +115,7 @@ impl Demo {
         self.fleet.check_datacenter(from)?;
         self.fleet.check_datacenter(to)?;
         self.fleet.relay.cut(from, to);
-        Ok(format!("cut: nothing travels from {from} to {to} until `heal`"))
+        Ok(format!("cut: traffic from {from} to {to} is blocked until `heal`"))
     }
 
     async fn kill(&self, name: &str) -> anyhow::Result<String> {
@@ -166,7 +166,10 @@ impl Demo {
         let states = self.fleet.states();
         let found: Vec<Process> =
             all.into_iter().filter(|one| states.get(&one.name).is_some_and(fits)).collect();
-        anyhow::ensure!(!found.is_empty(), "no process in {name} is in the state for that");
+        anyhow::ensure!(
+            !found.is_empty(),
+            "no process in {name} is in the right state for this command"
+        );
         Ok(found)
     }
 }

@@ -1,8 +1,8 @@
-//! What a person sees: lines as things happen, a live line about lag, and a prompt.
+//! The demo's terminal output: event lines, a live replication-lag line, and a prompt.
 //!
-//! On a terminal the live line stands above the prompt and is redrawn in place, with the cursor
-//! saved and restored, so that what is being typed stays. Elsewhere it is an ordinary line now and
-//! then.
+//! On a terminal the live line sits above the prompt and is redrawn in place, saving and restoring
+//! the cursor so that partly typed input is preserved. Otherwise it is printed periodically as an
+//! ordinary line.
 
 use parking_lot::Mutex;
 use std::io::{IsTerminal, Write};

@@ -1,4 +1,4 @@
-//! What the demo prints about itself.
+//! Formats the demo's welcome text, live lag line and `status` output.
 
 use super::fleet::Fleet;
 use super::layout::{Cluster, Layout};
@@ -31,7 +31,9 @@ fn write_welcome(
     let rtt = format!("{} ms round trip between them (emulated)", rtt.as_secs_f64() * 1e3);
     let what = match layout.mode {
         "async" => format!("a cluster in each of {} datacenters, {rtt}", layout.datacenters.len()),
-        "stretched" => format!("one cluster over {} datacenters, {rtt}", layout.datacenters.len()),
+        "stretched" => {
+            format!("one cluster spanning {} datacenters, {rtt}", layout.datacenters.len())
+        }
         _ => "one cluster in one datacenter".to_owned(),
     };
     writeln!(out, "Flotilla demo: {what}; ready in {:.1} s.\n", took.as_secs_f64())?;
@@ -54,7 +56,7 @@ fn write_welcome(
         writeln!(out, "  {me} lag --watch --state {state}")?;
         writeln!(out, "  {me} verify --state {state}")?;
     }
-    writeln!(out, "Then break it, here or with `{me} demo-ctl --state {state} ...`:")?;
+    writeln!(out, "Then inject faults, here or with `{me} demo-ctl --state {state} ...`:")?;
     if let [a, .., b] = layout.datacenters.as_slice() {
         writeln!(out, "  cut {a} {b}     heal     wan {a} {b} --rtt 150ms --loss 1%")?;
     }
@@ -142,7 +144,7 @@ fn write_overview(out: &mut String, fleet: &Fleet, statuses: &[ClusterStatus]) -
     for (name, state) in fleet.states() {
         match state {
             State::Running { pid } => writeln!(out, "{name:<16} pid {pid}")?,
-            State::Ended { status, .. } => writeln!(out, "{name:<16} ENDED ({status})")?,
+            State::Ended { status, .. } => writeln!(out, "{name:<16} EXITED ({status})")?,
         }
     }
     for (from, to, path, traffic) in fleet.relay.lanes() {
@@ -158,7 +160,7 @@ fn write_overview(out: &mut String, fleet: &Fleet, statuses: &[ClusterStatus]) -
     }
     let silent = fleet.layout.clusters.len().saturating_sub(statuses.len());
     if silent > 0 {
-        writeln!(out, "{silent} PD does not answer")?;
+        writeln!(out, "no answer from {silent} PD(s)")?;
     }
     Ok(())
 }

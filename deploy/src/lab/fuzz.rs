@@ -1,5 +1,5 @@
-//! `flotilla fuzz`: gives damaged bytes to every decoder of what arrives, from a seed. Exit code 1
-//! when one does not stand them.
+//! `flotilla fuzz`: seeded mutation fuzzing of every decoder of incoming data. Exits with code 1 if
+//! a decoder fails on an input.
 
 use crate::exit::{self, Exit};
 use clap::Args;
@@ -11,22 +11,22 @@ use std::time::{Duration, Instant};
 /// Iterations that a thread takes at once.
 const STEP: u64 = 10_000;
 
-/// What `flotilla fuzz` takes.
+/// Arguments of `flotilla fuzz`.
 #[derive(Debug, Args)]
 pub struct FuzzArgs {
-    /// For how long.
+    /// How long to run, in seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// How many inputs, instead of for how long.
+    /// Run this many inputs instead of for a fixed time.
     #[arg(long, conflicts_with = "seconds")]
     iterations: Option<u64>,
-    /// Where chance begins.
+    /// Random seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The first iteration: with --iterations 1, that one again.
+    /// First iteration to run; with --iterations 1, reproduces that iteration.
     #[arg(long, default_value_t = 0)]
     first: u64,
-    /// Give these bytes to a format, as TARGET=HEX, and nothing else.
+    /// Run only this input, given as hex, against the named format.
     #[arg(long, value_name = "TARGET=HEX")]
     replay: Option<String>,
 }
@@ -49,22 +49,24 @@ pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
 fn told(finding: &Finding) -> ExitCode {
     println!("{finding}");
     if let Some((seed, iteration)) = finding.at {
-        println!("flotilla fuzz --seed {seed} --first {iteration} --iterations 1 shows it again");
+        println!(
+            "to reproduce, run: flotilla fuzz --seed {seed} --first {iteration} --iterations 1"
+        );
     }
     ExitCode::from(exit::FAILED)
 }
 
 fn replayed(fuzzer: &Fuzzer, given: &str) -> anyhow::Result<ExitCode> {
-    let shape = || Exit::usage("--replay takes TARGET=HEX, as a finding prints them");
+    let shape = || Exit::usage("--replay takes TARGET=HEX, as printed in a finding");
     let (target, hex) = given.split_once('=').ok_or_else(shape)?;
     let input = bytes_of(hex).ok_or_else(shape)?;
     match fuzzer.replay(target, input.into()) {
         None => {
             let names = fuzzer.names().join(", ");
-            Err(Exit::usage(format!("no format `{target}`: there are {names}")))
+            Err(Exit::usage(format!("unknown format `{target}`; valid formats: {names}")))
         }
         Some(Ok(())) => {
-            println!("{target} stands these bytes");
+            println!("{target} handles this input correctly");
             Ok(ExitCode::SUCCESS)
         }
         Some(Err(finding)) => Ok(told(&finding)),
@@ -118,7 +120,7 @@ fn search(fuzzer: &Fuzzer, args: &FuzzArgs) -> (Report, Option<Finding>) {
 fn print(report: &Report, took: Duration) {
     println!(
         "{:<20} {:>10} {:>10} {:>10} {:>10}",
-        "format", "inputs", "read", "respelled", "slowest"
+        "format", "inputs", "decoded", "non-canon.", "slowest"
     );
     for tally in &report.tallies {
         let slowest = format!("{:.1?}", tally.slowest);

@@ -1,4 +1,4 @@
-//! What the replicas of all groups say of themselves: what the checker `replicas_equal` compares.
+//! Collects a digest from every replica of every group, for the `replicas_equal` checker.
 
 use crate::admin::find::{self, Known};
 use crate::admin::verify::ask::Asker;
@@ -24,8 +24,9 @@ pub async fn replicas(known: Vec<Known>, but: &BTreeSet<String>) -> Result<Vec<R
             }
             let asked = group.replicas.iter().map(|replica| async move {
                 let state = asker.replica(map, group, &replica.node).await;
-                let state =
-                    state.with_context(|| format!("{name} on {} is not told", replica.node))?;
+                let state = state.with_context(|| {
+                    format!("cannot get the digest of {name} on {}", replica.node)
+                })?;
                 anyhow::Ok(ReplicaDigest {
                     group: name.clone(),
                     replica: replica.node.clone(),

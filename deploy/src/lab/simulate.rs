@@ -1,5 +1,5 @@
-//! `flotilla simulate`: runs histories of clusters without processes, from seeds, and checks that
-//! all come to the same. Exit code 1 when one did not.
+//! `flotilla simulate`: deterministic simulation. Runs seeded multi-cluster histories in one
+//! process and checks that the clusters converge. Exits with code 1 if a history fails.
 
 use crate::exit;
 use clap::Args;
@@ -12,25 +12,26 @@ use std::time::{Duration, Instant};
 /// Between two lines that tell how far it is.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What `flotilla simulate` takes.
+/// Arguments of `flotilla simulate`.
 #[derive(Debug, Args)]
 pub struct SimulateArgs {
-    /// How many histories.
+    /// Number of histories to simulate, one per seed.
     #[arg(long, default_value_t = 10_000)]
     seeds: u64,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Put one rule wrong, and look for a history that shows it. See --calibrate for the names.
+    /// Inject this bug (mutation testing) and search for a history that exposes it. See --calibrate
+    /// for the names.
     #[arg(long)]
     flaw: Option<String>,
-    /// Put one rule wrong after the other, and print how many histories it took to find it.
+    /// Inject each bug in turn, and print how many histories it took to detect it.
     #[arg(long)]
     calibrate: bool,
-    /// Look for one invariant only, and go on when another breaks.
+    /// Check only this invariant, and ignore violations of the others.
     #[arg(long)]
     only: Option<String>,
-    /// Tell what happens in the history of the first seed.
+    /// Print the event log of the first seed's history.
     #[arg(long)]
     trace: bool,
 }
@@ -51,7 +52,7 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
     println!("{done} histories from seed {}", args.first);
     let Some((seed, broken)) = broken else { return Ok(ExitCode::SUCCESS) };
     println!("seed {seed}: {}: {}", broken.invariant, broken.what);
-    println!("flotilla simulate --trace --first {seed} tells what happened");
+    println!("for the event log, run: flotilla simulate --trace --first {seed}");
     Ok(ExitCode::from(exit::FAILED))
 }
 
@@ -63,7 +64,7 @@ fn flaw_named(name: &str) -> anyhow::Result<Flaw> {
     let found = calibrate::FLAWS.iter().find(|flaw| format!("{flaw:?}") == name);
     found.copied().ok_or_else(|| {
         let names: Vec<String> = calibrate::FLAWS.iter().map(|flaw| format!("{flaw:?}")).collect();
-        exit::Exit::usage(format!("no flaw `{name}`: there are {}", names.join(", ")))
+        exit::Exit::usage(format!("unknown --flaw `{name}`; valid names: {}", names.join(", ")))
     })
 }
 
@@ -82,7 +83,7 @@ fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulat
 /// The calibration table; whether every flaw was found.
 fn calibrated(args: &SimulateArgs) -> ExitCode {
     let mut all = true;
-    println!("{:<20} {:>10} {:>12}  invariant", "rule put wrong", "histories", "seed");
+    println!("{:<20} {:>10} {:>12}  invariant", "injected bug", "histories", "seed");
     for flaw in calibrate::FLAWS {
         let (done, broken) = search(args, Some(*flaw));
         let name = format!("{flaw:?}");

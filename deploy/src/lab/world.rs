@@ -1,4 +1,4 @@
-//! The demo as a world that chaos can break.
+//! Implements the chaos harness's `World` trait on top of the demo's processes and network.
 
 use crate::admin::census::{self, Counted};
 use crate::admin::find::{self, Known};
@@ -37,7 +37,7 @@ const PLACES_MAX: usize = 50;
 
 /// Processes of a demo, without its prompt.
 pub struct DemoWorld {
-    /// What runs.
+    /// Its processes and network.
     pub fleet: Fleet,
     /// How long one comparison of the clusters may take.
     pub verify_patience: Duration,
@@ -86,7 +86,7 @@ fn free_layout(wish: Wish) -> Result<Layout> {
             return Ok(layout);
         }
     }
-    Err(Exit::error(exit::FAILED, format!("no free ports between {PORT_RANGE:?}")))
+    Err(Exit::error(exit::FAILED, format!("no free ports in the range {PORT_RANGE:?}")))
 }
 
 /// The state of each group's link to a peer.
@@ -223,7 +223,8 @@ impl World for DemoWorld {
         let (cluster, peer) = (cluster.to_owned(), peer.to_owned());
         Box::pin(async move {
             let cluster = self.fleet.layout.cluster(&cluster)?;
-            let files = self.fleet.client(cluster.id).context("no certificate of a client")?;
+            let files =
+                self.fleet.client(cluster.id).context("the cluster has no client certificate")?;
             let request = PdRequest::Link { peer, op, dry_run: false };
             Ok(link::ask(vec![cluster.pd.rpc.clone()], files, request).await?.0)
         })
@@ -279,8 +280,8 @@ impl World for DemoWorld {
                 elements: census.elements,
                 garbage: census.garbage(),
                 told: format!(
-                    "{} keys, {} elements; waiting: {} dead heads, {} floors, {} tombstones, {} \
-                     lapsed, {} queued",
+                    "{} keys, {} elements; awaiting garbage collection: {} dead metadata rows, {} \
+                     key tombstones, {} element tombstones, {} stale expiries, {} queued",
                     census.keys,
                     census.elements,
                     census.dead_heads,

@@ -1,4 +1,4 @@
-//! What all serving subcommands share: a runtime, and the signals that end it.
+//! Shared by the server subcommands: the Tokio runtime and shutdown signal handling.
 
 pub(crate) mod node;
 pub(crate) mod pd;
@@ -57,7 +57,7 @@ impl Stop {
     pub async fn leave(&mut self, work: impl Future<Output = ()>) {
         tokio::select! {
             () = work => {}
-            signal = self.asked() => tracing::warn!(signal, "asked again: ends at once"),
+            signal = self.asked() => tracing::warn!(signal, "second signal: exiting now"),
         }
     }
 }

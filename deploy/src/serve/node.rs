@@ -1,4 +1,4 @@
-//! `flotilla node`: a storage server, as a member of a cluster or all by itself.
+//! `flotilla node`: runs a storage node, as a cluster member or standalone.
 
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
@@ -13,22 +13,22 @@ use std::process::ExitCode;
 /// What `flotilla node` takes.
 #[derive(Debug, Args)]
 pub struct NodeArgs {
-    /// Configuration, TOML.
+    /// Path of the TOML configuration file.
     #[arg(long, required_unless_present = "standalone", conflicts_with = "standalone")]
     config: Option<PathBuf>,
-    /// One process that needs nothing else: no PD, no certificates, one replica of everything.
+    /// Run a single self-contained node: no PD, no certificates, one replica per group.
     #[arg(long, requires = "dir")]
     standalone: bool,
-    /// Where a standalone node keeps its data.
+    /// Data directory of a standalone node.
     #[arg(long, requires = "standalone")]
     dir: Option<PathBuf>,
-    /// Plain RESP port of a standalone node; the cluster port is the next one, metrics the one
-    /// after that.
+    /// Plain RESP port of a standalone node. The Redis Cluster port is PORT+1 and the metrics port
+    /// PORT+2.
     #[arg(long, default_value_t = 7379, requires = "standalone",
         value_parser = clap::value_parser!(u16).range(1..=65533))]
     port: u16,
-    /// Groups of a standalone node, for good: a directory keeps what it was made with. Default: what the
-    /// directory has; 4 for a new one.
+    /// Number of Raft groups of a standalone node, fixed when the data directory is created.
+    /// Default: the directory's existing number, or 4 for a new directory.
     #[arg(long, requires = "standalone", value_parser = clap::value_parser!(u32).range(1..=64))]
     partitions: Option<u32>,
 }
@@ -41,7 +41,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
             let config = Config::standalone(dir, args.port);
             (Config { partitions: args.partitions, ..config }, true)
         }
-        (None, None) => return Err(Exit::usage("give --config, or --standalone and --dir")),
+        (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),
     };
     http::install_metrics();
     if config.scheduling == Scheduling::Batch {
@@ -53,7 +53,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         let dir = config.dir.clone();
         let node = tokio::select! {
             signal = stop.asked() => {
-                tracing::info!(signal, "stopped before it had started");
+                tracing::info!(signal, "stopped during startup");
                 return Ok(ExitCode::SUCCESS);
             }
             node = Node::start(config, standalone) => node.map_err(explain)?,

@@ -1,4 +1,4 @@
-//! `flotilla pd`: a placement driver.
+//! `flotilla pd`: runs a placement driver (PD), or rebuilds its store from a node's map.
 
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
@@ -13,11 +13,11 @@ use std::process::ExitCode;
 /// What `flotilla pd` takes.
 #[derive(Debug, Args)]
 pub struct PdArgs {
-    /// Configuration, TOML.
+    /// Path of the TOML configuration file.
     #[arg(long)]
     config: PathBuf,
-    /// Make a store of a node's `map.json` instead of serving, since PD's own is lost: of the node
-    /// whose map has the highest epoch. The store must be empty.
+    /// Rebuild a lost PD store from a node's `map.json`, then exit. Use the map with the highest
+    /// epoch among all nodes. The store must be empty.
     #[arg(long, value_name = "MAP")]
     recover_from: Option<PathBuf>,
 }
@@ -40,7 +40,7 @@ pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
         let mut pd = Pd::start(config).await.map_err(explain)?;
         tokio::select! {
             signal = stop.asked() => tracing::info!(signal, "stopping"),
-            reason = pd.failed() => anyhow::bail!("PD cannot go on: {reason}"),
+            reason = pd.failed() => anyhow::bail!("PD cannot continue: {reason}"),
         }
         stop.leave(pd.shutdown()).await;
         Ok(ExitCode::SUCCESS)

@@ -1,4 +1,4 @@
-//! `flotilla syncer`: the edge of a cluster.
+//! `flotilla syncer`: runs a syncer, which replicates writes to and from other clusters.
 
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
@@ -11,7 +11,7 @@ use std::process::ExitCode;
 /// What `flotilla syncer` takes.
 #[derive(Debug, Args)]
 pub struct SyncerArgs {
-    /// Configuration, TOML.
+    /// Path of the TOML configuration file.
     #[arg(long)]
     config: PathBuf,
 }

@@ -63,7 +63,7 @@ fn a_syncer_that_sleeps_through_its_tenures_does_no_harm_when_it_wakes_up() {
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
     let output = flotilla(&args);
     assert!(output.status.success(), "{}", said(&output));
-    assert!(said(&output).contains("are seen elsewhere after"), "{}", said(&output));
+    assert!(said(&output).contains("reach the other clusters after"), "{}", said(&output));
 }
 
 #[test]
@@ -72,7 +72,10 @@ fn a_scenario_that_would_break_nothing_is_refused_before_anything_starts() {
         let output = flotilla(&[&["chaos", "--scenario"], args].concat());
         let told = said(&output);
         assert_eq!(output.status.code(), Some(2), "{told}");
-        assert!(told.contains("breaks nothing here") && !told.contains("starting"), "{told}");
+        assert!(
+            told.contains("does not apply to this topology") && !told.contains("starting"),
+            "{told}"
+        );
     }
 }
 
@@ -111,7 +114,7 @@ fn a_cluster_joins_under_load_though_syncers_die() {
     let output = flotilla(&args);
     let told = said(&output);
     assert!(output.status.success(), "{told}");
-    assert_eq!(told.matches("while it merges").count(), 2, "{told}");
+    assert_eq!(told.matches("during the full sync").count(), 2, "{told}");
 }
 
 #[test]
@@ -134,7 +137,7 @@ fn other_nodes_lead_the_groups_of_one_that_is_killed_and_the_silence_is_told() {
     let output = flotilla(&args);
     let told = said(&output);
     // How long it may take is held to its gate by `make failover`, where nothing else runs.
-    let slow = |line: &&str| line.contains("took no writes for");
+    let slow = |line: &&str| line.contains("accepted no writes for");
     let violated: Vec<&str> = told.lines().filter(|line| line.contains(" violated: ")).collect();
     let too_slow = !violated.is_empty() && violated.iter().all(slow);
     assert!(output.status.success() || too_slow, "{told}");

@@ -20,7 +20,7 @@ fn nothing_to_collect(demo: &Demo) {
 
 /// Has east merge its full state, and waits as a script would: until `link list` says "live" again.
 fn merge_into_west(demo: &Demo) {
-    let merged = || demo.log("west-syncer").matches("the full state is merged").count();
+    let merged = || demo.log("west-syncer").matches("incoming full sync finished").count();
     let await_live = || {
         for from in ["east", "west"] {
             demo.link_becomes(from, "is live", |link| link["state"] == "live");

@@ -15,7 +15,7 @@ fn a_link_is_paused_resumed_and_fenced() {
 
     // A dry run tells, and changes nothing.
     let plan = does(&demo, &["pause", "west", "--dry-run"]);
-    assert!(plan.contains("groups are concerned") && plan.contains("nothing was done"), "{plan}");
+    assert!(plan.contains("groups affected") && plan.contains("nothing was done"), "{plan}");
     east.call(&["SET", "dry", "run"]);
     west.becomes(&["GET", "dry"], "run");
     demo.link_becomes("east", "is live", |link| link["state"] == "live");

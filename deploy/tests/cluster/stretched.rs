@@ -3,7 +3,7 @@
 use crate::harness::{Demo, alone, eventually};
 use std::time::{Duration, Instant};
 
-/// From the kill to the next acknowledged write; the design promises 5 s on a quiet machine.
+/// From the kill to the next acknowledged write; the target is 5 s on a quiet machine.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 #[test]

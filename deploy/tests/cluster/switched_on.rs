@@ -122,7 +122,7 @@ fn two_clusters_with_data_are_kept_in_step_from_now_on() {
 
 fn switch_on(demo: &Demo) {
     let plan = sync(demo, "east", &["--dry-run"]);
-    for word in ["in 3 groups", "`west`", "tombstones", "no way back", "nothing was done"] {
+    for word in ["in 3 groups", "`west`", "tombstones", "cannot be undone", "nothing was done"] {
         assert!(plan.contains(word), "{plan}");
     }
     assert!(demo.does(&["namespace", "list"]).contains("not synced"));

@@ -1,9 +1,9 @@
-//! The only place that reads the wall clock, so that a test can shift it per process.
+//! The only reader of the wall clock, so that tests can skew the clock per process.
 //!
-//! Wall time stamps writes and decides expiry. Leases and timeouts use monotonic time
-//! ([`std::time::Instant`]) and never come here.
+//! Wall time is used for the HLC timestamps of writes and for expiry. Leases and timeouts use
+//! monotonic time (`std::time::Instant`) and never go through this module.
 //!
-//! Both environment variables are testing aids: no configuration sets them.
+//! Both environment variables are test hooks: no configuration sets them.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -42,13 +42,13 @@ fn follow(path: PathBuf) {
         let before_ms = OFFSET_MS.swap(offset_ms, Ordering::Relaxed);
         if before_ms != offset_ms {
             tracing::warn!(
-                "this clock jumps by {} ms, as a test asks",
+                "the clock jumps by {} ms, as requested by a test",
                 offset_ms.saturating_sub(before_ms)
             );
         }
     };
     if let Err(error) = std::thread::Builder::new().name("clock-offset".into()).spawn(run) {
-        tracing::warn!(%error, "{OFFSET_FILE_VARIABLE} is not followed");
+        tracing::warn!(%error, "cannot watch the file in {OFFSET_FILE_VARIABLE}");
     }
 }
 

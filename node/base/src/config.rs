@@ -2,26 +2,26 @@
 
 use std::path::{Path, PathBuf};
 
-/// The configuration cannot hold; one line for each problem, all of them.
+/// A configuration is unusable. The message has one line for each problem.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("cannot read {path}: {source}")]
     Read {
-        /// Which file.
+        /// Path of the configuration file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file is not what it should be.
+    /// The file is not valid TOML, or has an unknown key or a wrong type.
     #[error("{path}: {message}")]
     Parse {
-        /// Which file.
+        /// Path of the configuration file.
         path: PathBuf,
-        /// Where and why.
+        /// The parser's message, with the position of the error.
         message: String,
     },
-    /// It is well formed and contradicts itself.
+    /// The file is well formed, but its values are out of range or contradict each other.
     #[error("{}", .0.join("\n"))]
     Invalid(Vec<String>),
 }

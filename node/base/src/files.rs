@@ -1,4 +1,4 @@
-//! Small files that say what a process must know at its next start.
+//! Atomic, durable replacement of the small state files that a process reads at its next start.
 
 use std::ffi::OsString;
 use std::fs::File;

@@ -1,8 +1,8 @@
-//! Rules put wrong on purpose, so that the simulator can show that it would notice.
+//! Injected bugs for mutation testing: they show that the simulator detects a wrong merge rule.
 //!
-//! Each flaw is a rule of the merge that was once thought right and then broken by a counterexample.
-//! The rule's own code asks [`has`]; outside of a simulation the answer is always no. A flaw belongs
-//! to a thread, and a simulated history runs in one.
+//! Each flaw is a plausible merge rule that has a known counterexample. The code that implements
+//! the correct rule checks [`has`], which is always false outside a simulation. Flaws are
+//! thread-local, and each simulated history runs on one thread.
 
 #[cfg(feature = "lab")]
 use std::cell::Cell;

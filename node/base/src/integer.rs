@@ -1,4 +1,4 @@
-//! Integers as Redis reads them in values and arguments: canonical decimal 64-bit numbers only.
+//! Integer parsing as Redis does it for values and arguments: canonical 64-bit decimal only.
 
 use bytes::Bytes;
 

@@ -1,8 +1,10 @@
-//! Compactions go as slowly as their backlog allows: a little all the time instead of much now and then.
+//! Compaction pacing: compactions run as slowly as their backlog allows, which turns bursts into a
+//! steady low load.
 //!
-//! One at full speed takes a third of a processor for seconds, however nice it is, and requests queue meanwhile. One
-//! that is always slow holds up a bulk load. RocksDB's limiter cannot be told a rate while it runs, so a compaction
-//! filter that keeps every row rests between them.
+//! A compaction at full speed takes a third of a CPU for seconds, whatever its nice value, and
+//! requests queue meanwhile. One that is always slow stalls bulk loads. The rate of RocksDB's
+//! limiter cannot be changed at run time, so a compaction filter that keeps every row sleeps
+//! between rows instead.
 
 use rocksdb::CompactionDecision;
 use rocksdb::compaction_filter::CompactionFilter;
@@ -39,7 +41,7 @@ impl CompactionFilterFactory for Rests {
     }
 }
 
-/// One compaction.
+/// The pacing filter of one compaction.
 pub(crate) struct Resting {
     rests: Rests,
     rested: Instant,

@@ -1,11 +1,15 @@
-//! Where ranges of applied rows are empty that reads look at again and again, as whoever polls a queue does: what was
-//! taken from its end leaves traces in the store until that is compacted, and a scan steps over all of them.
+//! Cache of empty key ranges in applied state, for reads that scan the same range repeatedly, such
+//! as a client polling a queue. Popped elements leave RocksDB tombstones until compaction, and a
+//! scan has to skip all of them.
 //!
-//! Only what a scan has stepped over much to find is remembered, by full keys. Writes are numbered as they begin, and
-//! whoever takes a snapshot notes before which number all have ended: these it shows. Invariants:
-//! * A stretch is empty in every snapshot whose note is not below its number: what was deleted there was deleted before,
-//!   and a row that is put shortens it before it is in the store.
-//! * What a snapshot may not show yet of a range that is known is in its `Puts`, so nobody takes that for empty.
+//! A range is cached, by full keys, only after a scan has skipped many tombstones in it. Writes get
+//! a sequence number when they start. Before taking a snapshot, a reader records a watermark (its
+//! *note*): all writes numbered below it have finished, so the snapshot contains them. Invariants:
+//! * A cached range is empty in every snapshot whose watermark is at least the range's sequence
+//!   number: its deletes happened earlier, and a put shrinks the range before the row reaches the
+//!   store.
+//! * Puts into a tracked range that a snapshot may not contain yet are recorded in its `Puts`, so
+//!   those keys are never cached as empty.
 
 use crate::tablet::Change;
 use bytes::Bytes;
@@ -100,7 +104,7 @@ impl State {
     }
 }
 
-/// See the module.
+/// The ranges of applied rows that are known to be empty.
 #[derive(Debug, Default)]
 pub struct Emptied {
     state: Mutex<State>,

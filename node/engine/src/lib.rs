@@ -1,5 +1,9 @@
-//! Where rows lie: their keys, the one way in which evaluation and reads see them, and the store
-//! under it.
+//! The storage engine: one RocksDB per node, which holds the applied state of all its Raft groups.
+//!
+//! RocksDB runs without a WAL, because the Raft log serves as one. Applied rows reach it through a
+//! write-behind buffer, and hot rows are served from a row cache. This crate also owns Raft
+//! snapshots, write backpressure and compaction pacing. Row keys, and the view through which
+//! evaluation and reads access rows, belong to the model crate.
 
 pub mod tablet;
 

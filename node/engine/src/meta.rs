@@ -1,5 +1,5 @@
-//! What a node knows of a group besides its rows: one row of the family `meta`, written in the same
-//! batch as the rows that it speaks of.
+//! Per-group metadata: one row in the `meta` column family, written in the same batch as the data
+//! rows that it describes.
 
 use crate::tablet::TabletId;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 256;
 /// The applied state of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupMeta {
-    /// Where its rows stand.
+    /// The tablet that holds the group's rows.
     pub tablet: TabletId,
     /// Which replica this node carries.
     pub replica: ReplicaId,
@@ -60,7 +60,6 @@ impl GroupMeta {
         }
     }
 
-    /// Appends it.
     pub fn encode(&self, out: &mut Encoder) {
         out.put_u8(META_VERSION);
         out.put_u32(self.tablet.0);
@@ -72,7 +71,6 @@ impl GroupMeta {
         out.put_stamp(self.own);
     }
 
-    /// Reads it.
     pub fn decode(input: &mut Decoder<'_>) -> Result<GroupMeta, DecodeError> {
         input.version(META_VERSION)?;
         Ok(GroupMeta {

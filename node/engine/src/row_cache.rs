@@ -1,12 +1,12 @@
-//! Rows that are read often, in front of the store: a hit costs a tenth of what a read of RocksDB costs
-//! (a memtable, a filter and two blocks).
+//! A cache of hot rows in front of the store. A hit costs a tenth of a RocksDB read (a memtable, a
+//! filter and two blocks).
 //!
-//! Invariant: whoever reads a row here reads what the store holds at a moment during the call. So a row
-//! that is written leaves the cache before it changes in the store and comes back afterwards, and what
-//! was read from the store is kept only if nothing near it was written meanwhile. Otherwise one who
-//! reads from the store could see a write, and the next one here not yet.
+//! Invariant: a read returns what the store held at some moment during the call (linearizability).
+//! A written row is therefore invalidated before it changes in the store and reinserted afterwards,
+//! and a row read from the store is cached only if nothing near it was written in the meantime.
+//! Otherwise one reader could see a write in the store and the next reader miss it in the cache.
 //!
-//! Rows are written by one task at a time: that of the group whose tablet they stand in.
+//! Each row has a single writer at a time: the task of the group that owns its tablet.
 
 use crate::empty_ranges::Emptied;
 use crate::tablet::Change;
@@ -92,7 +92,7 @@ struct Stripe {
 /// What was being written when a row was looked for in the store.
 pub struct Note(Option<u64>);
 
-/// See the module.
+/// A cache of hot rows in front of the store.
 pub struct RowCache {
     /// Where reads found nothing: what is written comes by here.
     pub emptied: Emptied,

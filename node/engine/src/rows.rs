@@ -1,4 +1,4 @@
-//! A group's rows as the evaluator and reads see them: the node's store, seen through a tablet.
+//! A group's rows as the evaluator and reads see them: the node's store, restricted to one tablet.
 
 use crate::meta::GroupMeta;
 use crate::rocks::{Engine, StoredRow};

@@ -1,14 +1,16 @@
-//! A group's state on its way to another replica: a consistent cut, read as one stream of bytes
-//! that is cut into chunks, and the other side's new tablet that it fills.
+//! Raft snapshot transfer. The sender reads a consistent snapshot of a group as one byte stream,
+//! split into chunks; the receiver writes it into a new tablet.
 //!
-//! Stream: version, fence, clock, own stamp, then rows (key without tablet, value) in key order.
+//! Stream: version, sequence guard, clock, the highest timestamp of this cluster's own writes, then
+//! rows (key without tablet, value) in key order.
 //!
 //! Invariants:
-//! * Data and position come from one RocksDB snapshot.
-//! * A sink writes into a tablet of its own. The group's meta row points to it only after
-//!   everything was flushed, and that row is flushed before `finish` returns: a crash at any point
-//!   leaves the old state or the new. What an unfinished sink wrote is dropped, and so is the old tablet
-//!   by whom the state belongs to, at the latest when the store is opened again.
+//! * The data and the log position come from the same RocksDB snapshot.
+//! * A sink writes into its own tablet. The group's meta row points to that tablet only after all
+//!   of it is flushed, and the meta row is flushed before `finish` returns, so a crash at any point
+//!   leaves either the old state or the new one.
+//! * The rows of an unfinished sink are dropped, and the owner of the group's state drops the old
+//!   tablet. Both happen at the latest when the store is next opened.
 
 use crate::meta::GroupMeta;
 use crate::rocks::Engine;
@@ -173,7 +175,7 @@ impl TabletSink {
         self.engine.write(batch)?;
         let rest = &all[taken..];
         if rest.len() > 2 * ENTRY_BYTES_MAX {
-            return Err(io::Error::other("snapshot: a row is larger than any row can be"));
+            return Err(io::Error::other("snapshot: a row exceeds the maximum row size"));
         }
         self.buffer.extend_from_slice(rest);
         Ok(())
@@ -188,10 +190,10 @@ impl SnapshotSink for TabletSink {
 
     fn finish(mut self: Box<Self>, applied: &Applied) -> io::Result<()> {
         let Some((fence, clock, own)) = self.header else {
-            return Err(io::Error::other("snapshot: it ended before its header"));
+            return Err(io::Error::other("snapshot: the stream ended before its header"));
         };
         if !self.buffer.is_empty() {
-            return Err(io::Error::other("snapshot: it ended inside a row"));
+            return Err(io::Error::other("snapshot: the stream ended inside a row"));
         }
         self.engine.flush()?;
         let tablet = self.tablet.take().expect("finish is called once");
@@ -218,7 +220,7 @@ impl Drop for TabletSink {
         let engine = self.engine.clone();
         let drop_rows = move || {
             if let Err(error) = engine.drop_tablet(tablet) {
-                tracing::warn!(%error, "rows of an aborted snapshot stay until the next start");
+                tracing::warn!(%error, "an aborted snapshot's rows remain until the next start");
             }
         };
         // This may be Raft's thread, and the store may hold writes back.

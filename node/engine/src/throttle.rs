@@ -1,8 +1,10 @@
-//! Back-pressure for writes that outrun flushes and compactions (admission control).
+//! Backpressure (admission control) for writes that arrive faster than flushes and compactions can
+//! absorb them.
 //!
-//! RocksDB's own answer is a write stall. It comes when entries are committed already, lasts as long as a compaction
-//! does, and leaves their clients with an unknown outcome. So writes are given a rate before that, which falls as the
-//! store comes nearer to a stall: they wait where they can still be refused. While the store keeps up there is none.
+//! RocksDB's own mechanism is a write stall. It hits entries that are already committed, lasts as
+//! long as a compaction, and leaves their clients with an unknown outcome. Writes are therefore
+//! rate-limited earlier, where they can still be rejected, and the rate falls as the store
+//! approaches a stall. There is no limit while the store keeps up.
 
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};

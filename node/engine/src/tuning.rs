@@ -1,4 +1,4 @@
-//! How RocksDB is set up: sizes, levels, filters, and what runs beside those who are served.
+//! RocksDB configuration: sizes, levels, filters and background threads.
 
 use crate::compaction_pacing::Rests;
 use flotilla_base::threads::set_nice;
@@ -194,6 +194,6 @@ pub(crate) fn start_compaction_threads() {
     let tell = |mut env: Env| env.set_low_priority_background_threads(COMPACTION_THREADS);
     let start = move || set_nice(COMPACTION_NICE) && Env::new().map(tell).is_ok();
     if !std::thread::spawn(start).join().unwrap_or(false) {
-        tracing::debug!("compactions run at normal priority: threads for them were not started");
+        tracing::debug!("compactions run at normal priority: cannot start low-priority threads");
     }
 }

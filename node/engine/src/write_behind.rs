@@ -1,12 +1,14 @@
-//! Applied rows on their way into RocksDB (write-behind).
+//! The write-behind buffer between applied log entries and RocksDB.
 //!
-//! A few rows cost several microseconds each in a memtable, whose skip list is not in the processor's cache, and a
-//! reply would wait for that. Here they are appended to a buffer of their tablet; thousands go on together, sorted, from
-//! another thread. Like a memtable it is lost in a crash, and the Raft log has it. Invariants:
-//! * A row can be read here until RocksDB has it; whoever needs a range or a snapshot has its tablet *settled* first.
-//! * What a tablet has gathered is written as one batch, with where its group stands behind it, and one batch at a
-//!   time: RocksDB always holds a prefix of the group's log.
-//! * Who adds rows or reads one never waits for RocksDB.
+//! Inserting a few rows into a memtable costs several microseconds each, because its skip list is
+//! not in the CPU cache, and the reply would wait for that. Instead, rows are appended to a
+//! per-tablet buffer, and another thread writes them in sorted batches of thousands. Like a
+//! memtable, the buffer is lost in a crash and recovered from the Raft log. Invariants:
+//! * A row stays readable here until RocksDB has it. A caller that needs a range or a snapshot
+//!   first *settles* the tablet, which writes its buffer to RocksDB.
+//! * A tablet's buffer is written as one batch, together with the group's applied position, and one
+//!   batch at a time. RocksDB therefore always holds a prefix of the group's log.
+//! * Adding rows and reading a single row never wait for RocksDB.
 
 use crate::meta::GroupMeta;
 use crate::tablet::{Change, TabletId};
@@ -142,7 +144,7 @@ impl Version {
     }
 }
 
-/// See the module.
+/// The write-behind buffers of all tablets.
 #[derive(Default)]
 pub(crate) struct Stage {
     tablets: RwLock<BTreeMap<TabletId, Arc<Tablet>>>,
@@ -163,7 +165,7 @@ impl Stage {
         self.tablet(id).unwrap_or_else(|| self.tablets.write().entry(id).or_default().clone())
     }
 
-    /// That of now.
+    /// The tablet's current version.
     pub(crate) fn version(&self, id: TabletId) -> Version {
         let tablet = self.tablet_or_new(id);
         let number = tablet.version.load(Ordering::SeqCst);

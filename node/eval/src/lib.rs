@@ -1,17 +1,19 @@
-//! Evaluation: what a command does, decided once by a group's leader.
+//! Command evaluation: a group's leader computes the result of each command once.
 //!
-//! A [`Txn`] evaluates one command against a [`View`](crate::engine::view::View) and leaves final
-//! rows in its overlay, from which the group builds a log entry. What must always hold:
-//! * No clock, no randomness, no IO but the view's rows: time and stamp come with [`EvalContext`],
-//!   and what is left to chance is hashed from these.
-//! * A command that answers with an error has written nothing.
-//! * In a synced namespace every write is a join with the row's state, and names the parts that
-//!   other clusters need. In one that is not synced, rows carry no stamps and deletes are physical.
+//! A `Txn` evaluates one command against a `View` and writes the final rows to its overlay, from
+//! which the group builds a log entry. Invariants:
+//! * Evaluation is deterministic: no clock, no randomness, and no I/O other than the view's rows.
+//!   The time and the HLC timestamp come from [`EvalContext`], and random choices are hashed from
+//!   them.
+//! * A command that returns an error has written nothing.
+//! * In a synced namespace, every write is a CRDT join with the row's state, and marks the parts
+//!   that other clusters need. In an unsynced one, rows have no timestamps and deletes are
+//!   physical.
 //!
-//! Effects of other clusters take the same road ([`remote`]): their join with this cluster's state
-//! is evaluated here, and counts and index rows are made anew, since they are each cluster's own.
+//! Effects from other clusters take the same path (`merge`). Their join with the local state is
+//! evaluated here, and counts and index rows are recomputed, since those are local to each cluster.
 //!
-//! Replies and errors are those of Redis 7.0, and a test compares them with it.
+//! Replies and errors match Redis 7.0, which a differential test checks.
 
 mod commands;
 mod gc;

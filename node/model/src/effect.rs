@@ -1,7 +1,7 @@
-//! Effects: what a write did to one row, in the form that merges anywhere.
+//! Effects: the change that a write made to one row, as a CRDT delta that any cluster can merge.
 //!
-//! An effect is a row cut down to the parts that an entry wrote. It carries states, not
-//! differences, so applying it is joining it, and a repeat changes nothing.
+//! An effect is a row reduced to the parts that an entry wrote. It carries state rather than
+//! differences, so applying it is a join, and applying it twice changes nothing.
 
 use crate::element::Element;
 use crate::head::Head;
@@ -19,18 +19,14 @@ use flotilla_topology::stamp::Stamp;
 pub enum Effect {
     /// On a key's head.
     Head {
-        /// The key's slot.
         slot: Slot,
-        /// The key.
         key: Bytes,
         /// The parts that were written, the rest empty.
         head: Head,
     },
     /// On an element.
     Element {
-        /// The key's slot.
         slot: Slot,
-        /// The key.
         key: Bytes,
         /// The type that the element belongs to.
         ty: Type,

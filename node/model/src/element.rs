@@ -1,4 +1,5 @@
-//! One element: the value of a string or of a hash field, as a register and counter sums.
+//! One element, such as the value of a string or hash field: a last-writer-wins register plus
+//! per-cluster counter totals.
 
 use crate::floor::Floor;
 use bytes::Bytes;
@@ -21,7 +22,7 @@ pub struct Register {
 /// cumulative: the latest state says all, so states that were lost in between are not missed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sum {
-    /// Who counts here.
+    /// The cluster and incarnation that this total belongs to.
     pub slot: Origin,
     /// First command of this sum. A floor kills a sum by its start: its later stamps carry
     /// increments from before the delete.
@@ -35,7 +36,7 @@ pub struct Sum {
 /// A register's memory of a sum that it has absorbed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reset {
-    /// Whose sum.
+    /// The cluster and incarnation of the absorbed total.
     pub slot: Origin,
     /// The sum's stamp when it was absorbed.
     pub stamp: Stamp,

@@ -1,13 +1,16 @@
 //! The payload of a log entry: a header and row operations, both decided by the group's leader.
 //!
-//! Applying an entry reads nothing: its operations are final rows. What the syncer ships is cut out
-//! of the same rows by the `parts` mask of each put, so values stand in the log once.
+//! Applying an entry reads nothing, because its operations are final rows. The syncer extracts what
+//! it ships from the same rows, using the `parts` mask of each put, so values appear in the log
+//! only once.
 //!
 //! Invariants:
-//! * `fence` is (term, seq) of the evaluation; whoever applies or ships the entry compares it with
-//!   the entry's own log id and with the state before it, and treats a mismatch as a no-op.
-//! * One origin per entry: a batch of another cluster and local commands never share one.
-//! * Row keys carry no tablet number: that is local to each replica.
+//! * `fence` is the sequence guard: the (term, seq) of the evaluation. Code that applies or ships
+//!   the entry checks it against the entry's log id and the preceding state, and treats a mismatch
+//!   as a no-op.
+//! * An entry has one origin: a batch from another cluster never shares an entry with local
+//!   commands.
+//! * Row keys carry no tablet number, which is local to each replica.
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
@@ -58,13 +61,11 @@ impl Fence {
         admitted
     }
 
-    /// Appends it.
     pub fn encode(&self, out: &mut Encoder) {
         out.put_varint(self.term);
         out.put_varint(self.next_seq);
     }
 
-    /// Reads it.
     pub fn decode(input: &mut Decoder<'_>) -> Result<Fence, DecodeError> {
         Ok(Fence { term: input.varint()?, next_seq: input.varint()? })
     }

@@ -1,4 +1,5 @@
-//! Delete floors: everything stamped below one is hidden, whenever it arrives.
+//! Key tombstones. A [`Floor`] hides every write with an older timestamp, whenever that write
+//! arrives.
 
 use flotilla_topology::stamp::Stamp;
 
@@ -7,7 +8,7 @@ use flotilla_topology::stamp::Stamp;
 /// hides that claim's stamp too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Floor {
-    /// Where it stands.
+    /// Writes with an older timestamp are hidden.
     pub stamp: Stamp,
     /// Whether it hides that very stamp as well.
     pub inclusive: bool,

@@ -1,5 +1,5 @@
-//! Reading the full state of a group: whole rows key by key, head first, from any place and in
-//! stretches of any size.
+//! Reads the full state of a group: whole rows, key by key with the metadata row first, from any
+//! position and in row ranges of any size.
 
 use crate::effect::Effect;
 use crate::head::Head;
@@ -54,13 +54,11 @@ impl Resume {
         Resume { heads: end(keys::HEAD), elements: end(keys::ELEMENT) }
     }
 
-    /// Appends it.
     pub fn put(&self, out: &mut Encoder) {
         out.put_bytes(&self.heads);
         out.put_bytes(&self.elements);
     }
 
-    /// Reads it.
     pub fn take(from: &mut Decoder<'_>) -> Result<Resume, DecodeError> {
         Ok(Resume { heads: from.bytes(usize::MAX)?, elements: from.bytes(usize::MAX)? })
     }
@@ -120,14 +118,12 @@ impl Stretch {
     /// Bytes that it takes at least: what [`Decoder::count`] needs to know.
     pub const BYTES_MIN: usize = 4;
 
-    /// Appends it.
     pub fn put(&self, out: &mut Encoder) {
         out.put_slot(self.slot);
         out.put_option(self.from.as_ref(), |out, from| from.put(out));
         out.put_option(self.to.as_ref(), |out, to| to.put(out));
     }
 
-    /// Reads it.
     pub fn take(from: &mut Decoder<'_>) -> Result<Stretch, DecodeError> {
         Ok(Stretch {
             slot: from.slot()?,
@@ -140,7 +136,7 @@ impl Stretch {
 /// All rows of a stretch as effects, or of those keys of it that are asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StretchRows {
-    /// Which.
+    /// The row range.
     pub stretch: Stretch,
     /// Encoded effects, of each key the head first.
     pub effects: Vec<Bytes>,
@@ -221,7 +217,7 @@ impl<'a> Units<'a> {
                 let effect = Effect::Element { slot, key: key.clone(), ty, name, element };
                 Ok(Some(Unit { slot, key, effect, next }))
             }
-            _ => Err(corrupt("a row of another kind among heads and elements")),
+            _ => Err(corrupt("unexpected row kind among key metadata and element rows")),
         }
     }
 }

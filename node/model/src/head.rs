@@ -1,4 +1,4 @@
-//! The head of a key: type claim, delete floor, expiry, and the element of a string.
+//! A key's metadata row: its type register, key tombstone and expiry, and the element of a string.
 
 use crate::element::Element;
 use crate::floor::Floor;
@@ -11,7 +11,7 @@ use flotilla_topology::stamp::Stamp;
 pub struct Claim {
     /// Of the latest value write.
     pub stamp: Stamp,
-    /// What it wrote.
+    /// The type that this write gave the key.
     pub ty: Type,
 }
 

@@ -1,23 +1,24 @@
-//! The merge model: what a key is, and how two states of it become one.
+//! The data model: each key is a state-based CRDT, and this crate defines how two states merge.
 //!
-//! A key has a [`Head`] (type claim, delete floor, expiry, and the value if it is a string) and
-//! [`Element`]s (the fields of a hash). Local writes, effects from other clusters and full state
-//! all change rows by one pure join, so the order of arrival does not matter. What must always
-//! hold, and is tested as laws:
+//! A key has a metadata row (`Head`: type register, key tombstone, expiry, and the value if it is a
+//! string) and `Element`s (such as the fields of a hash). Local writes, effects from other clusters
+//! and full syncs all change rows through one pure join, so arrival order does not matter.
+//! Invariants, tested as algebraic laws:
 //! * Join is commutative, associative and idempotent.
-//! * Joining the [`Effect`] of a write gives what the write itself gave.
-//! * What is visible is a function of the joined state and a time: nothing is decided on arrival.
+//! * Joining the `Effect` of a write gives the same state as the write itself.
+//! * Visibility is a function of the joined state and a time. Nothing is decided on arrival.
 //!
-//! Later stamps win, element by element. A delete is a [`Floor`] that hides every older stamp. A
-//! counter is a [`Sum`] per cluster over a register that remembers which sums it has absorbed. An
-//! expiry that has passed hides what is stamped before it, derived anew at each look and never
-//! stored: a longer one, or a delete that voids it, may still be on its way.
+//! Conflicts are resolved per element, last-writer-wins by HLC timestamp. A delete is a key
+//! tombstone (`Floor`) that hides every older write. A counter is one total (`Sum`) per cluster on
+//! top of a register, which records the totals that it has overwritten. A passed expiry hides
+//! everything written before it. That is derived on every read and never stored, because a later
+//! expiry time, or a delete that voids the expiry, may still be in flight.
 //!
-//! Namespaces that are not synced use the same rows with [`Stamp::ZERO`] everywhere and delete
-//! physically; nothing is ever joined there. Once sync is switched on such a row counts as written by the
-//! entry that did it, see [`Synced`].
+//! Unsynced namespaces use the same rows with `Stamp::ZERO` everywhere, delete physically and never
+//! join. Once sync is enabled, such a row counts as written by the entry that enabled it; see
+//! `Synced`.
 //!
-//! No clock and no IO here. Who evaluates writes is `eval`; where rows lie is `engine`.
+//! This code reads no clock and does no I/O. `eval` evaluates writes, and `engine` stores rows.
 
 mod effect;
 mod element;

@@ -1,26 +1,28 @@
-//! Heads and elements as row values.
+//! Encoding of key metadata (`Head`) and elements as row values.
 //!
-//! Format 1. A head row:
+//! Format 1. A metadata row:
 //!
-//! | bytes | what |
+//! | bytes | content |
 //! |---|---|
 //! | 1 | version |
-//! | 1 | type number, 0 for none; plus 128 if something was forgotten |
-//! | 1 | flags: which parts follow, see [`head_flag`] |
-//! | 9 | stamp of the claim, if it has one: the *base*, which other stamps may refer to |
-//! | 9 | stamp of the floor, if there is one that is not the base |
-//! | 9 + 1 + n | expiry: stamp if not the base, type number if not the head's, end, low (varints) |
-//! | n | what was forgotten, if anything (varint) |
-//! | n | count: number (varint), how its floor is given (1 byte), that floor's stamp if explicit |
+//! | 1 | type number, 0 for none; plus 128 if the key has a GC horizon |
+//! | 1 | flags for the parts that follow, see [`head_flag`] |
+//! | 9 | type register's timestamp, if any: the *base*, which other timestamps may refer to |
+//! | 9 | key tombstone's timestamp, if there is one and it is not the base |
+//! | 9 + 1 + n | expiry: timestamp if not the base, type if not the key's, `at`, `low` (varints) |
+//! | n | GC horizon (`forgotten`), if any (varint) |
+//! | n | count: number (varint), form of its tombstone (1 byte), that timestamp if explicit |
 //! | rest | the string's element |
 //!
-//! An element: a flag byte, see [`element_flag`]; the register's stamp if it is not the base;
-//! sums and resets, each behind their number; the value to the end, without a length, so that it
-//! is shared with the row. An element row is a version byte and an element with base zero.
-//! Rows of a namespace that is not synced have stamps of zero, so they hold none. If sync is switched
-//! on later, they are read with the stamp of the entry that did it as their base, and mean what a write
-//! at that moment would have left: a string also the floor that every SET leaves under its own stamp,
-//! so that of two clusters' strings one wins with its expiry, or with having none.
+//! An element: a flag byte, see [`element_flag`]; the register's timestamp if it is not the base;
+//! the counter totals (`Sum`) and the overwritten totals (`Reset`), each list preceded by its
+//! length; then the value up to the end of the row, without a length, so that it can share the
+//! row's buffer. An element row is a version byte followed by an element with base zero.
+//!
+//! In an unsynced namespace all timestamps are zero, so rows store none. If sync is enabled later,
+//! such rows are read with the timestamp of the enabling entry as their base, and are equivalent to
+//! a write at that moment. A string also gets the key tombstone that every SET writes at its own
+//! timestamp, so that one of two clusters' strings wins together with its expiry, or lack of one.
 
 use crate::Type;
 use crate::element::{Element, Register, Reset, Sum};
@@ -71,7 +73,7 @@ mod element_flag {
     pub const SUMS: u8 = 8;
     /// There are resets.
     pub const RESETS: u8 = 16;
-    /// All of them.
+    /// The mask of all known flags.
     pub const ALL: u8 = 31;
 }
 
@@ -205,7 +207,7 @@ fn type_of(input: &Decoder<'_>, number: u8) -> Result<Type, DecodeError> {
 
 fn take_count(input: &mut Decoder<'_>, floor: Floor) -> Result<Count, DecodeError> {
     let live = input.varint()?;
-    let unknown = input.error("how the floor of a count is given");
+    let unknown = input.error("a known tombstone encoding for the element count");
     let under = match input.u8()? {
         count_floor::NONE => Floor::NONE,
         count_floor::HEAD => floor,
@@ -310,7 +312,7 @@ fn take_sums(input: &mut Decoder<'_>) -> Result<Vec<Sum>, DecodeError> {
     let count = input.count(SLOTS_MAX, SUM_BYTES_MIN)?;
     let mut sums: Vec<Sum> = Vec::with_capacity(count);
     for _ in 0..count {
-        let disorder = input.error("a sum of a later slot than the one before");
+        let disorder = input.error("counter totals in ascending order of origin");
         let slot = input.origin()?;
         let (start, stamp) = (input.stamp()?, input.stamp()?);
         if sums.last().is_some_and(|last| last.slot >= slot) {
@@ -325,7 +327,7 @@ fn take_resets(input: &mut Decoder<'_>) -> Result<Vec<Reset>, DecodeError> {
     let count = input.count(SLOTS_MAX, SUM_BYTES_MIN)?;
     let mut resets: Vec<Reset> = Vec::with_capacity(count);
     for _ in 0..count {
-        let disorder = input.error("a reset of a later slot than the one before");
+        let disorder = input.error("counter resets in ascending order of origin");
         let (slot, stamp) = (input.origin()?, input.stamp()?);
         if resets.last().is_some_and(|last| last.slot >= slot) {
             return Err(disorder);

@@ -1,9 +1,11 @@
-//! Stability: what every live cluster is known to have, and what may therefore be forgotten.
+//! Causal stability: what every live cluster is known to have, and so what may be
+//! garbage-collected.
 //!
-//! A tombstone, floor or reset with stamp s of cluster O may go at R once R has everything of O up
-//! to s and every other live cluster has said *in its own stream* that it has, too. That a closed
-//! stamp has passed s here says only that nothing stamped lower is on its way from there; a cluster
-//! that has not seen s may still write on top of what s deleted.
+//! An element tombstone, key tombstone or counter reset with timestamp s from cluster O may be
+//! collected at cluster R once R has all of O's writes up to s, and every other live cluster has
+//! reported *in its own stream* that it has them too. A peer's watermark passing s is not enough.
+//! It only shows that no older write from that peer is in flight, and a cluster that has not seen s
+//! may still write on top of what s deleted.
 
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::ids::ClusterId;

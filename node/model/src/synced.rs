@@ -1,4 +1,4 @@
-//! Whether rows are kept in step with other clusters, and since when.
+//! Whether a group's rows are replicated to other clusters, and since when.
 
 use crate::entry::RowOp;
 use crate::keys;
@@ -21,7 +21,7 @@ pub enum Synced {
 }
 
 impl Synced {
-    /// Whether it is, now.
+    /// Whether sync is enabled.
     pub fn is_on(self) -> bool {
         self != Synced::No
     }
@@ -46,7 +46,6 @@ pub fn encode(since: &Stamp) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it.
 pub fn decode(value: &[u8]) -> Result<Stamp, DecodeError> {
     let mut input = Decoder::new(unseal(value)?);
     input.version(SINCE_VERSION)?;

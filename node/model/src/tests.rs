@@ -1,4 +1,4 @@
-//! The laws of join, and that rows keep what they are given.
+//! Tests of the CRDT laws of join, and of row encoding round trips.
 
 use crate::effect::{Effect, effect_of};
 use crate::element::{Element, Register, Reset, Sum};

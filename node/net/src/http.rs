@@ -1,11 +1,11 @@
-//! The small HTTP port of every process: `/metrics`, `/health`, and what the process adds.
+//! The HTTP port of every process: `/metrics`, `/health`, and any routes that the process adds.
 //!
-//! It has no authentication, so it belongs on loopback unless whoever runs it decides otherwise,
-//! and nothing behind it changes anything. `/health` answers 200 or 503 with the same JSON, so that
-//! a load balancer needs the status and a human the reasons.
+//! It is unauthenticated, so it should bind to loopback unless the operator decides otherwise, and
+//! all its routes are read-only. `/health` returns 200 or 503 with the same JSON body: load
+//! balancers use the status code, and people read the reasons.
 //!
-//! Metrics: [`install_metrics`] must run before the first metric is touched, since handles that
-//! were made earlier count into the void.
+//! [`install_metrics`] must run before the first metric is used, because handles created earlier
+//! record nothing.
 
 use crate::tls::expiry;
 use axum::Router;
@@ -62,14 +62,16 @@ pub fn install_metrics() -> PrometheusHandle {
                 .build_recorder();
             let handle = recorder.handle();
             if metrics::set_global_recorder(recorder).is_err() {
-                tracing::warn!("metrics go to a recorder that this process installed elsewhere");
+                tracing::warn!(
+                    "another metrics recorder is already installed; metrics go to that one"
+                );
             }
             handle
         })
         .clone()
 }
 
-/// How a process is.
+/// The health status of a process.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct Health {
     /// Whether it should get traffic.

@@ -1,5 +1,5 @@
-//! The smallest HTTP client that can ask a process of ours for its health or its state: one
-//! request per connection, HTTP/1.0, so that the answer ends with the connection.
+//! A minimal HTTP client for the health and status endpoints of Flotilla processes. It sends one
+//! HTTP/1.0 request per connection, so the response ends when the connection closes.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 /// Largest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// Status code.
@@ -54,7 +54,8 @@ async fn exchange(address: &str, request: &[u8], patience: Duration) -> io::Resu
         stream.write_all(request).await?;
         let mut bytes = Vec::new();
         stream.take(ANSWER_BYTES_MAX).read_to_end(&mut bytes).await?;
-        parse(&bytes).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not HTTP"))
+        parse(&bytes)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not an HTTP response"))
     };
     tokio::time::timeout(patience, exchange)
         .await

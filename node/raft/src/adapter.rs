@@ -1,8 +1,8 @@
-//! The library's view of a [`StateMachine`].
+//! Adapts a `StateMachine` to OpenRaft's state machine interface.
 //!
-//! Its calls may block on the disk, for seconds, and other groups' heartbeats wait for the same thread. So they run on
-//! a thread of their own. That costs two switches of threads: a small chunk of entries is applied on the spot, unless
-//! the state machine says that it may have to wait.
+//! State machine calls can block on the disk for seconds, and the heartbeats of other groups share
+//! the Raft thread, so the calls run on a separate thread. That costs two thread switches, so a
+//! small chunk of entries is applied inline unless the state machine reports that it may block.
 
 use crate::config::{C, RaftLogId, SnapshotMeta, StoredMembership};
 use crate::convert::{self, invalid};
@@ -32,7 +32,7 @@ pub(crate) struct Progress {
     pub(crate) applied: watch::Sender<LogId>,
     /// Term of the last blank entry that was applied.
     pub(crate) blank_term: AtomicU64,
-    /// Told when it changes.
+    /// Notified when `blank_term` changes.
     pub(crate) began: Notify,
     /// Whether applying may be put off: not at a leader, nor while the replica starts or stops.
     follows: AtomicBool,
@@ -185,7 +185,9 @@ impl RaftStateMachine<C> for Machine {
             SnapshotData::Cut(cut) => {
                 self.call(|inner| pump(cut, inner.receiver().as_ref())).await?
             }
-            SnapshotData::Mark => return Err(io::Error::other("a mark holds no data")),
+            SnapshotData::Mark => {
+                return Err(io::Error::other("cannot install a snapshot marker: it holds no data"));
+            }
         };
         let applied = convert::applied(meta);
         let log_id = applied.log_id;
@@ -236,7 +238,10 @@ impl RaftSnapshotBuilder<C> for Mark {
         &mut self,
     ) -> Result<Snapshot<CommittedLeaderId, u64, crate::types::Member, SnapshotData>, io::Error>
     {
-        let applied = self.0.take().ok_or_else(|| io::Error::other("a mark is built once"))??;
+        let applied = self
+            .0
+            .take()
+            .ok_or_else(|| io::Error::other("the snapshot marker was already built"))??;
         let meta = convert::snapshot_meta(&applied)?;
         Ok(Snapshot { meta, snapshot: SnapshotData::Mark })
     }

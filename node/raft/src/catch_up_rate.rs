@@ -1,11 +1,12 @@
-//! The rate at which a node sends what is old: entries that a member lacks because it was away.
+//! Adaptive rate limit for catch-up traffic: the entries that a member missed while it was away.
 //!
-//! Without one a leader reads and sends what a returning member lacks as fast as it goes, on the
-//! thread that carries every group's appends, to a disk that everybody's syncs wait for.
+//! Without a limit, a leader would read and send the backlog at full speed, on the thread that
+//! carries every group's appends, to a disk that every group's syncs wait for.
 //!
-//! It is the configured one where there is room, and a share of it where the node is busy: each pause
-//! between two messages tells how late Raft's thread gets to what is due. A late one halves the share, any
-//! other raises it by a twentieth, so it stays where one in fifteen is late. Snapshots go by the same share.
+//! An unloaded node uses the configured rate, and a busy node a share of it. Each pause between two
+//! messages measures the scheduling delay of the Raft thread. A late wake-up halves the share and
+//! any other raises it by a twentieth, so it settles where one wake-up in fifteen is late.
+//! Snapshots use the same share.
 
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
@@ -67,7 +68,7 @@ impl Pace {
         until
     }
 
-    /// Notes when it was gone on after a pause that had ended at `due`: see the module's text.
+    /// Adjusts the share by how late the sender woke from a pause that ended at `due`.
     pub(crate) fn woke(&self, due: Instant, now: Instant) {
         let mut state = self.state.lock();
         let share = state.share(now);

@@ -1,14 +1,17 @@
-//! When news that more of the log is committed may wait.
+//! Batches commit-index updates.
 //!
-//! The library tells each member of each commit: with the next entries, or by an append of its own if there
-//! are none; half of all appends under load. A voter needs to know soon only if somebody reads from it, and
-//! whoever does asks the leader first how far it must have applied ([`Told::want`]). So news waits: for
-//! [`NEWS_WAIT`] or [`NEWS_BYTES_MAX`] entries say what was said before, and then the next ones carry it. What has
-//! become committed meanwhile is applied in one go, where an apply for each entry costs a turn of two tasks and a batch
-//! of its own. Only if no entries come for [`NEWS_ALONE_WAIT`] does it take an append of its own.
+//! OpenRaft notifies every member of every commit, with the next entries or, if there are none,
+//! with an empty append; under load those are half of all appends. A voter needs the commit index
+//! promptly only to serve a read, and such a read first asks the leader for a read index
+//! ([`Told::want`]). So updates are delayed: for [`NEWS_WAIT`] or [`NEWS_BYTES_MAX`], appends
+//! repeat the previous commit index, and the next append then carries the new one. Everything
+//! committed in between is applied in one batch, whereas applying each entry separately costs two
+//! task wake-ups and a write batch. An update gets its own append only if no entries are sent for
+//! [`NEWS_ALONE_WAIT`].
 //!
-//! To drop an append without entries is safe: an answer acknowledges everything up to where the member's log
-//! agrees. To say less is: Raft asks only that a member hears of nothing that is not committed.
+//! Dropping an empty append is safe, because a response acknowledges everything up to where the
+//! member's log matches. Sending a lower commit index is safe too: Raft only requires that an
+//! uncommitted entry is never reported as committed.
 
 use crate::config::{C, RaftLogId};
 use crate::convert;

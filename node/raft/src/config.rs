@@ -1,4 +1,4 @@
-//! The types that the Raft library is built over, and its settings.
+//! OpenRaft's type configuration and settings.
 
 use crate::follower_lease::Hold;
 use crate::types::{Member, Outcome, Settings};

@@ -1,7 +1,7 @@
-//! Where our words and the library's meet.
+//! Conversions between our Raft types and OpenRaft's.
 //!
-//! The library numbers entries from 0; we number them from 1 and keep 0 for "before the first".
-//! So its `None` is our index 0, and its index `i` is our `i + 1`.
+//! OpenRaft numbers entries from 0; we number them from 1 and reserve 0 for "before the first". Its
+//! `None` is our index 0, and its index `i` is our `i + 1`.
 
 use crate::config::{C, Entry, Payload, RaftLogId, SnapshotMeta, StoredMembership, Vote};
 use crate::log::{Record, RecordKind};
@@ -118,7 +118,7 @@ pub(crate) fn record(entry: Entry) -> Record {
 }
 
 pub(crate) fn entry(record: Record) -> Result<Entry, DecodeError> {
-    let wrong = DecodeError { expected: "an entry with an index from 1", offset: 0 };
+    let wrong = DecodeError { expected: "an entry with an index of at least 1", offset: 0 };
     let log_id = raft_log_id(record.id).ok_or(wrong)?;
     let payload = match record.kind {
         RecordKind::Blank => EntryPayload::Blank,

@@ -1,9 +1,10 @@
-//! Read leases that a leader grants to other replicas: nothing is written to the group until they end, so one read
-//! barrier serves all reads of that time.
+//! Follower read leases. Nothing is written to the group until the leases that its leader granted
+//! expire, so one read barrier serves all reads in that period.
 //!
-//! They are short and never revoked. Whatever could lead to a write waits for their end behind a [`Hold`]: a proposal,
-//! a change of members, a transfer, and this replica's vote. Nobody else is elected without one of the last three,
-//! since the rest of a majority has promised so for longer (`promises`).
+//! Leases are short and never revoked. Anything that could lead to a write takes a [`Hold`] and
+//! waits for them to expire: a proposal, a membership change, a leadership transfer, and this
+//! replica's vote. No other leader can be elected without one of the last three, because the rest
+//! of a majority has acknowledged a longer leader lease (see `leader_lease`).
 
 use crate::leader_lease::{Moment, PROMISE};
 use parking_lot::Mutex;

@@ -1,4 +1,4 @@
-//! Raft's messages, as targets of [`crate::fuzz`].
+//! Fuzz targets for Raft messages.
 
 use crate::config::{C, Vote};
 use crate::convert;

@@ -1,11 +1,13 @@
-//! When voters last promised this leader to elect nobody else, for reads that it answers alone.
+//! Leader lease: tracks when each voter last acknowledged this leader, so that the leader can serve
+//! reads without a round trip.
 //!
-//! Whoever answers a leader's message has promised so when that came, for [`PROMISE`] at least. The library knows
-//! such moments, too, but reads cannot go by them:
-//! * It takes an answer to entries for one to all that it wanted sent behind them since, though that may be lost, on
-//!   its way, or held back ([`super::news`]).
-//! * It counts on as long a promise as this process itself would give. Others may have other settings.
-//! * Its clock stands while the machine sleeps.
+//! A voter that responds to a leader's message will not elect another leader for at least
+//! [`PROMISE`] after receiving it. OpenRaft also tracks acknowledgement times, but reads cannot
+//! rely on them:
+//! * It treats a response to entries as acknowledging everything that it has queued after them
+//!   since, although that may be lost, in flight or delayed (see `commit_notify`).
+//! * It assumes this process's lease duration, but other processes may have different settings.
+//! * Its clock stops while the machine is suspended.
 
 use flotilla_topology::election::Timing;
 use parking_lot::RwLock;

@@ -1,15 +1,16 @@
-//! Consensus: one replicated log per group, and the state machine that it builds.
+//! Multi-Raft consensus: one replicated log and state machine per group.
 //!
-//! This is the only module that names the Raft library. What it promises to the rest:
-//! * Proposals of one task enter the log in the order of [`RaftGroup::propose`], or are refused
-//!   before they enter; each comes back through [`Completions`] as applied, refused or unknown.
-//! * A [`StateMachine`] sees each committed entry once, in order, with its term.
-//! * A leader that has not applied its own term's blank entry is not [`RaftStatus::ready`].
-//! * A group that nobody reads or writes is parked ([`RaftGroups::park_idle`]): it costs next to nothing, and
-//!   the first read or write finds its leader a round trip later.
-//! * The log is purged only by [`RaftGroup::purge`], never beyond what is durably applied.
+//! Only this layer imports OpenRaft. It guarantees:
+//! * Proposals from one task enter the log in the order of the `RaftGroup::propose` calls, or are
+//!   rejected before they enter. `Completions` reports each as applied, refused or unknown.
+//! * A `StateMachine` sees each committed entry once, in order, with its term.
+//! * A leader is not `RaftStatus::ready` until it has applied the blank entry of its own term.
+//! * A group without reads or writes is parked, that is, quiesced (`RaftGroups::park_idle`). It
+//!   costs almost nothing, and the first read or write takes one extra round trip.
+//! * The log is purged only by `RaftGroup::purge`, and never beyond what is durably applied.
 //!
-//! Not here: what entries mean, the (term, seq) fence, which members a group should have.
+//! Out of scope: what entries mean, the (term, seq) sequence guard, and which members a group
+//! should have.
 
 mod adapter;
 mod catch_up_rate;

@@ -1,12 +1,12 @@
-//! What a group needs from the state behind it.
+//! The state machine interface that a Raft group requires.
 //!
 //! A [`StateMachine`] is called by one task at a time. Its calls may block on the disk: they run
-//! where blocking holds up no other group.
+//! where blocking does not delay other groups.
 //!
-//! A snapshot travels as chunks of at most [`CHUNK_BYTES_MAX`] from a [`SnapshotSource`] (a
-//! consistent cut that was taken at once, read while it is sent) into a [`SnapshotSink`] on the
-//! other side (rows collected beside the live state), which becomes the state in one atomic step
-//! or not at all.
+//! A snapshot is sent in chunks of at most [`CHUNK_BYTES_MAX`]. They come from a
+//! [`SnapshotSource`], a consistent point-in-time view that is read while it is sent, and go into
+//! the receiver's [`SnapshotSink`], which stages rows beside the live state and replaces that state
+//! atomically or not at all.
 
 use crate::types::{Applied, Committed, Outcome};
 use bytes::Bytes;
@@ -60,9 +60,9 @@ pub trait StateMachine: Send + 'static {
 
 /// A consistent cut of the state.
 pub struct SnapshotCut {
-    /// What it contains.
+    /// The applied state that the snapshot reflects.
     pub applied: Applied,
-    /// Its bytes.
+    /// The source of its chunks.
     pub source: Box<dyn SnapshotSource>,
 }
 

@@ -1,19 +1,22 @@
-//! Whether one replica is parked: the library's clock stands, so there are neither heartbeats nor
-//! elections, and the group costs nothing. Sans-io: time, what the log holds and what others say are given.
+//! The parking (quiescence) state machine of one replica. While a replica is parked, OpenRaft's
+//! ticks are stopped, so there are no heartbeats or elections and the group costs nothing.
+//! Sans-I/O: the caller supplies the time, the log state and the messages.
 //!
 //! ```text
-//!            nothing new for a while             it is used, a message came, a majority is silent
-//!  awake ──────────────────────────────▶ parked ─────────────────────────────────────────────────▶ waking
-//!    ▲            a leader lists it         (leads or follows)                                         │
-//!    └────────────────────────────────────────────────────────────────────────────────────────────────┘
-//!                       a majority has answered (leader), or the next round
+//!         idle for a while, or named           used, a message arrives,
+//!         in a coalesced heartbeat             or a majority is silent
+//!  awake ───────────────────────────▶ parked ───────────────────────────▶ waking
+//!    ▲                        (leader or follower)                          │
+//!    └──────────────────────────────────────────────────────────────────────┘
+//!             a majority has responded (leader), or the next round
 //! ```
 //!
-//! A leader that is parked lists its group to the other voters once a round ([`super::herd`]), and each
-//! listing counts for what a heartbeat counts for in an election: a voter that hears it refuses its vote for
-//! a lease, and stands for election a random time after that. It is no lease: a parked leader answers no
-//! read before a majority has answered a real heartbeat. So nothing here decides what is safe: who parks
-//! only asks for no votes, and gives none.
+//! Once per round, a parked leader names its group in a coalesced heartbeat to the other voters
+//! (see `registry::parking_coordinator`). For elections this counts as a heartbeat: a voter that receives it
+//! refuses to vote for one lease period, and starts an election a random time after that. It is not
+//! a read lease: a parked leader serves no read until a majority has acknowledged a real heartbeat.
+//! Safety therefore does not depend on this module: a parked replica merely neither requests nor
+//! grants votes.
 
 use crate::types::Settings;
 use flotilla_topology::ids::ReplicaId;
@@ -35,16 +38,16 @@ pub(crate) struct Rest {
 /// In which way a replica is parked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parked {
-    /// It leads.
+    /// Parked as the leader.
     Leads,
-    /// It follows.
+    /// Parked as a follower.
     Follows,
 }
 
 /// What a request for votes gets.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Ballot {
-    /// The library decides.
+    /// OpenRaft decides.
     Pass,
     /// No vote: the leader is there.
     Refuse,
@@ -56,7 +59,7 @@ enum State {
     Awake {
         /// How the leader has stood, and since when.
         rest: Option<(Rest, Instant)>,
-        /// No parking before.
+        /// Earliest time to park again.
         not_before: Option<Instant>,
     },
     Leads {
@@ -73,7 +76,7 @@ enum State {
     },
     /// Ticks run again (leader), or from the next round on (follower: what woke it is handled first).
     Waking {
-        /// No parking before.
+        /// Earliest time to park again.
         not_before: Option<Instant>,
     },
 }
@@ -82,7 +85,7 @@ const AWAKE: u8 = 0;
 const WAKING: u8 = 1;
 const PARKED: u8 = 2;
 
-/// See the module.
+/// The parking state machine of one replica.
 pub(crate) struct Parking {
     /// `AWAKE`, `WAKING` or `PARKED`, as `state` says; to be read without its lock.
     mode: AtomicU8,

@@ -1,5 +1,5 @@
-//! How messages reach other members: the small part of the transport that Raft needs, as a trait,
-//! so that tests may cut, hold and lose messages.
+//! The part of the transport that Raft needs to reach other members. It is a trait so that tests
+//! can partition the network and delay or drop messages.
 
 use crate::catch_up_rate::Pace;
 use crate::follower_lease::LeaseWaits;

@@ -1,12 +1,13 @@
-//! Purging a log, and what of a leader's log others still need.
+//! Log purging, and tracking which part of a leader's log other members still need.
 //!
-//! Snapshots on their way count: their receivers will need what comes behind them. The library protects only
-//! what a stream is sending, and where a log is purged faster than a snapshot travels and is installed, the
-//! next snapshot would be needed, for ever.
+//! Snapshots in flight count, because their receivers will need the entries that follow. OpenRaft
+//! protects only the entries that a stream is sending. If the log were purged faster than a
+//! snapshot is sent and installed, the receiver would need one snapshot after another, forever.
 //!
-//! The library puts a purge off as long as anybody is being sent what is to go. Somebody who is slower than the
-//! log grows would never get past a purge that is raised all the time, and the log would take the whole disk. So a
-//! purge that waits is not raised, and one that has waited for long ends the streams that hold it up.
+//! OpenRaft postpones a purge while any member is being sent entries that it would remove. If the
+//! purge index kept rising, a member that is slower than the log grows would never get past it, and
+//! the log would fill the disk. So a pending purge is not raised, and one that has been pending for
+//! long closes the streams that block it.
 
 use crate::types::RaftStatus;
 use flotilla_topology::ids::ReplicaId;

@@ -1,16 +1,17 @@
-//! How old a follower's applied state is, for reads that allow for some age.
+//! Tracks the staleness of a follower's applied state, for bounded-staleness reads.
 //!
-//! A leader's heartbeat tells what is committed. Once that is applied here, the state is no older than the heartbeat;
-//! entries may have waited long on a full link, and prove nothing. A leader that has lost its majority does not know what
-//! others commit. It notices within a lease, and says nothing of what is committed any more
-//! ([`super::news::Told::is_alone`]): so long may every state be older than it looks.
+//! A heartbeat carries the leader's commit index. Once that index is applied here, the state is no
+//! older than the heartbeat. Appends with entries prove nothing, since they may have been queued
+//! for long on a saturated link. A leader that has lost its majority does not know what others
+//! commit. It notices within one lease and stops advertising a commit index (see `commit_notify`),
+//! so any state may be up to one lease older than it appears.
 
 use crate::status::Reader;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// See the module.
+/// Tracks how stale this replica's applied state may be.
 pub(crate) struct Freshness {
     reader: Arc<Reader>,
     /// A leader's lease.

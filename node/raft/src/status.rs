@@ -1,4 +1,4 @@
-//! Turns the library's metrics into [`RaftStatus`].
+//! Converts OpenRaft's metrics into `RaftStatus`.
 
 use crate::adapter::{Machine, Progress};
 use crate::config::{C, StoredMembership};
@@ -28,7 +28,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// All of it, now.
+    /// The replica's current status.
     pub(crate) fn status(&self) -> RaftStatus {
         let metrics = self.metrics.borrow_watched();
         status(&metrics, &self.progress, self.epoch, &mut self.members.lock())
@@ -70,7 +70,7 @@ impl Reader {
         convert::log_id(self.metrics.borrow_watched().purged.as_ref())
     }
 
-    /// What it is.
+    /// The replica's current role.
     pub(crate) fn role(&self) -> RaftRole {
         role(&self.metrics.borrow_watched())
     }

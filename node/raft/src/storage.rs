@@ -1,4 +1,4 @@
-//! The library's view of a log.
+//! Adapts a `Log` to OpenRaft's log storage interface.
 
 use crate::config::{C, Entry, RaftLogId, Vote};
 use crate::convert::{self, invalid};
@@ -30,7 +30,7 @@ pub(crate) async fn drop_replaced<L: Log>(log: &L, applied: LogId) -> io::Result
     }
     let found = log.read(applied.index, applied.index + 1, 1).await?;
     if found.first().is_none_or(|record| record.id != applied) {
-        tracing::warn!(?applied, last = ?state.last, "the log is of a former leader: dropped");
+        tracing::warn!(?applied, last = ?state.last, "dropped a former leader's log that conflicts with the applied state");
         log.truncate_after(applied.index - 1);
         log.purge(applied);
     }
@@ -67,7 +67,7 @@ impl<L: Log> Storage<L> {
     async fn read(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let records = self.log.read(from, to, READ_BYTES_MAX).await?;
         if from < to && records.first().is_none_or(|record| record.id.index != from) {
-            return Err(io::Error::other(format!("log entry {from} is not there")));
+            return Err(io::Error::other(format!("log entry {from} is missing")));
         }
         records.into_iter().map(to_entry).collect()
     }

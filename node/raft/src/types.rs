@@ -1,7 +1,7 @@
-//! The words in which the rest of the program speaks about Raft.
+//! The Raft types that the rest of the program uses.
 //!
-//! Nothing here names the Raft library: it is an alpha, and its types change from release to
-//! release. `convert` is the only place where its types and ours meet.
+//! Nothing here refers to OpenRaft, which is an alpha whose types change between releases.
+//! `convert` is the only module that maps between its types and ours.
 
 use crate::leader_lease::PROMISE;
 use bytes::Bytes;
@@ -87,7 +87,7 @@ pub enum Body {
 pub struct Committed {
     /// Its position. The term is that of the leader that appended it.
     pub log_id: LogId,
-    /// What it holds.
+    /// The entry's contents.
     pub body: Body,
 }
 
@@ -120,7 +120,7 @@ pub enum Verdict {
 pub struct Completion {
     /// The number that the proposer gave.
     pub tag: u64,
-    /// What became of it.
+    /// The proposal's outcome.
     pub verdict: Verdict,
 }
 
@@ -143,7 +143,7 @@ pub enum RaftRole {
 /// A replica's view of its group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
-    /// What this replica is.
+    /// This replica's role.
     pub role: RaftRole,
     /// Its current term.
     pub term: u64,
@@ -279,7 +279,9 @@ impl Settings {
     pub fn validate(&self) -> Result<(), String> {
         let Settings { heartbeat_ms, election_min_ms, election_max_ms, .. } = *self;
         if heartbeat_ms == 0 {
-            return Err("heartbeat_ms is 0: a leader must be able to show that it lives".into());
+            return Err(
+                "heartbeat_ms is 0: it must be positive so that a leader sends heartbeats".into()
+            );
         }
         if election_min_ms < heartbeat_ms * 2 {
             return Err(format!(
@@ -290,13 +292,13 @@ impl Settings {
         if election_max_ms <= election_min_ms {
             return Err(format!(
                 "election_max_ms ({election_max_ms}) must be above election_min_ms \
-                 ({election_min_ms}): candidates that wait equally long split the votes for ever"
+                 ({election_min_ms}): candidates with equal timeouts split the vote forever"
             ));
         }
         if self.lease() < PROMISE {
             return Err(format!(
-                "election_max_ms ({election_max_ms}) must be at least {}: leaders on other nodes \
-                 count on it",
+                "election_max_ms ({election_max_ms}) must be at least {}: the leases of leaders \
+                 on other nodes depend on it",
                 PROMISE.as_millis()
             ));
         }

@@ -1,10 +1,10 @@
-//! Raft messages as bytes.
+//! The wire format of Raft messages.
 //!
-//! Every message begins with the format's version, the group, the replica that it is for and the
-//! replica that it is from; a replica id is one tenure in one group, so what was meant for a former
-//! tenure on the same node is refused. Answers begin with the version. The transport carries the
-//! kind, and keeps bytes whole; snapshot chunks carry a checksum of their own, since they rest in
-//! memory on both sides before they reach a disk.
+//! Every message starts with the format version, the group, and the destination and source
+//! replicas. A replica id identifies one period of membership in one group, so a message for an
+//! earlier replica on the same node is rejected. Responses start with the version. The transport
+//! carries the message kind and ensures integrity. Snapshot chunks have their own checksum, because
+//! they sit in memory on both sides before they reach a disk.
 
 use crate::config::{C, Entry, Vote};
 use crate::convert::{self, log_id, put_vote, raft_log_id, take_vote};
@@ -123,7 +123,7 @@ impl Append {
         for place in 1..=count as u64 {
             let (entry, index) = take_entry(&mut input)?;
             if before.checked_add(place) != Some(index) {
-                return Err(input.error("entries without a gap"));
+                return Err(input.error("consecutive entries"));
             }
             entries.push(entry);
         }
@@ -134,7 +134,7 @@ impl Append {
 }
 
 fn take_entry(input: &mut Decoder<'_>) -> Decoded<(Entry, u64)> {
-    let wrong = input.error("the kind of an entry, 0 to 2");
+    let wrong = input.error("an entry kind, 0 to 2");
     let kind = RecordKind::from_byte(input.u8()?).ok_or(wrong)?;
     let id = input.log_id()?;
     let payload = input.bytes(ENTRY_BYTES_MAX)?;
@@ -163,7 +163,7 @@ pub(crate) fn encode_append_answer(result: &StreamAppendResult<C>) -> Bytes {
 
 pub(crate) fn decode_append_answer(bytes: &Bytes) -> Decoded<StreamAppendResult<C>> {
     let mut input = answer(bytes)?;
-    let wrong = input.error("an answer to an append, 0 to 2");
+    let wrong = input.error("an append response, 0 to 2");
     let result = match input.u8()? {
         0 => Ok(raft_log_id(input.log_id()?)),
         1 => Err(StreamAppendError::Conflict(raft_log_id(input.log_id()?).ok_or(wrong)?)),
@@ -249,7 +249,7 @@ pub(crate) fn encode_transfer_answer(response: &TransferLeaderResponse<C>) -> By
 
 pub(crate) fn decode_transfer_answer(bytes: &Bytes) -> Decoded<TransferLeaderResponse<C>> {
     let mut input = answer(bytes)?;
-    let wrong = input.error("an answer to a transfer, 0 to 2");
+    let wrong = input.error("a leadership transfer response, 0 to 2");
     let response = match input.u8()? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged {
@@ -377,7 +377,7 @@ impl SnapshotAnswer {
 
     pub(crate) fn decode(bytes: &Bytes) -> Decoded<SnapshotAnswer> {
         let mut input = answer(bytes)?;
-        let wrong = input.error("an answer to a snapshot, 0 to 2");
+        let wrong = input.error("a snapshot response, 0 to 2");
         let answer = match input.u8()? {
             0 => SnapshotAnswer::Next { seq: input.varint()?, wants_data: input.bool()? },
             1 => SnapshotAnswer::Done(take_vote(&mut input)?),

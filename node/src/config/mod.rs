@@ -1,7 +1,7 @@
-//! Configuration of a node: one TOML file, or `--standalone --dir D` with defaults for the rest.
+//! Node configuration: one TOML file, or `--standalone --dir D` with defaults for everything else.
 //!
-//! Unknown keys are refused. [`Config::validate`] names both sides of a broken relation and reports
-//! everything that is wrong at once.
+//! Unknown keys are rejected. [`Config::validate`] reports all problems at once, and names both
+//! settings when two conflict.
 
 mod sizes;
 
@@ -34,12 +34,12 @@ pub struct Config {
     pub cluster: ClusterId,
     /// The failure domain that it stands in.
     pub datacenter: String,
-    /// Where everything is kept.
+    /// The data directory.
     pub dir: PathBuf,
     /// PD's rpc addresses, `host:port`. Empty only in standalone mode.
     #[serde(default)]
     pub pd: Vec<String>,
-    /// Where to listen.
+    /// The addresses to listen on.
     pub listen: NodeAddresses,
     /// Addresses that others shall use, when they differ from `listen`.
     #[serde(default)]
@@ -106,11 +106,11 @@ pub enum Scheduling {
 pub struct Limits {
     /// Open client connections on both RESP ports together.
     pub connections_max: usize,
-    /// Bytes of one key.
+    /// Maximum size of a key, in bytes.
     pub key_bytes_max: usize,
     /// Bytes of one argument that is not a key.
     pub value_bytes_max: usize,
-    /// Arguments of one command.
+    /// Maximum number of arguments of a command.
     pub arguments_max: usize,
     /// Bytes of replies that wait for a client that does not read; it is closed above this.
     pub output_bytes_max: usize,
@@ -148,7 +148,7 @@ const RESERVE_BUFFERS: u64 = 60;
 /// A group parks within a day or never.
 const PARK_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
-/// Raft timing.
+/// Raft timing and transfer rate limits: the `[raft]` table.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTiming {
@@ -240,7 +240,7 @@ impl Config {
         check(self.cluster.0 != 0, "cluster (0) must be 1 to 255, as in the certificate");
         check(
             !self.name.is_empty() && !self.name.contains('/'),
-            "name must not be empty or contain `/`: it stands in the certificate",
+            "name must not be empty or contain `/`: it is part of the certificate's identity",
         );
         check(!self.datacenter.is_empty(), "datacenter must not be empty");
         check(
@@ -249,24 +249,28 @@ impl Config {
         );
         check(
             standalone || self.tls.is_some(),
-            "tls must name ca, cert and key: internal ports are never open (see `flotilla cert`)",
+            "tls must name ca, cert and key: internal ports always require TLS \
+             (see `flotilla cert`)",
         );
         let l = &self.limits;
         check(
             l.key_bytes_max <= KEY_BYTES_MAX,
-            "limits.key_bytes_max must be at most 65536: a key stands in every row of its collection",
+            "limits.key_bytes_max must be at most 65536: a key is stored in every row of its \
+             collection",
         );
         check(
             l.value_bytes_max <= VALUE_BYTES_MAX,
-            "limits.value_bytes_max must be at most 16777216: an entry carries whole values",
+            "limits.value_bytes_max must be at most 16777216: a log entry holds whole values",
         );
         check(
             l.output_bytes_max >= l.value_bytes_max,
-            "limits.output_bytes_max must be at least limits.value_bytes_max: a GET could not be answered",
+            "limits.output_bytes_max must be at least limits.value_bytes_max: otherwise a GET \
+             reply might not fit",
         );
         check(
             l.clients_memory_max >= REQUEST_BYTES_MAX,
-            "limits.clients_memory_max must be at least 33554432 (32 MiB): one request may take as much",
+            "limits.clients_memory_max must be at least 33554432 (32 MiB): a single request can \
+             be that large",
         );
         let buffer = self.storage.engine(self.memory_bytes()).write_buffer_bytes as u64;
         let reserve_min = RESERVE_BUFFERS.saturating_mul(buffer);
@@ -274,7 +278,7 @@ impl Config {
             l.disk_reserve >= reserve_min,
             &format!(
                 "limits.disk_reserve must be at least {reserve_min} ({RESERVE_BUFFERS} times \
-                 storage.write_buffer_bytes): flushes, compactions and the log live on it"
+                 storage.write_buffer_bytes): flushes, compactions and the log need that space"
             ),
         );
         check(l.connections_max > 0, "limits.connections_max must be above 0");
@@ -289,19 +293,22 @@ impl Config {
         let holds = |rate: u64| rate == 0 || rate >= BYTES_PER_SECOND_MIN;
         check(
             holds(self.raft.snapshot_bytes_per_second),
-            "raft.snapshot_bytes_per_second must be 0 (no limit) or at least 1048576: slower ones are \
-             given up",
+            "raft.snapshot_bytes_per_second must be 0 (no limit) or at least 1048576: slower \
+             snapshot transfers are aborted",
         );
         check(
             holds(self.raft.catch_up_bytes_per_second),
-            "raft.catch_up_bytes_per_second must be 0 (no limit) or at least 1048576: slower, a replica \
-             would hardly catch up",
+            "raft.catch_up_bytes_per_second must be 0 (no limit) or at least 1048576: at a lower \
+             rate a replica might never catch up",
         );
         check(
             self.raft.park_after_ms <= PARK_AFTER_MS_MAX,
             "raft.park_after_ms must be 0 (never) to 86400000 (a day)",
         );
-        check(self.wave_wait_ms() <= WAVE_WAIT_MS_MAX, "wave_wait_ms must be 0 (no waves) to 100");
+        check(
+            self.wave_wait_ms() <= WAVE_WAIT_MS_MAX,
+            "wave_wait_ms must be 0 (no write batching) to 100",
+        );
         check(
             self.read_lease() <= flotilla_raft::READ_LEASE_MAX,
             "read_lease_ms must be 0 (none) to 100",

@@ -1,4 +1,4 @@
-//! What the store and the log are given: fractions of the node's memory, or what its file says.
+//! Sizes for the data store and the log: configured explicitly, or fractions of the node's memory.
 
 use flotilla_engine::tuning::EngineConfig;
 use flotilla_raft::log::LogConfig;

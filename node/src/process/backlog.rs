@@ -1,8 +1,8 @@
-//! How much of a group's log stands behind a position, in bytes and in time: what a peer that lags
-//! may hold back before its link has to merge a full state.
+//! Estimates the size and age of a group's log after a given position. These limit how much log a
+//! lagging peer may retain before its link needs a full sync.
 //!
-//! Coarse on purpose: a sample a second at first, and ever fewer the longer it goes back. What
-//! happened before the process started is not known; budgets count from then.
+//! The estimate is deliberately coarse: one sample per second at first, thinned out as the history
+//! grows. Nothing is known from before the process started, so budgets count from then.
 
 use flotilla_topology::api::BacklogBudget;
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ struct Sample {
     bytes: u64,
 }
 
-/// See the module.
+/// Samples of a group's log position and size over time.
 #[derive(Debug)]
 pub struct Backlog {
     samples: VecDeque<Sample>,

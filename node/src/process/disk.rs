@@ -1,8 +1,9 @@
-//! How much room the disk has, and who goes by it: clients' writes, compactions, the log's files.
+//! Monitors free disk space and limits client writes, compactions and log preallocation by it.
 //!
-//! Above [`Disk::reserve`] and what the largest compaction takes everything has its way. Below that
-//! compactions are kept small and new files of the log are not filled with zeros; below the reserve clients'
-//! writes are refused. So what a node does by itself, also when it starts, fits what is left to it.
+//! While free space exceeds [`Disk::reserve`] plus the size of the largest compaction, nothing is
+//! limited. Below that, compactions are kept small and new log files are not zero-filled. Below the
+//! reserve, client writes are rejected. The node's background work, including at startup, therefore
+//! fits in the remaining space.
 
 use crate::config::Config;
 use crate::router::Router;
@@ -42,7 +43,7 @@ impl Disk {
         metrics::gauge!("flotilla_disk_free_bytes").set(free as f64);
         router.set_disk_free(free, self.reserve);
         if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)) {
-            tracing::warn!(%error, "compactions do not go by what the disk has left");
+            tracing::warn!(%error, "cannot adjust compactions to the free disk space");
         }
     }
 }

@@ -1,8 +1,8 @@
-//! Makes what the map says of this node's groups so: starts those that it gives us, gives newborn
-//! groups their first members, lets leaders add and remove members and hand leadership to whom the
-//! map prefers, and drops groups that are gone.
+//! Reconciles this node's groups with the partition map: starts assigned groups, sets the initial
+//! membership of new groups, has leaders add and remove members and transfer leadership to the
+//! preferred leader, and drops deleted groups.
 //!
-//! Everything is done again and again from the newest map, so any step may fail and repeat.
+//! The loop always works from the latest map, so any step may fail and be retried.
 
 mod dropped;
 mod join;
@@ -57,9 +57,9 @@ const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 pub struct GroupKeeper {
     /// The address book, with the map.
     pub places: Arc<Places>,
-    /// Where rows are.
+    /// The data store.
     pub engine: Arc<Engine>,
-    /// Where logs are.
+    /// The Raft log store.
     pub logs: Arc<LogStore>,
     raft: RaftGroups,
     raft_runtime: Handle,
@@ -142,7 +142,10 @@ impl GroupKeeper {
                 && mine.is_none_or(|mine| mine.id > group.replica)
             {
                 // It was replaced. What it has on the disk is dropped when it counts no more.
-                tracing::info!(group = %info.id, replica = %group.replica, "was replaced, and ends");
+                tracing::info!(
+                    group = %info.id, replica = %group.replica,
+                    "stopping a replica that was replaced"
+                );
                 self.end_group(group).await;
                 continue;
             }
@@ -219,7 +222,10 @@ impl GroupKeeper {
         let former = |group: &Arc<Group>| group.context.origin.incarnation < map.incarnation;
         if self.places.groups().iter().any(former) && !self.stopping.load(Ordering::SeqCst) {
             let life = map.incarnation;
-            tracing::error!(%life, "the cluster begins another life: the node ends, start it again");
+            tracing::error!(
+                %life,
+                "the cluster's incarnation was raised: the node is exiting, restart it"
+            );
             std::process::exit(EXIT_OTHER_LIFE);
         }
     }
@@ -229,14 +235,17 @@ impl GroupKeeper {
     fn give_up(&self, group: &Group) {
         if !self.stopping.load(Ordering::SeqCst) {
             let id = group.context.group;
-            tracing::error!(group = %id, "the group has stopped itself (see above): the node ends");
+            tracing::error!(
+                group = %id,
+                "the group stopped after a fatal error (see above): the node is exiting"
+            );
             std::process::exit(EXIT_GROUP_STOPPED);
         }
     }
 
     async fn lead(&self, map: &ClusterMap, info: &GroupInfo, group: &Group) {
         if let Err(error) = self.set_members(map, info, group).await {
-            tracing::debug!(group = %info.id, %error, "members not changed yet");
+            tracing::debug!(group = %info.id, %error, "membership not changed yet");
         }
         if info.preferred_leader == self.places.node {
             return;
@@ -256,7 +265,7 @@ impl GroupKeeper {
             *last = Instant::now();
         }
         if let Err(error) = self.hand_over_to(group, preferred.id, &preferred.node).await {
-            tracing::debug!(group = %info.id, %error, "leadership not handed over yet");
+            tracing::debug!(group = %info.id, %error, "leadership not transferred yet");
         }
     }
 
@@ -285,7 +294,8 @@ impl GroupKeeper {
 
     /// Up to which index a node has applied a group's entries.
     async fn applied_by(&self, group: GroupId, node: &str) -> Result<u64, ChangeError> {
-        let silent = || ChangeError::Refused(format!("node {node} does not say how far it is"));
+        let silent =
+            || ChangeError::Refused(format!("node {node} did not report its applied index"));
         let client = self.places.client(Role::Node, node).ok_or_else(silent)?;
         let payload = encode_barriers_request(&[group]);
         let asked = client.call(Class::Forward, kinds::APPLIED, payload, APPLIED_DEADLINE);
@@ -321,7 +331,10 @@ impl GroupKeeper {
         let positions = group
             .acknowledged(map.peers.iter().filter(|peer| peer.counts()))
             .unwrap_or_else(|error| {
-                tracing::error!(group = %group.context.group, %error, "cannot read link floors");
+                tracing::error!(
+                    group = %group.context.group, %error,
+                    "cannot read the links' acknowledged positions"
+                );
                 Vec::new()
             });
         let start = group.raft.purged().index;
@@ -394,7 +407,10 @@ impl GroupKeeper {
         }
         let engine = self.engine.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || engine.flush()).await {
-            tracing::error!(%error, "flush at the end failed: the log is applied again");
+            tracing::error!(
+                %error,
+                "flush at shutdown failed: the log will be replayed at the next start"
+            );
         }
     }
 }

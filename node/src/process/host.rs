@@ -1,4 +1,4 @@
-//! What the machine is like: warnings at start.
+//! Startup warnings about the host's settings.
 
 /// Open files below which RocksDB, the log and thousands of clients do not fit together.
 const NOFILE_WANTED: u64 = 65_536;
@@ -17,7 +17,7 @@ pub fn warn_about_the_machine() {
     if let Some(files) = limit.current.filter(|files| *files < NOFILE_WANTED) {
         tracing::warn!(
             files,
-            "few open files are allowed: run `ulimit -n {NOFILE_WANTED}` before the start"
+            "the open file limit is low: run `ulimit -n {NOFILE_WANTED}` before starting"
         );
     }
 }

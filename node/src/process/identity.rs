@@ -1,7 +1,7 @@
-//! Whose directory this is: a file that is written once and compared at every start.
+//! The data directory's identity file, written once and verified at every start.
 //!
-//! A directory of another node or cluster, or of a newer format, is refused: a replica that starts
-//! on a log that is not its own would vote twice.
+//! A directory that belongs to another node or cluster, or has a newer format, is rejected: a
+//! replica started on another replica's log would vote twice.
 
 use flotilla_base::files;
 use flotilla_topology::ids::ClusterId;
@@ -44,15 +44,15 @@ pub enum IdentityError {
     /// It cannot be read or written.
     #[error("cannot use {dir}: {source}")]
     Io {
-        /// Which.
+        /// Path of the data directory.
         dir: String,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// It belongs to something else.
     #[error("{dir} {problem}")]
     Foreign {
-        /// Which.
+        /// Path of the data directory.
         dir: String,
         /// Whose it is, and what to do.
         problem: String,

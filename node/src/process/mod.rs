@@ -1,5 +1,5 @@
-//! A storage server, put together: opens its directory, joins its cluster, carries the groups that
-//! the map gives it, serves clients and other processes, and leaves in good order.
+//! The storage node process: opens the data directory, joins the cluster, hosts the groups that the
+//! map assigns to it, serves clients and other processes, and shuts down gracefully.
 
 mod backlog;
 mod disk;
@@ -40,7 +40,7 @@ const CLIENT_GRACE: Duration = Duration::from_secs(2);
 /// A node cannot start; one line that says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The configuration cannot hold.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The data directory is not this node's.
@@ -55,11 +55,11 @@ pub enum StartError {
     /// The certificate is another process's.
     #[error("the certificate is for {found}, not for node `{name}` of cluster {cluster}")]
     WrongCertificate {
-        /// What the certificate says.
+        /// The identity in the certificate.
         found: String,
-        /// Who this node is.
+        /// The configured node name.
         name: String,
-        /// Its cluster.
+        /// The configured cluster id.
         cluster: flotilla_topology::ids::ClusterId,
     },
     /// The data cannot be opened.
@@ -71,17 +71,17 @@ pub enum StartError {
     /// An address cannot be listened on.
     #[error("cannot listen on {address} ({what}): {source}")]
     Listen {
-        /// Which.
+        /// The address that could not be bound.
         address: String,
-        /// What for.
+        /// The key in `listen` that gave the address.
         what: &'static str,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// PD refuses this node.
+    /// PD rejected this node's registration.
     #[error("PD refuses this node: {0}")]
     Refused(String),
-    /// The system refuses threads.
+    /// The operating system could not start a thread.
     #[error("cannot start threads: {0}")]
     Threads(#[source] io::Error),
 }
@@ -167,7 +167,7 @@ impl Node {
         Ok(Node { addresses, keeper, server, rpc, http: Some(http), stop, threads })
     }
 
-    /// Where it listens.
+    /// The addresses that the node listens on.
     pub fn addresses(&self) -> &NodeAddresses {
         &self.addresses
     }

@@ -1,4 +1,4 @@
-//! A cluster of one: the map that a PD would give, made here, always the same.
+//! Standalone mode: builds a fixed single-node partition map locally, in place of PD.
 
 use crate::config::Config;
 use crate::process::groups::GroupKeeper;

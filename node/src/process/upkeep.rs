@@ -1,12 +1,13 @@
-//! What must be done now and then: purging logs below what everybody has, watching the disk,
-//! telling metrics.
+//! Periodic maintenance: purging log entries that are no longer needed, monitoring the disk, and
+//! updating metrics.
 //!
-//! The purge floor of a synced group is the smallest position that a live peer has acknowledged,
-//! as written through the group itself, so that every replica, also the next leader, respects it.
-//! It is capped by a budget: beyond so many bytes or so much time of a group's log (PD's map says
-//! how much) the floor gives way, and the link that needed it has to merge full state. All groups of a node
-//! may use their budgets at the same time. Only when its logs take more than that, or more than
-//! [`LOGS_BYTES_MIN`] of a disk that runs short, each group is held to an equal share: who keeps less, keeps it.
+//! A synced group retains its log from the lowest position acknowledged by a live peer. That
+//! position is replicated through the group itself, so every replica, including the next leader,
+//! respects it. Retention is capped by a size and age budget from PD's map: beyond it the log is
+//! purged anyway, and the link that needed it requires a full sync. All groups on a node may use
+//! their full budgets at once. Only when the node's logs exceed that total, or exceed
+//! [`LOGS_BYTES_MIN`] while disk space is low, is each group limited to an equal share; groups
+//! below their share are unaffected.
 
 use crate::process::backlog::Backlog;
 use crate::process::disk::Disk;
@@ -131,13 +132,19 @@ fn follow_mesh(keeper: &GroupKeeper, group: &Arc<Group>, synced: &HashSet<GroupI
     let known = match group.live_set() {
         Ok(known) => known,
         Err(error) => {
-            return tracing::error!(group = %group.context.group, %error, "cannot read live set");
+            return tracing::error!(
+                group = %group.context.group, %error,
+                "cannot read the set of live clusters"
+            );
         }
     };
     let current = match group.is_life_current() {
         Ok(current) => current,
         Err(error) => {
-            return tracing::error!(group = %group.context.group, %error, "cannot read life");
+            return tracing::error!(
+                group = %group.context.group, %error,
+                "cannot read the incarnation"
+            );
         }
     };
     if current && known.is_some_and(|known| known.version >= map.mesh_version) {
@@ -256,7 +263,10 @@ fn purge_upto(
         }
         Ok(None) => {}
         Err(error) => {
-            tracing::error!(group = %group.context.group, %error, "cannot read link floors");
+            tracing::error!(
+                group = %group.context.group, %error,
+                "cannot read the links' acknowledged positions"
+            );
             return None;
         }
     }
@@ -286,12 +296,12 @@ async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
     if purges.iter().any(is_behind) {
         let engine = keeper.engine.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || engine.flush()).await {
-            tracing::warn!(%error, "flush failed: logs are purged less far");
+            tracing::warn!(%error, "flush failed: fewer log entries can be purged");
         }
     }
     for (group, upto) in purges {
         if let Err(error) = group.raft.purge(upto).await {
-            tracing::warn!(group = %group.context.group, %error, "log not purged");
+            tracing::warn!(group = %group.context.group, %error, "cannot purge the log");
         }
     }
 }

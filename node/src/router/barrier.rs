@@ -1,12 +1,12 @@
-//! Read barriers from remote leaders, one request for all reads that wait at the time.
+//! Batches read barrier (Raft read index) requests to remote leaders.
 //!
-//! A request that is under way already may have been answered before a read began, so a read joins
-//! the next one: at most one request per node is under way, and everyone who came meanwhile shares the
-//! one after it, whatever their groups. It asks for what the node can tell at once. Of a group that has
-//! no lease just then a majority must be asked, which others need not wait for: such a group is asked
-//! for alone, again one request at a time.
+//! A request already in flight may have been answered before a read began, so a read joins the next
+//! one. At most one request per node is in flight, and all reads that arrive meanwhile share the
+//! following one, whatever their groups. That request covers only what the node can answer
+//! immediately. A group whose leader holds no lease at that moment needs a quorum round trip, which
+//! must not delay the others: it is queried separately, again with one request in flight.
 //!
-//! A barrier may come with a read lease (`leases`), which is renewed for as long as it is used.
+//! A barrier may come with a read lease (`leases`), which is renewed while it is in use.
 
 use crate::router::Places;
 use crate::router::leases::Leases;

@@ -1,9 +1,8 @@
-//! How many keys there are, about, for INFO. DBSIZE looks at all of them, which nobody should cause who
-//! merely watches a node.
+//! Estimates the key count for INFO. DBSIZE scans all keys, which is too expensive for monitoring.
 //!
-//! Keys are counted in the replicas here, for [`COUNT_MAX`]: a small store as a whole, of a large one as many
-//! slots as are reached. Slots are filled evenly, so that tells of the others. It is done when INFO is asked,
-//! beside the answer, and needs no leader.
+//! Keys are counted in the local replicas for at most [`COUNT_MAX`]: a small store completely, a
+//! large one for as many slots as time allows. Keys are spread evenly over slots, so the rest is
+//! extrapolated. INFO triggers the count, which runs in the background and needs no leader.
 
 use crate::router::Router;
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! Executing one group's commands: here, at the leader, or from the local replica; again where they
-//! were certainly not applied.
+//! Executes one group's commands: locally, at the leader, or on the local replica. Retries those
+//! that were definitely not applied.
 
 use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
@@ -258,7 +258,7 @@ fn moved(command: &Command, to: &str) -> Reply {
 
 fn too_large() -> Reply {
     Reply::error(
-        "ERR not executed: the replies before it in this pipeline take too many bytes \
+        "ERR not executed: the earlier replies in this pipeline are too large \
          (limits.output_bytes_max); send fewer commands at once",
     )
 }
@@ -268,14 +268,14 @@ pub(super) fn lost(command: &Command) -> Reply {
     match command.spec.is_write() {
         true => unknown(),
         // It stood among writes, and may not be read behind those that came after it.
-        false => Reply::error("TRYAGAIN not read: the leader went silent; ask again"),
+        false => Reply::error("TRYAGAIN not read: the leader stopped responding; try again"),
     }
 }
 
 pub(super) fn unknown() -> Reply {
     unknown_as(
-        "UNKNOWN outcome: the leader went silent; this command may have been applied or may yet \
-         be: read before you repeat it",
+        "UNKNOWN outcome: the leader stopped responding; this command may have been applied or \
+         may yet be: read before you retry it",
     )
 }
 
@@ -287,8 +287,8 @@ pub(super) fn unknown_as(line: &'static str) -> Reply {
 
 pub(super) fn try_again() -> Reply {
     Reply::error(
-        "TRYAGAIN not applied: no leader took it within 5 seconds; a majority of this group's \
-         replicas may be down, its leader's clock runs ahead (see flotilla_clock_ahead_ms), or writes \
-         come faster than its store takes them (see flotilla_storage_pressure)",
+        "TRYAGAIN not applied: no leader accepted it within 5 seconds; a majority of this group's \
+         replicas may be down, its leader's clock runs ahead (see flotilla_clock_ahead_ms), or \
+         writes arrive faster than its store can absorb them (see flotilla_storage_pressure)",
     )
 }

@@ -1,6 +1,6 @@
-//! Commands over a whole keyspace: SCAN goes on in the group that owns its cursor's slot, DBSIZE,
-//! KEYS and FLOTILLA CONFLICTS ask every group, RANDOMKEY the next one in turn that has a key. None
-//! is a moment of the whole namespace, as in Redis Cluster.
+//! Whole-keyspace commands. SCAN continues in the group that owns its cursor's slot; DBSIZE, KEYS
+//! and FLOTILLA CONFLICTS query every group; RANDOMKEY picks the next non-empty group round-robin.
+//! As in Redis Cluster, none of them sees a point-in-time snapshot of the whole namespace.
 
 use crate::router::Router;
 use crate::router::split::group_of;
@@ -31,7 +31,7 @@ impl Router {
             Id::Flotilla => self.conflicts(session, map, command).await,
             Id::Keys => self.keys(session, map, command).await,
             Id::RandomKey => self.random_key(session, map, command).await,
-            _ => Reply::error(format!("ERR '{}' is not carried out here", command.spec.name)),
+            _ => Reply::error(format!("ERR '{}' cannot be executed here", command.spec.name)),
         }
     }
 

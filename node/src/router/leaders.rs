@@ -1,4 +1,4 @@
-//! One request to a group's leader. Nothing is tried again here.
+//! Sends one request to a group's leader, without retries.
 
 use crate::router::write_batching::Carrier;
 use crate::router::{Places, Target};

@@ -1,6 +1,6 @@
-//! Read leases that this node holds of groups that others lead: barriers that serve later reads, too.
+//! Read leases that this node holds for groups led elsewhere: barriers that also cover later reads.
 //!
-//! A lease counts from before it was asked for, so it ends here before it does at its leader.
+//! A lease is timed from before it was requested, so it expires here before it does at the leader.
 
 use flotilla_group::messages::exec::Barrier;
 use flotilla_raft::Moment;

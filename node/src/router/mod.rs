@@ -1,18 +1,19 @@
-//! From a connection's commands to groups and back.
+//! Routes a connection's commands to groups and collects the replies.
 //!
-//! The router knows the partition map, the groups on this node and the other nodes. It splits a run
-//! of commands by group, executes all groups in parallel, one request after the other in each, and
-//! puts the replies together in the order of the commands.
+//! The router knows the partition map, the local groups and the other nodes. It splits a batch of
+//! commands by group, executes the groups in parallel with sequential requests within each, and
+//! reassembles the replies in command order.
 //!
 //! Invariants:
-//! * Commands of one run and one group are evaluated in the order given. What stands behind a
-//!   refused command is refused too and retried behind it.
-//! * Who is woken by a run finds what the run has written before in other groups (`split::Plan`).
-//! * Only what was certainly not applied is retried, for up to [`RETRY_DEADLINE`].
-//! * A multi-key command over several groups is split if its table entry says so: each part is
-//!   atomic, the whole is not. All others are refused with the remedy.
-//! * A transaction is carried out by one group, or refused with the remedy.
-//! * A command that waits is carried out as often as it takes; see `wait`.
+//! * Commands of one batch and one group are evaluated in order. Commands after a rejected one are
+//!   also rejected, and retried after it.
+//! * A blocked client that a batch wakes sees the batch's earlier writes to other groups
+//!   (`split::Plan`).
+//! * Only commands that were definitely not applied are retried, for up to [`RETRY_DEADLINE`].
+//! * A multi-key command that spans groups is split if its table entry allows it: each part is
+//!   atomic, the whole is not. Any other is rejected with an error that gives the remedy.
+//! * A transaction executes in a single group, or is rejected with an error that gives the remedy.
+//! * A blocking command is re-executed as often as needed; see `wait`.
 
 mod barrier;
 mod count;
@@ -131,7 +132,7 @@ impl Router {
                 free,
                 reserve,
                 ?room,
-                "what clients may write has changed with the disk"
+                "free disk space crossed a threshold: the limits on client writes changed"
             );
         }
     }

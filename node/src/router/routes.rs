@@ -1,4 +1,4 @@
-//! Where things are: the partition map, the groups on this node, connections to the other nodes.
+//! Routing state: the partition map, the local groups, and connections to the other nodes.
 
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;
@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 /// Where a group's leader is, as far as this node knows.
 #[derive(Clone)]
 pub enum Target {
-    /// Here.
+    /// The group on this node.
     Local(Arc<Group>),
     /// On the node of that name.
     Node(String),
@@ -29,9 +29,9 @@ pub enum Target {
 
 /// The node's address book.
 pub struct Places {
-    /// This node.
+    /// This node's name.
     pub node: String,
-    /// Where it stands.
+    /// This node's datacenter.
     pub datacenter: String,
     cluster: ClusterId,
     tls: Option<Tls>,

@@ -1,4 +1,4 @@
-//! Splitting a run of commands by group, and putting the replies together again.
+//! Scatter-gather: splits a batch of commands by group and reassembles the replies.
 
 use crate::router::cross_slot;
 use crate::router::exec::unknown_as;
@@ -37,7 +37,7 @@ impl Part {
 /// What one group does at a time.
 #[derive(Default)]
 pub struct Work {
-    /// In order.
+    /// The parts, in command order.
     pub parts: Vec<Part>,
     /// Something is written that wakes nobody, so who is woken by another group may look for it.
     writes: bool,
@@ -63,7 +63,7 @@ struct Asked {
     wrote: bool,
 }
 
-/// A run, split.
+/// A batch of commands, split by group.
 pub struct Plan {
     /// What each group does, by the stage in which it does it.
     work: BTreeMap<(usize, GroupId), Work>,
@@ -198,11 +198,11 @@ impl Asked {
         match (self.reply, self.merge) {
             // An error says that nothing was done, and this was done in part.
             (Some(reply), _) if self.wrote && !reply.may_have_written() => unknown_as(
-                "UNKNOWN outcome: some keys were written, or may have been, and those of another group were not: \
-                 read before you repeat it",
+                "UNKNOWN outcome: some keys were written, or may have been, and those of another \
+                 group were not: read before you retry it",
             ),
             (Some(reply), _) => reply,
-            (None, Merge::Whole) => Reply::error("ERR this command was not carried out"),
+            (None, Merge::Whole) => Reply::error("ERR this command was not executed"),
             (None, Merge::Values(values)) => Reply::Array(values),
             (None, Merge::Count(sum)) => Reply::Int(sum),
             (None, Merge::Ok) => Reply::Ok,

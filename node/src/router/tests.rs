@@ -1,4 +1,4 @@
-//! The router by itself: there are no groups, or nobody leads them.
+//! Tests of the router in isolation, with no groups or with leaderless groups.
 
 use super::*;
 use flotilla_base::threads::Workers;

@@ -1,5 +1,5 @@
-//! Transactions: to the one group that all keys of one lie in, and again while they were certainly
-//! not applied.
+//! Routes a transaction to the single group that owns all its keys, and retries it as long as it
+//! was definitely not applied.
 
 use crate::router::exec::{moved_to, try_again, unknown};
 use crate::router::leaders::FORWARD_DEADLINE;
@@ -67,7 +67,7 @@ impl Router {
         let at = place(&map, session, transaction.keys())?;
         if transaction.watches.iter().any(|watch| watch.group != at.0) {
             return Err(Reply::error(
-                "CROSSSLOT a watched key is of another namespace: UNWATCH, and SELECT before WATCH",
+                "CROSSSLOT a watched key is in another namespace: UNWATCH, and SELECT before WATCH",
             ));
         }
         Ok(self.ask(session, &map, at, Ask::Transact(transaction)).await)

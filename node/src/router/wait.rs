@@ -1,11 +1,11 @@
-//! Waiting for what a blocking command has not found: asking the leader of its keys to tell when one is
-//! there, and then trying the command again.
+//! Blocking commands: long-polls the leader of the keys until one is ready, then retries the
+//! command.
 //!
 //! Rules:
-//! * Only the command itself pops, and it is begun only for a client that is still there.
-//! * A poll changes nothing, so one that is lost, or sent to who leads no more, is sent again. Who waits
-//!   does not notice when a leader dies.
-//! * The command is tried again on the key that has come, as if it named no other.
+//! * Only the command itself pops, and it is started only while the client is still connected.
+//! * A poll has no side effects, so one that is lost or reaches a former leader is resent. A
+//!   blocked client does not notice a leader failure.
+//! * The command is retried on the ready key alone, as if it named no other.
 
 use crate::router::exec::moved_to;
 use crate::router::split::group_of;
@@ -166,8 +166,9 @@ impl Router {
             Told::Nothing => Polled::Nothing,
             Told::NotLeader { leader } => Polled::Elsewhere(leader),
             Told::Full => Polled::Full(Reply::error(format!(
-                "ERR {WAITERS_MAX} clients wait in this group already, or for keys of \
-                 {ROOM_BYTES_MAX} bytes: try again later, or ask without waiting"
+                "ERR this group is at its limit of {WAITERS_MAX} blocked clients or \
+                 {ROOM_BYTES_MAX} bytes of awaited keys: try again later, or use a non-blocking \
+                 command"
             ))),
         }
     }
@@ -177,8 +178,8 @@ impl Router {
         let client = self.places.client(Role::Node, node).ok_or_else(elsewhere)?;
         let _place = Place::take(&self.polls_forwarded).ok_or_else(|| {
             Polled::Full(Reply::error(format!(
-                "ERR {POLLS_FORWARDED_MAX} clients of this node wait for keys that other nodes \
-                 lead already: connect to another node, or ask without waiting"
+                "ERR {POLLS_FORWARDED_MAX} clients of this node are already blocked on keys that \
+                 other nodes lead: connect to another node, or use a non-blocking command"
             )))
         })?;
         let deadline = wait.max + POLL_GRACE;
@@ -213,7 +214,7 @@ impl Router {
     /// Carries out one command whose keys are in one slot.
     async fn once(self: &Arc<Self>, session: SessionView, command: Command) -> Reply {
         let mut replies = self.clone().run(session, vec![command]).await;
-        replies.pop().unwrap_or_else(|| Reply::error("ERR the group gave no answer to this"))
+        replies.pop().unwrap_or_else(|| Reply::error("ERR the group returned no reply"))
     }
 }
 
@@ -234,6 +235,6 @@ impl Drop for Place<'_> {
 }
 
 fn too_many_keys() -> Reply {
-    let line = format!("ERR a command may wait for {WAIT_KEYS_MAX} keys: name fewer");
+    let line = format!("ERR a command may wait for at most {WAIT_KEYS_MAX} keys: name fewer");
     Reply::error(line)
 }

@@ -1,12 +1,14 @@
-//! Clients' writes leave a node in waves: group commit over all groups, begun where the writes come in.
+//! Write batching: group commit across all groups, starting at the node that receives the writes.
 //!
-//! Most of what a small write costs is the same for one and for fifty: an entry, messages to other nodes and their
-//! answers, a sync on each disk, and the threads that wake for these. Writes that leave as they come share little of
-//! that, and a node that is half loaded is all busy. So what comes while a wave is under way waits for its end, and
-//! leaves together, as one request for each group: it shares each of those steps at every node.
+//! Most of the cost of a small write is the same for one write as for fifty: a log entry, messages
+//! to other nodes and their responses, an fsync on each disk, and the thread wakeups for these.
+//! Writes sent one by one share little of that, so a node at half load is already fully busy.
+//! Writes that arrive while a batch (a "wave") is in flight therefore wait for it to finish and are
+//! sent together, one request per group, sharing each of those steps on every node.
 //!
-//! Nobody waits at an idle node, none for longer than `wave_wait_ms`, and none once so much waits that more would gain
-//! nothing. A client's commands stand side by side in one request, in their order, and each has an outcome of its own.
+//! Writes never wait on an idle node, never longer than `wave_wait_ms`, and not once the batch is
+//! so large that growing it would gain nothing. A client's commands stay adjacent and in order
+//! within one request, and each has its own outcome.
 
 use flotilla_base::threads::Workers;
 use flotilla_group::messages::exec::{COMMANDS_MAX, Outcome};
@@ -35,7 +37,7 @@ pub trait Carrier: Send + Sync + 'static {
     ) -> impl Future<Output = Vec<Outcome>> + Send;
 }
 
-/// See the module.
+/// Batches client writes for group commit.
 pub struct Waves<C>(Arc<Shared<C>>);
 
 struct Shared<C> {

@@ -1,4 +1,4 @@
-//! What the connections ask of the rest of the node.
+//! The interface between client connections and the rest of the node.
 
 use super::blocked::Patience;
 use bytes::Bytes;

@@ -1,10 +1,10 @@
-//! One batch of a connection: what was read becomes replies, in order.
+//! Executes one batch of a connection's requests and produces the replies in order.
 //!
-//! Commands that the connection answers itself are answered at once; data commands are collected
-//! into a run for the [`Backend`](super::Backend). A run ends where a command changes what the
-//! next run is told of the session, and a command over all groups is a run of its own, as is one that
-//! may wait. Before it waits, what was answered is written; while it waits, the socket is watched.
-//! Invariant: reply i answers request i, whoever gave it.
+//! Connection-local commands are answered immediately; consecutive data commands are collected into
+//! a sub-batch for the `Backend`. A sub-batch ends where a command changes the session state passed
+//! to the backend. A command that spans all groups, or that may block, forms its own sub-batch.
+//! Earlier replies are flushed before blocking, and the socket is monitored while blocked.
+//! Invariant: reply i answers request i, whichever component produced it.
 
 use super::backend::SessionView;
 use super::blocked::{Ended, Patience};
@@ -83,11 +83,12 @@ impl Lost {
     /// What the client reads in place of the first of them.
     pub(super) fn reply(&self) -> Reply {
         let why = match self {
-            Lost::Output => "their replies take more than output_bytes_max",
-            Lost::Memory => "clients of this node hold clients_memory_max bytes together",
+            Lost::Output => "their replies exceed output_bytes_max",
+            Lost::Memory => "this node's clients together have reached clients_memory_max",
         };
         Reply::error(format!(
-            "UNKNOWN outcome: this command and those behind it may have been applied; closing, as {why}"
+            "UNKNOWN outcome: this command and those after it may have been applied; closing the \
+             connection because {why}"
         ))
     }
 

@@ -1,7 +1,8 @@
-//! A client that waits in a command: what ends its wait, and that others see it wait.
+//! A blocked client: what unblocks it, and its blocked status as other clients see it.
 //!
-//! Invariant: a wait is ended once, by its connection or by CLIENT UNBLOCK, whoever comes first; and it
-//! is counted as long as its [`Patience`] lives.
+//! Invariants: a wait is ended exactly once, by its connection or by CLIENT UNBLOCK, whichever
+//! comes first. The client counts as blocked for as long as the value that represents its wait is
+//! alive.
 
 use super::clients::ClientRecord;
 use super::listener::Shared;

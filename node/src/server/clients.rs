@@ -1,4 +1,4 @@
-//! All connections of the process, for CLIENT LIST and CLIENT INFO.
+//! Registry of the process's client connections, for CLIENT LIST and CLIENT INFO.
 
 use super::backend::Door;
 use super::blocked::Ended;
@@ -115,7 +115,7 @@ impl ClientRecord {
     }
 }
 
-/// The registry.
+/// The registry of client connections.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
     last_id: AtomicU64,

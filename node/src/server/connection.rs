@@ -1,4 +1,4 @@
-//! One connection: read what has come, execute it, write the replies, again.
+//! The loop of one connection: read requests, execute them, write the replies.
 
 use super::batch::{BATCH_BYTES_MAX, Batch, COMMANDS_MAX};
 use super::memory::Charge;
@@ -52,8 +52,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Ok(()) => {}
                 Err(End::Full) => {
                     self.say(&Reply::error(
-                        "ERR clients of this node hold clients_memory_max bytes together, closing \
-                         this one",
+                        "ERR this node's clients together have reached clients_memory_max: \
+                         closing this connection",
                     ));
                     return End::Because("memory");
                 }

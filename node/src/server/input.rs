@@ -1,5 +1,5 @@
-//! What a client has sent and nobody has taken yet: a buffer that grows with its requests, and tells what it
-//! takes of the machine's memory.
+//! A client's input buffer: holds unconsumed bytes, grows with the requests, and reports its memory
+//! use.
 
 use super::memory::{Budget, Charge, FREE_BYTES};
 use bytes::BytesMut;
@@ -13,7 +13,7 @@ pub(super) const READ_BYTES_MAX: usize = 256 * 1024;
 /// memory, but a system that does not overcommit counts it.
 pub(super) const PROMISED_TIMES: usize = 4;
 
-/// See the module.
+/// A client's input buffer.
 pub(super) struct Input {
     pub(super) buffer: BytesMut,
     /// Bytes at the buffer's end that nothing was written to since they were had.

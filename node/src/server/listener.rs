@@ -1,4 +1,4 @@
-//! Listens at the two doors and gives each client a task of its own.
+//! Listens on the plain and cluster ports and spawns one task per client.
 
 use super::backend::{Backend, Door};
 use super::clients::Clients;
@@ -138,7 +138,10 @@ impl Server {
         let mut pause = grace;
         while tokio::time::timeout(pause, &mut ended).await.is_err() {
             if began.elapsed() >= owed || !self.shared.clients.any_owed() {
-                tracing::warn!(clients = self.clients(), "some clients are not done yet");
+                tracing::warn!(
+                    clients = self.clients(),
+                    "some clients are still active at shutdown"
+                );
                 return;
             }
             pause = OWED_PAUSE;

@@ -1,8 +1,8 @@
-//! The budget of memory that connections hold: reading buffers, batches, and replies not yet taken.
+//! The shared memory budget of client connections: read buffers, batches and unsent replies.
 //!
-//! Each connection may hold [`FREE_BYTES`] without asking: with the maximum of connections that is
-//! its own bound. What it holds beyond comes off one budget, so that ten thousand clients that
-//! each send half of a large value cannot take the machine down.
+//! Each connection may hold [`FREE_BYTES`] without accounting, which the connection limit bounds.
+//! Anything beyond that is charged to one shared budget, so that ten thousand clients that each
+//! send half of a large value cannot exhaust the machine's memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,21 +1,23 @@
-//! What Redis clients see: connections, the two doors, and the commands that a connection answers.
+//! The client-facing server: connections, the plain and cluster ports, and connection-local
+//! commands.
 //!
 //! ```text
-//! socket -> RequestReader -> batch -> local commands here; data commands in runs -> Backend -> replies
+//! socket -> RequestReader -> batch -> local commands here; data commands -> Backend -> replies
 //! ```
 //!
-//! * A connection executes batch after batch: what has come, at most [`COMMANDS_MAX`] commands and
-//!   [`BATCH_BYTES_MAX`] bytes. It reads no more before the batch is answered, so a client that
-//!   sends faster than it is served waits in its own socket.
-//! * A command that waits (`patience`) waits alone: what was answered before is written, what comes
-//!   meanwhile is kept, [`BATCH_BYTES_MAX`] bytes of it, and who goes away waits no more.
-//! * Since MULTI commands are only queued ([`TRANSACTION_COMMANDS_MAX`]); EXEC hands them over as one.
-//! * Replies leave in the order of requests, one write per batch unless they are large.
-//! * What a client sends while it does not take its replies is kept, up to a limit: many read nothing
-//!   before they have sent everything (`line`).
-//! * Everything that grows with what clients do has a limit with a name ([`ServerConfig`]).
+//! * A connection executes one batch at a time: the requests received so far, up to `COMMANDS_MAX`
+//!   commands and `BATCH_BYTES_MAX` bytes. It reads no more until the batch is answered, so a
+//!   client that sends too fast gets TCP backpressure.
+//! * A blocking command (`blocked`) runs alone: earlier replies are flushed, up to
+//!   `BATCH_BYTES_MAX` bytes of further input are buffered, and a disconnect cancels the wait.
+//! * After MULTI, commands are only queued (`TRANSACTION_COMMANDS_MAX`); EXEC submits them as a
+//!   unit.
+//! * Replies are sent in request order, with one write per batch unless they are large.
+//! * Input from a client that is not reading its replies is buffered up to a limit, because many
+//!   clients read nothing until they have sent a whole pipeline (`socket`).
+//! * Every resource that clients can grow has a named limit (`ServerConfig`).
 //!
-//! Not here: what data commands do, where groups are, redirections ([`Backend`]).
+//! Data command semantics, group locations and redirections belong to the `Backend`.
 
 mod backend;
 mod batch;

@@ -1,6 +1,6 @@
-//! What a connection has agreed with its client: version, authentication, name, namespace.
+//! Per-connection session state: protocol version, authentication, client name and namespace.
 //!
-//! Pure state: no socket here. A session is made anew by RESET.
+//! Pure state, with no I/O. RESET reinitializes the session.
 
 use super::backend::{Door, SessionView};
 use super::batch::Pace;
@@ -17,9 +17,9 @@ pub(super) const DEFAULT_NAMESPACE: &str = "default";
 /// What of its replies a client wants to see: CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Silence {
-    /// All of them.
+    /// All replies are suppressed.
     Off,
-    /// None.
+    /// No replies are suppressed.
     On,
     /// None for the command behind this one.
     Next,
@@ -119,7 +119,9 @@ impl Session {
     pub(super) fn no_namespace(&self, name: &str) -> Reply {
         if self.shared.backend.map().is_none() {
             // The prefix with which Redis says that it has just started; clients try again.
-            return Reply::error("LOADING this node has not heard of its cluster yet, try again");
+            return Reply::error(
+                "LOADING this node has not received its cluster's map yet, try again",
+            );
         }
         Reply::error(format!(
             "ERR there is no namespace '{name}'; create it (flotilla namespace create) or SELECT \

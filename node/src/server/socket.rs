@@ -1,4 +1,4 @@
-//! A client's socket with its buffers: reading, writing, and the memory that they take.
+//! A client's socket and its buffers: reading, writing and memory accounting.
 
 use super::batch::{Answer, BATCH_BYTES_MAX};
 use super::clients::ClientRecord;
@@ -49,9 +49,9 @@ pub(super) enum End {
     Because(&'static str),
 }
 
-/// What has moved.
+/// Progress made on the socket.
 enum Moved {
-    /// So much was written.
+    /// This many bytes were written.
     Out(usize),
     /// So much was read; 0 is the end.
     In(usize),
@@ -63,7 +63,7 @@ impl From<io::Error> for End {
     }
 }
 
-/// See the module. `S` hands on what is written by itself, as sockets do.
+/// A client socket and its buffers. `S` must send written bytes without a flush, as sockets do.
 pub(super) struct Line<S> {
     stream: S,
     shared: Arc<Shared>,

@@ -1,6 +1,6 @@
-//! What the server counts, for INFO and for Prometheus.
+//! Server statistics for INFO and Prometheus.
 //!
-//! Handles of metrics are taken once, when the server starts: install the recorder before.
+//! Metric handles are created once, when the server starts, so install the recorder first.
 
 use super::backend::Door;
 use flotilla_protocol::command::{Flags, Place, Spec, TABLE};
@@ -233,12 +233,12 @@ fn describe() {
     metrics::describe_histogram!(
         "flotilla_command_seconds",
         metrics::Unit::Seconds,
-        "Time from reading a batch to having a command's reply, without what a client waited in it"
+        "Time from reading a batch to having a command's reply, excluding time spent blocked"
     );
-    metrics::describe_gauge!("flotilla_clients", "Connections of clients, by door");
+    metrics::describe_gauge!("flotilla_clients", "Client connections, by port (label `door`)");
     metrics::describe_gauge!(
         "flotilla_clients_waiting",
-        "Connections of clients that wait in a command such as BLPOP"
+        "Clients blocked in a command such as BLPOP"
     );
     metrics::describe_counter!("flotilla_clients_accepted_total", "Connections ever accepted");
     metrics::describe_counter!(

@@ -1,7 +1,7 @@
-//! What a connection has queued since MULTI, and which keys it watches.
+//! A connection's transaction state: the commands queued since MULTI, and the watched keys.
 //!
-//! Pure state, as the session that holds it; texts and order of checks are those of Redis. Invariant:
-//! once a command could not be queued, or a key not be watched, EXEC carries out nothing.
+//! Pure state, like the session that holds it. Error texts and the order of checks match Redis.
+//! Invariant: after a failure to queue a command or to watch a key, EXEC executes nothing.
 
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, WATCHES_MAX, Watch, refusal, too_large};
@@ -17,7 +17,7 @@ enum Queued {
     Local(Command),
 }
 
-/// Since MULTI.
+/// The commands queued since MULTI.
 #[derive(Default)]
 struct Queue {
     commands: Vec<Queued>,
@@ -54,7 +54,7 @@ impl Pending {
         queued + self.watches.iter().map(watched).sum::<usize>()
     }
 
-    /// MULTI.
+    /// Handles MULTI.
     pub(super) fn open(&mut self) -> Reply {
         if self.is_open() {
             return Reply::error("ERR MULTI calls can not be nested");
@@ -63,7 +63,7 @@ impl Pending {
         Reply::Ok
     }
 
-    /// DISCARD.
+    /// Handles DISCARD.
     pub(super) fn discard(&mut self) -> Reply {
         if !self.is_open() {
             return Reply::error("ERR DISCARD without MULTI");
@@ -72,7 +72,7 @@ impl Pending {
         Reply::Ok
     }
 
-    /// UNWATCH.
+    /// Handles UNWATCH.
     pub(super) fn unwatch(&mut self) -> Reply {
         self.watches.clear();
         self.unwatched = false;
@@ -137,7 +137,8 @@ impl Pending {
             }
             if self.watches.len() + new.len() > WATCHES_MAX {
                 self.unwatched = true;
-                let line = format!("ERR a connection may watch {WATCHES_MAX} keys: UNWATCH some");
+                let line =
+                    format!("ERR a connection may watch at most {WATCHES_MAX} keys: UNWATCH some");
                 return Err(Reply::error(line));
             }
         }
@@ -176,7 +177,8 @@ impl Pending {
             return Err(Reply::error(line));
         }
         if unwatched {
-            let line = "EXECABORT Transaction discarded because WATCH failed before it: see there.";
+            let line = "EXECABORT Transaction discarded because WATCH failed before it: see the \
+                        reply to WATCH.";
             return Err(Reply::error(line));
         }
         let watches = watches.into_iter().map(|(_, watch)| watch).collect();
@@ -212,8 +214,7 @@ impl Closed {
                 Queued::Local(command) => (command, Some(local(command))),
                 Queued::Group(command) => (command, replies.next()),
             };
-            let reply =
-                reply.unwrap_or_else(|| Reply::error("ERR the group gave no answer to this"));
+            let reply = reply.unwrap_or_else(|| Reply::error("ERR the group returned no reply"));
             each(command, &reply);
             all.push(reply);
         }

@@ -13,7 +13,7 @@ const ROWS_MAX = 256; // groups of a cluster that are drawn, those with trouble 
 const STATES = {
   live: 'live', 'catching-up': 'catching up', merging: 'merging', paused: 'paused',
   fenced: 'fenced', disconnected: 'disconnected', stalled: 'stalled', parked: 'parked', refused: 'refused',
-  'needs-merge': 'needs merge', unknown: 'not known', idle: 'nothing to send',
+  'needs-merge': 'needs merge', unknown: 'unknown', idle: 'nothing to send',
 };
 
 const MARKS = { ok: '✓', warn: '▲', bad: '✕', stale: '?' };
@@ -118,7 +118,7 @@ const stateOf = (link) => link.state ?? (link.standing && link.groups_wanted ===
 function member(process, does) {
   return make('li', {},
     make('span', { class: process.alive ? 'dot' : 'dot silent' },
-      process.name, process.alive ? '' : ' silent'),
+      process.name, process.alive ? '' : ' down'),
     make('span', { class: 'does' }, does));
 }
 
@@ -139,7 +139,7 @@ function clusterCard(cluster) {
   const card = make('article', { class: cluster.here ? 'cluster here' : 'cluster' },
     make('h3', {}, make('small', {}, 'cluster '), cluster.name));
   if (!status) {
-    card.append(make('p', {}, cluster.here ? 'not known' : cluster.error ?? 'not asked yet'));
+    card.append(make('p', {}, cluster.here ? 'unknown' : cluster.error ?? 'not queried yet'));
     return card;
   }
   const { map } = status;
@@ -147,7 +147,7 @@ function clusterCard(cluster) {
   for (const node of Object.values(cluster.leaders)) leads.set(node, (leads.get(node) ?? 0) + 1);
   const led = map.groups.length - cluster.leaderless.length;
   card.append(make('p', { title: `map epoch ${map.epoch}` },
-    `${led} of ${count(map.groups.length, 'group')} led · ${count(map.namespaces.length, 'namespace')}`));
+    `${led} of ${count(map.groups.length, 'group')} with a leader · ${count(map.namespaces.length, 'namespace')}`));
   if (cluster.error) card.append(make('p', {}, cluster.error));
   const names = new Set([...map.nodes, ...map.syncers].map((process) => process.datacenter));
   card.append(make('div', { class: 'dcs' }, ...[...names].sort().map((name) => datacenter(name, status, leads))));
@@ -192,12 +192,12 @@ function numbers(link) {
   const { lag_p50_seconds: p50, lag_p99_seconds: p99, backlog_entries: waiting, different_slots: different } = link;
   const lag = () => {
     if (link.lag_seconds > (p99 ?? 0)) return [strong(seconds(link.lag_seconds)), ' behind'];
-    return p99 === null ? ['nothing sent lately'] : ['lag p99 ', strong(seconds(p99))];
+    return p99 === null ? ['nothing sent recently'] : ['lag p99 ', strong(seconds(p99))];
   };
   const facts = [
     lag(),
     p50 !== null && [`p50 ${seconds(p50)}`],
-    [waiting ? `${waiting.toLocaleString('en')} waiting, ${bytes(link.backlog_bytes)}` : 'nothing waiting'],
+    [waiting ? `${waiting.toLocaleString('en')} in backlog, ${bytes(link.backlog_bytes)}` : 'no backlog'],
     link.merge_done !== null && [`${Math.round(link.merge_done * 100)} % merged`],
     link.runway_seconds !== null && [make('b', { class: 'runway' }, `backlog full in ${seconds(link.runway_seconds)}`)],
     different > 0 && [make('b', { class: 'runway' }, `${count(different, 'slot')} differ${different === 1 ? 's' : ''}`)],
@@ -214,7 +214,7 @@ function linkRow(link, leftwards) {
     make('div', { class: 'ends' }, make('b', {}, `${link.from} → ${link.to}`),
       make('span', { class: 'state', 'data-state': state }, STATES[state] + where),
       link.standing && link.standing !== 'live'
-        ? make('span', { class: 'standing', title: `what ${link.to} counts for at ${link.from}` },
+        ? make('span', { class: 'standing', title: `peer status of ${link.to} at ${link.from}` },
           ` ${link.to} is ${link.standing}`) : ''),
     arrow(link, leftwards),
     ...(link.state ? [numbers(link), spark(`${link.from}→${link.to}`)] : []),
@@ -272,8 +272,8 @@ function groupRow(cluster, group, linksByGroup) {
 function groupTable(cluster) {
   const { status } = cluster;
   if (!status) {
-    return make('details', {}, make('summary', {}, cluster.name, ' ', make('small', {}, 'not known')),
-      make('p', { class: 'empty' }, cluster.error ?? 'not asked yet'));
+    return make('details', {}, make('summary', {}, cluster.name, ' ', make('small', {}, 'unknown')),
+      make('p', { class: 'empty' }, cluster.error ?? 'not queried yet'));
   }
   const linksByGroup = new Map();
   for (const link of status.links) {
@@ -294,7 +294,7 @@ function groupTable(cluster) {
         make('table', {},
           make('thead', {}, make('tr', {}, ...head.map((title) => make('th', { scope: 'col', class: ['Group', 'Slots'].includes(title) ? 'number' : null }, title)))),
           make('tbody', {}, ...groups.map((group) => groupRow(cluster, group, linksByGroup))))),
-    cut ? make('p', { class: 'empty' }, `The first ${ROWS_MAX} are shown, those with trouble first.`) : null);
+    cut ? make('p', { class: 'empty' }, `The first ${ROWS_MAX} are shown, those with problems first.`) : null);
 }
 
 // ---- the loop ----
@@ -318,7 +318,7 @@ function show(overview) {
   draw(byId('problem-list'), problems.map((line) => make('li', {}, ...marked(line))));
   draw(byId('fleet'), fleet(overview));
   draw(byId('groups'), overview.clusters.map(groupTable));
-  setText(byId('source'), `as ${overview.pd} sees it`);
+  setText(byId('source'), `reported by ${overview.pd}`);
 }
 
 function showFreshness() {
@@ -327,11 +327,11 @@ function showFreshness() {
   const stale = answeredAt !== 0 && age > STALE_AFTER_MS && (complaint !== '' || !document.hidden);
   const lost = complaint !== '' && (stale || answeredAt === 0);
   document.body.classList.toggle('stale', stale);
-  const fresh = stale ? `last answer ${ago(age / 1000)}` : 'live';
+  const fresh = stale ? `last update ${ago(age / 1000)}` : 'live';
   setText(byId('freshness'), answeredAt === 0 ? 'connecting' : fresh);
   if (lost) {
-    const old = answeredAt === 0 ? '' : ' What follows is old.';
-    say('warn', `PD does not answer: ${complaint}.${old} Clients are served without it.`);
+    const old = answeredAt === 0 ? '' : ' The data below is stale.';
+    say('warn', `PD is not responding: ${complaint}.${old} Nodes serve clients without PD.`);
   }
   const mark = stale || lost ? MARKS.stale : MARKS[level] ?? '';
   const name = byId('cluster').textContent;
@@ -348,9 +348,9 @@ async function ask() {
   try {
     const asked = fetch('/api/v1/overview', { signal: AbortSignal.timeout(DEADLINE_MS), cache: 'no-store' });
     const answer = await asked.catch((error) => {
-      throw new Error(error.name === 'TimeoutError' ? 'it takes too long' : 'no connection');
+      throw new Error(error.name === 'TimeoutError' ? 'request timed out' : 'no connection');
     });
-    if (!answer.ok) throw new Error(`it says ${answer.status}`);
+    if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
     const overview = await answer.json();
     if (isOutdated(overview)) window.location.reload();
     answeredAt = Date.now();

@@ -1,9 +1,9 @@
-//! A PD whose store is an old copy, or empty though its cluster is not: what it decided would undo what it has
-//! forgotten, and give out used numbers again. Processes notice, since they tell with every request how new
-//! the map is that they have seen.
+//! Detects a stale store: an old copy, or an empty store for a cluster that has data. Decisions
+//! based on it would undo the changes it lacks and reuse ids. Every request carries the newest map
+//! epoch that its sender has seen, which exposes this.
 //!
-//! As soon as a node has seen more than PD knows, PD decides nothing until it is started with its store.
-//! The cluster serves on with the maps that it has.
+//! Once a node reports a newer epoch than PD's, PD makes no more decisions until it is restarted
+//! with the right store. The cluster keeps serving with the maps it has.
 
 use super::live::Ahead;
 use super::{Done, State};
@@ -32,9 +32,10 @@ impl State {
 
     fn what_to_do(&self, ahead: &Ahead) -> String {
         format!(
-            "{} has seen map epoch {}, this PD is at {}: PD's store was lost or is an old copy, so PD \
-             changes nothing, and the cluster goes on without it. Stop PD and give it its store back, or \
-             make one of a node's map.json by `flotilla pd --recover-from`",
+            "{} has seen map epoch {}, but this PD is at {}: PD's store was lost or is an old \
+             copy, so PD makes no changes and the cluster keeps serving without it. Stop PD and \
+             restore the current store, or rebuild it from a node's map.json with \
+             `flotilla pd --recover-from`",
             ahead.who, ahead.epoch, self.durable.counters.epoch
         )
     }

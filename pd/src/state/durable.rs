@@ -1,12 +1,12 @@
-//! What PD must not forget, as records of a store: members, namespaces, groups, and the counters
-//! that keep every number from being given out twice.
+//! PD's persistent state and its encoding as store records: members, namespaces, groups, and the
+//! counters that keep ids from being allocated twice.
 //!
 //! Invariants:
-//! * [`Durable::changes`] of two states, applied to the records of the first, gives the records of
-//!   the second: nothing can be forgotten by a transition, since changes are found by comparing.
-//! * One step touches at most [`CHANGES_MAX`] records, so that a store can write them in one
-//!   transaction. Groups therefore stand in chunks of [`GROUPS_PER_CHUNK`].
-//! * Counters only rise, and rise in the same transaction that uses the number.
+//! * Applying [`Durable::changes`] of two states to the records of the first yields the records of
+//!   the second. Changes are computed by diffing, so a transition cannot omit one.
+//! * One step touches at most [`CHANGES_MAX`] records, so a store can write them in one
+//!   transaction. Groups are therefore stored in chunks of [`GROUPS_PER_CHUNK`].
+//! * Counters only increase, in the same transaction that uses the id.
 
 use super::links::PeerRecord;
 use flotilla_topology::api::{NamespaceInfo, NodeInfo, PeerCluster, ReplicaInfo, SyncerInfo};
@@ -44,35 +44,36 @@ pub type Records = BTreeMap<String, Vec<u8>>;
 pub enum LoadError {
     /// The store is of another cluster.
     #[error(
-        "the store belongs to cluster {found} `{found_name}`, the configuration says {configured}: \
-         point PD at its own store"
+        "the store belongs to cluster {found} `{found_name}`, but the configuration is for cluster \
+         {configured}: point PD at its own store"
     )]
     OtherCluster {
-        /// Whose it is.
+        /// The cluster that the store belongs to.
         found: ClusterId,
-        /// Its name.
+        /// That cluster's name.
         found_name: String,
         /// What the configuration says.
         configured: ClusterId,
     },
     /// The store was written by a newer Flotilla.
     #[error(
-        "the store has format {found}, this version knows up to {FORMAT}: use a newer flotilla"
+        "the store has format {found}, but this version supports up to {FORMAT}: use a newer \
+         flotilla"
     )]
     NewerFormat {
-        /// What it says.
+        /// The store's format version.
         found: u32,
     },
     /// The peers of the topology file and those added while PD ran do not go together.
     #[error("{0}")]
     Peers(String),
     /// No store can be made of a map.
-    #[error("no store can be made of this map: {0}; take that of another node")]
+    #[error("cannot rebuild the store from this map: {0}; use another node's map")]
     Map(String),
     /// The configured incarnation is of a former life.
     #[error(
-        "incarnation {configured} in the configuration is below {found} in the store: a former \
-         life cannot come back, set it to {found} or higher"
+        "incarnation {configured} in the configuration is below {found} in the store: an \
+         incarnation cannot decrease, set it to {found} or higher"
     )]
     OldIncarnation {
         /// In the store.
@@ -82,10 +83,11 @@ pub enum LoadError {
     },
     /// A record cannot be read.
     #[error(
-        "record `{key}` of the store is damaged ({reason}): see *The store is lost* in pd/README.md"
+        "record `{key}` of the store is damaged ({reason}): see docs/operations.md on recovering a \
+         lost PD store"
     )]
     Damaged {
-        /// Its key.
+        /// The record's key.
         key: String,
         /// What is wrong.
         reason: String,
@@ -97,11 +99,11 @@ pub enum LoadError {
 pub struct Meta {
     /// Layout of the records.
     pub format: u32,
-    /// Whose it is.
+    /// The cluster that the store belongs to.
     pub cluster: ClusterId,
-    /// Its name.
+    /// That cluster's name.
     pub name: String,
-    /// Its present life.
+    /// The cluster's current incarnation.
     pub incarnation: Incarnation,
 }
 
@@ -165,7 +167,7 @@ pub struct SyncerRecord {
 /// A syncer's hold on a group, under one Raft node id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tenure {
-    /// Who.
+    /// Name of the syncer.
     pub syncer: String,
     /// In which life of the syncer.
     pub life: u64,
@@ -187,11 +189,11 @@ pub struct NamespaceRecord {
 /// A group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRecord {
-    /// Its number.
+    /// Group id.
     pub id: GroupId,
     /// Whose slots it carries.
     pub namespace: NamespaceId,
-    /// Which of them.
+    /// The group's slot range.
     pub slots: SlotRange,
     /// First membership.
     pub birth: Vec<ReplicaInfo>,
@@ -211,7 +213,7 @@ pub struct GroupRecord {
 /// All that PD keeps.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Durable {
-    /// Whose it is.
+    /// The store's owner and format.
     pub meta: Meta,
     /// Numbers given out.
     pub counters: Counters,
@@ -267,7 +269,7 @@ impl Durable {
                 let chunk: Vec<GroupRecord> = decode(key, bytes)?;
                 self.groups.extend(chunk.into_iter().map(|group| (group.id, group)));
             }
-            _ => return Err(damaged(key, "no record has such a key")),
+            _ => return Err(damaged(key, "unknown record key")),
         }
         Ok(())
     }
@@ -280,13 +282,17 @@ impl Durable {
             let learner = group.tenure.as_ref().map_or(0, |tenure| tenure.learner.0);
             let highest = group.replicas.iter().map(|r| r.id.0).max().unwrap_or(0).max(learner);
             if !known || group.id.0 >= self.counters.group || highest >= self.counters.replica {
-                return Err(damaged("counters", &format!("group {} is beyond them", group.id)));
+                return Err(damaged(
+                    "counters",
+                    &format!("group {} uses an id that was never allocated", group.id),
+                ));
             }
         }
         match self.namespaces.keys().next_back() {
-            Some(last) if last.0 >= self.counters.namespace => {
-                Err(damaged("counters", &format!("namespace {last} is beyond them")))
-            }
+            Some(last) if last.0 >= self.counters.namespace => Err(damaged(
+                "counters",
+                &format!("namespace {last} uses an id that was never allocated"),
+            )),
             _ => Ok(()),
         }
     }

@@ -1,16 +1,16 @@
-//! The clusters on the other end of links: who they are, what they count for, and what operators do
-//! with the links to them.
+//! Peer clusters: their records, their status (live, fenced or returning), and the operator
+//! commands on links.
 //!
-//! A peer comes from the topology file, which is read at start, or is added while PD runs (`add`).
+//! A peer comes from the topology file, which is read at startup, or is added at runtime (`add`).
 //! Invariants:
-//! * What the file lists has the file's name and addresses. What an operator decided (pauses,
-//!   standings, removals) is kept beside it and survives restarts.
-//! * A file that lacks a peer removes nothing: of several PDs one may have an old copy, and a lead that
-//!   changes must not give up a live cluster. Only operators remove.
-//! * A record of a peer is never dropped: one that comes back after it was gone comes back fenced,
-//!   since rows may have been collected without it, and its epochs never go back.
-//! * The mesh version rises with every change of the set of (peer id, standing).
-//! * Every operation may be repeated; a dry run answers just as the real one and changes nothing.
+//! * A peer listed in the file has the file's name and addresses. Operator decisions (pauses,
+//!   status, removals) are stored separately and survive restarts.
+//! * Omitting a peer from the file does not remove it: one of several PDs may have an old copy, and
+//!   a leader change must not drop a live cluster. Only operators remove peers.
+//! * A peer's record is never deleted. A removed peer that is added again starts fenced, because
+//!   rows may have been garbage-collected without it, and its epochs never decrease.
+//! * The mesh version increases with every change to the set of (peer id, status).
+//! * Every operation is safe to repeat. A dry run returns the same output and changes nothing.
 
 mod add;
 
@@ -98,7 +98,7 @@ pub fn merged(
     for record in all.values().filter(|record| record.gone.is_none()) {
         if let Some(twin) = names.insert(&record.peer.name, record.peer.id) {
             return Err(LoadError::Peers(format!(
-                "the topology file and a peer that was added while PD ran are both called `{}` \
+                "a cluster in the topology file and a peer added at runtime are both called `{}` \
                  (clusters {twin} and {}): rename the one in the file",
                 record.peer.name, record.peer.id
             )));
@@ -146,7 +146,7 @@ impl State {
             let asked = self.durable.peers.get(&link.peer).map(|record| record.peer.merge_epoch);
             if asked.is_some_and(|asked| !link.has_merged(asked)) {
                 link.state = LinkState::Merging;
-                link.detail = "a merge is asked for and about to begin".to_owned();
+                link.detail = "a full sync was requested and is about to start".to_owned();
             }
         }
         links
@@ -210,13 +210,13 @@ impl State {
         }
         self.peer_mut(id).paused = true;
         Ok(vec![
-            format!("nothing is shipped to `{name}` until `flotilla link resume {name}`"),
+            format!("replication to `{name}` is paused until `flotilla link resume {name}`"),
             self.waiting(id),
             format!(
-                "logs are kept for it meanwhile, {} for each group; beyond that it needs a merge",
+                "logs are retained for it, up to {} per group; beyond that it needs a full sync",
                 bytes(self.settings.backlog_budget_bytes)
             ),
-            format!("what `{name}` sends is taken as before"),
+            format!("writes from `{name}` are still accepted"),
         ])
     }
 
@@ -226,16 +226,19 @@ impl State {
             return Ok(unchanged(&name, "is not paused"));
         }
         self.peer_mut(id).paused = false;
-        Ok(vec![format!("the links to `{name}` go on where it is"), self.waiting(id)])
+        Ok(vec![
+            format!("replication to `{name}` resumes from its last position"),
+            self.waiting(id),
+        ])
     }
 
     fn rewind(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
         let PeerCluster { id, name, .. } = self.not_fenced(peer)?.clone();
         self.peer_mut(id).rewind_epoch += 1;
         Ok(vec![
-            format!("all streams to `{name}` are opened anew, each where its receiver is"),
+            format!("all streams to `{name}` are reopened, each at its receiver's position"),
             self.waiting(id),
-            "what was under way travels again and is skipped there".to_owned(),
+            "entries that were in flight are resent, and the peer skips duplicates".to_owned(),
         ])
     }
 
@@ -244,14 +247,16 @@ impl State {
         self.peer_mut(id).merge_epoch += 1;
         let mut lines = vec![
             format!(
-                "all rows of {} are compared with those of `{name}`, and what it lacks travels",
+                "all rows of {} are compared with those of `{name}`, and missing rows are sent",
                 groups(self.synced_groups())
             ),
             self.waiting(id),
-            "both clusters serve and take writes meanwhile".to_owned(),
+            "both clusters keep serving reads and writes meanwhile".to_owned(),
         ];
         if paused {
-            lines.push(format!("the link is paused: it begins with `flotilla link resume {name}`"));
+            lines.push(format!(
+                "the link is paused: the full sync starts after `flotilla link resume {name}`"
+            ));
         }
         Ok(lines)
     }
@@ -263,20 +268,20 @@ impl State {
         }
         let others = self.give_up(id);
         let mut lines = vec![
-            format!("`{name}` is given up: it holds back no logs"),
-            "its streams are refused here, and nothing is shipped to it".to_owned(),
+            format!("`{name}` is fenced: logs are no longer retained for it"),
+            "its streams are refused here, and nothing is replicated to it".to_owned(),
             self.waiting(id),
         ];
         if others > 0 {
             lines.push(
-                "the other clusters are sent what of our state they lack: it holds back collection \
+                "the other clusters get a full sync from this one: tombstone collection is paused \
                  until all of them have fenced it and done the same"
                     .to_owned(),
             );
         }
         lines.push(format!(
-            "what is deleted here from now on is forgotten, so it comes back in a new life: with a \
-             higher `incarnation`, and then `flotilla link return {name}`"
+            "later deletes are garbage-collected without it, so to rejoin it must restart with a \
+             higher `incarnation`; then run `flotilla link return {name}`"
         ));
         lines.push(self.elsewhere(id, "fence it"));
         Ok(lines)
@@ -307,11 +312,13 @@ impl State {
         record.standing = Standing::Returning;
         record.merge_epoch += 1;
         Ok(vec![
-            format!("`{name}` counts again: logs and collection wait for it from now on"),
             format!(
-                "it must come back with a higher `incarnation`, empty or with its data; its earlier life \
-                 is refused. It is sent the state of {}, drops what was deleted here meanwhile, gives \
-                 us what it wrote, and is live when it has merged that state",
+                "`{name}` is returning: log truncation and tombstone collection wait for it again"
+            ),
+            format!(
+                "it must rejoin with a higher `incarnation`, empty or with its data; its previous \
+                 incarnation is refused. It gets a full sync of {}, drops what was deleted here \
+                 meanwhile, sends its own writes, and is live once that full sync is complete",
                 groups(self.synced_groups())
             ),
             self.elsewhere(id, "let it return"),
@@ -320,13 +327,14 @@ impl State {
 
     fn remove_peer(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
         if let Some(gone) = self.lookup(peer).filter(|record| record.gone.is_some()) {
-            return Ok(vec![format!("`{}` is no peer any more: nothing changes", gone.peer.name)]);
+            return Ok(vec![format!("`{}` is no longer a peer: nothing changes", gone.peer.name)]);
         }
         let PeerCluster { id, name, standing, paused, .. } = self.find(peer)?.peer.clone();
         if standing != Standing::Fenced && !paused {
             refuse!(
-                "cluster `{name}` is {} and not paused: `flotilla link pause {name}` or `flotilla \
-                 link fence {name}` first, look whether all is well without it, then remove it",
+                "cluster `{name}` is {} and not paused: run `flotilla link pause {name}` or \
+                 `flotilla link fence {name}` first, check that everything works without it, then \
+                 remove it",
                 standing.word()
             );
         }
@@ -337,12 +345,15 @@ impl State {
         let others = if standing == Standing::Fenced { 0 } else { self.give_up(id) };
         self.record_mut(id).gone = Some(Gone::Removed);
         let mut lines = vec![
-            format!("`{name}` is no peer any more: nothing is kept for it, its links are refused"),
+            format!(
+                "`{name}` is no longer a peer: nothing is retained for it, and its links are \
+                 refused"
+            ),
             waiting,
             self.elsewhere(id, "remove it"),
         ];
         if others > 0 {
-            lines.push(format!("the other clusters are sent what we have of `{name}`"));
+            lines.push(format!("the other clusters receive our copy of the writes of `{name}`"));
         }
         if self.is_listed(id) {
             lines.push("take it out of the topology file too".to_owned());
@@ -364,7 +375,7 @@ impl State {
         match self.lookup(peer) {
             Some(record) if record.gone.is_none() => Ok(record),
             Some(record) => refuse!(
-                "cluster `{0}` is no peer any more: bring it back with `flotilla link add {0}`",
+                "cluster `{0}` is no longer a peer: re-add it with `flotilla link add {0}`",
                 record.peer.name
             ),
             None => {
@@ -372,7 +383,7 @@ impl State {
                     self.durable.present_peers().map(|peer| peer.name.as_str()).collect();
                 match known.is_empty() {
                     true => refuse!("no peer `{peer:.80}`: this cluster has no links"),
-                    false => refuse!("no peer `{peer:.80}`: there are {}", known.join(", ")),
+                    false => refuse!("no peer `{peer:.80}`; known peers: {}", known.join(", ")),
                 }
             }
         }
@@ -382,8 +393,8 @@ impl State {
         let peer = &self.find(peer)?.peer;
         if peer.standing == Standing::Fenced {
             refuse!(
-                "cluster `{0}` is fenced, nothing is shipped to it: let it return first (`flotilla \
-                 link return {0}`)",
+                "cluster `{0}` is fenced and receives no writes: let it return first \
+                 (`flotilla link return {0}`)",
                 peer.name
             );
         }
@@ -407,11 +418,11 @@ impl State {
         let all = groups(self.synced_groups());
         let links: Vec<_> = self.links().into_iter().filter(|link| link.peer == id).collect();
         if links.is_empty() {
-            return format!("{all} are concerned; no syncer tells what waits");
+            return format!("{all} affected; no syncer has reported a backlog");
         }
         let entries: u64 = links.iter().map(|link| link.backlog_entries).sum();
         let size: u64 = links.iter().map(|link| link.backlog_bytes).sum();
-        format!("{all} are concerned; {entries} entries ({}) wait, as last told", bytes(size))
+        format!("{all} affected; last reported backlog: {entries} entries ({})", bytes(size))
     }
 
     /// The mesh is full, and PD sees its own cluster only.
@@ -420,7 +431,9 @@ impl State {
         let others: Vec<String> = others.map(|peer| format!("`{}`", peer.name)).collect();
         match others.is_empty() {
             true => "no other cluster is linked with this one".to_owned(),
-            false => format!("{what} at {} too: PD sees its own cluster only", others.join(", ")),
+            false => {
+                format!("{what} at {} too: a PD manages only its own cluster", others.join(", "))
+            }
         }
     }
 }

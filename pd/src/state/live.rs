@@ -1,7 +1,8 @@
-//! What PD knows only as long as it hears it: who is alive, who leads, how links fare.
+//! Soft state from heartbeats: member liveness, group leaders and link status.
 //!
-//! Nothing here is stored. After a restart or a change of the leading PD everybody known counts as
-//! heard of just then, so that a PD that was down moves nothing before it has listened for a while.
+//! Nothing here is persisted. After a restart or a PD leader change, every known member counts as
+//! just heard from, so a PD that was down reassigns nothing until it has had time to get
+//! heartbeats.
 
 use super::durable::Durable;
 use super::schedule::stuck::Waits;
@@ -45,7 +46,7 @@ pub(super) struct Shown {
 /// The last heartbeat of a node.
 #[derive(Debug, Clone)]
 pub(super) struct NodeLive {
-    /// When.
+    /// When it arrived.
     pub heard_ms: u64,
     /// Who has its name.
     pub speaker: Speaker,
@@ -58,7 +59,7 @@ pub(super) struct NodeLive {
 /// The last heartbeat of a syncer.
 #[derive(Debug, Clone)]
 pub(super) struct SyncerLive {
-    /// When.
+    /// When it arrived.
     pub heard_ms: u64,
     /// Who has its name.
     pub speaker: Speaker,
@@ -75,13 +76,13 @@ pub(super) struct SyncerLive {
 /// Who has seen a newer map than PD has.
 #[derive(Debug, Clone)]
 pub(super) struct Ahead {
-    /// Its identity.
+    /// Identity of the process.
     pub who: String,
     /// The epoch of that map.
     pub epoch: Epoch,
 }
 
-/// See the module.
+/// All state that is derived from heartbeats.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Live {
     /// Monotonic, of this process.
@@ -232,7 +233,7 @@ impl SyncerLive {
         if silent_ms > SYNCER_SILENCE_MS {
             let seconds = silent_ms as f64 / 1000.0;
             link.state = LinkState::Disconnected;
-            link.detail = format!("syncer `{name}` has been silent for {seconds:.0} s");
+            link.detail = format!("syncer `{name}` has sent no heartbeat for {seconds:.0} s");
             // What was behind gets older; what was not may be by now, and nobody would know.
             link.lag_seconds += seconds;
         }

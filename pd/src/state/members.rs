@@ -1,4 +1,4 @@
-//! Who is in the cluster: nodes and syncers register, are heard of, and are removed.
+//! Cluster membership: registration, heartbeats and removal of nodes and syncers.
 
 use super::durable::{Durable, NodeRecord, SyncerRecord};
 use super::speakers::taken;
@@ -34,9 +34,9 @@ impl State {
         match durable.nodes.get(&node.name) {
             Some(known) if known.directory != directory => {
                 let reason = format!(
-                    "node `{0}` is known with another data directory: a replica that lost its log \
-                     would vote twice. Start it with its old directory, or give it a new name and \
-                     have `{0}` replaced by it (`flotilla member replace {0}`)",
+                    "node `{0}` is registered with another data directory: a replica that lost its \
+                     log could vote twice. Start it with its old directory, or give it a new name \
+                     and run `flotilla member replace {0}`",
                     node.name
                 );
                 return taken(process, false, reason);
@@ -45,8 +45,9 @@ impl State {
                 if known.info.datacenter != node.datacenter && carries(durable, &node.name) > 0 =>
             {
                 refuse!(
-                    "node `{}` carries {} replicas placed in datacenter `{}` and now says `{}`: \
-                     set `datacenter` back, or start it with an empty directory under a new name",
+                    "node `{}` hosts {} replicas placed in datacenter `{}` but now reports `{}`: \
+                     restore its `datacenter` setting, or start it with an empty directory under a \
+                     new name",
                     node.name,
                     carries(durable, &node.name),
                     known.info.datacenter,
@@ -58,8 +59,9 @@ impl State {
                     return Ok(Done::NotYet); // it counts as alive since PD began, and may be gone
                 }
                 let reason = format!(
-                    "node `{}` is alive at {}: stop that one first. Two processes with copies of one data \
-                     directory would vote twice; if it has just ended, start this one again in some seconds",
+                    "node `{}` is alive at {}: stop that one first. Two processes with copies of \
+                     one data directory could vote twice; if the other has just exited, start this \
+                     one again in a few seconds",
                     node.name, known.info.addresses.rpc
                 );
                 return taken(process, true, reason);
@@ -76,7 +78,7 @@ impl State {
                 }
                 if durable.nodes.len() >= NODES_MAX {
                     refuse!(
-                        "a cluster takes {NODES_MAX} nodes: remove those that are gone first \
+                        "a cluster can have at most {NODES_MAX} nodes: remove lost ones first \
                          (`flotilla member remove NAME`)"
                     );
                 }
@@ -103,8 +105,8 @@ impl State {
         let known = &self.settings.datacenters;
         if !known.is_empty() && !known.iter().any(|dc| dc == datacenter) {
             refuse!(
-                "{what} `{name}` says datacenter `{datacenter}`, the topology file gives cluster \
-                 `{}` these: {}. Correct one of the two",
+                "{what} `{name}` reports datacenter `{datacenter}`, but the topology file lists \
+                 these for cluster `{}`: {}. Correct one of the two",
                 self.settings.name,
                 known.join(", ")
             );
@@ -150,15 +152,15 @@ impl State {
         let carried = carries(&self.durable, name);
         if carried > 0 {
             refuse!(
-                "node `{name}` carries {carried} replicas: `flotilla member replace {name}` gives them \
-                 to others"
+                "node `{name}` hosts {carried} replicas: replace them first with \
+                 `flotilla member replace {name}`"
             );
         }
         let votes = self.former_on(name);
         if votes > 0 {
             refuse!(
-                "{votes} replicas of node `{name}` still count: those that take their places are being \
-                 sent their data, `flotilla status` tells when they have it"
+                "{votes} replicas of node `{name}` are still voters: their replacements are \
+                 catching up, and `flotilla status` shows when they are done"
             );
         }
         self.durable_mut().nodes.remove(name);
@@ -182,8 +184,8 @@ impl State {
         let known = self.durable.syncers.get(&syncer.name);
         if known.is_none() && self.durable.syncers.len() >= SYNCERS_MAX {
             refuse!(
-                "a cluster takes {SYNCERS_MAX} syncers: remove those that are gone first (`flotilla \
-                 member remove NAME`)"
+                "a cluster can have at most {SYNCERS_MAX} syncers: remove lost ones first \
+                 (`flotilla member remove NAME`)"
             );
         }
         let was = self.live.syncers.get(&syncer.name).is_some_and(|live| live.speaker.was(process));
@@ -191,7 +193,8 @@ impl State {
             && self.live.shown.syncers.contains(&syncer.name)
         {
             refuse!(
-                "syncer `{}` is alive at {}: stop that one first, or give this one a name of its own",
+                "syncer `{}` is alive at {}: stop that one first, or give this one a different \
+                 name",
                 syncer.name,
                 known.info.rpc
             );
@@ -224,11 +227,11 @@ impl State {
             return Ok(Done::Plain);
         };
         if links.len() > LINKS_MAX {
-            refuse!("{} links in a heartbeat: PD takes {LINKS_MAX}", links.len());
+            refuse!("{} links in a heartbeat: the limit is {LINKS_MAX}", links.len());
         }
         let said: usize = views.iter().map(|view| view.of.len() + 1).sum();
         if said > VIEWS_MAX {
-            refuse!("{said} views in a heartbeat: PD takes {VIEWS_MAX}");
+            refuse!("{said} views in a heartbeat: the limit is {VIEWS_MAX}");
         }
         let ends = self.log_ends();
         let syncer = self.live.hear_syncer(name);

@@ -1,16 +1,16 @@
-//! PD's decisions, pure: a request and the time in, the next state and an answer out. No IO, no
-//! clock, no tasks; the driver is `crate::driver`.
+//! PD's deterministic state machine: takes a request and the time, and returns the next state and a
+//! response. No I/O, clock or tasks; `driver` runs it.
 //!
 //! Invariants:
-//! * [`State::step`] changes nothing: it gives the next state. The driver makes it the present one
-//!   only when its [`Step::changes`] are in the store, so nobody is told what could be forgotten.
-//! * The epoch rises with every change of the map but liveness and leader hints, the revision with
-//!   every change at all; both also over restarts and changes of the leading PD.
-//! * No number of a namespace, group, replica or learner is given out twice.
+//! * [`State::step`] mutates nothing: it returns the next state. The driver adopts that state only
+//!   after [`Step::changes`] are persisted, so no caller sees anything that could be lost.
+//! * The epoch increases with every change of the map except liveness and leader hints, and the
+//!   revision with every change. Both keep increasing across restarts and PD leader changes.
+//! * No namespace, group, replica or learner id is allocated twice.
 //!
-//! Elsewhere: what is stored (`durable`), who is there (`members`), what data exists
-//! (`namespaces`), which syncer holds which group (`tenures`), what the cluster is linked with
-//! (`links`), what is wrong (`problems`), what if the store is an old copy (`behind`).
+//! Submodules: persistent records (`durable`), membership (`members`), namespaces and groups
+//! (`namespaces`), assignment of groups to syncers (`schedule::assignments`), peer clusters
+//! (`links`), health reporting (`problems`), stale-store detection (`behind`).
 
 pub mod durable;
 mod schedule;
@@ -64,7 +64,7 @@ pub struct Bootstrap {
     pub nodes: usize,
     /// How many groups it gets.
     pub partitions: u32,
-    /// Replicas of each.
+    /// Replicas per group.
     pub replicas: u8,
 }
 
@@ -73,9 +73,9 @@ pub struct Bootstrap {
 pub struct Settings {
     /// Whose PD this is.
     pub cluster: ClusterId,
-    /// Its name.
+    /// Cluster name.
     pub name: String,
-    /// Its present life.
+    /// The cluster's current incarnation.
     pub incarnation: Incarnation,
     /// Datacenters of this cluster by the topology file; empty: any name goes.
     pub datacenters: Vec<String>,
@@ -106,12 +106,12 @@ pub enum Input {
     Request {
         /// Number of the asking process, 0 if it tells none.
         process: u64,
-        /// What.
+        /// The request to handle.
         request: PdRequest,
     },
     /// Somebody has seen a newer map than this PD has, and is answered by that alone.
     Ahead {
-        /// Who.
+        /// The process that has seen it.
         who: Identity,
         /// The epoch of that map.
         epoch: Epoch,

@@ -1,4 +1,4 @@
-//! What data exists: namespaces, their groups, and where those stand.
+//! Namespaces and their Raft groups: creation, replica placement, enabling sync, and deletion.
 
 use super::durable::{GroupRecord, NamespaceRecord};
 use super::members::check_name;
@@ -39,20 +39,21 @@ impl State {
             if *has == (NamespaceSpec { synced: !spec.synced, ..spec.clone() }) {
                 match has.synced {
                     true => refuse!(
-                        "namespace `{}` exists and is synced: sync is never switched off, other \
-                         clusters have its data",
+                        "namespace `{}` exists and is synced: sync cannot be disabled, because \
+                         other clusters have its data",
                         has.name
                     ),
                     false => refuse!(
-                        "namespace `{0}` exists and is not synced: switch sync on with `flotilla \
-                         namespace sync {0}`",
+                        "namespace `{0}` exists and is not synced: enable sync with \
+                         `flotilla namespace sync {0}`",
                         has.name
                     ),
                 }
             }
             refuse!(
-                "namespace `{0}` exists with {1} partitions, {2} replicas, synced = {3}: ask for the \
-                 same, take another name, or drop it first (`flotilla namespace drop {0}`)",
+                "namespace `{0}` exists with {1} partitions, {2} replicas, synced = {3}: use the \
+                 same settings, choose another name, or drop it first \
+                 (`flotilla namespace drop {0}`)",
                 has.name,
                 has.partitions,
                 has.replicas,
@@ -62,8 +63,8 @@ impl State {
         let groups = self.durable.groups.len() + spec.partitions as usize;
         if groups > GROUPS_MAX || self.durable.namespaces.len() >= NAMESPACES_MAX {
             refuse!(
-                "a cluster takes {GROUPS_MAX} groups and {NAMESPACES_MAX} namespaces: take fewer \
-                 partitions, or drop a namespace (`flotilla namespace drop NAME`)"
+                "a cluster can have at most {GROUPS_MAX} groups and {NAMESPACES_MAX} namespaces: \
+                 use fewer partitions, or drop a namespace (`flotilla namespace drop NAME`)"
             );
         }
         self.check_no_foreign_replicas()?;
@@ -76,8 +77,8 @@ impl State {
         for (name, node) in &self.live.nodes {
             if let Some(foreign) = &node.foreign {
                 refuse!(
-                    "node `{name}` carries replica {} of group {}, which this PD never gave out: \
-                     its store was lost or is an old copy. Give PD its store back",
+                    "node `{name}` hosts replica {} of group {}, which this PD never allocated: \
+                     PD's store was lost or is an old copy. Restore the current store",
                     foreign.replica,
                     foreign.group
                 );
@@ -185,7 +186,7 @@ impl State {
         let Some(info) = all.find(|ns| ns.info.spec.name == name).map(|ns| ns.info.clone()) else {
             let known = self.durable.namespaces.values().map(|ns| ns.info.spec.name.as_str());
             let known: Vec<&str> = known.take(NAMED_MAX).collect();
-            refuse!("there is no namespace `{name:.80}`: there are {}", known.join(", "));
+            refuse!("there is no namespace `{name:.80}`; known namespaces: {}", known.join(", "));
         };
         if info.spec.synced {
             let lines = vec![format!("namespace `{name}` is synced already: nothing changes")];
@@ -205,32 +206,34 @@ impl State {
         let name = &info.spec.name;
         let groups = self.durable.groups.values().filter(|group| group.namespace == info.id);
         let mut lines = vec![format!(
-            "sync is switched on in {} groups of namespace `{name}`, within seconds and under writes; \
-             what they hold counts as written at that moment",
+            "sync is enabled in {} groups of namespace `{name}` within seconds, without blocking \
+             writes; existing data counts as written at that moment",
             groups.count()
         )];
         let peers: Vec<String> =
             self.durable.present_peers().map(|peer| format!("`{}`", peer.name)).collect();
         lines.push(match peers.is_empty() {
-            true => "there is no other cluster yet: each that `flotilla link add` brings is sent the \
-                     full state"
-                .to_owned(),
+            true => {
+                "there is no other cluster yet: each one added with `flotilla link add` gets a \
+                 full sync"
+                    .to_owned()
+            }
             false => format!(
-                "the full state of each group is sent to {}; where there is no namespace `{name}`, or \
-                 it is not synced, that link is refused until there is",
+                "each group runs a full sync to {}; a peer refuses the link until it has a synced \
+                 namespace `{name}`",
                 peers.join(", ")
             ),
         });
         lines.push(
-            "of keys that several clusters have, the one that is switched on last wins; fields of \
-             hashes one by one"
+            "for a key that exists in several clusters, the cluster that enables sync last wins; \
+             hashes are merged field by field"
                 .to_owned(),
         );
         lines.push(
-            "deletes leave tombstones from then on, until every live cluster has seen them"
+            "from then on, deletes leave tombstones until every live cluster has seen them"
                 .to_owned(),
         );
-        lines.push("there is no way back".to_owned());
+        lines.push("this cannot be undone".to_owned());
         lines
     }
 
@@ -240,7 +243,9 @@ impl State {
         let names: Vec<&str> = unsynced.map(|record| record.info.spec.name.as_str()).collect();
         let first = names.first()?;
         let all = names.join("`, `");
-        Some(format!("nothing of `{all}` travels until `flotilla namespace sync {first}`"))
+        Some(format!(
+            "`{all}` will not be replicated until you run `flotilla namespace sync {first}`"
+        ))
     }
 
     pub(super) fn drop_namespace(&mut self, name: &str) -> Result<Done, Refusal> {
@@ -302,15 +307,15 @@ fn check_spec(spec: &NamespaceSpec) -> Result<(), Refusal> {
     check_name("namespace", &spec.name)?;
     if !(1..=PARTITIONS_MAX).contains(&spec.partitions) {
         refuse!(
-            "namespace `{}` with {} partitions: 1 to {PARTITIONS_MAX} are possible",
+            "namespace `{}` cannot have {} partitions: use 1 to {PARTITIONS_MAX}",
             spec.name,
             spec.partitions
         );
     }
     if !matches!(spec.replicas, 1 | 3 | 5) {
         refuse!(
-            "namespace `{}` with {} replicas: take 1, 3 or 5; an even number survives no more \
-             losses than one less",
+            "namespace `{}` cannot have {} replicas: use 1, 3 or 5; an even number tolerates no \
+             more failures than the odd number below it",
             spec.name,
             spec.replicas
         );

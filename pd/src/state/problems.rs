@@ -1,4 +1,6 @@
-//! What is wrong, one line each with what to do. Empty means healthy.
+//! Health reporting: one line per problem, each with its remedy. No lines means healthy.
+//!
+//! The status page takes the text before a line's last `": "` as the summary of that problem.
 
 use super::State;
 use super::durable::GroupRecord;
@@ -18,7 +20,7 @@ const NAMED_MAX: usize = 8;
 const LIVE_LAG_MAX_SECONDS: f64 = 60.0;
 
 impl State {
-    /// See the module.
+    /// All current problems, one line each.
     pub(super) fn problems(&self) -> Vec<String> {
         if let Some(reason) = self.behind() {
             return vec![reason]; // all else that it could tell is of former times
@@ -39,7 +41,7 @@ impl State {
         if lines.len() > PROBLEMS_MAX {
             let more = lines.len() - PROBLEMS_MAX;
             lines.truncate(PROBLEMS_MAX);
-            lines.push(format!("{more} more problems are not shown: solve the first ones"));
+            lines.push(format!("{more} more problems are not shown: fix the ones above first"));
         }
         lines
     }
@@ -71,15 +73,22 @@ impl State {
             }
             let seconds = self.live.nodes.get(name).map_or(0, |node| silent_s(node.heard_ms));
             let gone = match (carries(name), self.former_on(name)) {
-                (true, _) => format!("if it is gone for good, `flotilla member replace {name}`"),
-                (false, 0) => format!("if it is gone for good, `flotilla member remove {name}`"),
+                (true, _) => {
+                    format!("if it is permanently lost, run `flotilla member replace {name}`")
+                }
+                (false, 0) => {
+                    format!("if it is permanently lost, run `flotilla member remove {name}`")
+                }
                 (false, count) => {
-                    format!("{count} of its replicas count until others have their data")
+                    format!(
+                        "{count} of its replicas remain voters until their replacements have \
+                         caught up"
+                    )
                 }
             };
             lines.push(format!(
-                "node `{name}` in datacenter `{}` has been silent for {seconds} s: start it, or look \
-                 at its log and at the network to {}; {gone}",
+                "node `{name}` in datacenter `{}` has sent no heartbeat for {seconds} s: start it, \
+                 or check its log and the network path to {}; {gone}",
                 record.info.datacenter, record.info.addresses.rpc
             ));
         }
@@ -89,8 +98,8 @@ impl State {
             }
             let seconds = self.live.syncers.get(name).map_or(0, |s| silent_s(s.heard_ms));
             lines.push(format!(
-                "syncer `{name}` in datacenter `{}` has been silent for {seconds} s: start it, or, \
-                 if it is gone for good, `flotilla member remove {name}`",
+                "syncer `{name}` in datacenter `{}` has sent no heartbeat for {seconds} s: start \
+                 it; if it is permanently lost, run `flotilla member remove {name}`",
                 record.info.datacenter
             ));
         }
@@ -100,8 +109,8 @@ impl State {
         for (name, node) in &self.live.nodes {
             if let Some(foreign) = &node.foreign {
                 lines.push(format!(
-                    "node `{name}` carries replica {} of group {}, which this PD never gave out: \
-                     PD's store was lost or is an old copy; give it its store back",
+                    "node `{name}` hosts replica {} of group {}, which this PD never allocated: \
+                     PD's store was lost or is an old copy; restore the current store",
                     foreign.replica, foreign.group
                 ));
             }
@@ -117,13 +126,14 @@ impl State {
                 .map(|replica| replica.node.as_str())
                 .partition(|node| self.live.shown.nodes.contains(*node));
             let what_to_do = if alive.len() * 2 > voters.len() {
-                "a quorum is alive and should elect one within seconds; if not, look at their logs"
+                "a quorum is up and should elect a leader within seconds; if not, check the nodes' \
+                 logs"
                     .to_owned()
             } else {
                 format!("start {}", silent.join(" or "))
             };
             lines.push(format!(
-                "group {} ({}, slots {}) has no leader, {} of {} replicas are heard of: {what_to_do}",
+                "group {} ({}, slots {}) has no leader, {} of {} replicas are up: {what_to_do}",
                 group.id,
                 self.namespace_name(group),
                 group.slots,
@@ -176,7 +186,8 @@ impl State {
             .collect();
         if !unserved.is_empty() && self.durable.present_peers().next().is_some() {
             lines.push(format!(
-                "{} served by no live syncer: start one, writes wait in the log until then",
+                "{} not served by any live syncer: start one; until then writes accumulate in the \
+                 log",
                 count_groups(&unserved)
             ));
         }
@@ -187,12 +198,13 @@ impl State {
             let name = &peer.name;
             match peer.standing {
                 Standing::Fenced => lines.push(format!(
-                    "cluster `{name}` is fenced, nothing is shipped to it: `flotilla link return \
-                     {name}` when it is well again, or `flotilla link remove {name}`"
+                    "cluster `{name}` is fenced and receives no writes: run \
+                     `flotilla link return {name}` once it has recovered, or \
+                     `flotilla link remove {name}`"
                 )),
                 _ if peer.paused => lines.push(format!(
-                    "link to cluster `{name}` is paused, logs are kept for it: `flotilla link \
-                     resume {name}`"
+                    "link to cluster `{name}` is paused and logs are retained for it: resume it \
+                     with `flotilla link resume {name}`"
                 )),
                 _ => {}
             }
@@ -202,28 +214,30 @@ impl State {
             let (name, now_ms) = (&record.peer.name, self.live.now_ms);
             let together = match self.settings.fence_after_seconds {
                 Some(seconds) => format!(
-                    "; it is fenced when all other clusters have found that for {seconds} s"
+                    "; it is fenced automatically once all other clusters have seen this for \
+                     {seconds} s"
                 ),
                 None => String::new(),
             };
             lines.push(format!(
-                "cluster `{name}` has been away beyond its backlog budget for {} s: its state is merged \
-                 when it is back, and deletes wait for it; if that takes too long, `flotilla link \
-                 fence {name}` at every other cluster{together}",
+                "cluster `{name}` has been unreachable and beyond its backlog budget for {} s: it \
+                 gets a full sync when it returns, and tombstone collection waits for it; if that \
+                 takes too long, run `flotilla link fence {name}` on every other cluster{together}",
                 now_ms.saturating_sub(*since_ms) / 1000
             ));
         }
         for peer in self.present_and_unlisted() {
             lines.push(format!(
-                "cluster `{0}` is not in the topology file of this PD and stays a peer: correct the file \
-                 and restart PD, or, if it is gone for good, `flotilla link remove {0}`",
+                "cluster `{0}` is not in the topology file of this PD but is still a peer: correct \
+                 the file and restart PD; if the cluster is permanently gone, run \
+                 `flotilla link remove {0}`",
                 peer.name
             ));
         }
         for peer in self.removed_and_listed() {
             lines.push(format!(
-                "cluster `{0}` is in the topology file and was removed: take it out of the file, or \
-                 bring it back with `flotilla link add {0}`",
+                "cluster `{0}` was removed but is still in the topology file: take it out of the \
+                 file, or re-add it with `flotilla link add {0}`",
                 peer.name
             ));
         }
@@ -236,8 +250,8 @@ impl State {
                 let (groups, detail) = bad.entry((link.peer, link.state)).or_default();
                 groups.push(link.group);
                 *detail = format!(
-                    "{:.0} s behind, as nothing comes from this cluster's nodes: can they reach the \
-                     syncers' `rpc` addresses?",
+                    "{:.0} s behind, because no entries arrive from this cluster's nodes: can they \
+                     reach the syncers' `rpc` addresses?",
                     link.lag_seconds
                 );
                 continue;
@@ -286,8 +300,9 @@ impl State {
             let all: Vec<String> = named.iter().map(Slot::to_string).collect();
             lines.push(format!(
                 "`{ours}` and `{peer}` differ in {many} of namespace `{namespace}`, first {}: \
-                 `flotilla verify --namespace {namespace} --slots {first}-{last}` names keys; \
-                 `flotilla link merge {peer}` here and `flotilla link merge {ours}` there mend it",
+                 `flotilla verify --namespace {namespace} --slots {first}-{last}` lists the keys; \
+                 to repair, run `flotilla link merge {peer}` here and `flotilla link merge {ours}` \
+                 there",
                 all.join(", ")
             ));
         }
@@ -308,11 +323,11 @@ fn state_words(state: LinkState) -> &'static str {
         LinkState::Merging => "merging",
         LinkState::Paused => "paused",
         LinkState::Fenced => "fenced",
-        LinkState::Disconnected => "disconnected, look at the network and the syncers there",
-        LinkState::Stalled => "stalled, look at the log of the syncers on both sides",
-        LinkState::Parked => "parked, set the clocks right",
+        LinkState::Disconnected => "disconnected, check the network and the peer's syncers",
+        LinkState::Stalled => "stalled, check the syncer logs on both sides",
+        LinkState::Parked => "parked because of clock skew, synchronize the clocks",
         LinkState::Refused => "refused by the receiver",
-        LinkState::NeedsMerge => "need a full-state merge, the log no longer reaches back",
+        LinkState::NeedsMerge => "behind the retained log and in need of a full sync",
     }
 }
 

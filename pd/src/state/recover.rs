@@ -1,8 +1,9 @@
-//! Makes a store of a map, when PD's own is lost: each node keeps the last map in its `map.json`.
+//! Rebuilds a lost PD store from a cluster map; every node keeps the latest map in `map.json`.
 //!
-//! A map does not tell all that PD knew. The rest is made so that nothing new can be taken for something old:
-//! counters go on far above what the map shows, and what cannot be known must be told anew. The one
-//! exception is the number of the next group, which the map has exactly: nodes drop groups by it.
+//! A map does not contain all of PD's state. The rest is filled in so that no new id can be
+//! mistaken for an old one: counters resume far above the values in the map, and whatever cannot be
+//! derived must be reported again. The exception is the next group id, which the map records
+//! exactly, because nodes use it to decide which groups to drop.
 
 use super::durable::{Counters, Durable, FORMAT, GroupRecord, Meta, NamespaceRecord, NodeRecord};
 use super::durable::{LoadError, SyncerRecord};
@@ -30,7 +31,7 @@ pub fn recovered(
         });
     }
     if map.next_group == GroupId(0) {
-        let why = "it is of an older release, which did not tell the number of the next group";
+        let why = "it was written by an older release, which did not record the next group id";
         return Err(LoadError::Map(why.to_owned()));
     }
     let durable = Durable {
@@ -50,8 +51,8 @@ pub fn recovered(
     durable.check().map_err(|error| LoadError::Map(error.to_string()))?;
     let lines = vec![
         format!(
-            "taken over from map epoch {}: {} nodes, {} syncers, {} namespaces with {} groups, {} linked \
-             clusters",
+            "recovered from map epoch {}: {} nodes, {} syncers, {} namespaces with {} groups, {} \
+             linked clusters",
             map.epoch,
             map.nodes.len(),
             map.syncers.len(),
@@ -59,12 +60,14 @@ pub fn recovered(
             map.groups.len(),
             map.peers.len()
         ),
-        "a map does not tell who ships what: syncers are given all groups anew, and links go on within seconds".to_owned(),
-        "nor which clusters were once removed: those that the topology file lists and the map does not \
-         come back by `flotilla link add NAME`, fenced"
+        "a map does not record syncer assignments: all groups are reassigned, and links resume \
+         within seconds"
             .to_owned(),
-        "if PD says then that a node carries what it never gave out, that node's map.json is newer: take \
-         that one, with an empty store"
+        "a map does not record removed clusters: re-add any that are in the topology file but not \
+         in the map with `flotilla link add NAME`; they start fenced"
+            .to_owned(),
+        "if PD then reports that a node hosts a replica it never allocated, that node's map.json \
+         is newer: recover again from that file, with an empty store"
             .to_owned(),
     ];
     Ok((durable, lines))

@@ -1,10 +1,12 @@
-//! Which process speaks for a member. One name is one process: two copies of one data directory would vote twice,
-//! two syncers of one name would take each other's groups.
+//! Tracks which process is registered under each member name. A name must belong to one process:
+//! two copies of a data directory would vote twice, and two syncers with the same name would take
+//! each other's groups.
 //!
-//! Every process tells a random number of its own with each request. Who registered last has the name. Another
-//! one that speaks for it is sent to register anew, and there it is refused while the one that has the name lives.
-//! Nothing of this is stored: after a start of PD the first one that is heard has the name until another one
-//! registers, and the address by which others reach the member decides between them.
+//! Every process sends its own random process id with each request. The last one to register owns
+//! the name. Any other process that uses the name is told to register again, and that registration
+//! is refused while the owner is alive. None of this is persisted: after PD starts, the first
+//! process it hears from owns the name until another registers, and the member's advertised address
+//! decides between the two.
 
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::PdRequest;

@@ -1,5 +1,5 @@
-//! Stories and laws of the state. Stories are told with a small world that keeps a store beside the
-//! state, as the driver does.
+//! Scenario and property tests of the state machine. Scenarios use a small fixture that keeps a
+//! store next to the state, as the driver does.
 
 use super::durable::{CHANGES_MAX, Durable, Records};
 use super::live::{SILENCE_MS, STEADY_MS, SYNCER_SILENCE_MS};
@@ -277,9 +277,9 @@ fn a_lost_store_is_noticed_by_what_nodes_carry() {
         voters: vec![],
     };
     world.ask(PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![foreign] });
-    assert!(world.state.status().problems.iter().any(|line| line.contains("never gave out")));
+    assert!(world.state.status().problems.iter().any(|line| line.contains("never allocated")));
     let reason = world.refused(PdRequest::CreateNamespace { spec: spec("more", 1, 1) });
-    assert!(reason.contains("Give PD its store back"), "{reason}");
+    assert!(reason.contains("Restore the current store"), "{reason}");
 }
 
 #[test]
@@ -391,7 +391,10 @@ fn tenures_end_when_a_syncer_comes_back_and_move_when_it_does_not() {
     world.pass(SILENCE_MS + 500, &nodes, &[]);
     assert_eq!(world.held("s2").len(), 8);
     let problems = world.state.status().problems;
-    assert!(problems.iter().any(|line| line.contains("served by no live syncer")), "{problems:?}");
+    assert!(
+        problems.iter().any(|line| line.contains("not served by any live syncer")),
+        "{problems:?}"
+    );
     assert_eq!(world.ask(PdRequest::RemoveSyncer { name: "s2".into() }), PdResponse::Done);
     assert!(world.held("s2").is_empty());
 }
@@ -460,7 +463,7 @@ fn members_leave_only_when_nothing_is_left_of_them() {
         assert!(problems.iter().any(|line| line.contains(words)), "{words}: {problems:?}");
     };
     let reason = world.refused(remove("n1"));
-    assert!(reason.contains("carries 8 replicas"), "{reason}");
+    assert!(reason.contains("hosts 8 replicas"), "{reason}");
     assert!(reason.contains("`flotilla member replace n1`"), "{reason}");
     told(&world, "`flotilla member replace n1`");
     world.ask(PdRequest::DropNamespace { name: "default".into() });

@@ -1,6 +1,6 @@
-//! The store of a lone PD: a RocksDB of its own, every commit synced before it is answered.
+//! The store of a single PD: a local RocksDB, with every commit fsynced before it returns.
 //!
-//! One process at a time opens the directory (RocksDB's lock), so its reign never ends.
+//! RocksDB's lock admits one process per directory, so this PD never loses leadership.
 
 use super::{Reign, Store, StoreError};
 use crate::state::durable::{Change, Records};
@@ -16,7 +16,7 @@ const WRITE_BUFFER_BYTES: usize = 4 << 20;
 /// Information logs of RocksDB that are kept.
 const INFO_LOGS_MAX: usize = 2;
 
-/// See the module.
+/// A store in a local RocksDB directory.
 #[derive(Debug)]
 pub struct EmbeddedStore {
     db: Arc<DB>,

@@ -1,12 +1,13 @@
-//! The store of several PDs: an etcd. They keep nothing themselves; one leads by holding a key
-//! that is bound to a lease.
+//! The store of replicated PDs: etcd. The PDs keep no local state; the leader is the one that holds
+//! a key attached to an etcd lease.
 //!
 //! Invariants:
-//! * A reign is named by the revision at which its leader key was created. Every commit compares
-//!   it in the same transaction, so no PD writes after another one took over.
-//! * A reign ends when the lease may have run out by this process's own monotonic clock, counted
-//!   from before the last renewal was sent. After a commit with unknown outcome the reign is given
-//!   up: a transaction that is still under way then finds another leader key, or none.
+//! * A leadership term (`Reign`) is identified by the revision that created its leader key. Every
+//!   commit compares that revision in the same transaction (a fencing token), so no PD writes after
+//!   another has taken over.
+//! * A term ends as soon as the lease may have expired by this process's monotonic clock, measured
+//!   from before the last renewal was sent. After a commit with an unknown outcome the PD resigns:
+//!   a transaction that is still in flight then finds a different leader key, or none.
 
 use super::{Reign, Store, StoreError};
 use crate::state::durable::{CHANGES_MAX, Change, Records};
@@ -33,7 +34,7 @@ const RENEWALS_PER_LEASE: u32 = 3;
 /// Largest answer that is taken: the records of the largest cluster many times over.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// See the module.
+/// A store in etcd, with lease-based leader election.
 pub struct EtcdStore {
     endpoints: Vec<String>,
     lease_seconds: i64,
@@ -234,7 +235,7 @@ async fn keep_alive(
         if let Ok(Ok(_)) = renewed {
             end = sent + life;
         } else if Instant::now() >= end {
-            tracing::warn!("lease {id} in etcd could not be renewed: this PD no longer leads");
+            tracing::warn!("cannot renew etcd lease {id}: this PD is no longer the leader");
             ended.cancel();
             return;
         }
@@ -253,6 +254,6 @@ async fn call<T>(
     match tokio::time::timeout(CALL_DEADLINE, work).await {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(StoreError::Unavailable(error.to_string())),
-        Err(_) => Err(StoreError::Unavailable(format!("no answer in {CALL_DEADLINE:?}"))),
+        Err(_) => Err(StoreError::Unavailable(format!("no response within {CALL_DEADLINE:?}"))),
     }
 }

@@ -1,8 +1,9 @@
-//! Where PD's records are kept, and who may write them.
+//! The storage interface for PD's records, including leader election.
 //!
-//! A store is written by one PD at a time, within its *reign*: from a won [`Store::campaign`] until
-//! the reign's token is cancelled or a commit says otherwise. Every commit is one transaction that
-//! the store refuses when the reign has ended, so a PD that has not noticed yet changes nothing.
+//! One PD at a time writes a store, during its leadership term ([`Reign`]): from winning
+//! [`Store::campaign`] until the term's token is cancelled or a commit reports that it has ended.
+//! Every commit is one transaction, which the store rejects once the term has ended, so a deposed
+//! leader that has not noticed yet changes nothing.
 
 use crate::state::durable::{Change, Records};
 use futures::future::BoxFuture;
@@ -16,10 +17,10 @@ pub mod etcd;
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// Nothing was written, another PD leads: campaign again.
-    #[error("another PD leads")]
+    #[error("another PD is the leader")]
     Deposed,
     /// The outcome is unknown or the store cannot be reached: end the reign, campaign and load.
-    #[error("the store does not answer: {0}")]
+    #[error("the store is unavailable: {0}")]
     Unavailable(String),
     /// The disk failed or the store cannot be used at all: stop the process.
     #[error("{0}")]
@@ -45,7 +46,7 @@ impl Reign {
     }
 }
 
-/// See the module.
+/// Transactional record storage with a single elected writer.
 pub trait Store: Send + Sync + 'static {
     /// Waits until this PD may write.
     fn campaign(&self) -> BoxFuture<'_, Result<Reign, StoreError>>;

@@ -1,4 +1,4 @@
-//! PD's http port: one page, and the same as JSON. Everything here only reads.
+//! PD's HTTP port: the status page and the same data as JSON. Read-only.
 
 mod overview;
 
@@ -99,12 +99,12 @@ impl Web {
         match self.door.ask(PdRequest::Status).await {
             Some(PdResponse::Status { status }) => Ok(*status),
             Some(PdResponse::NotLeader { leader: Some(leader) }) => {
-                Err(format!("the one at {leader} does"))
+                Err(format!("the leader is at {leader}"))
             }
             Some(PdResponse::NotLeader { leader: None }) => {
-                Err("none does at the moment, look at its store".to_owned())
+                Err("there is no leader at the moment, check the PD store".to_owned())
             }
-            _ => Err("it has too much in hand".to_owned()),
+            _ => Err("it is overloaded".to_owned()),
         }
     }
 
@@ -114,7 +114,7 @@ impl Web {
         match self.door.not_leader() {
             PdResponse::NotLeader { leader: Some(leader) } if told.is_err() => {
                 let answer = peers::status_at(&leader, self.cluster, &self.tls).await;
-                answer.map_err(|_| format!("the one at {leader} does, and does not answer"))
+                answer.map_err(|_| format!("the leader at {leader} is not responding"))
             }
             _ => told,
         }
@@ -155,7 +155,7 @@ async fn status(State(web): State<Arc<Web>>) -> Response {
 async fn map(State(web): State<Arc<Web>>) -> Response {
     match web.door.view() {
         Some(view) => Json(&*view.map).into_response(),
-        None => unavailable(&web, "another PD leads, or none"),
+        None => unavailable(&web, "another PD is the leader, or there is none"),
     }
 }
 
@@ -174,7 +174,7 @@ fn unavailable(web: &Web, error: &str) -> Response {
 /// Names the cluster: who asks many PDs must know whose leader is missing.
 fn refusal(cluster: ClusterId, name: &str, error: &str) -> serde_json::Value {
     json!({
-        "error": format!("this PD of cluster `{name}` does not lead: {error}"),
+        "error": format!("this PD of cluster `{name}` is not the leader: {error}"),
         "cluster": cluster,
         "name": name,
     })
@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn who_does_not_lead_says_whose_pd_it_is() {
-        let said = refusal(ClusterId(2), "west", "none does at the moment");
+        let said = refusal(ClusterId(2), "west", "there is no leader at the moment");
         assert_eq!((&said["cluster"], &said["name"]), (&json!(2), &json!("west")));
-        assert!(said["error"].as_str().is_some_and(|line| line.contains("none does")), "{said}");
+        assert!(said["error"].as_str().is_some_and(|line| line.contains("no leader")), "{said}");
     }
 }

@@ -1,5 +1,5 @@
-//! The page's view of everything: all clusters that this PD knows of, the links between them in
-//! both directions, and one sentence that says how it stands. Pure.
+//! Builds the status page's data: every cluster that this PD knows, the links between them in both
+//! directions, and a one-sentence health summary. No I/O.
 
 use flotilla_topology::api::{ClusterMap, ClusterStatus, LinkState, LinkStatus, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Overview {
     /// The PD that says so.
     pub pd: String,
-    /// One sentence.
+    /// The overall health summary.
     pub verdict: Verdict,
     /// This cluster first, then its peers.
     pub clusters: Vec<ClusterView>,
@@ -19,12 +19,12 @@ pub struct Overview {
     pub links: Vec<LinkView>,
 }
 
-/// How it stands.
+/// Overall health.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Verdict {
     /// For colour and symbol.
     pub level: Level,
-    /// For people.
+    /// The summary that the page shows.
     pub sentence: String,
 }
 
@@ -32,20 +32,20 @@ pub struct Verdict {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Level {
-    /// None.
+    /// Healthy.
     Ok,
-    /// Some: it still serves, or mends itself.
+    /// Degraded: still serving, or recovering by itself.
     Warn,
-    /// All: something does not serve.
+    /// Something is not serving.
     Bad,
 }
 
 /// A cluster as seen from here.
 #[derive(Debug, Clone, Serialize)]
 pub struct ClusterView {
-    /// Its id.
+    /// Cluster id.
     pub id: ClusterId,
-    /// Its name.
+    /// Cluster name.
     pub name: String,
     /// Whether it is the one that this PD serves.
     pub here: bool,
@@ -119,9 +119,9 @@ impl LinkView {
 
 /// What is known of a cluster before it is looked into.
 pub struct Source {
-    /// Its id.
+    /// Cluster id.
     pub id: ClusterId,
-    /// Its name.
+    /// Cluster name.
     pub name: String,
     /// Whether an address of its PD is known.
     pub asked: bool,
@@ -231,7 +231,7 @@ fn link_between(from: &ClusterView, to: &ClusterView) -> Option<LinkView> {
         audit_age_seconds: None,
     };
     let Some(status) = &from.status else {
-        view.detail = format!("the PD of {} does not answer", from.name);
+        view.detail = format!("the PD of {} is not responding", from.name);
         return Some(view);
     };
     let peer = status.map.peers.iter().find(|peer| peer.id == to.id)?;
@@ -263,7 +263,9 @@ fn link_between(from: &ClusterView, to: &ClusterView) -> Option<LinkView> {
         None if view.groups_wanted == 0 => {
             view.detail = "no namespace is synced, so nothing is sent".to_owned();
         }
-        None => view.detail = "no syncer of the sending cluster reports it: start one".to_owned(),
+        None => {
+            view.detail = "no syncer of the sending cluster reports this link: start one".to_owned()
+        }
     }
     Some(view)
 }
@@ -281,10 +283,11 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
     };
     let Some(status) = &here.status else {
         let why = here.error.as_deref().unwrap_or("wait a moment");
-        return say(Level::Warn, format!("This PD does not lead: {why}."));
+        return say(Level::Warn, format!("This PD is not the leader: {why}."));
     };
     if let Some(cluster) = clusters.iter().find(|cluster| is_blind(cluster)) {
-        let sentence = format!("PD of {} has lost its store. The nodes serve on.", cluster.name);
+        let sentence =
+            format!("The PD of {} has lost its store. The nodes keep serving.", cluster.name);
         return say(Level::Warn, sentence);
     }
     if let Some(sentence) = leaderless_sentence(clusters) {
@@ -311,7 +314,7 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
         let who = cluster.silent.join(", ");
         return say(
             Level::Warn,
-            format!("All groups have a leader, but {who} in {} is silent.", cluster.name),
+            format!("All groups have a leader, but {who} in {} is not responding.", cluster.name),
         );
     }
     // Whatever else PD complains of: the page never looks better than `flotilla status`.
@@ -340,9 +343,12 @@ fn leaderless_sentence(clusters: &[ClusterView]) -> Option<String> {
     let (count, first) = (cluster.leaderless.len(), cluster.leaderless.first()?);
     let all = cluster.status.as_ref().map_or(count, |status| status.map.groups.len());
     Some(if count == 1 {
-        format!("Group {first} of {} has no leader: its writes wait.", cluster.name)
+        format!("Group {first} of {} has no leader: its writes are blocked.", cluster.name)
     } else {
-        format!("{count} of {all} groups of {} have no leader: their writes wait.", cluster.name)
+        format!(
+            "{count} of {all} groups of {} have no leader: their writes are blocked.",
+            cluster.name
+        )
     })
 }
 
@@ -351,7 +357,7 @@ fn different_sentence(link: &LinkView) -> String {
         1 => "1 slot".to_owned(),
         n => format!("{n} slots"),
     };
-    format!("{} and {} differ in {slots}: both serve what they have.", link.from, link.to)
+    format!("{} and {} differ in {slots}: each serves its own data.", link.from, link.to)
 }
 
 fn broken_sentence(link: &LinkView) -> String {
@@ -360,9 +366,9 @@ fn broken_sentence(link: &LinkView) -> String {
         Some(LinkState::Fenced) => "is fenced by an operator",
         Some(LinkState::Disconnected) => "is disconnected",
         Some(LinkState::Stalled) => "is stalled",
-        Some(LinkState::Parked) => "is parked, the clocks differ too much",
+        Some(LinkState::Parked) => "is parked because of clock skew",
         Some(LinkState::Refused) => "is refused by the receiver",
-        Some(LinkState::NeedsMerge) => "needs a full-state merge",
+        Some(LinkState::NeedsMerge) => "needs a full sync",
         Some(LinkState::Live | LinkState::CatchingUp | LinkState::Merging) | None => "is up",
     };
     let groups = if link.affected == link.groups {
@@ -371,11 +377,11 @@ fn broken_sentence(link: &LinkView) -> String {
         format!(" in {} of {} groups", link.affected, link.groups)
     };
     let waits = match link.backlog_entries {
-        0 => "nothing waits yet".to_owned(),
-        1 => "1 entry waits".to_owned(),
-        n => format!("{n} entries wait"),
+        0 => "no backlog yet".to_owned(),
+        1 => "1 entry in the backlog".to_owned(),
+        n => format!("{n} entries in the backlog"),
     };
-    format!("{}→{} {what}{groups}: {waits}, local writes go on.", link.from, link.to)
+    format!("{}→{} {what}{groups}: {waits}, local writes continue.", link.from, link.to)
 }
 
 /// How it stands when there is no problem.
@@ -390,7 +396,12 @@ fn links_verdict(clusters: &[ClusterView], groups: usize, links: &[LinkView]) ->
         let done = link.merge_done.map(|done| format!(", {:.0} %", done * 100.0));
         return say(
             Level::Warn,
-            format!("{}→{} merges its state{}.", link.from, link.to, done.unwrap_or_default()),
+            format!(
+                "{}→{} is running a full sync{}.",
+                link.from,
+                link.to,
+                done.unwrap_or_default()
+            ),
         );
     }
     if let Some(link) = links.iter().find(|link| link.state == Some(LinkState::CatchingUp)) {
@@ -407,14 +418,14 @@ fn links_verdict(clusters: &[ClusterView], groups: usize, links: &[LinkView]) ->
     if let Some(link) = links.iter().find(unknown) {
         return say(
             Level::Warn,
-            format!("Nobody tells how {}→{} stands: {}.", link.from, link.to, link.detail),
+            format!("The state of {}→{} is unknown: {}.", link.from, link.to, link.detail),
         );
     }
     if let Some(link) = links.iter().find(|link| link.groups < link.groups_wanted) {
         let LinkView { from, to, groups, groups_wanted, .. } = link;
         return say(
             Level::Warn,
-            format!("Only {groups} of {groups_wanted} groups tell how {from}→{to} stands."),
+            format!("Only {groups} of {groups_wanted} groups report the state of {from}→{to}."),
         );
     }
     if links.iter().all(LinkView::is_idle) {
@@ -427,7 +438,7 @@ fn links_verdict(clusters: &[ClusterView], groups: usize, links: &[LinkView]) ->
         false => format!(" from {}", clusters[0].name),
     };
     if worst.lag_seconds == 0.0 {
-        return say(Level::Ok, format!("All links{whose} live. Nothing waits."));
+        return say(Level::Ok, format!("All links{whose} live. No backlog."));
     }
     say(Level::Ok, format!("All links{whose} live. Worst lag {lag}."))
 }

@@ -1,8 +1,8 @@
-//! What the PDs of other clusters say, for the other direction of the links.
+//! Polls the PDs of other clusters for their status, so the page can show links in both directions.
 //!
-//! Asked over their rpc ports, which let PDs of other clusters read how theirs stands and do nothing
-//! else. Asked only while somebody looks, about once a second: a peer that is slow costs this PD nothing
-//! but the sight of it.
+//! Polling uses their RPC ports, where a PD of another cluster may read the status and do nothing
+//! else. It runs only while the page is being viewed, about once a second. A slow peer affects
+//! nothing here except its own entry on the page.
 
 use super::overview::Source;
 use bytes::Bytes;
@@ -95,10 +95,8 @@ impl Peers {
         };
         let Some(peer) = self.by_id.get(&cluster.id) else {
             source.asked = false;
-            source.error = Some(
-                "not in the topology file of this PD, so its own PD is not asked how it stands"
-                    .to_owned(),
-            );
+            source.error =
+                Some("not in this PD's topology file, so its PD is not queried".to_owned());
             return source;
         };
         peer.wanted.notify_one();
@@ -107,7 +105,7 @@ impl Peers {
         let is_new = |seen: &Option<Seen>| seen.as_ref().is_some_and(Seen::is_new);
         let _ = tokio::time::timeout(FIRST_WAIT, seen.wait_for(is_new)).await;
         let Some(seen) = peer.seen.borrow().clone().filter(Seen::is_new) else {
-            source.error = Some("its PD has not answered yet".to_owned());
+            source.error = Some("its PD has not responded yet".to_owned());
             return source;
         };
         source.error = seen.error;
@@ -168,9 +166,9 @@ async fn ask_one(pd: &Client) -> Result<ClusterStatus, String> {
     let answer = pd.call(Class::Bulk, kinds::PD_CALL, Bytes::from(call), DEADLINE).await;
     match serde_json::from_slice(&answer.map_err(|error| failed(&error))?) {
         Ok(PdResponse::Status { status }) => Ok(*status),
-        Ok(PdResponse::NotLeader { .. }) => Err(failed(&"it does not lead")),
+        Ok(PdResponse::NotLeader { .. }) => Err(failed(&"not the leader")),
         Ok(PdResponse::Refused { reason }) => Err(failed(&reason)),
-        _ => Err(failed(&"its answer cannot be read, it may be of another version")),
+        _ => Err(failed(&"cannot parse the response; it may run a different version")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! A lone PD on its own store.
+//! A single PD with the embedded store.
 
 use crate::world::*;
 use bytes::Bytes;
@@ -46,7 +46,7 @@ async fn what_must_not_be_is_refused() {
     assert!(reason.contains("another data directory"), "{reason}");
 
     let Err(PdError::Refused(reason)) = register(&n1, "n2").await else { panic!("taken") };
-    assert!(reason.contains("may not speak for node `n2`"), "{reason}");
+    assert!(reason.contains("may not act as node `n2`"), "{reason}");
     let Err(PdError::Refused(reason)) =
         n1.call(PdRequest::DropNamespace { name: "x".into() }).await
     else {

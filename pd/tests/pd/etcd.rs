@@ -1,4 +1,4 @@
-//! PDs that keep nothing themselves, on a real etcd.
+//! Stateless PDs backed by a real etcd.
 
 use crate::page::json;
 use crate::world::*;

@@ -1,5 +1,5 @@
-//! Real PDs in this process, with certificates, ports and stores, and nodes and syncers that are
-//! played by the tests.
+//! Integration tests: real in-process PDs with certificates, ports and stores. The tests act as the
+//! nodes and syncers.
 
 mod world;
 

@@ -1,4 +1,4 @@
-//! The http port: the page, and what it is made of.
+//! The HTTP port: the status page, its assets and its JSON endpoints.
 
 use crate::embedded::two_clusters;
 use crate::world::*;

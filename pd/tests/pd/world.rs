@@ -1,4 +1,4 @@
-//! What the tests need: an authority, PDs, and players who speak to them.
+//! Test fixtures: a certificate authority, PDs, and clients that call them.
 
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::Tls;

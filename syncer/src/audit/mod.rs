@@ -1,50 +1,56 @@
-//! Continuous proof of convergence: each group is compared with the groups of every live peer that
-//! own its slots, stripe by stripe, again and again, whatever is written meanwhile.
+//! The audit, a continuous anti-entropy check: each group is repeatedly compared, stripe by stripe
+//! and under any write load, with the groups that own its slots in every live peer.
 //!
 //! # When a difference is real
 //!
-//! Two clusters A and B are looked at at a group time `at` (see [`flotilla_node::group::digest::look`]).
-//! A look shows of each cell what is visible at `at`, a digest of *all* its rows, and of the group its
-//! clock and its closed vector. A cell is **different** when three looks, each begun after the one
-//! before has ended, show it so:
+//! Two clusters A and B are sampled at a group time `at` (`look` in the group's `inspect::digest`).
+//! A cell is a slot, or a bucket of a slot's keys. A sample gives, for each cell, what is visible
+//! at `at` and a digest of *all* its rows, and for the group, its clock and its version vector. A
+//! cell is **different** when three samples, each started after the previous one ended, meet these
+//! conditions:
 //!
-//! 1. What is visible differs in all three, and the rows of neither side change from one to the next.
-//! 2. The second one, or a later one before the last, *covers* the first: with `c` the greater of the
-//!    two clocks at the first look, its time is after `c`, and each side's closed vector has reached
-//!    `c` for every other cluster that they go by.
+//! 1. The visible contents differ in all three, and neither side's rows change between samples.
+//! 2. The second sample, or a later one before the last, *covers* the first: with `c` the greater
+//!    of the two clocks at the first sample, its time is after `c`, and each side's version vector
+//!    has reached `c` for every other cluster that they track.
 //!
-//! Proof that nothing under way looks like that. No stamp in A or B at the first look is above `c`,
-//! and what either issues after the covering look is. So when it covers, both sides have every effect
-//! stamped up to `c`, of every cluster, also a third one; call them E. Then A at the first look <= E
-//! <= A at the covering look in the order of joins, and the same of B. Suppose that a state v is
-//! visible in A and not in B. It is in E, so B has joined it by the covering look, and something h in
-//! B hides or replaces it. If a row of B still says h, then so did the same rows at the first look, h
-//! is in E, and A has joined it too: v is not visible in A, a contradiction. If h was collected at B,
-//! it was stable, that is, every live cluster had said that it has it; so A has h before its last look,
-//! which began later, and v is not visible there: the same contradiction. What ended (an expiry) is
-//! such an h: it hides at both sides at the same `at`, and who had collected it by the covering look
-//! had heard from everybody that their clocks are past it, so that the last `at` is past it too.
+//! Proof that in-flight writes cannot look like that. No timestamp in A or B at the first sample is
+//! above `c`, and every timestamp that either issues after the covering sample is. So at the
+//! covering sample both sides have every effect with a timestamp up to `c`, from every cluster,
+//! including third ones; call these effects E. Then, in the CRDT join order, A at the first
+//! sample <= E <= A at the covering sample, and likewise for B. Suppose that a state v is visible
+//! in A but not in B. It is in E, so B has joined it by the covering sample, and some h in B hides
+//! or replaces it. If a row of B still holds h, then the same rows held it at the first sample, so
+//! h is in E and A has joined it too: v is not visible in A, a contradiction. If h was
+//! garbage-collected at B, it was causally stable: every live cluster had reported having it. So A
+//! has h before its last sample, which started later, and v is not visible there: the same
+//! contradiction. An expiry is such an h. It hides v on both sides at the same `at`, and a side
+//! that had collected it by the covering sample had heard from all clusters that their clocks are
+//! past it, so the last `at` is past it too.
 //!
-//! That what is *visible* does not change would not be enough: a key that arrives and is deleted
-//! between two looks leaves a cell as it was, while its delete is still on its way back. That is why
-//! rows are compared, hidden ones too. And two looks would not be enough: the one side may be read
-//! before it has a delete that the other side, read later, has already collected.
+//! Unchanged *visible* contents would not be enough: a key that arrives and is deleted between two
+//! samples leaves the cell as it was, while its delete is still in flight in the other direction.
+//! That is why all rows are compared, including hidden ones. Two samples would not be enough
+//! either: one side may be read before it has a delete that the other side, read later, has already
+//! collected.
 //!
-//! Equal at any one look counts as equal for the pass: sums contain stamps. A leader that changes
-//! between looks changes nothing, since rows, clock and vector are applied state, and each look is
-//! behind a barrier. A link that is cut, clocks too far apart, a merge, a fence: then the vectors do
-//! not reach `c`, or a side says that it may lack writes, and there is no verdict.
+//! A cell that is equal in any one sample counts as equal for the pass, because the digests include
+//! timestamps. A leader change between samples does not matter: rows, clock and vector are applied
+//! state, and each sample is taken after a read barrier. During a partition, excessive clock skew,
+//! a full sync or a fence, either the vectors do not reach `c` or a side reports that it may lack
+//! writes, and there is no verdict.
 //!
-//! A cell that is written between looks again and again is cut into buckets of keys (see
-//! [`pass::LEVELS`]), which are compared by the same rule, so that a key that never rests does not
-//! hide another; what is still written in the smallest buckets is *undecided*, never different.
+//! A cell that keeps being written between samples is split into buckets of keys (`pass::LEVELS`),
+//! which are compared by the same rule, so that a hot key cannot mask another key. A smallest
+//! bucket that is still being written is *undecided*, never different.
 //!
-//! * `rule`: the rule of one cell; pure.
-//! * `pass`: one walk over some slots: which question next, what was found; pure.
-//! * `shown`: what is told of it.
-//! * `wire`: what is said on the stream.
-//! * `run`: the side that compares.
-//! * `serve`: the side that is asked.
+//! * `rule`: the rule for one cell; pure.
+//! * `pass`: one pass over a set of slots: the next request, and the findings; pure.
+//! * `shown`: status and metrics.
+//! * `run`: the comparing side.
+//! * `serve`: the responding side.
+//!
+//! The messages are defined in `wire::audit`.
 
 pub mod rule;
 

@@ -1,9 +1,9 @@
-//! One walk over slots of a group: which question comes next, and what was found. Pure: time and
-//! answers are arguments.
+//! One audit pass over slots of a group: chooses the next request and records the findings. Pure:
+//! the time and the replies are arguments.
 //!
-//! Slots that are equal at their first look are done. Others are kept and looked at again while the
-//! walk goes on; how many is bounded by [`SUSPECTS_MAX`], above which no new stripe begins. Reading
-//! takes at most one part in [`PACE`] of the time.
+//! A slot that is equal in its first sample is done. The others are kept and sampled again while
+//! the pass continues; when there are more than [`SUSPECTS_MAX`] of them, no new stripe starts.
+//! Reading takes at most 1/[`PACE`] of the time.
 
 use super::rule::{Sides, Suspect, Verdict};
 use super::stripe::{SLOTS_MAX, Width};
@@ -49,7 +49,6 @@ pub const LEVELS: [Level; 3] = [
 /// What both sides are to be asked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Question {
-    /// Which cells.
     pub cells: Cells,
     /// Index into [`LEVELS`].
     level: usize,
@@ -114,7 +113,7 @@ impl Open {
     }
 }
 
-/// See the module's text.
+/// The state of one pass.
 pub struct Pass {
     clusters: (ClusterId, ClusterId),
     /// Slots that no stripe has come to yet.

@@ -1,4 +1,5 @@
-//! The rule by which a difference of one cell is real; see the module's text for its proof.
+//! The rule that decides whether a difference in one cell is real. The proof is in the `audit`
+//! module's documentation.
 
 use flotilla_group::inspect::digest::Look;
 use flotilla_group::inspect::digest::look::Cell;
@@ -25,7 +26,7 @@ impl Sides<'_> {
             }
         }
         if clusters(self.ours) != clusters(self.theirs) {
-            return Some("the two sides do not go by the same clusters yet".to_owned());
+            return Some("the two sides do not track the same clusters yet".to_owned());
         }
         None
     }

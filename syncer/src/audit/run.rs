@@ -1,5 +1,5 @@
-//! The side that compares: drives one [`Pass`] after another over a group and a peer. All waiting is
-//! here.
+//! The comparing side of an audit: runs one `Pass` after another for a group and a peer. All
+//! waiting happens here.
 
 use super::pass::{Found, Next, Pass, Question, Seen};
 use super::shown::Shown;
@@ -39,7 +39,6 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Audit {
     /// Group and peer.
     pub route: Route,
-    /// The peer.
     pub peer: Peer,
     /// Speaks to our leader.
     pub leaders: Leaders,
@@ -89,7 +88,7 @@ impl Drop for Guard {
 struct Passes {
     audit: Audit,
     wire: Option<Wire>,
-    /// Of the last question.
+    /// Sequence number of the last request.
     number: u64,
 }
 
@@ -179,7 +178,10 @@ impl Passes {
         self.audit.shown.publish(&route.peer_name, route.group);
         if let Some(first) = new.first() {
             let (group, peer, slots) = (route.group, &route.peer_name, new.len());
-            tracing::error!(%group, %peer, slots, %first, "holds something else than the peer");
+            tracing::error!(
+                %group, %peer, slots, %first,
+                "audit found slots that differ from the peer's"
+            );
         }
     }
 
@@ -202,7 +204,7 @@ impl Passes {
     async fn ask(&mut self, question: &Question) -> Result<(Seen, Duration), String> {
         let audits = self.audit.audits.clone();
         let Ok(_room) = audits.asked.acquire().await else {
-            return Err("the syncer stops".to_owned());
+            return Err("the syncer is shutting down".to_owned());
         };
         let (began, at_ms, cells) = (Instant::now(), clock::wall_ms(), question.cells);
         self.number += 1;
@@ -210,7 +212,7 @@ impl Passes {
         if self.wire.is_none() {
             self.wire = Some(self.open().await?);
         }
-        let Some(wire) = &mut self.wire else { return Err("no stream".to_owned()) };
+        let Some(wire) = &mut self.wire else { return Err("no audit stream is open".to_owned()) };
         wire.send(Message::Audit(AuditMessage::Look { number, at_ms, cells }));
         let (group, slots) = (self.audit.route.group, self.audit.route.slots);
         let ours = serve::look(&self.audit.leaders, LookRequest { group, at_ms, cells });
@@ -227,7 +229,7 @@ impl Passes {
             Connection::Down(reason) => return Err(reason.clone()),
         };
         let opened = timeout(ANSWER_DEADLINE, link.connection.open_bi()).await;
-        let opened = opened.map_err(|_| "the peer takes no more streams".to_owned())?;
+        let opened = opened.map_err(|_| "the peer accepts no more streams".to_owned())?;
         let (send, receive) = opened.map_err(|error| error.to_string())?;
         let wire = Wire::start(send, receive, |_| {});
         let namespace = self.audit.route.namespace.clone();
@@ -242,6 +244,6 @@ async fn hear(wire: &mut Wire, asked: u64) -> Result<Vec<Part>, String> {
         Message::Audit(AuditMessage::Holds { number, parts }) if number == asked => Ok(parts),
         Message::Audit(AuditMessage::NotNow { number, reason }) if number == asked => Err(reason),
         Message::Refused { reason } => Err(reason),
-        other => Err(format!("not for who compares: {other:?}")),
+        other => Err(format!("unexpected reply on an audit stream: {other:?}")),
     }
 }

@@ -1,5 +1,5 @@
-//! The side that is asked: has the leaders of the groups that own the slots look, and hands on what
-//! they show.
+//! The responding side of an audit: requests digest samples from the leaders of the groups that own
+//! the slots, and returns them.
 
 use super::Audits;
 use crate::inbound::owners;
@@ -24,10 +24,10 @@ const LOOK_PATIENCE: Duration = Duration::from_secs(10);
 /// Answers until the stream ends.
 pub async fn run(opened: OpenedAudit, audits: Audits, leaders: Leaders, map: MapWatch) {
     let OpenedAudit { from, namespace, mut wire } = opened;
-    tracing::debug!(%from, namespace, "is compared with");
+    tracing::debug!(%from, namespace, "serving an audit for a peer");
     while let Ok(message) = wire.next().await {
         let Message::Audit(AuditMessage::Look { number, at_ms, cells }) = message else {
-            let reason = "not for who answers an audit".to_owned();
+            let reason = "unexpected request on an audit stream".to_owned();
             return wire.close_with(Message::Refused { reason });
         };
         // Closed only with the process.

@@ -1,4 +1,4 @@
-//! What is told of the audit of one group and peer: to PD with the state of the link, and as metrics.
+//! Audit results for one group and peer, as reported to PD with the link status and as metrics.
 
 use super::pass::Found;
 use flotilla_topology::api::LinkAudit;
@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Slots that are named.
+/// The most differing slots that the status lists.
 const NAMED_MAX: usize = 8;
 
 /// Shared by who finds and who tells.
@@ -95,7 +95,7 @@ impl Shown {
         ranges
     }
 
-    /// For PD.
+    /// The audit status that is reported to PD.
     pub fn status(&self) -> Option<LinkAudit> {
         self.with(|now| LinkAudit {
             different_slots: now.different.len() as u64,

@@ -1,5 +1,5 @@
-//! How many slots are compared at once: as many as make a question worth its round trip, and no more than
-//! can be read in one go.
+//! Stripe sizing: how many slots are compared per request. Enough to be worth a round trip, but no
+//! more than can be read in one go.
 
 /// Slots of the first stripe, ...
 const SLOTS_FIRST: u16 = 64;

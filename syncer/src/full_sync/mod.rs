@@ -1,16 +1,18 @@
-//! Full-state merge: what one group holds travels to another cluster, when the log no longer reaches
-//! back to where that cluster is.
+//! Full sync: transfers one group's state to another cluster when the log entries that the cluster
+//! needs have been purged.
 //!
-//! The sender cuts the group on a replica of its own cluster and opens a stream of its own for it;
-//! the receiver carries each step to the leaders of the groups that own the slots. First they
-//! compare: state digests of stretches, then of the keys of stretches that differ; only keys that differ
-//! travel. So a merge that was cut off begins anew with a new cut and soon is where it was, and
-//! nothing needs to be remembered. Both sides go on serving and writing; each step is bounded.
+//! The sender takes a sync snapshot on a local replica and opens a dedicated stream; the receiver
+//! forwards each step to the leaders of the groups that own the slots. The two sides first compare
+//! digests of row ranges, then digests of the keys in ranges that differ, and only differing keys
+//! are sent. An interrupted full sync therefore needs no saved progress: it restarts from a new
+//! snapshot and soon gets back to where it was. Both sides keep serving reads and writes, and each
+//! step is bounded.
 //!
-//! * `wire`: what is said on the stream.
 //! * `send`: the side that has the state.
-//! * `receive`: the side that takes it.
-//! * `pin`: what the sending group remembers of a peer while it is being merged.
+//! * `receive`: the side that merges it.
+//! * `pin`: what the sending group records about a peer during a full sync.
+//!
+//! The messages are defined in `wire::full_sync`.
 
 pub mod send;
 
@@ -39,7 +41,6 @@ pub struct Order {
 pub struct Unmerged {
     /// What that makes of the link until it is tried again.
     pub state: LinkState,
-    /// One line.
     pub reason: String,
 }
 
@@ -58,5 +59,5 @@ impl Unmerged {
 
 /// Why a merge ends when an answer is not to the question, in one line.
 fn unexpected(answer: impl std::fmt::Debug) -> String {
-    clip(&format!("an answer to something else: {answer:?}")).to_owned()
+    clip(&format!("unexpected reply: {answer:?}")).to_owned()
 }

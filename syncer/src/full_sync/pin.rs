@@ -1,9 +1,11 @@
-//! What the sending group remembers of a peer that it is being merged into. The log behind the cut must
-//! stay, and what keeps it is the peer's floor; but the peer has nothing of the cut yet. A tenure that
-//! begins before the merge has ended must not take that floor for what the peer has.
+//! Pins the log during a full sync. The entries after the sync snapshot must be retained, and what
+//! retains them is the peer's acknowledged position (link floor), although the peer has none of the
+//! snapshot yet. An assignment that starts before the full sync ends must not mistake that position
+//! for data that the peer has.
 //!
-//! So such a floor also tells up to when the peer had everything: as the closed stamp of the group's own
-//! cluster, of which no vector speaks otherwise. The next floor that the peer acknowledges is without it.
+//! A pinned position therefore also records the time up to which the peer really had everything. It
+//! is stored as the watermark of the group's own cluster, an entry that version vectors do not
+//! otherwise use. The next position that the peer acknowledges omits it.
 
 use flotilla_group::messages::sync::LinkFloor;
 use flotilla_group::sync::full::import_request::StateCut;

@@ -1,5 +1,5 @@
-//! The receiving side of a merge: carries each step to the leaders of the groups that own the slots
-//! here, and answers when they have committed it.
+//! The receiving side of a full sync: forwards each step to the leaders of the local groups that
+//! own the slots, and replies once they have committed it.
 
 use crate::inbound::admit;
 use crate::link::LinkError;
@@ -35,27 +35,29 @@ pub async fn run(opened: OpenedMerge, leaders: Leaders, map: MapWatch, mesh: Mes
     let found = admit(&map, &leaders, &mesh, (&namespace, slots), (origin, group)).await;
     let found = found.and_then(|found| match cut.origin == origin {
         true => Ok(found),
-        false => Err(format!("a state of {} on a link of {origin}", cut.origin)),
+        false => Err(format!("a snapshot of {} arrived on the link from {origin}", cut.origin)),
     });
     let targets = match found {
         Ok(targets) => targets,
         Err(reason) => {
-            tracing::info!(%from, source = %group, %reason, "refuses a merge");
+            tracing::info!(%from, source = %group, %reason, "refused an incoming full sync");
             return wire.close_with(Message::Refused { reason });
         }
     };
-    tracing::info!(%from, source = %group, at = %cut.position, "a full state is being merged");
+    tracing::info!(%from, source = %group, at = %cut.position, "incoming full sync started");
     let covers = false;
     let mut merging = Merging { origin, group, slots, id, targets, leaders, wire, covers };
     let ended = merging.serve(cut).await;
     match ended {
         Ok(()) => {
-            tracing::info!(%from, source = %group, "the full state is merged");
+            tracing::info!(%from, source = %group, "incoming full sync finished");
             merging.wire.close_with(Message::Merge(MergeMessage::Closed));
         }
-        Err(Ended::Lost(error)) => tracing::warn!(%from, source = %group, %error, "merge cut off"),
+        Err(Ended::Lost(error)) => {
+            tracing::warn!(%from, source = %group, %error, "incoming full sync interrupted")
+        }
         Err(Ended::Refused(reason)) => {
-            tracing::warn!(%from, source = %group, %reason, "merge ended");
+            tracing::warn!(%from, source = %group, %reason, "incoming full sync aborted");
             merging.wire.close_with(Message::Refused { reason });
         }
     }
@@ -88,7 +90,9 @@ impl Merging {
             match self.step(target, StateStep::Open(cut.clone())).await? {
                 StateVerdict::Older { cursor } => {
                     self.say(MergeMessage::Older { cursor });
-                    return Err(Ended::Refused(format!("a group here is at {cursor} already")));
+                    return Err(Ended::Refused(format!(
+                        "a receiving group is already at {cursor}"
+                    )));
                 }
                 verdict => self.covers |= verdict == StateVerdict::Covers,
             }
@@ -115,7 +119,7 @@ impl Merging {
                     }
                     return Ok(());
                 }
-                _ => return Err(Ended::Refused("not for the receiver of a merge".into())),
+                _ => return Err(Ended::Refused("unexpected message during a full sync".into())),
             }
         }
     }
@@ -131,7 +135,7 @@ impl Merging {
             let slot = stretch(&one).slot;
             let owner = self.targets.iter().find(|(_, slots)| slots.contains(slot));
             let Some((owner, _)) = owner.filter(|_| self.slots.contains(slot)) else {
-                return Err(Ended::Refused(format!("slot {slot} is not one of this merge")));
+                return Err(Ended::Refused(format!("slot {slot} is not part of this full sync")));
             };
             parted.entry(*owner).or_default().push(one);
         }
@@ -183,7 +187,9 @@ impl Merging {
             );
             let wait = match asked.await {
                 Ok(StateVerdict::NotOpen) => {
-                    return Err(Ended::Refused("another merge of this group was begun".into()));
+                    return Err(Ended::Refused(
+                        "another full sync of this group has started".into(),
+                    ));
                 }
                 Ok(StateVerdict::Parked { ahead_ms }) => {
                     self.say(MergeMessage::Parked { ahead_ms });

@@ -1,5 +1,5 @@
-//! The sending side of a merge: cuts the group on one of its replicas, compares, sends what
-//! differs.
+//! The sending side of a full sync: takes a sync snapshot on one of the group's replicas, compares
+//! digests with the peer, and sends what differs.
 
 use super::{Order, Unmerged, pin};
 use crate::link::dial::Link;
@@ -84,7 +84,7 @@ pub async fn run(
         }
         sleep(CUT_PAUSE).await;
     }
-    Err(Unmerged::here("the peer is always ahead of what can be cut".into()))
+    Err(Unmerged::here("the peer is ahead of every snapshot taken here".into()))
 }
 
 /// A cut that a replica keeps for this merge. It is dropped there however the merge ends: a replica
@@ -133,7 +133,7 @@ pub async fn cut(
             let request = SourceRequest::Cut { group: route.group, after, keep, peer, mesh };
             match ask(leaders, &node, request).await {
                 Ok(SourceAnswer::Cut { cut, state }) => return Ok((node, cut, state)),
-                Ok(other) => last = format!("{node} answers a cut with {other:?}"),
+                Ok(other) => last = format!("{node} answered a snapshot request with {other:?}"),
                 Err(reason) => last = format!("{node}: {reason}"),
             }
         }
@@ -141,7 +141,7 @@ pub async fn cut(
             sleep(CUT_PAUSE).await;
         }
     }
-    Err(format!("group {} cannot be cut: {last}", route.group))
+    Err(format!("cannot snapshot group {}: {last}", route.group))
 }
 
 async fn ask(
@@ -169,7 +169,7 @@ enum Ended {
     Older(LogId),
     /// Our own nodes do not go on.
     Here(String),
-    /// The peer does not.
+    /// The failure is on the peer's side.
     There(String),
 }
 
@@ -335,7 +335,7 @@ impl Sending<'_> {
         let (mut wanted, mut compared) = (Vec::new(), Vec::new());
         for Different { at, empty } in different {
             let stretch = stretches.get(at).cloned();
-            let stretch = stretch.ok_or_else(|| unexpected("a stretch that was not told"))?;
+            let stretch = stretch.ok_or_else(|| unexpected("a row range that was not offered"))?;
             match empty || self.covers {
                 true => wanted.push(Wanted::all(stretch)),
                 false => compared.push(stretch),

@@ -1,5 +1,5 @@
-//! Fuzzing of everything that arrives: the formats of links here, and those of
-//! [`flotilla_node::fuzz`], whose text says what is checked.
+//! Fuzz targets for all decoders of external input: the link formats, defined here, and the node's
+//! formats. The fuzz runner's module (`fuzz` in `node/base`) describes what is checked.
 
 use crate::wire::audit::{AuditMessage, Part as AuditPart};
 use crate::wire::full_sync::MergeMessage;

@@ -1,5 +1,5 @@
-//! Drives one [`Receiver`]: takes a group's stream of another cluster, splits it to the groups of
-//! this one that own its slots, and answers the sender.
+//! The I/O loop around one `Receiver`: reads the stream of one remote group, splits it among the
+//! local groups that own its slots, and replies to the sender.
 
 pub(crate) mod receiver;
 
@@ -43,7 +43,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// Of so many bytes.
+    /// A budget of `limit` bytes.
     pub fn new(limit: usize) -> Budget {
         Budget { used: Arc::default(), limit }
     }
@@ -85,7 +85,8 @@ fn targets(
     let info = info.ok_or_else(|| format!("no namespace `{namespace}` here: create it first"))?;
     if !info.spec.synced {
         return Err(format!(
-            "namespace `{namespace}` is not synced here: `flotilla namespace sync {namespace}` there"
+            "namespace `{namespace}` is not synced here: run `flotilla namespace sync {namespace}` \
+             on the receiving cluster"
         ));
     }
     let mine = |group: &&flotilla_topology::api::GroupInfo| {
@@ -141,7 +142,7 @@ pub async fn run(opened: Opened, leaders: Leaders, map: MapWatch, mesh: Mesh, bu
         Ok(targets) => targets,
         Err(reason) => {
             let (from, group) = (&opened.from, opened.group);
-            tracing::info!(%from, source = %group, %reason, "refuses a stream");
+            tracing::info!(%from, source = %group, %reason, "refused an incoming stream");
             return opened.wire.close_with(Message::Refused { reason });
         }
     };
@@ -189,7 +190,7 @@ impl Inbound {
                         return;
                     }
                     if !self.same_targets(&map) {
-                        return self.refuse("the groups here have changed: open anew".into());
+                        return self.refuse("target groups changed: reopen the stream".into());
                     }
                     continue;
                 }
@@ -208,7 +209,11 @@ impl Inbound {
     fn take(&self, message: Result<Message, LinkError>) -> Result<Event, LinkError> {
         let batch = match message? {
             Message::Batch(batch) => batch,
-            other => return Err(LinkError::Protocol(format!("not for a receiver: {other:?}"))),
+            other => {
+                return Err(LinkError::Protocol(format!(
+                    "unexpected message from the sender: {other:?}"
+                )));
+            }
         };
         self.check(&batch)?;
         let now_ms = clock::wall_ms();
@@ -224,11 +229,13 @@ impl Inbound {
         let (origin, group, slots) = self.source;
         if batch.origin != origin {
             let said = batch.origin;
-            let what = format!("a batch born in {said} on a link of {origin}");
+            let what =
+                format!("a batch that originated in {said} arrived on the link from {origin}");
             return Err(LinkError::Identity(what));
         }
         if batch.group != group || batch.slots != slots {
-            let what = format!("a batch of group {} on the stream of {group}", batch.group);
+            let what =
+                format!("a batch of group {} arrived on the stream of group {group}", batch.group);
             return Err(LinkError::Protocol(what));
         }
         let inside = |index: u64| index > batch.from.index && index <= batch.to.index;
@@ -236,7 +243,8 @@ impl Inbound {
         for effect in &batch.effects {
             let ordered = effect.index >= last && inside(effect.index);
             if !ordered || effect.slot.is_some_and(|slot| !slots.contains(slot)) {
-                let what = format!("an effect of entry {} where it cannot be", effect.index);
+                let what =
+                    format!("an effect of entry {} is out of order or out of range", effect.index);
                 return Err(LinkError::Protocol(what));
             }
             last = effect.index;
@@ -246,7 +254,7 @@ impl Inbound {
 
     fn refuse(self, reason: String) {
         let (origin, group, _) = self.source;
-        tracing::warn!(%origin, source = %group, %reason, "ends a stream");
+        tracing::warn!(%origin, source = %group, %reason, "closing an incoming stream");
         self.wire.close_with(Message::Refused { reason });
     }
 
@@ -287,7 +295,7 @@ impl Inbound {
         let answers = self.answers.clone();
         tokio::spawn(async move {
             let result = asked.await.and_then(|cursors| {
-                let none = || Failure::Refused("an answer without a cursor".into());
+                let none = || Failure::Refused("the leader's reply has no cursor".into());
                 cursors.first().copied().ok_or_else(none)
             });
             let _ = answers.send(Event::Cursor { target, result });

@@ -1,14 +1,14 @@
-//! Takes one group of another cluster into the groups of this one. Pure: events and the time go
-//! in, actions come out; streams are in [`crate::link`], calls to leaders in [`crate::leaders`].
+//! Routes the batches of one remote group into the local groups. A pure state machine: events and
+//! the time go in, actions come out. Streams are in `link`, calls to leaders in `local::leaders`.
 //!
-//! A source group's slots may belong to several groups here. Each of these *targets* has a lane;
-//! every batch becomes one sub-batch per lane, also where it holds nothing for it, so that all
-//! lanes move alike. Invariants:
-//! * A lane sends in order, and what a leader has not committed stays in the lane.
-//! * The acknowledged cursor is the smallest over the lanes, each as its leader named it after a
-//!   commit; it never goes back.
-//! * Nothing is decided here: the leader skips what it has and refuses a gap, so sending twice is
-//!   harmless and two receivers at work are, too.
+//! A source group's slots may belong to several local groups. Each of these *targets* has a lane.
+//! Every batch becomes one sub-batch per lane, even an empty one, so that all lanes advance
+//! together. Invariants:
+//! * A lane sends in order, and keeps a sub-batch until a leader has committed it.
+//! * The acknowledged cursor is the minimum over all lanes of the cursor that each lane's leader
+//!   reported after a commit. It never moves backwards.
+//! * The leader decides, not the receiver: it skips duplicates and rejects gaps. Resending is
+//!   therefore harmless, and so are two concurrent receivers.
 
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Batch;
@@ -30,7 +30,6 @@ pub const PARKED_WAIT_MS: (u64, u64) = (20, 1000);
 pub enum Event {
     /// The leader of a target told its cursor, or did not.
     Cursor {
-        /// Which target.
         target: GroupId,
         /// The cursor.
         result: Result<LogId, Failure>,
@@ -39,11 +38,9 @@ pub enum Event {
     Batch(Box<Batch>, u64),
     /// The leader of a target dealt with a sub-batch, or did not.
     Answer {
-        /// Which target.
         target: GroupId,
         /// From [`Action::Forward`].
         round: u64,
-        /// What came of it.
         result: Result<Verdict, Failure>,
     },
     /// Time has passed.
@@ -89,7 +86,7 @@ struct Lane {
     backoff: Duration,
 }
 
-/// See the module's text.
+/// The receiving state machine for one source group.
 #[derive(Debug)]
 pub struct Receiver {
     lanes: Vec<Lane>,
@@ -191,7 +188,7 @@ impl Receiver {
 
     fn batch(&mut self, now: Instant, batch: Batch, wall_ms: u64, actions: &mut Vec<Action>) {
         let Some(acked) = self.acked else {
-            return self.refuse("a batch before the cursor was told".into(), actions);
+            return self.refuse("a batch arrived before the cursor was sent".into(), actions);
         };
         if batch.from.index > self.position.index {
             // Told once: what was sent before the sender heard of it ends here as well, and

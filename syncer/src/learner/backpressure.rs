@@ -1,10 +1,11 @@
-//! Holds back a leader that is faster than a link, so that a slow peer costs no memory.
+//! Backpressure: throttles a leader that is faster than a link, so that a slow peer cannot exhaust
+//! the syncer's memory.
 //!
-//! Each link of a group counts the bytes that were learned for it and are not acknowledged yet.
-//! While any of them is above the limit, appends for the group's learner wait at the door; the
-//! leader has few under way, so it stops sending, and the learner lags. That is all that happens:
-//! nobody waits for a learner. Heartbeats pass: a leader that gets no answer to them sends the same
-//! entries again and again.
+//! Each link of a group counts the bytes that were learned for it but are not acknowledged yet.
+//! While any link is above the limit, appends for the group's learner are held back. The leader
+//! keeps few appends in flight, so it stops sending and the learner lags. That has no other effect,
+//! because commits never wait for a learner. Heartbeats still pass: a leader that gets no reply to
+//! them resends the same entries repeatedly.
 
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused};
@@ -35,7 +36,7 @@ impl Gate {
         Gate { bytes: Arc::default(), moved: Arc::clone(&self.moved) }
     }
 
-    /// More was learned.
+    /// Counts newly learned bytes.
     pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::AcqRel);
     }
@@ -95,7 +96,10 @@ impl Door {
         if held.len() >= HELD_MAX || bytes >= HELD_BYTES_MAX {
             drop(held);
             let code = RpcRefused::FIRST_FREE;
-            return reply.send(Err(RpcRefused::new(code, "the links of this group are full")));
+            return reply.send(Err(RpcRefused::new(
+                code,
+                "the send buffers of this group's links are full",
+            )));
         }
         held.push_back((Instant::now(), (kind, payload, reply)));
     }

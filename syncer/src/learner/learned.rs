@@ -1,4 +1,4 @@
-//! What the learner tells the shippers: committed positions, and what happened between them.
+//! What the learner passes to the shippers: committed log positions and the effects between them.
 
 use flotilla_group::messages::sync::{RemoteEffect, Vector};
 use flotilla_model::entry::Fence;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub struct Position {
     /// The last entry before it.
     pub id: LogId,
-    /// The fence there.
+    /// The sequence guard at this position.
     pub fence: Fence,
     /// Highest stamp of the group's own entries up to there.
     pub closed: Stamp,

@@ -1,16 +1,15 @@
-//! The state machine of a learner that keeps no data: it follows a group's committed log and hands
-//! what took effect to the shippers of the group's links.
+//! Change capture: the state machine of a Raft learner that stores no data. It follows a group's
+//! committed log and passes the entries that took effect to the shippers of the group's links.
 //!
-//! It applies the same fence as the replicas do, so that an entry that was a no-op there ships
-//! nothing here, and keeps what a position means beside its log id: the highest own stamp, and the
-//! closed stamp of every other cluster, read from the cursor rows in the entries. Invariants:
-//! * Every entry behind the seed goes to every shipper once, in order; entries that ship nothing
-//!   move the position.
-//! * Only what was born in this cluster is shipped: passing on what was received would echo.
-//! * Once a snapshot has replaced entries, nothing is handed on any more: it would leave a gap.
+//! It applies the same sequence guard as the replicas, so an entry that was a no-op there ships
+//! nothing. With each log id it tracks the highest local HLC timestamp and the watermark of every
+//! other cluster, read from the cursor rows in the entries. Invariants:
+//! * Every entry after the starting position reaches every shipper once, in order. Entries that
+//!   ship nothing still advance the position.
+//! * Only writes that originated in this cluster are shipped; forwarding received ones would echo.
+//! * Once a snapshot has replaced entries, nothing more is passed on, since that would leave a gap.
 //!
-//! It never blocks. What holds back a leader that is faster than a link is the gate, see
-//! [`crate::gate`].
+//! It never blocks. A leader that is faster than a link is throttled by `learner::backpressure`.
 
 pub(crate) mod backpressure;
 pub(crate) mod learned;
@@ -40,7 +39,7 @@ use tokio::sync::mpsc;
 /// What the shippers of a group are told.
 #[derive(Debug, Clone)]
 pub enum News {
-    /// The log goes on.
+    /// Newly committed entries.
     Committed(Vec<Arc<Learned>>),
     /// A snapshot took the place of entries: what stood before this position will never come.
     Jumped(LogId),
@@ -63,7 +62,7 @@ impl Outlets {
         news
     }
 
-    /// Tells all peers.
+    /// Sends the event to every peer's link.
     pub fn tell(&self, news: &News) {
         let bytes = match news {
             News::Committed(entries) => entries.iter().map(|entry| entry.bytes).sum(),
@@ -76,7 +75,7 @@ impl Outlets {
     }
 }
 
-/// See the module's text.
+/// The learner's state machine.
 pub struct Tap {
     group: GroupId,
     /// This cluster: only what was born here is shipped.
@@ -191,7 +190,10 @@ impl Tap {
     /// Skipping what we cannot read would lose it for good: the learner stops with a reason.
     fn unreadable(&self, id: LogId, error: &dyn std::fmt::Display) -> io::Error {
         let group = self.group;
-        tracing::error!(%group, entry = %id, %error, "cannot read a committed entry: link stops");
+        tracing::error!(
+            %group, entry = %id, %error,
+            "cannot read a committed entry: stopping the link"
+        );
         io::Error::other(format!("group {group}, entry {id}: {error}"))
     }
 
@@ -243,7 +245,7 @@ impl StateMachine for Tap {
     fn install(&mut self, applied: Applied, sink: Box<dyn SnapshotSink>) -> io::Result<()> {
         sink.finish(&applied)?;
         let (group, from, to) = (self.group, self.at.id, applied.log_id);
-        tracing::error!(%group, %from, %to, "the log no longer reaches back: needs-merge");
+        tracing::error!(%group, %from, %to, "the required log entries were purged: needs-merge");
         self.jumped = true;
         self.at = Position { id: applied.log_id, fence: Fence::default(), ..self.at.clone() };
         self.membership = applied.membership;

@@ -1,5 +1,5 @@
-//! Takes connections of other clusters' syncers, checks who they are, answers their pings, and
-//! hands each group's stream on.
+//! Accepts connections from other clusters' syncers, authenticates them, answers their pings, and
+//! dispatches each group's stream.
 
 use super::dial::check_hello;
 use super::handshake_limit::{Doorstep, Handshake, Reception};
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 pub struct Opened {
     /// Where its effects must be born: the cluster of the certificate, in the life it greeted with.
     pub origin: Origin,
-    /// Who sends.
+    /// The sending syncer.
     pub from: Identity,
     /// Name of the namespace.
     pub namespace: String,
@@ -30,7 +30,6 @@ pub struct Opened {
     pub group: GroupId,
     /// Its slots.
     pub slots: SlotRange,
-    /// The stream.
     pub wire: Wire,
 }
 
@@ -114,7 +113,9 @@ async fn serve(
     let peer = peer_of(connection)?;
     let ours = host.hello();
     if peer.cluster == ours.cluster {
-        return Err(LinkError::Identity(format!("{peer} is of this cluster: nobody to link with")));
+        return Err(LinkError::Identity(format!(
+            "{peer} belongs to this cluster, which cannot link to itself"
+        )));
     }
     host.admits(peer.cluster).map_err(LinkError::Identity)?;
     let _room = room.try_acquire().map_err(|_| LinkError::Full)?;
@@ -122,7 +123,7 @@ async fn serve(
     let greeted = timeout(GREETING_TIMEOUT, greet(connection, &**host, &peer));
     let (theirs, mut control) = greeted.await.map_err(LinkError::lost)??;
     let origin = Origin { cluster: peer.cluster, incarnation: theirs.incarnation };
-    tracing::info!(%peer, at = %connection.remote_address(), "takes a link");
+    tracing::info!(%peer, at = %connection.remote_address(), "accepted a link");
     loop {
         tokio::select! {
             message = control.next() => match message? {
@@ -138,7 +139,7 @@ async fn serve(
                     control.send(Message::Pong { sent_ms, wall_ms, knows, mesh });
                 }
                 other => {
-                    return Err(LinkError::Protocol(format!("not for an acceptor: {other:?}")));
+                    return Err(LinkError::Protocol(format!("unexpected message: {other:?}")));
                 }
             },
             stream = connection.accept_bi() => {
@@ -160,7 +161,7 @@ async fn greet(
     send.set_priority(CONTROL_PRIORITY).map_err(LinkError::lost)?;
     let mut control = Wire::start(send, receive, |_| {});
     let Message::Hello(theirs) = control.next().await? else {
-        return Err(LinkError::Protocol("a link begins with a greeting".into()));
+        return Err(LinkError::Protocol("a link must begin with a handshake".into()));
     };
     let ours = host.hello();
     if let Err(error) = check_hello(&ours, &theirs, peer.cluster) {
@@ -189,35 +190,33 @@ async fn hand_on(
         Ok(Ok(Message::Audit(AuditMessage::Open { namespace }))) => {
             host.audits(OpenedAudit { from, namespace, wire });
         }
-        Ok(Ok(_)) => connection.close(1u32.into(), b"a group's stream begins with its name"),
+        Ok(Ok(_)) => connection.close(1u32.into(), b"a stream must begin with an open message"),
         Ok(Err(LinkError::Protocol(what))) => connection.close(1u32.into(), what.as_bytes()),
         // Opened and given up again: the connection goes on.
         Ok(Err(_)) | Err(_) => {}
     }
 }
 
-/// A merge that another cluster's syncer wants to begin.
+/// A full sync that another cluster's syncer wants to begin.
 pub struct OpenedMerge {
-    /// The cluster of the certificate, in the life that it greeted with.
+    /// The cluster of the certificate, at the incarnation given in its handshake.
     pub origin: Origin,
-    /// Who sends.
+    /// The sending syncer.
     pub from: Identity,
     /// Name of the namespace.
     pub namespace: String,
-    /// Which attempt.
+    /// Identifies this attempt.
     pub id: u64,
     /// What will be merged.
     pub cut: StateCut,
-    /// The stream.
     pub wire: Wire,
 }
 
 /// An audit that another cluster's syncer wants to begin.
 pub struct OpenedAudit {
-    /// Who asks.
+    /// The requesting syncer.
     pub from: Identity,
     /// Name of the namespace.
     pub namespace: String,
-    /// The stream.
     pub wire: Wire,
 }

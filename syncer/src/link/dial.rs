@@ -1,5 +1,5 @@
-//! Keeps one connection to a peer cluster: dials its syncers in turn, greets, compares clocks, and
-//! dials again when it is lost.
+//! Maintains one connection to a peer cluster: dials its syncers in turn, performs the handshake,
+//! estimates the clock offset, and redials when the connection is lost.
 
 use super::served::{KEPT_FOR, Served};
 use super::stream::Wire;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-/// A connection that stands.
+/// An established connection.
 pub struct Link {
     /// The QUIC connection.
     pub connection: Connection,
@@ -43,7 +43,7 @@ pub struct Link {
 pub enum LinkStatus {
     /// None stands, for this reason.
     Down(String),
-    /// It stands.
+    /// Connected.
     Up(Arc<Link>),
 }
 
@@ -51,7 +51,7 @@ pub enum LinkStatus {
 pub struct Dialer {
     /// Where to dial from.
     pub endpoint: Endpoint,
-    /// Who we are.
+    /// Our TLS identity.
     pub tls: Tls,
     /// What we say of ourselves; asked for every connection, since the map moves on.
     pub hello: Box<dyn Fn() -> Hello + Send + Sync>,
@@ -102,7 +102,7 @@ impl Dialer {
         loop {
             link.served.over().await;
             if self.peer.borrow().syncers.len() > 1 {
-                let what = "this syncer answers, but not all nodes behind it: tries the next one";
+                let what = "this syncer answers, but some nodes behind it do not: trying the next";
                 return LinkError::Lost(what.into());
             }
         }
@@ -173,7 +173,7 @@ impl Dialer {
                 Ok((control, theirs.incarnation))
             }
             Message::Refused { reason } => Err(LinkError::Identity(reason)),
-            other => Err(LinkError::Protocol(format!("a greeting, not {other:?}"))),
+            other => Err(LinkError::Protocol(format!("expected a handshake, got {other:?}"))),
         }
     }
 }
@@ -182,7 +182,8 @@ impl Dialer {
 pub fn check_hello(ours: &Hello, theirs: &Hello, cluster: ClusterId) -> Result<(), LinkError> {
     if theirs.cluster != cluster {
         let said = theirs.cluster;
-        let what = format!("says it is cluster {said}, its certificate says {cluster}");
+        let what =
+            format!("the peer claims to be cluster {said}, but its certificate says {cluster}");
         return Err(LinkError::Identity(what));
     }
     if !ours.understands(theirs) {
@@ -231,7 +232,7 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
                     link.clock.lock().ping(sent_ms, wall_ms, clock::wall_ms());
                 }
                 Ok(Message::Refused { reason }) => return LinkError::Identity(reason),
-                Ok(other) => return LinkError::Protocol(format!("not for a dialer: {other:?}")),
+                Ok(other) => return LinkError::Protocol(format!("unexpected message: {other:?}")),
                 // The stream only says that it is gone.
                 Err(error) => return link.connection.close_reason().map_or(error, LinkError::lost),
             },

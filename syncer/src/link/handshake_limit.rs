@@ -1,6 +1,7 @@
-//! How many handshakes are under way, and whose. Anybody may begin one, and it takes room until it ends
-//! or is given up; the address that it claims to come from may be anybody's until that is proven. So
-//! neither those who prove nothing nor a single host can take the room of all others.
+//! Limits pending handshakes, in total and by source address. Any host can start a handshake, which
+//! holds a slot until it completes or is abandoned, and its source address may be spoofed until it
+//! is validated. The limits keep both unvalidated sources and any single host from taking all the
+//! slots.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -20,7 +21,7 @@ const _: () = assert!(UNPROVEN_MAX + SAME_ADDRESS_MAX < HANDSHAKES_MAX);
 /// By proven address; those without one together.
 type UnderWay = HashMap<Option<IpAddr>, usize>;
 
-/// See the module's text.
+/// Counts pending handshakes.
 #[derive(Default)]
 pub struct Doorstep {
     under_way: Arc<Mutex<UnderWay>>,
@@ -34,11 +35,11 @@ pub struct Handshake {
 
 /// What to do with who comes.
 pub enum Reception {
-    /// Shake hands.
+    /// Proceed with the handshake.
     Greet(Handshake),
     /// Have it prove its address.
     Prove,
-    /// There is no room.
+    /// The limit is reached.
     Refuse,
 }
 

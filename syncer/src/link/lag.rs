@@ -1,10 +1,10 @@
-//! How far a link is behind, measured end to end by the stamps of what travels on it.
+//! End-to-end replication lag of a link, measured from the timestamps of the replicated writes.
 //!
-//! A command's stamp holds the wall clock of the leader that evaluated it, an acknowledgement that
-//! of the receiver when it had committed it there. Their difference, corrected by the offset
-//! between the two clusters' clocks, is what a reader at the other side had to wait: from
-//! evaluation here to commit there, without the way back. The offset comes from pings, with the
-//! usual error of half the asymmetry of the path.
+//! A command's HLC timestamp carries the wall clock of the leader that evaluated it; an
+//! acknowledgement carries the receiver's wall clock after it committed the write. Their
+//! difference, corrected for the clock offset between the two clusters, is how long a remote reader
+//! had to wait: from local evaluation to remote commit, excluding the return trip. The offset is
+//! estimated from pings, with the usual error of half the path's asymmetry.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

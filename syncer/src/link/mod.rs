@@ -1,14 +1,15 @@
 //! QUIC between the syncers of two clusters.
 //!
-//! The sending syncer dials and keeps one connection per peer cluster. On it: a control stream
-//! (who speaks, and pings with the wall clock), and one stream for each group, so that no group
-//! waits for another's lost packet. Invariants:
-//! * Both ends are syncers, by their certificates; the dialer reached the cluster that it meant,
-//!   the acceptor knows the cluster that came. Nobody speaks for another cluster.
-//! * Control is never queued behind data: it has a stream and a higher priority.
-//! * A peer that does not answer for [`patience`] is gone, and its next syncer is dialed. So it is when
-//!   its syncer answers and its nodes do not.
-//! * Strangers cannot keep peers out: who has not shown a certificate has room of its own.
+//! The sending syncer dials and keeps one connection per peer cluster. It carries a control stream
+//! (the handshake, and pings with the wall clock) and one stream per group, which avoids
+//! head-of-line blocking between groups. Invariants:
+//! * Certificates prove that both ends are syncers, that the dialer reached the intended cluster,
+//!   and which cluster connected to the acceptor. No syncer can send on behalf of another cluster.
+//! * Control messages never queue behind data: they have their own stream and a higher priority.
+//! * A peer that does not answer within [`patience`] is considered down, and its next syncer is
+//!   dialed. The same happens when its syncer answers but its nodes do not.
+//! * Unauthenticated clients cannot lock peers out: connections that have not presented a
+//!   certificate count against a separate limit.
 
 pub mod accept;
 pub mod dial;
@@ -69,13 +70,8 @@ pub fn dial_timeout(rtt_ms: Option<f64>) -> Duration {
 #[derive(Debug, thiserror::Error)]
 pub enum LinkError {
     /// The socket cannot be opened.
-    #[error("cannot bind {addr}/udp: {source} (set listen.link, or stop who listens there)")]
-    Bind {
-        /// Where.
-        addr: String,
-        /// Why.
-        source: std::io::Error,
-    },
+    #[error("cannot bind {addr}/udp: {source} (set listen.link, or stop the process using it)")]
+    Bind { addr: String, source: std::io::Error },
     /// The certificates cannot be used for QUIC.
     #[error("certificates unusable for QUIC: {0}")]
     Tls(String),
@@ -86,7 +82,7 @@ pub enum LinkError {
     #[error("{0}")]
     Lost(String),
     /// As many links stand here as may.
-    #[error("{CONNECTIONS_MAX} links stand here already")]
+    #[error("the limit of {CONNECTIONS_MAX} incoming links is reached")]
     Full,
     /// The other side does not speak as it should.
     #[error("protocol: {0}")]
@@ -104,7 +100,7 @@ pub fn peer_of(connection: &quinn::Connection) -> Result<Identity, LinkError> {
     let certs = connection
         .peer_identity()
         .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok())
-        .ok_or_else(|| LinkError::Identity("no certificate was shown".into()))?;
+        .ok_or_else(|| LinkError::Identity("no certificate was presented".into()))?;
     let identity =
         Tls::peer_identity(&certs).map_err(|error| LinkError::Identity(error.to_string()))?;
     if identity.role != Role::Syncer {

@@ -1,5 +1,5 @@
-//! Whether a connection is of use. A syncer may answer pings and reach none of its cluster's nodes,
-//! while the next syncer there reaches all of them.
+//! Detects a connection that is up but useless. A peer's syncer may answer pings yet reach none of
+//! its cluster's nodes, while the peer's next syncer reaches all of them.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,8 +1,8 @@
-//! Messages on a QUIC stream: a task that writes what is queued, a task that reads into a queue.
+//! Messages on a QUIC stream: one task writes from a queue, another reads into a queue.
 //!
-//! Whoever drives a shipper or a receiver never waits for the network: it queues, and it takes what
-//! has come. The write queue is bounded by what the shipper keeps under way; the read queue holds
-//! one message, behind which QUIC's flow control holds back the sender.
+//! The loop that drives a shipper or a receiver never blocks on the network; it only uses the
+//! queues. The write queue is bounded by the shipper's in-flight window. The read queue holds one
+//! message, and beyond that QUIC flow control applies backpressure to the sender.
 
 use super::{AUDIT_PRIORITY, LinkError};
 use crate::wire::{FRAME_BYTES_MAX, Message};
@@ -106,7 +106,7 @@ pub async fn read_message(receive: &mut RecvStream) -> Result<Message, LinkError
     receive.read_exact(&mut len).await.map_err(LinkError::lost)?;
     let len = u32::from_be_bytes(len) as usize;
     if len > FRAME_BYTES_MAX {
-        let what = format!("a frame of {len} bytes, the limit is {FRAME_BYTES_MAX}");
+        let what = format!("a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}");
         return Err(LinkError::Protocol(what));
     }
     let mut frame = BytesMut::new();

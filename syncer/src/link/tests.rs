@@ -1,5 +1,5 @@
-//! Two ends of a link in one process, with a path between them that delays and loses packets and
-//! can be cut, and beyond the receiving end a node that answers as a group's leader would.
+//! Both ends of a link in one process. The path between them delays and drops packets and can be
+//! cut, and behind the receiving end a fake node answers as a group's leader would.
 
 use super::accept::{self, Host, Opened};
 use super::dial::{Dialer, Link, LinkStatus};
@@ -152,7 +152,7 @@ impl Host for Sink {
         match &*self.fenced.lock() {
             Some(reason) => Err(reason.clone()),
             None if cluster == self.knows => Ok(()),
-            None => Err(format!("cluster {cluster} is not one that this one is linked with")),
+            None => Err(format!("cluster {cluster} is not a peer of this cluster")),
         }
     }
 
@@ -239,7 +239,7 @@ async fn nobody_speaks_for_another() {
     up(&mut dial(&ours, west, 10.0)).await;
 
     let why = refused(&mut dial(&tls(ClusterId(3), Role::Syncer), west, 10.0)).await;
-    assert!(why.contains("not one that this one is linked with"), "{why}");
+    assert!(why.contains("not a peer of this cluster"), "{why}");
     let why = refused(&mut dial(&tls(EAST, Role::Node), west, 10.0)).await;
     assert!(why.contains("not a syncer"), "{why}");
     let stranger = authority().tls(identity(EAST, Role::Syncer, "s1")).unwrap();

@@ -1,8 +1,9 @@
-//! How QUIC is tuned for a WAN, and the UDP socket beneath it.
+//! QUIC tuning for a WAN, and the underlying UDP socket.
 //!
-//! quinn's defaults carry 1 MB/s over 60 ms with 0.1 % loss; with BBR and windows of the size of
-//! the path it is over 100. A stream's window stays at 2 MiB, because quinn closes a connection
-//! whose stream has more than 1024 separate gaps; many streams fill the connection's window.
+//! With quinn's defaults, a 60 ms path with 0.1 % loss carries 1 MB/s; with BBR and windows sized
+//! to the bandwidth-delay product it carries over 100 MB/s. The per-stream window stays at 2 MiB,
+//! because quinn closes a connection when a stream has more than 1024 separate gaps. Many streams
+//! together fill the connection's window.
 
 use super::{IDLE_TIMEOUT, KEEP_ALIVE, LinkError, STREAMS_MAX, patience};
 use flotilla_net::tls::Tls;

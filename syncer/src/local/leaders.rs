@@ -1,8 +1,9 @@
-//! Finds the leaders of this cluster's own groups and speaks to them.
+//! Leader discovery and RPCs for the local cluster's groups.
 //!
-//! Whom to ask comes from the map's hints and from the answers of nodes that do not lead; what
-//! fails is asked elsewhere next time. Requests to one group leave in the order of the calls as
-//! long as its leader stays the same; when it changes, whoever depends on order begins anew.
+//! The node to call comes from the map's leader hints and from the replies of non-leaders; after a
+//! failure the next call goes to another node. Requests to one group are sent in call order as long
+//! as its leader stays the same. After a leader change, callers that depend on order must start
+//! over.
 
 use crate::local::Failure;
 use bytes::Bytes;

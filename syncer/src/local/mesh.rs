@@ -1,10 +1,10 @@
-//! Whether all clusters know each other. A cluster ships what was born in it and nothing else, so there
-//! must be links between any two: who does not know another one lacks its writes, and collects what
-//! that one has not seen.
+//! The full-mesh check. A cluster ships only the writes that originated in it, so every pair of
+//! clusters must be linked: a cluster that does not know another one misses its writes, and
+//! garbage-collects tombstones that the other has not seen.
 //!
-//! Each tells with every answer to a ping whom it knows. Who is new here is not let in before it and
-//! all peers that count know each other, as far as they were heard. Who was let in goes on when
-//! somebody forgets it later: to stop it would lose more.
+//! Every ping reply lists the clusters that its sender knows. A new cluster is admitted only once
+//! it and all unfenced peers know each other, as far as they have reported. An admitted cluster
+//! keeps replicating if a link is removed later, because stopping it would lose more.
 
 use crate::local::leaders::Leaders;
 use flotilla_group::messages::sync::CursorsRequest;
@@ -20,9 +20,7 @@ const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// A peer, and whom it knows.
 pub struct Seen {
-    /// It.
     pub id: ClusterId,
-    /// Its name.
     pub name: String,
     /// Whether it counts here, or was given up.
     pub counts: bool,
@@ -45,7 +43,7 @@ pub fn gap(seen: &[Seen], cluster: ClusterId) -> Option<String> {
     let back = others().map(|other| (new, other));
     there.chain(back).find(|(who, whom)| lacks(who, whom)).map(|(who, whom)| {
         format!(
-            "partial mesh: `{}` does not know `{}` (cluster {}): `flotilla link add {}` there",
+            "partial mesh: `{}` does not know `{}` (cluster {}): run `flotilla link add {}` there",
             who.name, whom.name, whom.id, whom.name
         )
     })
@@ -56,7 +54,7 @@ pub fn gap(seen: &[Seen], cluster: ClusterId) -> Option<String> {
 pub struct Mesh(Arc<dyn Fn(ClusterId) -> Option<String> + Send + Sync>);
 
 impl Mesh {
-    /// As somebody sees it.
+    /// Wraps a function that reports a cluster's missing link, if any.
     pub fn new(gap: impl Fn(ClusterId) -> Option<String> + Send + Sync + 'static) -> Mesh {
         Mesh(Arc::new(gap))
     }

@@ -1,9 +1,10 @@
-//! The full-state merge of one group and peer, as the loop of the outgoing side sees it: at most one
-//! under way, begun when the log cannot serve the peer or when an operator asks for it.
+//! Schedules the full syncs of one group and peer from the outgoing loop. At most one runs at a
+//! time; it starts when the log cannot serve the peer or when an operator requests it.
 //!
-//! What operators ask for is numbered (`PeerCluster::merge_epoch`). Which of it is done is written into
-//! the group, with the peer's floor, before the merge counts as ended: so a syncer that dies before that,
-//! or a tenure that ends, leaves the rest to the next one.
+//! Operator requests are numbered (`PeerCluster::merge_epoch`). The number of the completed request
+//! is written to the group, along with the peer's acknowledged position, before the full sync
+//! counts as finished. If the syncer dies or the assignment ends before that, the next assignment
+//! finishes the work.
 
 use super::{Outbound, REOPEN_MIN};
 use crate::full_sync::send::MergeProgress;
@@ -48,7 +49,7 @@ pub struct Merges {
 }
 
 impl Merges {
-    /// None under way.
+    /// Starts with no full sync running.
     pub fn new(merger: Merger) -> Merges {
         Merges { merger, turns: turns(), under_way: Arc::default(), served: Arc::default() }
     }
@@ -87,7 +88,7 @@ struct UnderWay {
     _turn: OwnedSemaphorePermit,
 }
 
-/// See the module.
+/// The full-sync state of one group and peer.
 pub struct Merging {
     merges: Merges,
     under_way: Option<UnderWay>,
@@ -184,7 +185,7 @@ impl Merging {
     /// What keeps one that is wanted, if anything is known.
     pub fn kept_by(&self) -> Option<(LinkState, &str)> {
         if self.waits {
-            return Some((LinkState::Merging, "waits for merges of other groups to end"));
+            return Some((LinkState::Merging, "queued behind other groups' full syncs"));
         }
         self.failed.as_ref().map(|failed| (failed.state, failed.reason.as_str()))
     }
@@ -212,7 +213,7 @@ impl Merging {
         turn
     }
 
-    /// When one may begin.
+    /// When the next full sync may start.
     pub fn retry_at(&self) -> Instant {
         self.retry_at
     }
@@ -258,7 +259,7 @@ impl Merging {
         }
     }
 
-    /// How far it is.
+    /// Progress of the full sync.
     pub fn progress(&self) -> MergeProgress {
         self.progress.borrow().clone()
     }
@@ -290,11 +291,11 @@ impl Outbound {
             return;
         };
         let Some(turn) = self.merging.turn() else { return };
-        self.close("its full state is being merged".into());
+        self.close("a full sync is in progress".into());
         self.step(Event::Shed);
         let (group, peer) = (self.route.group, &self.route.peer_name);
         let has = (self.shipper.cursor(), self.shipper.had_ms());
-        tracing::info!(%group, %peer, from = %has.0, "merges its full state");
+        tracing::info!(%group, %peer, from = %has.0, "outgoing full sync started");
         self.merging.begin(turn, self.route.clone(), link, has);
     }
 
@@ -304,13 +305,13 @@ impl Outbound {
         match ended {
             Ok(()) => {
                 let (rows, bytes) = (progress.rows, progress.bytes);
-                tracing::info!(%group, %peer, rows, bytes, "its full state is merged");
+                tracing::info!(%group, %peer, rows, bytes, "outgoing full sync finished");
                 self.step(Event::Merged);
                 self.reopen_at = Instant::now();
                 self.reopen_pause = REOPEN_MIN;
             }
             Err(Unmerged { reason, .. }) => {
-                tracing::warn!(%group, %peer, %reason, "the merge ended, begins anew");
+                tracing::warn!(%group, %peer, %reason, "outgoing full sync failed: retrying");
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Drives one [`Shipper`]: carries what the tap learned and what the stream says to it, and does
-//! what it wants done. All waiting of the outgoing side is in the loop of [`Outbound::run`].
+//! The I/O loop around one `Shipper`: feeds it learner events and stream messages, and executes
+//! the actions that it returns. All waiting on the outgoing side happens in [`Outbound::run`].
 
 mod merging;
 pub(crate) mod shipper;
@@ -66,15 +66,15 @@ pub struct Begin {
 /// What others may look at.
 #[derive(Clone)]
 pub struct Window {
-    /// For PD and people.
+    /// Link status, for PD and operators.
     pub status: Arc<Mutex<LinkStatus>>,
     /// What the receiver has committed last, for the group to remember.
     pub floor: watch::Receiver<Option<Position>>,
-    /// What comparing has shown.
+    /// Audit results.
     pub audit: Shown,
 }
 
-/// See the module's text.
+/// The outgoing loop of one group and peer.
 pub struct Outbound {
     route: Route,
     shipper: Shipper,
@@ -226,7 +226,7 @@ impl Outbound {
         // Others that want the log anew would wait for its end.
         self.merging.stop();
         self.gauges = None;
-        self.close("no peer any more".into());
+        self.close("the peer was removed".into());
         self.step(Event::Shed);
         while let Some(news) = self.news.recv().await {
             if let News::Committed(entries) = news {
@@ -245,7 +245,7 @@ impl Outbound {
         if held == self.held && !rewound {
             return;
         }
-        let why = held.map_or("an operator has it begin anew", Hold::reason);
+        let why = held.map_or("rewound by an operator", Hold::reason);
         let (group, peer) = (self.route.group, &self.route.peer_name);
         tracing::info!(%group, %peer, why = if held.is_some() || rewound { why } else { "resumed" });
         self.close(why.into());
@@ -296,7 +296,7 @@ impl Outbound {
         self.opening = Some(tokio::spawn(async move {
             timeout(OPEN_TIMEOUT, open(&link, &route)).await.unwrap_or_else(|_| {
                 link.served.waited_in_vain();
-                Err(LinkError::Lost(format!("no cursor within {OPEN_TIMEOUT:?}")))
+                Err(LinkError::Lost(format!("the receiver sent no cursor within {OPEN_TIMEOUT:?}")))
             })
         }));
     }
@@ -342,7 +342,7 @@ impl Outbound {
             }
             News::Jumped(to) => {
                 self.step(Event::Jumped(to));
-                self.lost("the log no longer reaches back".into());
+                self.lost("the required log entries were purged".into());
             }
         }
     }
@@ -360,7 +360,7 @@ impl Outbound {
                     self.lost("needs-merge".into());
                 } else if cursor == LogId::default() && self.begins_with_state() {
                     self.merging.need();
-                    self.lost("it begins with the full state".into());
+                    self.lost("the peer needs an initial full sync".into());
                 }
             }
             Ok(Message::Ack { group, cursor, received_ms, committed_ms })
@@ -383,7 +383,7 @@ impl Outbound {
                 self.step(Event::Refused(reason.clone()));
                 self.lost(reason);
             }
-            Ok(other) => self.lost(format!("not for a sender: {other:?}")),
+            Ok(other) => self.lost(format!("unexpected message from the receiver: {other:?}")),
             Err(error) => self.lost(error.to_string()),
         }
     }
@@ -436,7 +436,7 @@ impl Outbound {
                 Action::Rewind => self.begin_anew(now),
                 Action::Reset(reason) => {
                     let (group, peer) = (self.route.group, &self.route.peer_name);
-                    tracing::warn!(%group, %peer, %reason, "opens the stream anew");
+                    tracing::warn!(%group, %peer, %reason, "reopening the stream");
                     self.lost(reason);
                 }
             }
@@ -468,8 +468,8 @@ impl Hold {
 
     fn reason(self) -> &'static str {
         match self {
-            Hold::Paused => "paused by an operator: flotilla link resume",
-            Hold::Fenced => "fenced by this cluster: flotilla link return",
+            Hold::Paused => "paused by an operator: undo with `flotilla link resume`",
+            Hold::Fenced => "fenced by this cluster: undo with `flotilla link return`",
         }
     }
 }

@@ -1,15 +1,17 @@
-//! Ships one group's committed log to one other cluster. Pure: events and the time go in, actions
-//! come out; sockets are in [`crate::link`], the learner in [`crate::tap`].
+//! Ships one group's committed log to one peer cluster, using a sliding window. A pure state
+//! machine: events and the time go in, actions come out. Sockets are in `link`, the learner in
+//! `learner`.
 //!
-//! The [`Shipper`] owns no durable fact. What the receiver has committed, the cursor, lives at the
-//! receiver, which names it when the link comes up. Invariants:
-//! * cursor <= sent <= committed, and everything behind the cursor that was learned is kept.
-//! * The cursor moves by the receiver's word only: we may send again (it skips), never skip.
-//! * A batch is whole entries, and begins where the one before it on this connection ended.
+//! The [`Shipper`] has no durable state. The cursor (the position that the receiver has committed)
+//! is stored at the receiver, which reports it when the link comes up. Invariants:
+//! * cursor <= sent <= committed, and every learned entry after the cursor is kept.
+//! * Only the receiver moves the cursor. We may resend (it skips duplicates), but never skip.
+//! * A batch consists of whole entries, and starts where the previous batch on this connection
+//!   ended.
 //! * At most [`WINDOW_BATCHES`] and about [`WINDOW_BYTES`] are unacknowledged.
 //!
-//! When the log no longer reaches back to the receiver's cursor, the link stops with
-//! `needs-merge`: sending on would leave a gap.
+//! If the entries after the receiver's cursor have been purged, the link stops with `needs-merge`,
+//! because continuing would leave a gap.
 
 mod shown;
 
@@ -111,7 +113,7 @@ struct Flight {
     bytes: usize,
 }
 
-/// See the module's text.
+/// The sending state machine for one group and peer.
 #[derive(Debug)]
 pub struct Shipper {
     /// Everything up to here was dropped: the receiver has it, or it came before the learner.
@@ -194,7 +196,9 @@ impl Shipper {
             Event::Committed(entries) => self.committed(entries),
             Event::Jumped(to) => self.jumped(to, actions),
             Event::Shed => self.shed(),
-            Event::Merged => self.stop(LinkState::Disconnected, "merged, opens its stream".into()),
+            Event::Merged => {
+                self.stop(LinkState::Disconnected, "full sync finished, opening the stream".into())
+            }
             Event::LinkUp(cursor) => self.link_up(now, cursor, actions),
             Event::LinkDown(detail) => {
                 // A link that must not go on says why until it is told otherwise.
@@ -208,7 +212,8 @@ impl Shipper {
             Event::Parked { ahead_ms } => {
                 self.last_progress = now;
                 self.state = LinkState::Parked;
-                self.detail = format!("our stamps are {ahead_ms} ms ahead of the receiver's clock");
+                self.detail =
+                    format!("our timestamps are {ahead_ms} ms ahead of the receiver's clock");
             }
             Event::Refused(reason) => self.stop(LinkState::Refused, reason),
             Event::Tick => self.watch(now, actions),
@@ -267,14 +272,15 @@ impl Shipper {
         self.entries.clear();
         self.backlog = Backlog::default();
         self.shed = true;
-        self.detail = "away for long: begins anew from the log when it is back".into();
+        self.detail = "unreachable for too long: will catch up from the log on return".into();
     }
 
     /// Nothing that comes now follows on what was sent. The tap knows the fence no more, so even a
     /// receiver that is ahead of the jump cannot be served by this learner. One that was served until
     /// now may be by the next: maybe the log went only as far as another peer had come.
     fn jumped(&mut self, to: LogId, actions: &mut Vec<Action>) {
-        let detail = format!("the log begins behind {to} now, the receiver is at {}", self.cursor);
+        let detail =
+            format!("the log now starts after {to}, but the receiver is at {}", self.cursor);
         self.missed_ms = self.oldest_ms();
         self.entries.clear();
         self.backlog = Backlog::default();
@@ -302,13 +308,16 @@ impl Shipper {
         self.stop(LinkState::Live, String::new());
         if self.shed && cursor.index < self.base.id.index {
             (self.cursor, self.sent) = (cursor, cursor);
-            self.stop(LinkState::CatchingUp, "begins anew from the log".into());
+            self.stop(
+                LinkState::CatchingUp,
+                "re-reading the log from the receiver's cursor".into(),
+            );
             return actions.push(Action::Rewind);
         }
         self.shed = false;
         if cursor.index < self.base.id.index {
             let base = self.base.id;
-            let detail = format!("the receiver is at {cursor}, our log begins behind {base}");
+            let detail = format!("the receiver is at {cursor}, but our log starts after {base}");
             return self.stop(LinkState::NeedsMerge, detail);
         }
         self.up = true;
@@ -327,7 +336,10 @@ impl Shipper {
         }
         if cursor.index > self.sent.index {
             let sent = self.sent;
-            return self.reset(format!("acknowledged {cursor}, sent only {sent}"), actions);
+            return self.reset(
+                format!("the receiver acknowledged {cursor}, but we sent only up to {sent}"),
+                actions,
+            );
         }
         if cursor.index <= self.cursor.index {
             return;
@@ -351,11 +363,15 @@ impl Shipper {
         }
         if cursor.index > self.sent.index {
             let sent = self.sent;
-            return self.reset(format!("named a gap at {cursor}, sent only {sent}"), actions);
+            return self.reset(
+                format!("the receiver reported a gap at {cursor}, but we sent only up to {sent}"),
+                actions,
+            );
         }
         if cursor.index < self.base.id.index {
             let base = self.base.id;
-            let detail = format!("the receiver fell back to {cursor}, ours begins behind {base}");
+            let detail =
+                format!("the receiver fell back to {cursor}, but our log starts after {base}");
             return self.stop(LinkState::NeedsMerge, detail);
         }
         self.detail = format!("rewound to {cursor}, which is all that the receiver has");

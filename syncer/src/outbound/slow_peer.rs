@@ -1,6 +1,7 @@
-//! For how long the other peers of a group wait for this one. They share a learner, which reads the log
-//! once and no faster than the slowest of them takes it: who is away, parked or too slow for long is
-//! shed, and who was shed gets its state merged when the log would have to be read from far back.
+//! Detaches a slow peer so that it cannot delay the group's other peers. All peers share one
+//! learner, which reads the log once, at the pace of the slowest. A peer that stays unreachable,
+//! parked (held for clock skew) or too slow is detached, and later gets a full sync if the log
+//! would otherwise have to be re-read from far back.
 
 use super::Outbound;
 use crate::outbound::shipper::Event;
@@ -65,10 +66,13 @@ impl Patience {
             self.full.seen(now);
         }
         if self.parked.is_long(now) {
-            return Some((LinkState::Parked, "its clock is behind our stamps for long: set it"));
+            return Some((
+                LinkState::Parked,
+                "the peer's clock has long been behind our timestamps: correct it",
+            ));
         }
         let slow = late && self.full.is_long(now);
-        slow.then_some((LinkState::Stalled, "it takes less than is written here"))
+        slow.then_some((LinkState::Stalled, "the peer cannot keep up with the write rate"))
     }
 }
 
@@ -90,13 +94,19 @@ impl Outbound {
         }
         let (group, peer) = (self.route.group, self.route.peer_name.clone());
         if self.away_since.is_some_and(|at| at.elapsed() > SHED_AFTER) {
-            tracing::warn!(%group, %peer, "away for long, its backlog is left to the log");
+            tracing::warn!(
+                %group, %peer,
+                "peer unreachable for too long: detached, its backlog stays in the log"
+            );
             self.step(Event::Shed);
         } else if let Some((state, why)) = ends.filter(|_| others && self.shipper.is_up()) {
-            tracing::warn!(%group, %peer, why, "holds others up, its state will be merged");
+            tracing::warn!(
+                %group, %peer, why,
+                "peer delays the other peers: detached, a full sync will follow"
+            );
             self.close(why.into());
             self.step(Event::Shed);
-            self.shipper.explain(state, format!("{why}; its state will be merged"));
+            self.shipper.explain(state, format!("{why}; a full sync will follow"));
             self.merging.need_after(MERGE_PAUSE);
         }
     }
@@ -110,7 +120,10 @@ impl Outbound {
         let far = self.route.shed_bytes.is_some_and(|half| missed > 2.0 * half as f64);
         if far && self.merging.others_served() && !self.merging.has_ended() {
             let (group, peer) = (self.route.group, &self.route.peer_name);
-            tracing::info!(%group, %peer, bytes = missed, "far behind: others do not wait for it");
+            tracing::info!(
+                %group, %peer, bytes = missed,
+                "peer is far behind: using a full sync so that other peers need not wait"
+            );
             return self.merging.need();
         }
         self.rewind = self.rewind.or(Some(now));

@@ -1,4 +1,4 @@
-//! What others may look at: the status of one group and peer, for PD, people and metrics.
+//! Publishes the link status of one group and peer, for PD, operators and metrics.
 
 use super::{Hold, Outbound};
 use crate::route::Route;
@@ -39,7 +39,8 @@ impl Outbound {
         self.tell_others();
         let backlog = self.shipper.backlog();
         let (progress, merging) = (self.merging.progress(), self.merging.is_active());
-        let told = format!("{} rows, {} bytes had to travel so far", progress.rows, progress.bytes);
+        let told =
+            format!("full sync: {} rows, {} bytes sent so far", progress.rows, progress.bytes);
         let (state, detail) = match self.held {
             Some(hold) => (hold.state(), hold.reason()),
             None if merging => (LinkState::Merging, told.as_str()),

@@ -1,4 +1,4 @@
-//! The stream of one group to one peer, as the loop of the outgoing side waits for it.
+//! The stream from one group to one peer, as polled by the outgoing loop.
 
 use super::Outbound;
 use crate::link::LinkError;

@@ -1,9 +1,9 @@
-//! One tenure of this syncer in one group: a learner under a Raft node id that is used once, the
-//! shippers of all its links, and what the group is told of their progress.
+//! One assignment of a group to this syncer: a learner with a single-use Raft node id, the shippers
+//! of all its links, and the reports of their progress to the group.
 //!
-//! Nothing of it is on disk. A tenure begins where the group itself recorded that every peer had
-//! come to (its link floors), so a syncer may be killed at any time and lose nothing: the next one
-//! starts there, and receivers skip what they have.
+//! None of it is on disk. An assignment starts at the position that every peer has acknowledged, as
+//! recorded in the group itself (its link floors). A syncer can therefore be killed at any time
+//! without loss: the next one starts there, and receivers skip duplicates.
 
 use crate::audit::Audits;
 use crate::audit::run::{Audit, run as run_audit};
@@ -57,7 +57,7 @@ pub struct Context {
     pub leaders: Leaders,
     /// The learners of this process.
     pub groups: RaftGroups,
-    /// Their doors.
+    /// The learners' backpressure handles.
     pub doors: Doors,
     /// Where Raft runs.
     pub runtime: Handle,
@@ -103,9 +103,12 @@ pub async fn run(
     let group = task.assignment.group;
     let (base, seed, away) = match base(&context, &task).await {
         Ok(found) => found,
-        Err(reason) => return format!("the group gives no place to begin: {reason}"),
+        Err(reason) => return format!("cannot get a start position from the group: {reason}"),
     };
-    tracing::info!(%group, learner = %task.assignment.learner, from = %base.id, "tenure begins");
+    tracing::info!(
+        %group, learner = %task.assignment.learner, from = %base.id,
+        "group assignment started"
+    );
     let (mut links, outlets, mut gates) = (JoinSet::new(), Outlets::default(), Vec::new());
     let mut audits = JoinSet::new();
     let merges = Merges::new(merger(&context));
@@ -148,7 +151,7 @@ pub async fn run(
         () = tell_floors(&context, group, &windows) => "no links".into(),
         ended = links.join_next() => match ended {
             Some(Err(error)) => format!("a link failed: {error}"),
-            _ => "the log must be read anew for a peer".into(),
+            _ => "the log must be re-read for a peer".into(),
         },
     };
     raft.shutdown().await;
@@ -388,7 +391,9 @@ async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
             match told_it {
                 Ok(()) => drop(told.insert(peer, index)),
                 // The next round tells a newer one.
-                Err(error) => tracing::debug!(%group, %peer, ?error, "floor not recorded"),
+                Err(error) => {
+                    tracing::debug!(%group, %peer, ?error, "acknowledged position not recorded")
+                }
             }
         }
     }

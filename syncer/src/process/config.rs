@@ -1,7 +1,7 @@
 //! Configuration of a syncer: one TOML file.
 //!
-//! Unknown keys are refused. [`Config::validate`] names both sides of a broken relation and reports
-//! everything that is wrong at once.
+//! Unknown keys are rejected. [`Config::validate`] reports all problems at once, and names both
+//! settings when two conflict.
 
 use crate::wire::BATCH_BYTES_MAX;
 use flotilla_base::config::{ConfigError, read_toml};
@@ -120,7 +120,7 @@ impl Config {
         }
         if self.memory < GROUP_MEMORY_MIN as u64 {
             problems.push(format!(
-                "memory ({}) must be at least {GROUP_MEMORY_MIN}, what one group needs",
+                "memory ({}) must be at least {GROUP_MEMORY_MIN}, the minimum for one group",
                 self.memory
             ));
         }

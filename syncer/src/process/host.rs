@@ -1,4 +1,5 @@
-//! What the accepting side of links asks this process: who may link with it, and who takes a stream.
+//! The process's callbacks for incoming links: which clusters may connect, and which task handles
+//! each stream.
 
 use super::Shared;
 use crate::link::accept::{Host, Opened, OpenedAudit, OpenedMerge};
@@ -27,9 +28,10 @@ impl Host for Shared {
         match found.map(|peer| peer.standing) {
             Some(Standing::Live | Standing::Returning) => Ok(()),
             Some(Standing::Fenced) => {
-                Err("this cluster has fenced yours: it must return (flotilla link return)".into())
+                Err("this cluster has fenced yours: yours must rejoin (flotilla link return)"
+                    .into())
             }
-            None => Err(format!("cluster {cluster} is not one that this one is linked with")),
+            None => Err(format!("cluster {cluster} is not a peer of this cluster")),
         }
     }
 

@@ -1,8 +1,8 @@
-//! The syncer process: registers with PD, keeps links to the peers, runs a tenure for every group
-//! that PD gives it, and takes what other clusters send.
+//! The syncer process: registers with PD, maintains links to the peer clusters, runs every group
+//! assignment that PD gives it, and accepts incoming streams from other clusters.
 //!
-//! It keeps nothing but the last map, for a start without PD. PD decides who ships what; that two
-//! syncers ship the same for a while is harmless.
+//! It persists only the last cluster map, so that it can start without PD. PD decides which syncer
+//! ships which group; it is harmless if two syncers ship the same group for a while.
 
 pub(crate) mod assignment;
 pub mod config;
@@ -155,7 +155,7 @@ impl Syncer {
     pub async fn shutdown(mut self) {
         self.tasks.shutdown().await;
         self.shared.end_all();
-        self.shared.endpoint.close(0u32.into(), b"the syncer stops");
+        self.shared.endpoint.close(0u32.into(), b"the syncer is shutting down");
         let _ =
             tokio::time::timeout(Duration::from_secs(1), self.shared.endpoint.wait_idle()).await;
         if let Some(rpc) = self.rpc.take() {
@@ -170,7 +170,7 @@ impl Syncer {
 impl Drop for Syncer {
     fn drop(&mut self) {
         self.shared.end_all();
-        self.shared.endpoint.close(0u32.into(), b"the syncer stops");
+        self.shared.endpoint.close(0u32.into(), b"the syncer is shutting down");
     }
 }
 
@@ -234,7 +234,10 @@ impl Shared {
                 let began = *life.get_or_insert(now.incarnation);
                 if began < now.incarnation {
                     let life = now.incarnation;
-                    tracing::error!(%life, "the cluster begins another life: the syncer ends, start it again");
+                    tracing::error!(
+                        %life,
+                        "the cluster's incarnation was raised: the syncer exits, restart it"
+                    );
                     std::process::exit(EXIT_OTHER_LIFE);
                 }
             }
@@ -289,7 +292,9 @@ impl Shared {
             && map.cluster != self.config.cluster
         {
             let (theirs, ours) = (map.cluster, self.config.cluster);
-            let what = format!("PD serves cluster {theirs}, we are of {ours}: check `pd`");
+            let what = format!(
+                "PD serves cluster {theirs}, but this syncer is in cluster {ours}: check `pd`"
+            );
             return Err(PdError::Refused(what));
         }
         Ok(())
@@ -308,7 +313,7 @@ impl Shared {
             match self.pd.call(PdRequest::SyncerHeartbeat { name, links, views }).await {
                 Ok(_) => beat = beat.wrapping_add(1),
                 Err(PdError::Refused(reason)) => {
-                    tracing::warn!(%reason, "PD refuses our heartbeat: registers anew");
+                    tracing::warn!(%reason, "PD refused the heartbeat: registering again");
                     return sleep(PD_PAUSE).await;
                 }
                 // It went on trying for long; the next beat tries again.
@@ -343,7 +348,7 @@ impl Shared {
                 }
                 Ok(_) => sleep(PD_PAUSE).await,
                 Err(PdError::Refused(reason)) => {
-                    tracing::warn!(%reason, "PD gives no assignments: registers anew");
+                    tracing::warn!(%reason, "PD returned no assignments: registering again");
                     return sleep(PD_PAUSE).await;
                 }
                 Err(PdError::Unavailable(_)) => sleep(PD_PAUSE).await,
@@ -413,7 +418,10 @@ impl Shared {
                 reason = assignment::run(context, task, shown, ready) => reason,
                 () = somebody_new => "a cluster was added".to_owned(),
             };
-            tracing::warn!(group = %assignment.group, %reason, "tenure ended, needs a new one");
+            tracing::warn!(
+                group = %assignment.group, %reason,
+                "group assignment ended: requesting a new one"
+            );
             sleep(RENEW_PAUSE.saturating_sub(began.elapsed())).await;
             shared.renew(&assignment).await;
         });
@@ -430,7 +438,7 @@ impl Shared {
             match self.pd.call(PdRequest::RenewTenure { name, group, learner }).await {
                 Ok(_) => return,
                 Err(PdError::Refused(reason)) => {
-                    return tracing::warn!(%group, %reason, "PD gives no new tenure");
+                    return tracing::warn!(%group, %reason, "PD did not renew the group assignment");
                 }
                 Err(PdError::Unavailable(_)) => sleep(PD_PAUSE).await,
             }

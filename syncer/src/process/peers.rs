@@ -1,8 +1,7 @@
-//! The clusters that this one ships to, as the map names them: a dialer for each, and what PD says of
-//! it as it changes.
+//! The peer clusters listed in the map: a dialer for each, and a watch on PD's settings for it.
 //!
-//! Who is gone takes only its own links along; who changes is told of it; who is new is found by
-//! every tenure that began without it.
+//! Removing a peer stops only that peer's links. Changes to a peer are passed to its links. A new
+//! peer is noticed by every assignment that started without it.
 
 use crate::link::dial::{Dialer, LinkStatus as Connection};
 use crate::local::mesh::Seen;
@@ -19,7 +18,7 @@ use tokio::task::AbortHandle;
 /// Peers by id and number: one that is removed and added again is another one.
 pub type PeerSet = BTreeSet<(ClusterId, u64)>;
 
-/// See the module's text.
+/// The peer clusters and their dialers.
 #[derive(Default)]
 pub struct Peers {
     kept: Mutex<Kept>,
@@ -119,7 +118,7 @@ impl Peers {
         self.kept.lock().peers.iter().map(peer).collect()
     }
 
-    /// Hangs up.
+    /// Disconnects from all peers.
     pub fn end_all(&self) {
         self.kept.lock().peers.clear();
     }

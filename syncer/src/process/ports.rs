@@ -1,4 +1,4 @@
-//! The ports of a syncer, and what can go wrong before it serves.
+//! The syncer's listeners and its startup errors.
 
 use crate::learner::backpressure::Door;
 use crate::link::{LinkError, transport};
@@ -20,7 +20,7 @@ pub type Doors = Arc<Mutex<BTreeMap<GroupId, Arc<Door>>>>;
 /// A syncer cannot start; one line that says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// Certificates.
+    /// The TLS setup failed.
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The certificate is of somebody else.
@@ -31,20 +31,19 @@ pub enum StartError {
         /// What the configuration says.
         expected: Identity,
     },
-    /// A port.
-    #[error("cannot listen on {addr}: {source} (set {key}, or stop who listens there)")]
+    /// A listener could not be bound.
+    #[error("cannot listen on {addr}: {source} (set {key}, or stop the process using it)")]
     Listen {
         /// Which key of the configuration.
         key: &'static str,
         /// Its value.
         addr: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// The link's port.
+    /// The link endpoint could not be set up.
     #[error(transparent)]
     Link(#[from] LinkError),
-    /// The operating system.
+    /// Any other I/O error.
     #[error("cannot start: {0}")]
     Io(#[from] std::io::Error),
 }
@@ -63,7 +62,7 @@ pub fn check_identity(config: &Config, found: &Identity) -> Result<(), StartErro
 pub async fn bind_link(addr: &str, tls: &Tls) -> Result<Endpoint, StartError> {
     let failed = |source| StartError::Listen { key: "listen.link", addr: addr.to_owned(), source };
     let mut found = tokio::net::lookup_host(addr).await.map_err(failed)?;
-    let none = || failed(std::io::Error::other("the name has no address"));
+    let none = || failed(std::io::Error::other("the host name resolves to no address"));
     Ok(transport::endpoint(found.next().ok_or_else(none)?, tls)?)
 }
 
@@ -94,7 +93,7 @@ pub fn with_port(advertised: &str, bound: SocketAddr) -> String {
 pub struct RpcDoor {
     /// The learners.
     pub groups: RaftGroups,
-    /// Their doors.
+    /// The learners' backpressure handles.
     pub doors: Doors,
 }
 
@@ -102,7 +101,7 @@ impl Service for RpcDoor {
     fn call(&self, _peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
         if !(kinds::RAFT_APPEND..=kinds::TRANSFER_LEADER).contains(&kind) {
             let code = RpcRefused::UNKNOWN_KIND;
-            return reply.send(Err(RpcRefused::new(code, "a syncer takes Raft messages only")));
+            return reply.send(Err(RpcRefused::new(code, "a syncer accepts only Raft messages")));
         }
         let door = (kind == kinds::RAFT_APPEND)
             .then(|| group_of(&payload).ok())

@@ -1,4 +1,4 @@
-//! How many histories it takes until a rule that was put wrong is found.
+//! Mutation testing of the simulator: how many histories it takes to detect each injected bug.
 
 use super::run;
 use flotilla_base::flaws::Flaw;

@@ -1,5 +1,5 @@
-//! Random commands, and what each must do: what it does where nothing is synced, which Redis itself
-//! has judged elsewhere.
+//! Random commands and their expected results. A command must behave as it does in an unsynced
+//! namespace, which other tests compare with a real Redis.
 
 use super::dice::Dice;
 use super::group::{MemoryRows, SimGroup};

@@ -1,4 +1,4 @@
-//! What was added to counters, kept beside the rules that are judged.
+//! A record of all counter increments, kept independently of the rules under test.
 
 use super::world::{Broken, Step, World};
 use bytes::Bytes;

@@ -1,6 +1,6 @@
-//! Histories with a link that is dead while all others are well: what all have settled but one, which has
-//! not heard of it. Each cluster does one thing to the same key, and soon nothing more; states travel only
-//! against that link.
+//! Histories in which one link is dead while all others work, so that all clusters but one have
+//! settled something that the last has not heard of. Each cluster does one thing to the same key
+//! and soon goes quiet; full syncs run only in the direction opposite to the dead link.
 
 use super::commands::{KEYS, Mix};
 use super::dice::Dice;
@@ -14,9 +14,9 @@ const KEY: &str = KEYS[0];
 /// Which link is dead, and what the clusters do.
 #[derive(Debug, Clone, Copy)]
 pub struct Dead {
-    /// Who is not heard,
+    /// The sending cluster of the dead link.
     pub from: usize,
-    /// by whom.
+    /// The receiving cluster of the dead link.
     pub to: usize,
     before: Before,
 }

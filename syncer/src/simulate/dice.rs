@@ -1,4 +1,4 @@
-//! Chance from one seed.
+//! A seeded random number generator.
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};

@@ -1,5 +1,5 @@
-//! One Raft group of the simulation: the real leader and the real rules of applying, over rows in
-//! memory. Raft itself is a list of proposals that get committed in order, refused, or lost with
+//! One simulated Raft group: the real leader and the real apply logic, over rows in memory. Raft
+//! itself is modelled as a list of proposals that are committed in order, refused, or lost with
 //! their leader.
 
 use super::checker::Heard;
@@ -58,7 +58,6 @@ impl Replica {
 
 /// A group.
 pub struct SimGroup {
-    /// What it is.
     pub context: Arc<GroupContext>,
     /// The replica that leads.
     pub state: Replica,

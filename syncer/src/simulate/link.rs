@@ -1,5 +1,5 @@
-//! The links of the simulation: the real tap, shipper and receiver, over streams that break, lose
-//! what was under way, and repeat.
+//! Simulated links: the real learner state machine, shipper and receiver, over streams that break,
+//! lose in-flight data, and deliver duplicates.
 
 use crate::inbound::receiver::{self, Receiver};
 use crate::learner::backpressure::Gate;
@@ -130,11 +130,9 @@ pub struct Pending {
     pub stream: u64,
     /// Attempt of the lane.
     pub round: u64,
-    /// Which group.
     pub target: GroupId,
-    /// It.
     pub answer: oneshot::Receiver<RemoteAnswer>,
-    /// It gets lost.
+    /// Whether the reply will be lost.
     pub lost: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Full-state merges of the simulation: rows of a cut, from the leading or a lagging replica, chunk
-//! by chunk into one target group, while everything else goes on.
+//! Simulated full syncs: the rows of a snapshot, from the leader or a lagging replica, are merged
+//! chunk by chunk into one target group while everything else continues.
 
 use super::commands::KEYS;
 use super::dice::Dice;

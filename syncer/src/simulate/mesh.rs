@@ -1,12 +1,13 @@
-//! Fences and returns of the simulation: what operators and PDs of all clusters do together, one
-//! cluster at a time.
+//! Simulated fences and rejoins: the combined actions of the operators and PDs of all clusters, for
+//! one cluster at a time.
 //!
-//! A fence: every cluster that goes on refuses the streams of the one that is given up; then they merge
-//! their states into each other, so that each has what any had of it; then it counts no more. A
-//! return: every live cluster counts it again; it begins a new life, covers its state with those of
-//! all live clusters, and gives them its own: each group by itself, as soon as it may. Groups learn
-//! of either one after the other. In some histories who returns is given up again before it has reached
-//! everybody.
+//! Fence: every surviving cluster refuses the fenced cluster's streams. The survivors then
+//! full-sync with each other, so that each holds the union of its writes, and after that it no
+//! longer counts. Rejoin: every live cluster counts it again. It starts a new incarnation, merges
+//! the state of every live cluster while dropping already-deleted rows, and sends them its own
+//! state; each group does so independently, as soon as it may. Groups learn of a fence or rejoin
+//! one at a time. In some histories the rejoining cluster is fenced again before it has reached all
+//! the others.
 
 use super::commands::KEYS;
 use super::group::SimGroup;
@@ -60,7 +61,7 @@ struct Unseen {
     until: Stamp,
 }
 
-/// See the module.
+/// The state of fences and rejoins.
 pub(super) struct Mesh {
     version: u64,
     standing: Vec<Standing>,
@@ -189,7 +190,9 @@ impl World {
             None => self.check_level().map(|()| self.mesh.is_apart()),
             Some(Moving { cluster, phase, pairs, .. }) => Err(Broken {
                 invariant: "stuck",
-                what: format!("cluster {cluster}, {phase:?}: not merged, from and to: {pairs:?}"),
+                what: format!(
+                    "cluster {cluster}, {phase:?}: unfinished full syncs (from, to): {pairs:?}"
+                ),
             }),
         }
     }

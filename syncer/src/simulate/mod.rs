@@ -1,25 +1,25 @@
-//! The simulator: clusters with the real leader, the real rules of applying, the real tap, shipper
-//! and receiver, and everything that can happen between them, from one seed and without disks,
-//! networks or clocks.
+//! The deterministic simulator: clusters that run the real leader, apply logic, learner state
+//! machine, shipper and receiver under injected faults, from one seed and without disks, networks
+//! or clocks.
 //!
-//! A history is some hundred random steps: commands, commits and refusals, elections with slow
-//! clocks, syncers that come and go, streams that break, repeat and lose, cleaning, merges of full
-//! state that are begun, given up and begun anew; clusters that are fenced, and return. Then the faults end and everything arrives. What
-//! is checked:
-//! * `semantic`: each command leaves of a key what Redis would.
-//! * `cursor_behind_commit`, `stuck`: cursors name committed entries and reach everything; fences and
-//!   returns come to their end.
-//! * `level`: when a fence is over, those that go on have the same of who was fenced.
-//! * `converge`: all clusters show the same, and what an oracle shows that joined every effect and
-//!   never collected or merged anything.
-//! * `counter_back`: no counter shows more than what was added since its key was deleted last; this
-//!   is counted beside the rules, which may be wrong all alike.
-//! * `plain_rules`: commands and clusters do what a second, plain writing of the rules says, which
-//!   shares no code with the product (`checker`).
-//! * `collected`: after a while nothing waits to be collected.
+//! A history is a few hundred random steps: commands, commits and refusals, elections with slow
+//! clocks, syncers that start and stop, streams that break, duplicate and lose data, garbage
+//! collection, full syncs that are started, abandoned and restarted, and clusters that are fenced
+//! and rejoin. Then the faults stop and everything is delivered. The invariants:
+//! * `semantic`: each command leaves its key as Redis would.
+//! * `cursor_behind_commit`, `stuck`: cursors point to committed entries and reach the end of the
+//!   log; fences and rejoins complete.
+//! * `level`: after a fence, the survivors hold the same writes of the fenced cluster.
+//! * `converge`: all clusters show the same data, which matches an oracle that joined every effect
+//!   and never ran garbage collection or a full sync.
+//! * `counter_back`: no counter shows more than was added since its key was last deleted. This is
+//!   tracked independently of the merge rules, which could be equally wrong everywhere.
+//! * `plain_rules`: commands and clusters agree with a second, naive implementation of the rules
+//!   that shares no code with the product (`checker`).
+//! * `collected`: eventually no garbage is left to collect.
 //!
-//! That these checks would notice is shown by [`calibrate`]: it puts one rule wrong at a time and
-//! counts the histories until that is found.
+//! `calibrate` shows that these checks work: it injects one bug at a time and counts the histories
+//! until it is detected.
 
 pub mod calibrate;
 

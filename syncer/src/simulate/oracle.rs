@@ -1,5 +1,5 @@
-//! What everybody must come to: all effects that ever took effect, joined, with nothing collected
-//! and nothing merged from snapshots.
+//! The state that all clusters must converge to: the join of every effect that was ever applied,
+//! without garbage collection or full syncs.
 
 use super::counters::Added;
 use super::group::{MemoryRows, SimGroup};
@@ -19,7 +19,7 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 
-/// See the module.
+/// The join of all applied effects.
 #[derive(Default)]
 pub struct Oracle {
     rows: MemoryRows,
@@ -368,7 +368,8 @@ impl World {
                 let census = census::count(rows, self.now_ms).expect("rows in memory");
                 if waits + lapsed > 0 || census.garbage() > 0 {
                     let what = format!(
-                        "cluster {place}, group {}: {waits} wait, {lapsed} lapsed, {census:?}\n{}\n{}",
+                        "cluster {place}, group {}: {waits} uncollected, {lapsed} expired, \
+                         {census:?}\n{}\n{}",
                         group.context.group,
                         self.links_text(),
                         dump(rows)

@@ -1,11 +1,11 @@
-//! What happened in a history, line by line, for people who look for a fault: what was done, and
-//! which rows changed where since the line before.
+//! The event log of a history, for debugging: each action, and which rows changed in which group
+//! since the previous line.
 
 use super::group::SimGroup;
 use super::oracle::dump_rows;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module.
+/// The event log of one history.
 #[derive(Default)]
 pub struct Story {
     lines: Vec<String>,
@@ -20,7 +20,7 @@ impl Story {
         self.lines.push(what);
     }
 
-    /// All of it.
+    /// Returns the complete log.
     pub(super) fn end(mut self, clusters: &[Vec<SimGroup>]) -> Vec<String> {
         self.look(clusters);
         self.lines

@@ -16,6 +16,18 @@ fn whatever_happens_clusters_converge_and_clean_up() {
     }
 }
 
+/// Regression seeds: a fenced cluster changes a key's expiry unseen, and rejoins when only some of
+/// the others have collected the expired key. Full syncs must repair the difference.
+#[test]
+fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
+    for seed in [67_129, 75_330] {
+        if run(seed, None).is_err() {
+            let (trace, end) = trace(seed, None);
+            panic!("seed {seed}:\n{}\n{:?}", trace.join("\n"), end);
+        }
+    }
+}
+
 #[test]
 fn a_search_tries_its_seeds_and_tells_the_lowest_that_goes_wrong() {
     let from_20 = |seed| if seed < 20 { Ok(()) } else { Err(()) };

@@ -1,5 +1,5 @@
-//! What travels between the clusters of a history: tenures, streams, calls to leaders and their
-//! answers.
+//! Simulated traffic between clusters: syncer assignments, streams, and calls to leaders with their
+//! replies.
 
 use super::link::{Call, Pending, Route, Ship, Stream, Tenure, batch_of};
 use super::world::{World, group_id, origin};
@@ -41,7 +41,7 @@ impl World {
     pub(super) fn restart(&mut self, at: (usize, usize)) {
         let syncer = self.dice.roll(self.taste.syncers);
         self.begin_tenure(at.0, at.1, syncer);
-        self.tell(|| format!("syncer {syncer} of {at:?} begins anew"));
+        self.tell(|| format!("syncer {syncer} of {at:?} restarts"));
     }
 
     pub(super) fn learn_some(&mut self, at: (usize, usize)) {

@@ -1,4 +1,4 @@
-//! Clusters, what happens to them, and how it ends.
+//! The simulated clusters, the random steps applied to them, and the end of a history.
 
 use super::checker::Checker;
 use super::commands::{self, KEYS, Mix};
@@ -26,7 +26,6 @@ use tokio::sync::oneshot;
 pub struct Broken {
     /// Which invariant.
     pub invariant: &'static str,
-    /// In one line.
     pub what: String,
 }
 
@@ -95,7 +94,7 @@ pub(super) const OFFSET_MAX_MS: usize = 4;
 /// Nothing is parked.
 const SKEW_NEVER_MS: u64 = 1_000_000;
 
-/// See the module.
+/// The whole state of one simulated history.
 pub struct World {
     pub(super) dice: Dice,
     pub(super) taste: Taste,
@@ -233,7 +232,7 @@ impl World {
 
     // ---- one step ----
 
-    /// Whatever chance wants.
+    /// Takes one random step.
     pub fn step(&mut self, writes: bool) -> Step {
         if self.dice.chance(30) {
             self.now_ms += 1;
@@ -363,7 +362,7 @@ impl World {
         let source = &self.clusters[from.0][from.1];
         if let Some(merge) = Merge::cut(source, target, slots, self.ids, &mut self.dice) {
             self.merges.push(merge);
-            self.tell(|| format!("cuts {from:?} for {target:?}"));
+            self.tell(|| format!("snapshots {from:?} for {target:?}"));
         }
     }
 

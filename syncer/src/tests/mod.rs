@@ -1,7 +1,7 @@
-//! One group, its peer, and everything that can happen between them, in one thread and from one
-//! seed: streams that break and lose what was under way, a sender and a receiver that restart,
-//! leaders that refuse, lose answers, and get the same sub-batch again much later. The real
-//! [`Shipper`] and [`Receiver`] run in it; the leaders and the check are simple on purpose.
+//! A single-threaded, seeded simulation of one group and one peer. Faults: streams break and lose
+//! in-flight data, the sender and receiver restart, and leaders refuse, lose replies, or get the
+//! same sub-batch again much later. It runs the real `Shipper` and `Receiver`; the leaders and
+//! the check are deliberately simple.
 
 use crate::inbound::receiver::{self, Receiver};
 use crate::learner::learned::{Learned, Position};

@@ -1,4 +1,4 @@
-//! What is said on the stream of an audit: one question at a time, each with its answer.
+//! The messages of an audit stream: one request at a time, each with its reply.
 
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_group::inspect::digest::Look;
@@ -15,7 +15,7 @@ const PARTS_MAX: usize = 1024;
 /// Bytes of a part, at least.
 const PART_BYTES_MIN: usize = 16;
 
-/// See the module.
+/// A message on an audit stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuditMessage {
     /// First: what follows asks about this namespace.
@@ -25,23 +25,22 @@ pub enum AuditMessage {
     },
     /// What do you hold? Answered by `Holds` or `NotNow`.
     Look {
-        /// Of the question.
+        /// Sequence number of the request.
         number: u64,
         /// The group time.
         at_ms: u64,
-        /// Which cells.
         cells: Cells,
     },
     /// What the groups hold that own the slots.
     Holds {
-        /// Of the question.
+        /// Sequence number of the request.
         number: u64,
-        /// Each of them.
+        /// One sample per group.
         parts: Vec<Part>,
     },
     /// It cannot be told now.
     NotNow {
-        /// Of the question.
+        /// Sequence number of the request.
         number: u64,
         /// One line that says why.
         reason: String,
@@ -49,7 +48,7 @@ pub enum AuditMessage {
 }
 
 impl AuditMessage {
-    /// Appends it.
+    /// Encodes the message.
     pub fn put(&self, out: &mut Encoder) {
         out.put_u8(AUDIT_VERSION);
         match self {
@@ -80,10 +79,10 @@ impl AuditMessage {
         }
     }
 
-    /// Reads it.
+    /// Decodes a message.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<AuditMessage> {
         from.version(AUDIT_VERSION)?;
-        let unknown = from.error("a message of an audit (1 to 4)");
+        let unknown = from.error("an audit message kind (1 to 4)");
         Ok(match from.u8()? {
             1 => AuditMessage::Open { namespace: from.text(TEXT_BYTES_MAX)?.to_owned() },
             2 => AuditMessage::Look {
@@ -109,12 +108,12 @@ impl AuditMessage {
     }
 }
 
-/// What one group showed.
+/// One group's part of a digest sample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
     /// The slots that it carries.
     pub slots: SlotRange,
-    /// It.
+    /// The group's digest sample.
     pub look: Look,
 }
 

@@ -1,5 +1,5 @@
-//! The messages of a merge. One question at a time in one direction, but for chunks, of which
-//! several may be under way.
+//! The messages of a full sync. Requests flow in one direction, one at a time, except that several
+//! row chunks may be in flight.
 
 use crate::wire::{put_body, take_body};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -22,7 +22,7 @@ pub enum MergeMessage {
     Open {
         /// Name of the namespace, the same in both clusters.
         namespace: String,
-        /// Which attempt.
+        /// Identifies this attempt.
         id: u64,
         /// What will be merged.
         cut: StateCut,
@@ -62,7 +62,7 @@ pub enum MergeMessage {
 }
 
 impl MergeMessage {
-    /// Appends it.
+    /// Encodes the message.
     pub fn put(&self, out: &mut Encoder) {
         match self {
             MergeMessage::Open { namespace, id, cut } => {
@@ -111,9 +111,9 @@ impl MergeMessage {
         }
     }
 
-    /// Reads it.
+    /// Decodes a message.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<MergeMessage> {
-        let unknown = from.error("a message of a merge (1 to 12)");
+        let unknown = from.error("a full-sync message kind (1 to 12)");
         Ok(match from.u8()? {
             1 => MergeMessage::Open {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),

@@ -1,9 +1,10 @@
-//! What travels on a link: framed messages, of which the [`Batch`] is the one that matters.
+//! The wire format of a link: framed messages, chiefly the [`Batch`] of replicated effects.
 //!
-//! A frame is a length (4 bytes, big-endian) and that many bytes: version, kind, fields, crc32c.
-//! The effects of a batch stand at its end, compressed when that pays. What must always hold:
-//! * A batch never cuts an entry: `from` and `to` are positions between entries.
-//! * Garbage gives an error and closes the stream; what it makes us allocate has a named limit.
+//! A frame is a length (4 bytes, big-endian) followed by that many bytes: version, kind, fields,
+//! crc32c. A batch's effects come last and are compressed when that saves enough. Invariants:
+//! * A batch never splits an entry: `from` and `to` are positions between entries.
+//! * Malformed input is an error and closes the stream; every allocation that it can cause has a
+//!   named limit.
 //! * An unknown version or kind is an error, never skipped: the reader stops with a reason.
 
 pub mod audit;
@@ -75,7 +76,7 @@ pub struct Hello {
     pub newest: u8,
     /// The speaker's cluster; its certificate must say the same.
     pub cluster: ClusterId,
-    /// Its present life.
+    /// Its current incarnation.
     pub incarnation: Incarnation,
     /// The epoch of its partition map.
     pub layout: u64,
@@ -91,7 +92,7 @@ pub enum Message {
         /// The asker's wall clock.
         sent_ms: u64,
     },
-    /// Yes. Control stream.
+    /// The reply to a ping. Control stream.
     Pong {
         /// From the ping.
         sent_ms: u64,
@@ -143,7 +144,7 @@ pub enum Message {
     Parked {
         /// The sender's group.
         group: GroupId,
-        /// By how much.
+        /// How far the timestamps are ahead of the receiver's clock.
         ahead_ms: u64,
     },
     /// On the stream of a full-state merge.
@@ -296,7 +297,7 @@ fn put_position(out: &mut Encoder, kind: u8, group: GroupId, cursor: LogId) {
 }
 
 fn take_view(from: &mut Decoder<'_>) -> Decoded<View> {
-    let error = from.error("0, 1 or 2 for what a cluster says of another one");
+    let error = from.error("a peer status (0, 1 or 2)");
     match from.u8()? {
         0 => Ok(View::Counts),
         1 => Ok(View::Overdue),
@@ -378,7 +379,7 @@ impl Batch {
         }
         effects.finish()?;
         if batch.from.index >= batch.to.index {
-            return Err(from.error("a batch that ends behind its start"));
+            return Err(from.error("a batch that ends after its start"));
         }
         Ok(batch)
     }

@@ -1,4 +1,4 @@
-//! What is asked of PD, and what it answers.
+//! PD's requests and responses.
 
 use super::{
     ClusterMap, ClusterStatus, LinkOp, LinkStatus, NamespaceInfo, NamespaceSpec, NodeInfo,
@@ -18,7 +18,7 @@ pub struct PdCall<R = PdRequest> {
     /// that the caller speaks for has been taken over by another process.
     #[serde(default)]
     pub process: u64,
-    /// What is asked.
+    /// The request itself.
     #[serde(flatten)]
     pub request: R,
 }
@@ -29,7 +29,7 @@ pub struct PdCall<R = PdRequest> {
 pub enum PdRequest {
     /// A node (re)appears. Answered by [`PdResponse::Registered`].
     RegisterNode {
-        /// Who it is.
+        /// The node's name, datacenter and addresses.
         node: NodeInfo,
         /// Random number made when its directory was created; a known name with another one is
         /// refused, since a replica that lost its log would vote twice.
@@ -37,7 +37,7 @@ pub enum PdRequest {
     },
     /// A syncer (re)appears; its earlier tenures end. Answered by [`PdResponse::Registered`].
     RegisterSyncer {
-        /// Who it is.
+        /// The syncer's name, datacenter and addresses.
         syncer: SyncerInfo,
     },
     /// Liveness and what leads where, about once a second.
@@ -80,7 +80,7 @@ pub enum PdRequest {
         name: String,
         /// The group.
         group: GroupId,
-        /// The tenure.
+        /// The Raft node id of the assignment's learner.
         learner: ReplicaId,
     },
     /// The syncer's tenure of this one group cannot go on: it is given a new one, and its others
@@ -95,34 +95,34 @@ pub enum PdRequest {
     },
     /// A returning peer has merged its state: it is live from now on.
     PeerLive {
-        /// It.
+        /// The peer's cluster id.
         peer: ClusterId,
     },
     /// An operator does something with the link to a peer. Answered by [`PdResponse::LinkPlan`].
     Link {
         /// Name or id of the peer.
         peer: String,
-        /// What.
+        /// The operation to perform.
         op: LinkOp,
         /// Only tell what would happen.
         dry_run: bool,
     },
     /// Creates a namespace; repeating the same is fine.
     CreateNamespace {
-        /// What it shall be.
+        /// The namespace's settings.
         spec: NamespaceSpec,
     },
     /// Switches sync on for a namespace that may have data; it cannot be switched off again. Repeating
     /// it is fine. Answered by [`PdResponse::LinkPlan`].
     SyncNamespace {
-        /// Its name.
+        /// Namespace name.
         name: String,
         /// Only tell what would happen.
         dry_run: bool,
     },
     /// Drops a namespace and all its data.
     DropNamespace {
-        /// Its name.
+        /// Namespace name.
         name: String,
     },
     /// Gives the replicas of a node that never comes back to others. Refused while it is alive, and where a
@@ -163,7 +163,7 @@ pub struct Assignment {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub enum PdResponse {
-    /// Done, nothing to tell.
+    /// Success, with nothing to return.
     Done,
     /// The caller is known now.
     Registered {
@@ -172,36 +172,36 @@ pub enum PdResponse {
     },
     /// A newer map, or the same one after the wait.
     Map {
-        /// It.
+        /// The current map.
         map: Box<ClusterMap>,
     },
     /// Assignments of a syncer.
     Assignments {
-        /// Their version.
+        /// Version of the assignment list.
         version: u64,
-        /// All of them.
+        /// All groups assigned to the syncer.
         groups: Vec<Assignment>,
     },
     /// A namespace exists now.
     Namespace {
-        /// It.
+        /// The namespace, as it appears in the map.
         namespace: NamespaceInfo,
     },
     /// What an operation on a link, a namespace or a member does, or would do.
     LinkPlan {
-        /// For people.
+        /// A description for the operator.
         lines: Vec<String>,
         /// Whether it was done.
         done: bool,
     },
-    /// Everything at once.
+    /// The status of the whole cluster.
     Status {
-        /// It.
+        /// The map, replicas, links and problems.
         status: Box<ClusterStatus>,
     },
     /// Refused; one line that says what to do.
     Refused {
-        /// The line.
+        /// The reason and the remedy.
         reason: String,
     },
     /// The name of the node that registers is another one's: two would vote twice, so this one ends. Told only

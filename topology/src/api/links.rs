@@ -1,5 +1,5 @@
-//! Links to other clusters: who is at the other end, how a link of a group stands, and what an
-//! operator may do with one.
+//! Links to other clusters: the peers, the status of each group's link, and the operator's link
+//! operations.
 
 use crate::ids::{ClusterId, GroupId, Incarnation, LogId};
 use crate::slot::Slot;
@@ -35,18 +35,18 @@ impl Standing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum View {
-    /// It counts.
+    /// The peer is not fenced: garbage collection waits for it.
     Counts,
     /// It counts, and has been away beyond its backlog budget for so long that it may be fenced.
     Overdue,
-    /// It was given up.
+    /// The peer is fenced.
     Fenced,
 }
 
 /// What a peer says of its peers, as it told last.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerView {
-    /// Who says it.
+    /// The reporting cluster.
     pub by: ClusterId,
     /// Of all that it knows.
     pub of: Vec<(ClusterId, View)>,
@@ -268,7 +268,7 @@ impl LinkState {
 pub enum LinkOp {
     /// Ship nothing until it is resumed.
     Pause,
-    /// Go on.
+    /// Resume shipping after a pause.
     Resume,
     /// Ask every receiver for its cursor again, and go on from there.
     Rewind,

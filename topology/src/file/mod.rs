@@ -1,10 +1,10 @@
-//! The topology file: what the owner declares, in TOML.
+//! The topology file: the operator's declaration, in TOML.
 //!
-//! [`TopologyFile`] is the declaration as data: the demo makes one and writes it with
-//! [`TopologyFile::to_toml`]. A file is read with [`crate::Topology::parse`], which gives the
-//! *checked* form or every [`Problem`] at once, each with its line and its remedy.
+//! [`TopologyFile`] is the declaration as data: the demo builds one and writes it with
+//! [`TopologyFile::to_toml`]. `Topology::parse` reads a file and returns either the *validated*
+//! form or every `Problem` at once, each with its line and remedy.
 //!
-//! Not here: what the declaration leaves open (mode, clusters, links), see [`crate::plan`].
+//! What the declaration leaves open (mode, clusters, links) is decided in `plan`.
 
 mod raw;
 
@@ -21,7 +21,7 @@ use std::fmt;
 
 /// Largest file that is read: far above any real one, small enough to parse in no time.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
-/// Datacenters in a file.
+/// The most datacenters that a file may declare.
 pub const DATACENTERS_MAX: usize = 64;
 /// Datacenters of one cluster: the plan looks at every way to spread replicas over them.
 pub const CLUSTER_DATACENTERS_MAX: usize = 12;
@@ -121,7 +121,7 @@ pub struct Datacenter {
 pub struct Rtt {
     /// The two, in any order.
     pub between: [String; 2],
-    /// The time.
+    /// The round trip time.
     pub rtt: Ms,
 }
 
@@ -132,7 +132,7 @@ pub struct Cluster {
     pub id: ClusterId,
     /// Its name.
     pub name: String,
-    /// Where its nodes stand.
+    /// The datacenters that its nodes run in.
     pub datacenters: Vec<String>,
     /// `host:port` of the internal port of each of its PDs.
     #[serde(skip_serializing_if = "Vec::is_empty")]

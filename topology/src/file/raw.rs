@@ -1,8 +1,8 @@
-//! The file as TOML says it, with the line of everything, before anything is believed.
+//! The file as parsed from TOML, with the line of every value, before validation.
 //!
-//! Every field may be missing and numbers and names are not looked at, so that what is wrong with
-//! them can be told all at once by `validate`. Only what is no TOML, an unknown key or a value of
-//! the wrong type ends here, at the first.
+//! Every field is optional, and numbers and names are not checked, so that `validate` can report
+//! all their problems at once. Only invalid TOML, an unknown key or a value of the wrong type fails
+//! here, at the first such error.
 
 use super::problem::Problem;
 use serde::Deserialize;

@@ -87,15 +87,15 @@ from = "two"
 #[test]
 fn everything_wrong_is_told_at_once() {
     let expected = r#"line 1: mode "fast" does not exist: write "async" or "stretched", or leave mode out to have it selected
-line 2: a region cannot be named "link", which means any one of them: give it another name
-line 2: region eu stands on line 2 already: change or delete one of the two
+line 2: a region cannot be named "link", which is a keyword in `survive`: give it another name
+line 2: region eu is already on line 2: change or delete one of the two
 line 4: rpo cannot be read: `soon` is not a duration: write a number and us, ms, s or m, as in "60ms"
 line 5: loss "mars" is unknown: declare it, or use one of a, b, datacenter, eu, link, region
 line 8: region "us" is unknown: declare it, or use one of eu, link
-line 10: datacenter a stands on line 7 already: change or delete one of the two
+line 10: datacenter a is already on line 7: change or delete one of the two
 line 12: datacenter name "b c" is not allowed: use 1 to 64 of a-z A-Z 0-9 . _ - and begin with a letter or digit
 line 13: datacenter without a name: add name = "..."
-line 16: no cluster stands in datacenter b: add it to a cluster's datacenters, give it a cluster, or delete it
+line 16: datacenter b has no cluster: add it to a cluster's datacenters, give it a cluster, or delete it
 line 16: the round trip time between a and b is missing: add [[rtt]] with between = ["a", "b"] and rtt = "..."
 line 18: datacenter "x" is unknown: declare it, or use one of a, b
 line 19: the round trip time cannot be read: `5` is not a duration: write a number and us, ms, s or m, as in "60ms"
@@ -103,17 +103,17 @@ line 20: a pair of datacenters without a round trip time: add rtt = "60ms", as m
 line 20: a round trip time between 1 datacenters: write between = ["...", "..."] with two names
 line 23: a round trip time from a to itself: name two datacenters, or delete it
 line 25: cluster without a name: add name = "..."
-line 25: the cluster is to be linked and has no syncer that others could reach: add syncers = ["host:port"]
+line 25: the cluster must be linked but has no syncer for its peers to reach: add syncers = ["host:port"]
 line 26: cluster id 256 is not from 1 to 255: choose one that no cluster has ever had
 line 27: datacenter "y" is unknown: declare it, or use one of a, b
 line 27: the cluster names datacenter a twice: delete one of the two
 line 28: PD address "a:0" is not host:port: write it as in "10.0.0.1:7200" or "[::1]:7200"
-line 29: 2 replicas are not 1, 3 or 5: use 3, or 5 where two nodes may fail at once
-line 30: cluster one stands in no datacenter: add datacenters = ["..."]
-line 37: cluster id 1 stands on line 31 already: change or delete one of the two
-line 38: cluster one stands on line 32 already: change or delete one of the two
-line 40: PD address p:1 stands on line 34 already: change or delete one of the two
-line 41: syncer address s:1 stands on line 35 already: change or delete one of the two
+line 29: replicas must be 1, 3 or 5, not 2: use 3, or 5 where two nodes may fail at once
+line 30: cluster one has no datacenter: add datacenters = ["..."]
+line 37: cluster id 1 is already on line 31: change or delete one of the two
+line 38: cluster one is already on line 32: change or delete one of the two
+line 40: PD address p:1 is already on line 34: change or delete one of the two
+line 41: syncer address s:1 is already on line 35: change or delete one of the two
 line 42: a link from one to itself: name two clusters, or delete it
 line 45: a link without `to`: add to = "...", the name of a cluster
 line 46: cluster "two" is unknown: declare it, or use one of one"#;
@@ -168,7 +168,7 @@ fn limits_are_refused() {
     file.clusters.clear();
     file.mode = Some(Mode::Stretched);
     let found = file.check().unwrap_err().to_string();
-    assert!(found.contains("13 datacenters are more than the 12 of one cluster"), "{found}");
+    assert!(found.contains("13 datacenters exceed the limit of 12 per cluster"), "{found}");
     let found =
         far_apart(DATACENTERS_MAX + 1, DATACENTERS_MAX + 1).check().unwrap_err().to_string();
     assert!(found.contains("more than 64 datacenters"), "{found}");
@@ -179,14 +179,14 @@ type Fault = (fn(&mut TopologyFile), &'static str);
 
 /// Each needs a file with at least two clusters.
 const FAULTS: [Fault; 12] = [
-    (|f| f.clusters[1].id = f.clusters[0].id, "cluster id 1 stands on"),
-    (|f| f.clusters[1].name = f.clusters[0].name.clone(), "cluster c0 stands on"),
+    (|f| f.clusters[1].id = f.clusters[0].id, "cluster id 1 is already on"),
+    (|f| f.clusters[1].name = f.clusters[0].name.clone(), "cluster c0 is already on"),
     (|f| f.clusters[0].datacenters.push("mars".into()), "datacenter \"mars\" is unknown"),
     (|f| f.clusters[0].id = ClusterId(0), "cluster id 0 is not from 1 to 255"),
     (|f| f.clusters[0].pd.clear(), "has no PD"),
     (|f| f.clusters[0].syncers.clear(), "no syncer"),
     (|f| f.clusters[1].syncers = vec!["nowhere".into()], "syncer address \"nowhere\" is not"),
-    (|f| f.clusters[0].replicas = 4, "4 replicas are not 1, 3 or 5"),
+    (|f| f.clusters[0].replicas = 4, "replicas must be 1, 3 or 5, not 4"),
     (|f| f.links.push(Link { from: "c0".into(), to: "c0".into() }), "to itself"),
     (|f| drop(f.rtts.pop()), "is missing"),
     (

@@ -1,9 +1,9 @@
-//! Spreads leaders over nodes, moving as few as it can.
+//! Balances leaders across nodes, moving as few as possible.
 //!
-//! A semi-matching of groups to their live voters: start from who is preferred now, then shift
-//! leaders along chains (group by group, each to another of its own voters) from a node that has
-//! too many to one that has at least two fewer. Every shift lowers the sum of squares of the
-//! loads, so it ends; when no chain is left, no other choice is more even.
+//! A semi-matching of groups to their live voters. Starting from the current preferred leaders, it
+//! shifts leaders along chains (each group to another of its own voters) from an overloaded node to
+//! one that leads at least two fewer groups. Every shift lowers the sum of squared loads, so it
+//! terminates; when no chain is left, no other assignment is more even.
 
 use super::Host;
 use crate::ids::GroupId;

@@ -1,17 +1,18 @@
-//! Where the replicas of a group stand and which of them should lead.
+//! Replica placement: which nodes host a group's replicas, and which replica should lead.
 //!
-//! Three pure decisions that PD takes and takes again: [`place`] new groups (and [`add_voter`] to
-//! an old one), [`spread_leaders`], and name the [`violations`] of what stands now.
+//! Three pure decisions that PD makes repeatedly: [`place`] new groups (and [`add_voter`] to an
+//! existing one), `spread_leaders`, and list the `violations` in the current placement.
 //!
 //! Invariants:
-//! * The spread rule is hard: a group's replicas stand in as many datacenters as there are
-//!   replicas or live datacenters, evenly; in a cluster of three datacenters or more, dead ones
-//!   counted, none holds a majority. What cannot keep the rule is refused with the reason.
-//! * A node carries at most one replica of a group.
-//! * The same arguments give the same answer on every PD: ties go by load, then by name, and the
-//!   order of the arguments does not matter.
+//! * The spread rule is a hard constraint: a group's replicas are spread evenly over as many
+//!   datacenters as there are replicas or live datacenters. In a cluster of three or more
+//!   datacenters, counting dead ones, none holds a majority. A placement that would break the rule
+//!   is refused with the reason.
+//! * A node hosts at most one replica of a group.
+//! * The same arguments give the same result on every PD: ties are broken by load, then by name,
+//!   and the order of the arguments does not matter.
 //!
-//! Not here: which nodes are alive, ids of replicas, and when to act; those are PD's.
+//! PD itself decides which nodes are alive, assigns replica ids, and chooses when to act.
 
 mod leaders;
 mod violations;
@@ -88,7 +89,7 @@ pub enum CannotPlace {
     },
     /// A datacenter of the cluster has no live node yet, and the spread would need it.
     #[error(
-        "{replicas} replicas are to stand in {needed} datacenters and only {live} have live \
+        "{replicas} replicas must be spread over {needed} datacenters, but only {live} have live \
          nodes: start nodes in {missing}"
     )]
     DatacentersMissing {

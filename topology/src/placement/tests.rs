@@ -236,7 +236,8 @@ fn placing_waits_for_the_datacenters_of_the_cluster() {
     let error = ready(&hosts, &expected, 3).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "3 replicas are to stand in 3 datacenters and only 1 have live nodes: start nodes in d1, d2"
+        "3 replicas must be spread over 3 datacenters, but only 1 have live nodes: start nodes in \
+         d1, d2"
     );
     assert_eq!(ready(&floor(&[1, 1, 1], &[0]), &expected, 3), Ok(()));
     assert_eq!(ready(&hosts, &expected[..1], 3), Ok(()));
@@ -265,8 +266,8 @@ fn what_is_wrong_is_named_with_its_remedy() {
             "group 2: voters in 2 datacenters where 3 are possible: move one",
             "group 2: d0 holds 2 of 3 voters, a majority, so its loss would stop the group: move \
              one to another datacenter",
-            "group 3: d1-n0 carries two of its voters: move one to another node",
-            "group 3: a voter stands on x, which is not a member: replace it",
+            "group 3: d1-n0 hosts two of its voters: move one to another node",
+            "group 3: a voter is on x, which is not a member: replace it",
             "group 3: voters in 1 datacenters where 3 are possible: move one",
             "group 3: d1 holds 2 of 3 voters, a majority, so its loss would stop the group: move \
              one to another datacenter",

@@ -1,4 +1,4 @@
-//! Names what stands otherwise than the rules of placement ask, one line each.
+//! Lists violations of the placement rules, one line each.
 
 use super::{Host, majority};
 use crate::ids::GroupId;
@@ -19,7 +19,7 @@ pub struct GroupVoters {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Violation {
     /// A voter stands on a node that is not a member.
-    #[error("group {group}: a voter stands on {node}, which is not a member: replace it")]
+    #[error("group {group}: a voter is on {node}, which is not a member: replace it")]
     UnknownNode {
         /// The group.
         group: GroupId,
@@ -27,7 +27,7 @@ pub enum Violation {
         node: String,
     },
     /// Two voters of one group on one node.
-    #[error("group {group}: {node} carries two of its voters: move one to another node")]
+    #[error("group {group}: {node} hosts two of its voters: move one to another node")]
     SharedNode {
         /// The group.
         group: GroupId,

@@ -1,10 +1,10 @@
-//! What a write and a read take, estimated from round trip times.
+//! Write and read latency, estimated from round trip times.
 //!
-//! A model, not a measurement, and meant to compare topologies: a write reaches the leader, which
-//! and a majority of voters sync it, so it takes the way to the leader, the way to the last voter
-//! that is needed, and one sync. A linearizable read takes the way to the leader, whose lease
-//! answers. Every way to spread the voters over the datacenters (as placement spreads them), every
-//! leader among them and every datacenter for the client is looked at.
+//! This is a model for comparing topologies, not a measurement. A write goes to the leader and is
+//! synced to disk by it and a majority of voters, so it costs the trip to the leader, the trip to
+//! the last voter needed, and one sync. A linearizable read costs the trip to the leader, which
+//! answers under its lease. The model considers every distribution of voters over datacenters that
+//! placement can produce, every leader among them, and every datacenter for the client.
 
 use super::survival::Fate;
 use crate::file::{Cluster, Rtt};
@@ -26,7 +26,7 @@ pub struct Distances {
 }
 
 impl Distances {
-    /// Of a checked file.
+    /// Builds the table from a validated file's round trip times.
     pub fn new(rtts: &[Rtt]) -> Distances {
         let both = |rtt: &Rtt| {
             let [a, b] = rtt.between.clone();

@@ -1,12 +1,12 @@
-//! What a declared topology amounts to: its mode, clusters and links, and what they withstand.
+//! The plan for a declared topology: its mode, clusters and links, and the failures they survive.
 //!
-//! [`Topology`] is the checked form of a topology file, with everything that was left open decided
-//! and the reason kept. It is what PD, the demo and `flotilla topology check` work with.
+//! [`Topology`] is the validated form of a topology file, with every open choice decided and the
+//! reason recorded. PD, the demo and `flotilla topology check` work with it.
 //!
 //! Invariants of a [`Topology`]:
 //! * names and ids are unique, every datacenter has its cluster and every pair its round trip time;
 //! * every cluster is linked to every other, in both directions;
-//! * the mode is the shape of the clusters, and all that its owner wants holds by the plan.
+//! * the mode matches the shape of the clusters, and the plan meets every requirement in `[wants]`.
 
 mod select;
 
@@ -25,7 +25,7 @@ use crate::file::validate::{self, Draft};
 use crate::file::{Cluster, FILE_BYTES_MAX, Link, Mode, Problem, Problems, TopologyFile};
 use crate::ids::ClusterId;
 
-/// A topology that holds.
+/// A validated topology.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Topology {
     /// As it was declared.

@@ -1,4 +1,4 @@
-//! Which mode, and why: one sentence that a person can disagree with.
+//! Selects the mode, with a one-sentence reason that the operator can review.
 
 use super::latency::{Damage, Distances, estimate};
 use super::wants;
@@ -26,14 +26,13 @@ pub(super) fn by_clusters(
     let wide = clusters.iter().find(|cluster| cluster.datacenters.len() > 1);
     let (shape, why) = match (wide, clusters.len()) {
         (None, 1) => {
-            let why = "one cluster in one datacenter has nothing to stretch over and nobody to \
-                       link to";
+            let why = "one cluster in one datacenter needs neither stretching nor links";
             (Mode::Async, why.to_owned())
         }
-        (None, n) => (Mode::Async, format!("each of the {n} clusters stands in one datacenter")),
+        (None, n) => (Mode::Async, format!("each of the {n} clusters is in one datacenter")),
         (Some(wide), 1) => {
             let n = wide.datacenters.len();
-            (Mode::Stretched, format!("the one cluster spans {n} datacenters"))
+            (Mode::Stretched, format!("the only cluster spans {n} datacenters"))
         }
         (Some(wide), n) => {
             (Mode::Mixed, format!("there are {n} clusters, and {} spans datacenters", wide.name))
@@ -46,7 +45,7 @@ pub(super) fn by_clusters(
         Some(mode) if mode != shape => {
             problems.push(Problem {
                 line: mode_line,
-                message: format!("the mode is {mode} and the clusters are {shape}: {why}"),
+                message: format!("the mode is {mode} but the clusters are {shape}: {why}"),
                 remedy: remedy(mode).to_owned(),
             });
             shape
@@ -54,7 +53,7 @@ pub(super) fn by_clusters(
         _ => shape,
     };
     let why = match file.mode {
-        Some(_) => format!("the file says so, and {why}"),
+        Some(_) => format!("set in the file, and {why}"),
         None => why,
     };
     Selected { mode, why, clusters }
@@ -81,15 +80,18 @@ pub(super) fn by_mode(
     };
     if mode == Mode::Mixed {
         let remedy = "list the clusters, or write \"async\" or \"stretched\"";
-        return refuse("a mixed topology does not follow from its datacenters".into(), remedy);
+        return refuse(
+            "a mixed topology cannot be derived from the datacenters alone".into(),
+            remedy,
+        );
     }
     let n = file.datacenters.len();
     if mode == Mode::Stretched && n > CLUSTER_DATACENTERS_MAX {
         let message =
-            format!("{n} datacenters are more than the {CLUSTER_DATACENTERS_MAX} of one cluster");
+            format!("{n} datacenters exceed the limit of {CLUSTER_DATACENTERS_MAX} per cluster");
         return refuse(message, "list several clusters and leave mode out");
     }
-    Some(Selected { mode, why: "the file says so".to_owned(), clusters: clusters(file, mode) })
+    Some(Selected { mode, why: "set in the file".to_owned(), clusters: clusters(file, mode) })
 }
 
 /// Stretched where that loses nothing at a bearable price, else async; the other one where only
@@ -111,7 +113,7 @@ pub(super) fn by_wants(draft: &Draft, distances: &Distances) -> Selected {
     if first_problem(draft, &clusters, distances).is_some() {
         return selected;
     }
-    Selected { mode: other, why: format!("{mode} would not do, because {problem}"), clusters }
+    Selected { mode: other, why: format!("{mode} is ruled out because {problem}"), clusters }
 }
 
 fn first_problem(draft: &Draft, clusters: &[Cluster], distances: &Distances) -> Option<String> {
@@ -123,17 +125,17 @@ fn first_problem(draft: &Draft, clusters: &[Cluster], distances: &Distances) -> 
 fn weigh(file: &TopologyFile, distances: &Distances) -> (Mode, String) {
     let n = file.datacenters.len();
     if n == 1 {
-        let why = "one datacenter has nothing to stretch over and nobody to link to";
+        let why = "one datacenter needs neither stretching nor links";
         return (Mode::Async, why.to_owned());
     }
     if n == 2 {
-        let why = "one cluster over two datacenters would stop with either of them, while linked \
-                   clusters serve alone";
+        let why = "one cluster over two datacenters would stop if either failed, while linked \
+                   clusters serve independently";
         return (Mode::Async, why.to_owned());
     }
     if n > CLUSTER_DATACENTERS_MAX {
         let why =
-            format!("{n} datacenters are more than the {CLUSTER_DATACENTERS_MAX} of one cluster");
+            format!("{n} datacenters exceed the limit of {CLUSTER_DATACENTERS_MAX} per cluster");
         return (Mode::Async, why);
     }
     let stretched = clusters(file, Mode::Stretched);
@@ -145,25 +147,26 @@ fn weigh(file: &TopologyFile, distances: &Distances) -> (Mode, String) {
     match file.wants.write_latency {
         _ if rpo == Some(0.0) => {
             let why = format!(
-                "an rpo of 0 is asked for, which only a majority over {n} datacenters gives"
+                "an rpo of 0 is required, which only a majority across {n} datacenters provides"
             );
             (Mode::Stretched, why)
         }
         Some(limit) if write > limit.ms() => {
             let why = format!(
-                "a stretched write would take up to {write:.1} ms, and {limit} is asked for"
+                "a stretched write would take up to {write:.1} ms, above the limit of {limit}"
             );
             (Mode::Async, why)
         }
         Some(limit) => {
             let why = format!(
-                "it loses nothing, and its writes of up to {write:.1} ms are within {limit}"
+                "a stretched cluster loses no writes, and its write latency of up to {write:.1} ms \
+                 is within {limit}"
             );
             (Mode::Stretched, why)
         }
         None if apart <= NEAR_RTT_MS => {
             let why = format!(
-                "the datacenters are at most {apart:.1} ms apart, so that losing nothing costs \
+                "the datacenters are at most {apart:.1} ms apart, so synchronous replication costs \
                  little"
             );
             (Mode::Stretched, why)
@@ -171,7 +174,7 @@ fn weigh(file: &TopologyFile, distances: &Distances) -> (Mode, String) {
         None => {
             let why = format!(
                 "the datacenters are up to {apart:.1} ms apart, a stretched write would take up to \
-                 {write:.1} ms, and an rpo of 0 is not asked for"
+                 {write:.1} ms, and an rpo of 0 is not required"
             );
             (Mode::Async, why)
         }

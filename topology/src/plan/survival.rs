@@ -1,4 +1,5 @@
-//! For each possible loss: who serves on, how fast, and what is lost.
+//! Failure analysis: for each possible loss, which clusters keep serving, at what latency, and
+//! which writes are lost.
 
 use super::Topology;
 use super::latency::{Damage, Distances, Range, SHIP_MS, SYNC_MS, estimate};
@@ -80,7 +81,7 @@ pub enum Fate {
 /// A cluster after a loss.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ClusterFate {
-    /// Its name.
+    /// The cluster's name.
     pub cluster: String,
     /// Which of its groups serve.
     pub fate: Fate,
@@ -92,7 +93,7 @@ pub struct ClusterFate {
     pub wan_copies: f64,
 }
 
-/// What a loss leaves.
+/// The consequences of a loss.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Outcome {
     /// What was lost.
@@ -111,11 +112,11 @@ pub struct Outcome {
 /// The plan of a topology: how it is when all is well, and what each loss leaves.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
-    /// [`Loss::Nothing`] first.
+    /// One outcome per loss, [`Loss::Nothing`] first.
     pub outcomes: Vec<Outcome>,
 }
 
-/// Looks at every loss.
+/// Analyses every loss.
 pub(super) fn report(topology: &Topology) -> Report {
     let mut losses = Loss::all(&topology.file);
     // A region of one datacenter is that datacenter's line again.
@@ -126,7 +127,7 @@ pub(super) fn report(topology: &Topology) -> Report {
     Report { outcomes: losses.into_iter().map(look).collect() }
 }
 
-/// Looks at one loss.
+/// Analyses one loss.
 pub(super) fn outcome(
     loss: Loss,
     file: &TopologyFile,
@@ -207,8 +208,8 @@ fn summary(
         ));
     }
     for (fate, text) in [
-        (Fate::SomeGroupsStop, "keeps some groups and loses the majority of others"),
-        (Fate::Stops, "stops until enough of it is back"),
+        (Fate::SomeGroupsStop, "loses quorum in some of its groups"),
+        (Fate::Stops, "stops until a quorum is back"),
         (Fate::Gone, "is gone"),
     ] {
         parts.extend(named(fate).iter().map(|name| format!("{name} {text}")));
@@ -222,7 +223,7 @@ fn summary(
                 .collect()
         };
         if held(a).intersection(&held(b)).next().is_none() {
-            parts.push("links over it wait and their lag grows until it heals".to_owned());
+            parts.push("replication across it pauses and lag grows until it heals".to_owned());
         }
     }
     match (out_of_reach, reachable) {

@@ -35,19 +35,19 @@ fn the_mode_is_selected_and_explained() {
     let (mode, why) = select(1, 0.0, none());
     assert_eq!((mode, why.contains("one datacenter")), (Mode::Async, true));
     let (mode, why) = select(2, 60.0, none());
-    assert_eq!((mode, why.contains("linked clusters serve alone")), (Mode::Async, true));
+    assert_eq!((mode, why.contains("linked clusters serve independently")), (Mode::Async, true));
     let (mode, why) = select(3, 60.0, none());
     assert_eq!((mode, why.contains("up to 60.0 ms apart")), (Mode::Async, true));
     let (mode, why) = select(3, 2.0, none());
-    assert_eq!((mode, why.contains("losing nothing costs little")), (Mode::Stretched, true));
+    assert_eq!((mode, why.contains("replication costs little")), (Mode::Stretched, true));
     let (mode, why) = select(3, 60.0, wants(Some(0.0), None, &[]));
     assert_eq!((mode, why.contains("an rpo of 0")), (Mode::Stretched, true));
     let (mode, why) = select(3, 60.0, wants(None, Some(20.0), &[]));
-    assert_eq!((mode, why.contains("121.5 ms, and 20ms is asked for")), (Mode::Async, true));
+    assert_eq!((mode, why.contains("121.5 ms, above the limit of 20ms")), (Mode::Async, true));
     let (mode, why) = select(3, 60.0, wants(None, Some(150.0), &[]));
-    assert_eq!((mode, why.contains("loses nothing")), (Mode::Stretched, true));
+    assert_eq!((mode, why.contains("loses no writes")), (Mode::Stretched, true));
     let (mode, why) = select(3, 60.0, wants(Some(1.0), None, &[]));
-    assert_eq!((mode, why.contains("async would not do")), (Mode::Stretched, true), "{why}");
+    assert_eq!((mode, why.contains("async is ruled out")), (Mode::Stretched, true), "{why}");
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn listed_clusters_are_the_mode() {
         file.mode = Some(if mode == Mode::Async { Mode::Stretched } else { Mode::Async });
         let problems = file.check().unwrap_err();
         assert_eq!(problems.all()[0].line, 1);
-        assert!(problems.to_string().contains("and the clusters are"), "{problems}");
+        assert!(problems.to_string().contains("but the clusters are"), "{problems}");
     }
     // One cluster in one datacenter is either.
     for mode in [Mode::Async, Mode::Stretched] {
@@ -105,7 +105,7 @@ fn an_rpo_that_links_cannot_give_is_refused() {
         |rpo| TopologyFile { wants: wants(Some(rpo), None, &[]), ..far_apart(2, 2) }.check();
     assert!(linked(100.0).is_ok());
     let text = linked(0.0).unwrap_err().to_string();
-    assert!(text.contains("an rpo of 0ms does not hold"), "{text}");
+    assert!(text.contains("an rpo of 0ms cannot be met"), "{text}");
     assert!(text.contains("about the last 34.0 ms of writes"), "{text}");
     assert!(linked(10.0).unwrap_err().to_string().contains("links are asynchronous"));
     let stretched = TopologyFile { wants: wants(Some(0.0), None, &[]), ..far_apart(3, 1) };

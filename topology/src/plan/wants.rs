@@ -1,4 +1,4 @@
-//! Whether the plan gives what the owner wants; a want that does not hold is refused.
+//! Checks the plan against the requirements in `[wants]`; an unmet requirement is an error.
 
 use super::latency::{Damage, Distances, estimate};
 use super::survival::{Fate, Loss, Outcome, outcome};
@@ -39,7 +39,7 @@ fn survive(draft: &Draft, clusters: &[Cluster], outcomes: &[Outcome], problems: 
             problems.push(Problem {
                 line: *line,
                 message: format!(
-                    "the loss of {} would not be survived as asked: {}",
+                    "the topology would not survive the loss of {} as required: {}",
                     outcome.loss, outcome.summary
                 ),
                 remedy: remedy(clusters, outcome).to_owned(),
@@ -58,13 +58,13 @@ fn remedy(clusters: &[Cluster], outcome: &Outcome) -> &'static str {
             "one replica does not survive its datacenter: use replicas = 3"
         }
         Some(c) if c.datacenters.len() == 2 => {
-            "two datacenters cannot keep a majority when either is lost or they are cut apart: add \
-             a third (a small one will do) to the cluster, or give each datacenter a cluster of \
-             its own (mode = \"async\")"
+            "two datacenters cannot keep a majority when either is lost or they are partitioned: \
+             add a third (a small one will do) to the cluster, or give each datacenter a cluster \
+             of its own (mode = \"async\")"
         }
         _ => {
-            "add a datacenter that does not fail with it, with a cluster of its own (mode = \
-             \"async\"), or two to stretch over all three"
+            "add an independent datacenter with a cluster of its own (mode = \"async\"), or add \
+             two and stretch one cluster over all three"
         }
     }
 }
@@ -89,21 +89,21 @@ fn rpo(draft: &Draft, clusters: &[Cluster], outcomes: &[Outcome], problems: &mut
         .max_by(|a, b| lost_ms(a).total_cmp(&lost_ms(b)));
     let Some(worst) = worst.filter(|outcome| lost_ms(outcome) > wanted.ms()) else { return };
     let lost = match worst.rpo_ms {
-        _ if !draft.times_known => "writes that were still on their way".to_owned(),
+        _ if !draft.times_known => "writes that were still in flight".to_owned(),
         Some(ms) => format!("about the last {ms:.1} ms of writes"),
-        None => "whatever stood only there".to_owned(),
+        None => "all data stored only there".to_owned(),
     };
     let linked = clusters.len() > 1;
     problems.push(Problem {
         line: draft.wants.rpo,
         message: format!(
-            "an rpo of {wanted} does not hold: the loss of {} loses {lost}",
+            "an rpo of {wanted} cannot be met: the loss of {} loses {lost}",
             worst.loss
         ),
         remedy: if linked && wanted.ms() > 0.0 {
-            "links are asynchronous: allow more, or stretch one cluster over three datacenters"
+            "links are asynchronous: raise rpo, or stretch one cluster over three datacenters"
         } else {
-            "stretch one cluster with 3 replicas over three datacenters or more, or allow more"
+            "stretch one cluster with 3 replicas over three datacenters or more, or raise rpo"
         }
         .to_owned(),
     });
@@ -127,15 +127,16 @@ fn write_latency(
             problems.push(Problem {
                 line: draft.wants.write_latency,
                 message: format!(
-                    "a write_latency of {wanted} does not hold: writes in cluster {} take up to \
+                    "a write_latency of {wanted} cannot be met: writes in cluster {} take up to \
                      {:.1} ms",
                     cluster.name, write.max_ms
                 ),
                 remedy: if wide {
                     "give each datacenter a cluster of its own (mode = \"async\"), choose nearer \
-                     datacenters, or allow more"
+                     datacenters, or raise write_latency"
                 } else {
-                    "a synced majority inside a datacenter takes about that: allow more"
+                    "a durable majority write within one datacenter takes about that long: raise \
+                     write_latency"
                 }
                 .to_owned(),
             });

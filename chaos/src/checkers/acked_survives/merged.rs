@@ -92,7 +92,10 @@ mod tests {
             assert_eq!(verdict(&[&east, &west], Some(found)).is_none(), right, "{found}");
         }
         let one_side = verdict(&[&east, &west], Some("20")).unwrap();
-        assert!(one_side.ends_with("reads 20 after 35 acknowledged and 2 open INCR"), "{one_side}");
+        assert!(
+            one_side.ends_with("reads 20 after 35 acknowledged and 2 indeterminate INCR"),
+            "{one_side}"
+        );
         assert!(verdict(&[&east, &west], None).is_some());
         // What a delete takes along nobody outside can tell.
         let deletes = [record(Op::Del, 5, Some(Answer::Int(1)))];

@@ -1,17 +1,17 @@
-//! `linearizable`: operations on one key through any nodes of a cluster are linearizable.
+//! `linearizable`: operations on one key are linearizable, through any nodes of a cluster.
 //!
-//! Linearizability composes: a history is linearizable when the history of each key is. For each
-//! key this searches an order of the operations (Wing and Gong's search with Lowe's memo) in which
-//! each operation stands between its invocation and its return, and in which each answer is what a
-//! single Redis would have given. An open operation may stand anywhere after its invocation, or be
-//! left out.
+//! Linearizability is compositional: a history is linearizable if each key's history is. For each
+//! key, the checker searches (Wing and Gong's algorithm with Lowe's memoization) for an order in
+//! which every operation takes effect between its invocation and its return, and every reply is
+//! what a single Redis would have given. An open operation (one with an unknown outcome) may take
+//! effect at any point after its invocation, or never.
 //!
-//! Three observations keep open operations, which stay concurrent with all that follows, from making
-//! the search exponential: texts that nobody ever read are interchangeable; of open operations that
-//! do the same, the earlier may always go first; and one whose effect the next operation does not
-//! notice need not have been placed.
+//! Open operations stay concurrent with everything after them. Three reductions keep them from
+//! making the search exponential: values that were never read are interchangeable; of two identical
+//! open operations, the earlier may always go first; and one whose effect the next operation does
+//! not observe need not have been placed.
 //!
-//! `model` is the sequential Redis; `search` is the search.
+//! `model` is the sequential specification of Redis; `search` is the backtracking search.
 
 mod model;
 mod search;
@@ -76,10 +76,10 @@ fn check_within(history: &History, steps: u64) -> Report {
 
 /// Shows the operation that fits nowhere among those around it.
 fn explain(key: &str, records: &[&Record], stuck: usize) -> String {
-    let mut text = format!("no order explains what clients saw of {key} (times in us):");
+    let mut text = format!("the history of {key} has no valid linearization (times in us):");
     let first = stuck.saturating_sub(SHOWN_MAX * 3 / 4);
     for (number, record) in records.iter().enumerate().skip(first).take(SHOWN_MAX) {
-        let mark = if number == stuck { "  <- fits nowhere" } else { "" };
+        let mark = if number == stuck { "  <- cannot be linearized" } else { "" };
         let (at, answer) = match &record.returned {
             Some((at, answer)) => ((at / 1000).to_string(), format!("{answer:?}")),
             None => ("open".into(), "unknown".into()),

@@ -158,7 +158,7 @@ fn the_operation_that_fits_nowhere_is_named() {
     let records = vec![set("a", 0, 1000), set("b", 2000, 3000), get("a", 4000, 5000)];
     let report = check(&History { records });
     let what = &report.violations[0].what;
-    assert!(what.contains("Get -> Value(Some(\"a\"))  <- fits nowhere"), "{what}");
+    assert!(what.contains("Get -> Value(Some(\"a\"))  <- cannot be linearized"), "{what}");
 }
 
 #[test]

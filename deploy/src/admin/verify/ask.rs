@@ -1,4 +1,4 @@
-//! Asks groups and replicas of a cluster for digests, over the internal port, with mutual TLS.
+//! Fetches digests from the groups and replicas of a cluster, over the RPC port with mutual TLS.
 
 use super::scope::Scope;
 use anyhow::{Context, bail};
@@ -24,9 +24,9 @@ const TRIES_MAX: usize = 6;
 /// What a cluster holds.
 #[derive(Debug, Clone)]
 pub struct Content {
-    /// Its name.
+    /// Cluster name.
     pub name: String,
-    /// Its id.
+    /// Cluster id.
     pub cluster: ClusterId,
     /// Where its groups were when it was asked.
     pub map: ClusterMap,
@@ -37,9 +37,9 @@ pub struct Content {
 /// What a group holds.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Part {
-    /// Its slots.
+    /// The group's slot range.
     pub slots: SlotRange,
-    /// Its answer.
+    /// The digests that the group returned.
     pub digest: DigestAnswer,
 }
 
@@ -83,10 +83,10 @@ impl Asker {
             let groups = groups.filter(|group| group.slots.intersects(&slots));
             let parts = groups.map(|group| async move {
                 let payload = DigestRequest { group: group.id, at_ms, slots };
-                let digest =
-                    self.leader(map, group, payload.encode()).await.with_context(|| {
-                        format!("group {} of {} cannot be asked", group.id, map.name)
-                    })?;
+                let digest = self
+                    .leader(map, group, payload.encode())
+                    .await
+                    .with_context(|| format!("cannot query group {} of {}", group.id, map.name))?;
                 anyhow::Ok(Part { slots: group.slots, digest })
             });
             let parts = futures::future::try_join_all(parts).await?;
@@ -104,7 +104,7 @@ impl Asker {
     ) -> anyhow::Result<KeyPage> {
         self.leader(&content.map, group, request.encode())
             .await
-            .with_context(|| format!("group {} of {} cannot be asked", group.id, content.name))
+            .with_context(|| format!("cannot query group {} of {}", group.id, content.name))
     }
 
     /// What the replica of a group on a node is.
@@ -114,12 +114,12 @@ impl Asker {
         group: &GroupInfo,
         node: &str,
     ) -> anyhow::Result<ReplicaState> {
-        let client = self.client(map, node).context("it is not in the map")?;
+        let client = self.client(map, node).context("the node is not in the map")?;
         let payload = DigestCall::Replica(group.id).encode();
         let bytes = client.call(Class::Bulk, kinds::DIGEST, payload, DEADLINE).await?;
         match Answer::decode(&bytes)? {
             Answer::Done(state) => Ok(state),
-            other => bail!("answers {other:?}"),
+            other => bail!("unexpected response {other:?}"),
         }
     }
 
@@ -134,7 +134,7 @@ impl Asker {
         let mut left: Vec<String> =
             hint.chain(group.replicas.iter().map(|replica| replica.node.clone())).collect();
         left.dedup();
-        let mut last = "it has no replicas".to_owned();
+        let mut last = "the group has no replicas".to_owned();
         for _ in 0..TRIES_MAX {
             if left.is_empty() {
                 break;
@@ -155,14 +155,14 @@ impl Asker {
             match Answer::<T>::decode(&bytes) {
                 Ok(Answer::Done(answer)) => return Ok(answer),
                 Ok(Answer::NotLeader(leader)) => {
-                    last = format!("{node} does not lead");
+                    last = format!("{node} is not the leader");
                     if let Some(leader) = leader.node.filter(|leader| *leader != node) {
                         left.retain(|other| *other != leader);
                         left.insert(0, leader);
                     }
                 }
                 Ok(Answer::Refused { reason }) => bail!("{node}: {reason}"),
-                Err(error) => bail!("{node} answers what cannot be read: {error}"),
+                Err(error) => bail!("cannot decode the response of {node}: {error}"),
             }
         }
         bail!("{last}")

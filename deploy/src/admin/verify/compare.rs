@@ -1,4 +1,5 @@
-//! Whether two clusters hold the same of a namespace, and whether that can be told. Pure.
+//! Compares the slot digests of one namespace in two clusters, provided that each cluster's version
+//! vector covers the other's writes. No I/O.
 
 use super::ask::Part;
 use flotilla_topology::ids::ClusterId;
@@ -13,7 +14,7 @@ pub enum Comparison {
     NotYet(String),
     /// Both have seen the same writes and hold different things.
     Differ {
-        /// Where.
+        /// The slots that differ.
         slots: Vec<Slot>,
         /// Keys on each side.
         keys: [u64; 2],
@@ -33,7 +34,7 @@ pub fn compare(a: (ClusterId, &[Part]), b: (ClusterId, &[Part])) -> Comparison {
             for (writer, written, reader, read) in sides {
                 if !covers(read, writer, written.digest.own) {
                     return Comparison::NotYet(format!(
-                        "cluster {reader} has not seen all that cluster {writer} wrote in slots \
+                        "cluster {reader} has not received all writes of cluster {writer} in slots \
                          {} to {}",
                         written.slots.first, written.slots.last
                     ));

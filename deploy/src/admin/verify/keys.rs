@@ -1,4 +1,5 @@
-//! Where slots differ: the first keys of each that do, page by page from both sides.
+//! Finds the first differing keys in each differing slot, by paging through both clusters' key
+//! digests.
 
 use super::ask::{Asker, Content};
 use anyhow::{Context, bail};
@@ -18,9 +19,9 @@ const PAGES_MAX: usize = 256;
 /// A key that two clusters do not hold alike.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct DifferentKey {
-    /// Its slot.
+    /// The key's hash slot.
     pub slot: Slot,
-    /// It, with anything but printable ASCII escaped.
+    /// The key, with anything but printable ASCII escaped.
     pub key: String,
     /// Whether it is visible in the first cluster.
     pub in_a: bool,
@@ -72,7 +73,7 @@ async fn of_slot(
             return Ok(found);
         }
     }
-    bail!("slot {slot} holds too many keys")
+    bail!("slot {slot} has too many keys to compare")
 }
 
 /// A page of one side, from the group that carries the slot there.
@@ -83,8 +84,7 @@ async fn page(
 ) -> anyhow::Result<KeyPage> {
     let Place { at_ms, slot, ref after } = *from;
     let group = content.group_of(namespace, slot);
-    let group =
-        group.with_context(|| format!("no group of {} carries slot {slot}", content.name))?;
+    let group = group.with_context(|| format!("no group of {} owns slot {slot}", content.name))?;
     let after = after.clone();
     let request = KeysRequest { group: group.id, at_ms, slot, after, max: PAGE_KEYS_MAX };
     asker.keys(content, group, &request).await

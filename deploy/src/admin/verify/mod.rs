@@ -1,12 +1,12 @@
-//! `flotilla verify`: whether clusters hold the same.
+//! `flotilla verify`: checks that clusters hold the same data.
 //!
-//! In a round, every group of every cluster is asked, at one group time, for the digests of its
-//! slots, the highest stamp of its own effects, and its closed vector. Two clusters are comparable
-//! when each one's vector covers what the other has written. Rounds repeat until all are equal, or a
-//! difference stays while nothing is written, or the time is over. Of slots that differ the first
-//! keys that differ are asked for and named.
+//! Each round asks every group of every cluster, at the same group time, for its slot digests, the
+//! highest HLC timestamp of its own writes, and its version vector. Two clusters are comparable
+//! when each one's vector covers the other's writes. Rounds repeat until all clusters are equal, a
+//! difference persists while nothing is written, or the timeout expires. For slots that differ, the
+//! first differing keys are fetched and printed.
 //!
-//! Exit code 0 equal, 1 different, 6 still moving, not to be reached, or only one cluster to ask.
+//! Exit codes: 0 equal; 1 different; 6 still converging, unreachable, or only one cluster to query.
 
 pub mod ask;
 mod compare;
@@ -45,13 +45,13 @@ const SLOTS_NAMED_MAX: usize = 10;
 pub struct VerifyArgs {
     #[command(flatten)]
     place: Where,
-    /// The authority's certificate; a state file names it already.
+    /// CA certificate. Not needed with a state file.
     #[arg(long, requires = "cert")]
     ca: Option<PathBuf>,
-    /// Certificate of role client; repeat it with its key for each cluster.
+    /// Certificate with role `client`; repeat, with --key, for each cluster.
     #[arg(long, requires = "ca")]
     cert: Vec<PathBuf>,
-    /// Key of that certificate, in the same order.
+    /// Private key for each --cert, in the same order.
     #[arg(long, requires = "cert")]
     key: Vec<PathBuf>,
     /// Compare this namespace only.
@@ -60,7 +60,7 @@ pub struct VerifyArgs {
     /// Compare these slots only: A-B, or one slot.
     #[arg(long, value_name = "A-B", value_parser = scope::parse_slots)]
     slots: Option<SlotRange>,
-    /// How long to wait until what is under way has arrived.
+    /// How long to wait for in-flight writes to replicate.
     #[arg(long, default_value = "30s", value_parser = parse_duration)]
     timeout: Duration,
     /// Print the result as JSON.
@@ -71,9 +71,9 @@ pub struct VerifyArgs {
 /// What was found.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
-    /// Of all pairs.
+    /// The worst verdict of any pair.
     pub verdict: Verdict,
-    /// One line.
+    /// One-line description for the user.
     pub detail: String,
     /// Every pair of clusters and namespace.
     pub pairs: Vec<Pair>,
@@ -92,7 +92,7 @@ pub struct Pair {
     pub namespace: String,
     /// Equal or not.
     pub verdict: Verdict,
-    /// One line.
+    /// One-line description for the user.
     pub detail: String,
     /// Slots that differ.
     pub slots: Vec<Slot>,
@@ -154,7 +154,7 @@ pub fn run(args: VerifyArgs) -> anyhow::Result<ExitCode> {
 /// Certificates from the command line, by cluster.
 fn certificates(args: &VerifyArgs) -> anyhow::Result<BTreeMap<ClusterId, ClientFiles>> {
     if args.cert.len() != args.key.len() {
-        let line = "give as many --key as --cert, in the same order";
+        let line = "pass one --key for each --cert, in the same order";
         return Err(exit::Exit::usage(line));
     }
     let mut found = BTreeMap::new();
@@ -229,7 +229,7 @@ async fn name_keys(
                 pair.detail += &keys::in_words(&keys, [&pair.a, &pair.b]);
                 pair.first_keys = keys;
             }
-            Err(error) => pair.detail += &format!("; keys not named: {error:#}"),
+            Err(error) => pair.detail += &format!("; cannot list the keys: {error:#}"),
         }
     }
     pairs
@@ -240,13 +240,13 @@ fn report(pairs: Vec<Pair>, contents: &[Content], began: Instant) -> Report {
     let verdict = pairs.iter().map(|pair| pair.verdict).max().unwrap_or(Verdict::Moving);
     let detail = match (verdict, contents) {
         (_, [one]) => format!(
-            "{} is the only cluster that was asked, there is nothing to compare it with: name a PD of \
-             each other one",
+            "{} is the only cluster that was queried, so there is nothing to compare: specify a PD \
+             of each other cluster",
             one.name
         ),
         (Verdict::Equal, _) => "equal".to_owned(),
         (Verdict::Different, _) => "DIFFERENT".to_owned(),
-        (Verdict::Moving, _) => "still moving or not to be reached".to_owned(),
+        (Verdict::Moving, _) => "still converging, or unreachable".to_owned(),
     };
     Report { verdict, detail, pairs, seconds: began.elapsed().as_secs_f64() }
 }
@@ -259,8 +259,8 @@ fn files_for<'f>(
     let (id, name) = (one.status.map.cluster, &one.status.map.name);
     let missing = || {
         exit::Exit::usage(format!(
-            "cluster {name} (id {id}) is asked with a certificate of role client: give --ca, --cert and \
-             --key, or --state"
+            "cluster {name} (id {id}) requires a certificate with role `client`: pass --ca, --cert \
+             and --key, or --state"
         ))
     };
     one.known.client.as_ref().or_else(|| given.get(&id)).ok_or_else(missing)
@@ -277,8 +277,9 @@ async fn round(
     for one in &told {
         let id = one.status.map.cluster;
         if told.len() > 1 && !askers.contains_key(&id) {
-            let tls = load(files_for(one, given)?)
-                .with_context(|| format!("the certificate for {}", one.status.map.name))?;
+            let tls = load(files_for(one, given)?).with_context(|| {
+                format!("cannot load the certificate for {}", one.status.map.name)
+            })?;
             askers.insert(id, Asker::new(tls));
         }
     }

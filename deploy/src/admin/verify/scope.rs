@@ -1,4 +1,4 @@
-//! What of the clusters is compared.
+//! The namespaces and slots that `flotilla verify` compares.
 
 use crate::exit::Exit;
 use flotilla_topology::api::{ClusterMap, NamespaceSpec};
@@ -9,7 +9,7 @@ use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 pub struct Scope {
     /// One, or all that are synced.
     pub namespace: Option<String>,
-    /// Of each.
+    /// The slots to compare in each namespace.
     pub slots: SlotRange,
 }
 
@@ -37,7 +37,9 @@ impl Scope {
         names.sort_unstable();
         names.dedup();
         let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-        Err(Exit::usage(format!("no cluster has a synced namespace `{name}`: there are {names}")))
+        Err(Exit::usage(format!(
+            "no cluster has a synced namespace `{name}`; synced namespaces: {names}"
+        )))
     }
 }
 
@@ -46,13 +48,13 @@ pub fn parse_slots(text: &str) -> Result<SlotRange, String> {
     let last = SLOT_COUNT - 1;
     let slot = |text: &str| {
         let number = text.parse::<u16>().ok().filter(|number| *number <= last);
-        number.map(Slot).ok_or_else(|| format!("give slots as A-B, each 0 to {last}"))
+        number.map(Slot).ok_or_else(|| format!("specify slots as A-B, each 0 to {last}"))
     };
     let (first, end) = text.split_once('-').unwrap_or((text, text));
     let (first, end) = (slot(first)?, slot(end)?);
     match first <= end {
         true => Ok(SlotRange { first, last: end }),
-        false => Err(format!("the first slot ({first}) is behind the last one ({end})")),
+        false => Err(format!("the first slot ({first}) is greater than the last ({end})")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! A cluster to be measured: the processes of a demo with one datacenter.
+//! The cluster under benchmark: a single-datacenter demo.
 
 use crate::demo::layout::{Make, Wish};
 use crate::lab::world::DemoWorld;
@@ -56,7 +56,7 @@ impl Cluster {
         let spread = if led.len() < self.leaders_wanted() { " (NOT SPREAD)" } else { "" };
         format!(
             "Cluster of {} Flotilla nodes of {} MiB each, internal mutual TLS on; {} groups of {} \
-             replicas, led by {}{spread}.",
+             replicas; leaders per node: {}{spread}.",
             self.nodes,
             self.make.memory.unwrap_or_default() >> 20,
             self.make.partitions(),

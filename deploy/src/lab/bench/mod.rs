@@ -1,4 +1,4 @@
-//! `flotilla bench`: Flotilla nodes beside redis-server, etcd and others, on this machine.
+//! `flotilla bench`: benchmarks Flotilla against redis-server, etcd and others on this machine.
 
 mod cluster;
 mod plan;
@@ -15,79 +15,80 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// What `flotilla bench` takes.
+/// Arguments of `flotilla bench`.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
     /// Also write the result as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Rounds over all cases.
+    /// Number of rounds; each round measures every case.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each measurement.
+    /// Duration of each measurement, in seconds.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Where data goes: on a disk, since syncs are measured. Default: a directory in the user's
-    /// cache that is deleted in the end.
+    /// Data directory; it must be on a real disk, because fsync is measured. Default: a directory
+    /// in the user's cache, deleted on exit.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Servers to measure: redis (synced), redis-unsynced (nothing on disk), etcd (three nodes),
-    /// kvrocks (see --kvrocks), standalone (one Flotilla node), and the cluster of three through
-    /// flotilla (the plain ports of all nodes in turn), flotilla-one (that of its first node) or
-    /// flotilla-cluster (cluster ports, each key at its leader). Default: redis, standalone,
-    /// flotilla, flotilla-one; matrices: redis, flotilla-one.
+    /// Servers to measure: redis (fsync on every write), redis-unsynced (no persistence), etcd
+    /// (three nodes), kvrocks (see --kvrocks), standalone (one Flotilla node), and a three-node
+    /// cluster reached as flotilla (plain ports of all nodes, round-robin), flotilla-one (plain
+    /// port of the first node) or flotilla-cluster (cluster ports, each key sent to its leader).
+    /// Default: redis, standalone, flotilla, flotilla-one; for matrices: redis, flotilla-one.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = Kind::parse)]
     servers: Vec<Kind>,
     /// Measure kvrocks too, with this executable.
     #[arg(long, value_name = "PATH")]
     kvrocks: Option<PathBuf>,
-    /// MiB of memory that each node of a cluster is given. With 1024 its log has files of the same
-    /// size as that of a standalone node, which takes a quarter of the machine.
+    /// Memory per cluster node, in MiB. At 1024 its log files are the same size as those of a
+    /// standalone node, which uses a quarter of the machine's memory.
     #[arg(long, value_name = "MIB", default_value_t = 1024,
         value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
     memory: u64,
-    /// Different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000,
         value_parser = clap::value_parser!(u32).range(100..=10_000_000))]
     keys: u32,
-    /// Leave out the cases at 1 and 50 connections, for a run of matrices only.
+    /// Skip the standard cases at 1 and 50 connections, to run only matrices.
     #[arg(long, conflicts_with = "gates")]
     no_cases: bool,
-    /// Also an open loop: SET and GET at 50 connections come at a fixed rate, half of what the
-    /// closed loop showed, and times count from when each was due.
+    /// Also run an open-loop test: SET and GET over 50 connections at a fixed rate, half the
+    /// closed-loop throughput. Latency is measured from each request's scheduled time.
     #[arg(long)]
     open: bool,
-    /// The open loop's rate per second, for all servers. Implies --open.
+    /// Open-loop requests per second, for all servers. Implies --open.
     #[arg(long, value_name = "PER_SECOND",
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: Option<u32>,
-    /// Also open so many connections that do nothing, and show what each costs in memory.
+    /// Also open this many idle connections and report the memory used per connection.
     #[arg(long, value_name = "CONNECTIONS")]
     idle: Option<usize>,
-    /// Matrix: clusters of 1, 3 or 5 nodes with as many replicas, one after the other.
+    /// Matrix: clusters of 1, 3 or 5 nodes with one replica per node, measured one at a time.
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = replicas)]
     replicas: Vec<u8>,
-    /// Matrix: clusters whose namespace has so many groups, one after the other.
+    /// Matrix: numbers of groups in the namespace; one cluster each, measured one at a time.
     #[arg(long, value_name = "LIST", value_delimiter = ',',
         value_parser = clap::value_parser!(u32).range(1..=1024))]
     groups: Vec<u32>,
-    /// Matrix: values of so many bytes.
+    /// Matrix: value sizes in bytes.
     #[arg(long, value_name = "LIST", value_delimiter = ',',
         value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     values: Vec<u32>,
-    /// Matrix: keys by Zipf (exponent 0.99) beside keys that are all asked for alike.
+    /// Matrix: Zipfian (exponent 0.99) versus uniform key distribution.
     #[arg(long)]
     zipf: bool,
     /// Matrix: GET through any node, one node, each key's leader, and after READONLY.
     #[arg(long)]
     reads: bool,
-    /// Matrix: a command of each family, from INCR to MSET of ten keys.
+    /// Matrix: one command from each family, from INCR to a ten-key MSET.
     #[arg(long)]
     families: bool,
-    /// Hold flotilla-one to its gates: measures what they need, and prints which hold.
+    /// Check flotilla-one against its performance targets: run the cases they need and print which
+    /// are met.
     #[arg(long)]
     gates: bool,
-    /// Exit with 1 when a gate does not hold.
+    /// Exit with code 1 if a performance target is not met.
     #[arg(long, requires = "gates")]
     strict: bool,
 }
@@ -97,7 +98,7 @@ fn replicas(text: &str) -> Result<u8, String> {
         "1" => Ok(1),
         "3" => Ok(3),
         "5" => Ok(5),
-        _ => Err("replicas are 1, 3 or 5".to_owned()),
+        _ => Err("the replica count must be 1, 3 or 5".to_owned()),
     }
 }
 
@@ -135,7 +136,7 @@ async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<Ex
     let run = Run { config: &config, plan, dir };
     let report = tokio::select! {
         report = run.all() => report?,
-        signal = stop.asked() => anyhow::bail!("{signal}: nothing was measured to the end"),
+        signal = stop.asked() => anyhow::bail!("{signal}: benchmark interrupted"),
     };
     print!("{}", report.markdown());
     if let Some(file) = &args.json {

@@ -1,4 +1,4 @@
-//! What is measured, from what was asked for. Pure.
+//! Turns the command-line arguments into a benchmark plan. No I/O.
 
 use super::BenchArgs;
 use crate::demo::layout::Make;
@@ -105,7 +105,9 @@ impl Plan {
             return Err(Exit::usage(line));
         }
         if !plan.has_standing() && plan.clusters.is_empty() {
-            return Err(Exit::usage("--no-cases: give something else to measure, see --help"));
+            return Err(Exit::usage(
+                "--no-cases leaves nothing to measure: add another measurement, see --help",
+            ));
         }
         Ok(plan)
     }
@@ -171,17 +173,17 @@ fn matrices(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
         let kinds = only(|kind| kind != Kind::FlotillaCluster);
         let uniform = variation("uniform", usual_cases(), &kinds, args.keys);
         let zipf = Variation { label: "zipf".to_owned(), zipf: true, ..uniform.clone() };
-        add("Keys all alike, and by Zipf", "keys", false, vec![uniform, zipf]);
+        add("Uniform and Zipfian keys", "keys", false, vec![uniform, zipf]);
     }
     if args.reads {
         let gets = cases(&[Command::Get], &[CONNECTIONS], &[1, 16]);
-        add("Ways to read", "", true, vec![variation("", gets, &READS, args.keys)]);
+        add("Read paths", "", true, vec![variation("", gets, &READS, args.keys)]);
     }
     if args.families {
         let kinds = only(Kind::takes_all);
         let families = cases(&Command::FAMILIES, &[CONNECTIONS], &[1]);
         let variations = vec![variation("", families, &kinds, args.keys)];
-        add("A command of each family", "", false, variations);
+        add("One command per family", "", false, variations);
     }
     if !args.values.is_empty() {
         let kinds = only(|kind| kind != Kind::FlotillaCluster);
@@ -192,7 +194,7 @@ fn matrices(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
             Variation { value_bytes: bytes, ..usual }
         };
         let variations = args.values.iter().map(of).collect();
-        add("Bytes of a value", "bytes", true, variations);
+        add("Value size", "bytes", true, variations);
     }
     all
 }
@@ -214,7 +216,7 @@ fn clusters(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
             (nodes, Make { replicas: Some(*replicas), ..make(args) })
         };
         all.push(Matrix {
-            title: "Replicas, each on a node of its own".to_owned(),
+            title: "Replica count, one node per replica".to_owned(),
             axis: "replicas".to_owned(),
             variations: args.replicas.iter().map(|one| of(one.to_string())).collect(),
             makes: args.replicas.iter().map(of_replicas).collect(),
@@ -224,7 +226,7 @@ fn clusters(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
     if !args.groups.is_empty() {
         let of_groups = |groups: &u32| (3, Make { partitions: Some(*groups), ..make(args) });
         all.push(Matrix {
-            title: "Groups of the namespace, on three nodes".to_owned(),
+            title: "Groups per namespace, on three nodes".to_owned(),
             axis: "groups".to_owned(),
             variations: args.groups.iter().map(|one| of(one.to_string())).collect(),
             makes: args.groups.iter().map(of_groups).collect(),
@@ -304,15 +306,18 @@ mod tests {
     #[test]
     fn what_cannot_be_is_refused_in_a_line() {
         for (words, why) in [
-            ("--servers redis,valkey", "there is no server `valkey`; there are redis, "),
+            ("--servers redis,valkey", "unknown server `valkey`; valid servers: redis, "),
             ("--kvrocks /nowhere/kvrocks", "--kvrocks /nowhere/kvrocks: there is no such file"),
             ("--servers kvrocks", "give its executable with --kvrocks PATH"),
-            ("--no-cases", "give something else to measure"),
+            ("--no-cases", "leaves nothing to measure: add another measurement"),
             ("--no-cases --open", "give a rate with --rate"),
             ("--no-cases --gates", "cannot be used with"),
             ("--strict", "--gates"),
-            ("--replicas 2", "replicas are 1, 3 or 5"),
-            ("--families --servers etcd", "none of these can be measured for: A command of each"),
+            ("--replicas 2", "the replica count must be 1, 3 or 5"),
+            (
+                "--families --servers etcd",
+                "none of these can be measured for: One command per family",
+            ),
             ("--idle 25001", "must be at most 25000"),
             ("--values 0", "0 is not in"),
         ] {

@@ -1,4 +1,4 @@
-//! How a run ends, and what becomes of its directory.
+//! The verdict and exit code of a chaos run, and the creation of its working directory.
 
 use crate::exit;
 use anyhow::Context;
@@ -56,7 +56,10 @@ pub(super) fn fresh_dir(parent: &Path) -> anyhow::Result<PathBuf> {
             }
         }
     }
-    anyhow::bail!("{} is full of {name}: remove what is not needed", parent.display())
+    anyhow::bail!(
+        "{} has too many {name} directories: remove those no longer needed",
+        parent.display()
+    )
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Refuses a scenario that has nothing to break in the clusters that were asked for: it would pass.
+//! Rejects a scenario whose fault cannot be injected into the requested topology, because it would
+//! pass vacuously.
 
 use super::{ChaosArgs, JOIN, LOCAL_NEVER_WAITS, OUTAGE, SYNCER_TAKEOVER};
 use crate::demo::layout::Layout;
@@ -19,13 +20,14 @@ pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Resul
             (layout.clusters.len() < 3).then_some("two linked clusters, and one that joins")
         }
         (None, Some(LOCAL_NEVER_WAITS | OUTAGE | SYNCER_TAKEOVER)) => {
-            (layout.clusters.len() < 2).then_some("two linked clusters or more")
+            (layout.clusters.len() < 2).then_some("at least two linked clusters")
         }
         _ => None,
     };
     let Some(needs) = needs else { return Ok(()) };
     Err(Exit::usage(format!(
-        "--scenario {} breaks nothing here: it needs {needs}; see --mode and --datacenters",
+        "--scenario {} does not apply to this topology: it needs {needs}; see --mode and \
+         --datacenters",
         args.scenario.as_deref().unwrap_or_default()
     )))
 }
@@ -57,7 +59,7 @@ mod tests {
             "local-never-waits --mode stretched",
         ] {
             let told = said(line).unwrap_err();
-            assert!(told.contains("breaks nothing here: it needs "), "{line}: {told}");
+            assert!(told.contains("does not apply to this topology: it needs "), "{line}: {told}");
         }
         for one in Scenario::ALL.into_iter().filter(|one| *one != Scenario::KillDatacenter) {
             assert_eq!(said(one.name()), Ok(()));

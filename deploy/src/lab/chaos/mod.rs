@@ -1,5 +1,5 @@
-//! `flotilla chaos`: runs clusters, breaks them, and checks what their clients saw. Exit code 1 when
-//! a promise was broken.
+//! `flotilla chaos`: runs clusters, injects faults, and checks the client histories. Exits with
+//! code 1 if an invariant is violated.
 
 mod ending;
 mod fits;
@@ -57,110 +57,113 @@ const JOIN_KEYS_PER_SECOND: u64 = 100_000;
 const JOIN_BEFORE_MAX: u64 = 30;
 const MIB: u64 = 1 << 20;
 
-/// What `flotilla chaos` takes.
+/// Arguments of `flotilla chaos`.
 #[derive(Debug, Args)]
 pub struct ChaosArgs {
-    /// How long to hunt, or steady to hold its load, in minutes. Default: 10, or 30.
+    /// Minutes to run random scenarios (default 10), or to hold the load in steady (default 30).
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: Option<u64>,
-    /// Decides the victims and what clients do. Default: random.
+    /// Seed for fault targets and client operations. Default: random.
     #[arg(long)]
     seed: Option<u64>,
-    /// Run one scenario once instead: kill-leader, kill-follower, kill-syncer, kill-pd,
-    /// kill-cluster, kill-datacenter, pause-leader, pause-syncer, cut-one-way, long-cut, bad-wan,
-    /// clock-jump, link-ops, overrun, fence-return, storm, local-never-waits, syncer-takeover, join,
-    /// outage, collect, large; in one cluster of three nodes failover, drain, steady, disk-full,
-    /// power-cut, flood; or each, for one after the other.
+    /// Run one scenario once instead of random ones: kill-leader, kill-follower, kill-syncer,
+    /// kill-pd, kill-cluster, kill-datacenter, pause-leader, pause-syncer, cut-one-way, long-cut,
+    /// bad-wan, clock-jump, link-ops, overrun, fence-return, storm, local-never-waits,
+    /// syncer-takeover, join, outage, collect, large. On a single three-node cluster: failover,
+    /// drain, steady, disk-full, power-cut, flood. `each` runs those from kill-leader to
+    /// fence-return that apply, in turn.
     #[arg(long)]
     scenario: Option<String>,
-    /// Kills of a storm, or of a join. Default: 100, or 5.
+    /// Number of process kills in storm (default 100) or join (default 5).
     #[arg(long)]
     kills: Option<usize>,
-    /// Acknowledged writes of a storm.
+    /// Minimum number of acknowledged writes in storm.
     #[arg(long, default_value_t = 100_000)]
     writes: u64,
-    /// How long local-never-waits cuts the WAN, three times; how long outage and overrun do at least.
+    /// Duration of each of the three WAN cuts in local-never-waits; minimum duration of the cut in
+    /// outage and overrun.
     #[arg(long, default_value = "60s", value_parser = parse_duration)]
     cut: Duration,
-    /// Acknowledged writes of each cluster before, during and after a fault.
+    /// Acknowledged writes per cluster before, during and after a fault.
     #[arg(long, default_value_t = 300)]
     load: u64,
-    /// How long a fault lasts at least.
+    /// Minimum duration of a fault.
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     fault: Duration,
-    /// How long long-cut cuts a datacenter off.
+    /// How long long-cut isolates a datacenter.
     #[arg(long, default_value = "20s", value_parser = parse_duration)]
     long_cut: Duration,
-    /// How often syncer-takeover kills a syncer, failover a node, drain tells one to leave, and power-cut
-    /// cuts the power of all.
+    /// Number of rounds: syncer kills in syncer-takeover, node kills in failover, graceful node
+    /// shutdowns in drain, cluster-wide power cuts in power-cut.
     #[arg(long, default_value_t = 20)]
     rounds: usize,
-    /// Keys of join, collect and overrun, elements of each collection of large. Default: 5000000,
-    /// 1000000, 4000, 5000000.
+    /// Number of keys in join (default 5000000), collect (1000000) and overrun (4000), or of
+    /// elements per collection in large (5000000).
     #[arg(long)]
     keys: Option<u64>,
-    /// Bytes of each value of join and overrun. Default: 64, 32768.
+    /// Value size in bytes in join (default 64) and overrun (default 32768).
     #[arg(long)]
     value_bytes: Option<usize>,
-    /// Keys that overrun deletes.
+    /// Number of keys that overrun deletes.
     #[arg(long, default_value_t = 20_000)]
     deletes: u64,
-    /// How many times the backlog budget overrun writes.
+    /// Amount of data that overrun writes, as a multiple of the backlog budget.
     #[arg(long, default_value_t = 6.0)]
     times: f64,
-    /// The network to the cluster that joins, each way, as long as it merges: 100mbit. Default:
-    /// without a limit.
+    /// Bandwidth to the joining cluster during its full sync, per direction, e.g. 100mbit. Default:
+    /// unlimited.
     #[arg(long, value_parser = parse_bits)]
     rate: Option<u64>,
-    /// How long clients may be without an acknowledged write while another cluster joins, or while
-    /// local-never-waits cuts the WAN.
+    /// Longest time that clients may go without an acknowledged write while another cluster joins,
+    /// or while local-never-waits cuts the WAN.
     #[arg(long, default_value = "3s", value_parser = parse_duration)]
     silence_max: Duration,
-    /// How long links may take to be live, clusters to be equal, and rows to be collected, in
-    /// seconds. Default: 30; 300 in a hunt, whose state grows; 3600 for join, outage, overrun,
-    /// collect and large.
+    /// Timeout in seconds for links to become live, clusters to converge and rows to be
+    /// garbage-collected. Default: 30; 300 for random scenarios, whose data accumulates; 3600 for
+    /// join, outage, overrun, collect and large.
     #[arg(long)]
     settle: Option<u64>,
-    /// Log that each group keeps for a peer that lags, in MiB. Default: 64 in a hunt and for overrun,
-    /// else as PD has it.
+    /// Log that each group retains for a lagging peer, in MiB. Default: 64 for random scenarios and
+    /// overrun, otherwise PD's default.
     #[arg(long, value_name = "MIB")]
     backlog_budget: Option<u64>,
-    /// How old that gets, in seconds. Default: as PD has it.
+    /// Maximum age of the log retained for a lagging peer, in seconds. Default: PD's default.
     #[arg(long, value_name = "SECONDS")]
     backlog_age: Option<u64>,
-    /// Clusters fence one that is away beyond its budget so long, together; of three or more. Default:
-    /// they do not.
+    /// Have the other clusters jointly fence a cluster that stays unreachable this long beyond its
+    /// backlog budget. Needs three or more clusters. Default: no automatic fencing.
     #[arg(long, value_name = "SECONDS")]
     fence_after: Option<u64>,
-    /// A cluster in each datacenter with links between all, or one cluster over all.
+    /// One cluster per datacenter, all linked to each other, or one cluster spanning all.
     #[arg(long, default_value = "async")]
     mode: Mode,
-    /// Names of the datacenters. Default: east,west; a,b,c when stretched and for join, outage,
-    /// overrun and collect; east, with one node, for large. The last one joins.
+    /// Datacenter names. Default: east,west; a,b,c when stretched and for join, outage, overrun and
+    /// collect; east, with one node, for large. In join, the last one is the joining cluster.
     #[arg(long, value_delimiter = ',')]
     datacenters: Option<Vec<String>>,
-    /// Syncers of each cluster that has links. Default: 1, and 2 for syncer-takeover.
+    /// Syncers per linked cluster. Default: 1, or 2 for syncer-takeover.
     #[arg(long)]
     syncers: Option<usize>,
-    /// Resident memory that any process may take, in MiB.
+    /// Limit on the resident memory of each process, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = Limits::default().memory_max / MIB)]
     memory_max: u64,
-    /// Raft logs that any process may have on disk, in MiB.
+    /// Limit on the on-disk Raft logs of each process, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = Limits::default().log_max / MIB)]
     log_max: u64,
-    /// What any data directory may take, in MiB.
+    /// Limit on the size of each data directory, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = Limits::default().data_max / MIB)]
     data_max: u64,
-    /// What the links of any syncer may have unacknowledged, in MiB.
+    /// Limit on the unacknowledged link backlog of each syncer, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = Limits::default().backlog_max / MIB)]
     backlog_max: u64,
-    /// Round trip time between datacenters.
+    /// Round-trip time between datacenters.
     #[arg(long, default_value = "20ms", value_parser = parse_duration)]
     rtt: Duration,
-    /// The flotilla executable whose processes are broken, to look at another build. Default: this one.
+    /// The flotilla executable to test, for checking another build. Default: this one.
     #[arg(long, value_name = "PATH")]
     program: Option<PathBuf>,
-    /// Where everything goes. Default: a directory that is deleted if all promises were kept.
+    /// Directory for logs and data. Default: a temporary directory, deleted unless an invariant is
+    /// violated.
     #[arg(long)]
     dir: Option<PathBuf>,
 }
@@ -285,7 +288,7 @@ impl ChaosArgs {
 /// A rate that is a limit.
 fn parse_bits(text: &str) -> Result<u64, String> {
     let rate = parse_rate(text).map_err(|error| error.to_string())?;
-    rate.ok_or_else(|| "leave it out for a network without a limit".to_owned())
+    rate.ok_or_else(|| "omit --rate for unlimited bandwidth".to_owned())
 }
 
 /// Runs `flotilla chaos`.

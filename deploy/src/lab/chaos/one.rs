@@ -1,4 +1,5 @@
-//! Scenarios in one cluster of three nodes: what a node that goes, a disk or a client costs the others.
+//! Scenarios on a single three-node cluster: how node loss, disk faults and abusive clients affect
+//! the other clients.
 
 use super::ChaosArgs;
 use crate::demo::layout::{Make, Wish};
@@ -24,7 +25,7 @@ const FLOOD_MEMORY: u64 = 128 << 20;
 /// How long clients flood: longer than a node waits for one that takes nothing of a reply (60 s).
 const FLOOD: Duration = Duration::from_secs(75);
 
-/// See the module.
+/// A single-cluster scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum One {
     /// Nodes are killed: how long their groups take no writes.

@@ -9,7 +9,7 @@
 //! ? SRANDMEMBER s              of the same shape: types, numbers of elements, errors
 //! ?20000 PTTL k                integers at most so far from each other
 //! = ZSCORE z m                 the same floats, however they are written
-//! !help OBJECT HELP            replies differ, for the reason that node/README.md lists by this key
+//! !help OBJECT HELP            replies differ, as docs/redis-differences.md lists under this key
 //! !help:3 OBJECT HELP          they differ in RESP3 only
 //! !config ~2 CONFIG GET *      they differ in whatever order
 //! !version ? HELLO             they differ, and are of the same shape; `=`: and are the same floats
@@ -41,7 +41,7 @@ pub enum How {
 /// A difference that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
-    /// What node/README.md lists it by.
+    /// Its key in docs/redis-differences.md.
     pub key: String,
     /// In which protocol, if not in both.
     pub protocol: Option<u8>,

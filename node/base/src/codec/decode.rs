@@ -1,4 +1,4 @@
-//! The reading half: see the table in [`crate::codec`]. Nothing here panics, whatever the bytes.
+//! The decoder; the `codec` module lists the encodings. It never panics, for any input.
 
 use super::DecodeError;
 use bytes::Bytes;
@@ -50,7 +50,7 @@ impl<'a> Decoder<'a> {
 
     /// Nothing may be left: bytes that nobody reads mean that the format is not the one we know.
     pub fn finish(self) -> Decoded<()> {
-        if self.is_empty() { Ok(()) } else { Err(self.error("the end")) }
+        if self.is_empty() { Ok(()) } else { Err(self.error("the end of the input")) }
     }
 
     /// A version byte between 1 and `newest`.
@@ -96,7 +96,7 @@ impl<'a> Decoder<'a> {
         Ok(*chunk)
     }
 
-    /// A byte.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Decoded<u8> {
         Ok(self.array::<1>("a byte")?[0])
     }
@@ -192,7 +192,7 @@ impl<'a> Decoder<'a> {
 
     /// At most `max` bytes behind their length, borrowed.
     pub fn slice(&mut self, max: usize) -> Decoded<&'a [u8]> {
-        let error = self.error("bytes behind a length within its limit");
+        let error = self.error("length-prefixed bytes within the size limit");
         let len = usize::try_from(self.varint()?).map_err(|_| error)?;
         if len > max || len > self.remaining() {
             return Err(error);
@@ -208,7 +208,7 @@ impl<'a> Decoder<'a> {
 
     /// UTF-8 of at most `max` bytes behind its length.
     pub fn text(&mut self, max: usize) -> Decoded<&'a str> {
-        let error = self.error("UTF-8 behind a length within its limit");
+        let error = self.error("length-prefixed UTF-8 within the size limit");
         std::str::from_utf8(self.slice(max)?).map_err(|_| error)
     }
 
@@ -220,12 +220,12 @@ impl<'a> Decoder<'a> {
         if self.bool()? { take(self).map(Some) } else { Ok(None) }
     }
 
-    /// A clock reading.
+    /// Reads an HLC value.
     pub fn hlc(&mut self) -> Decoded<Hlc> {
         self.u64().map(Hlc)
     }
 
-    /// A stamp.
+    /// Reads an HLC timestamp with its cluster.
     pub fn stamp(&mut self) -> Decoded<Stamp> {
         Ok(Stamp { hlc: self.hlc()?, cluster: self.cluster()? })
     }
@@ -240,22 +240,22 @@ impl<'a> Decoder<'a> {
         Ok(Origin { cluster: self.cluster()?, incarnation: Incarnation(self.varint32()?) })
     }
 
-    /// A cluster.
+    /// Reads a cluster id.
     pub fn cluster(&mut self) -> Decoded<ClusterId> {
         self.u8().map(ClusterId)
     }
 
-    /// A group.
+    /// Reads a group id.
     pub fn group(&mut self) -> Decoded<GroupId> {
         self.varint32().map(GroupId)
     }
 
-    /// A namespace.
+    /// Reads a namespace id.
     pub fn namespace(&mut self) -> Decoded<NamespaceId> {
         self.varint32().map(NamespaceId)
     }
 
-    /// A replica's tenure.
+    /// Reads a replica id.
     pub fn replica(&mut self) -> Decoded<ReplicaId> {
         self.varint().map(ReplicaId)
     }
@@ -274,7 +274,7 @@ impl<'a> Decoder<'a> {
 
     /// A range of slots that holds at least one.
     pub fn slots(&mut self) -> Decoded<SlotRange> {
-        let error = self.error("a slot range whose first is not behind its last");
+        let error = self.error("a slot range whose first slot is not after its last");
         let (first, last) = (self.slot()?, self.slot()?);
         if first <= last { Ok(SlotRange { first, last }) } else { Err(error) }
     }

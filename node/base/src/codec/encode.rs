@@ -1,4 +1,4 @@
-//! The writing half: see the table in [`crate::codec`].
+//! The encoder; the `codec` module lists the encodings.
 
 use bytes::Bytes;
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, LogId, NamespaceId, Origin, ReplicaId};
@@ -59,7 +59,7 @@ impl Encoder {
         Bytes::from(self.bytes)
     }
 
-    /// A byte.
+    /// Writes one byte.
     pub fn put_u8(&mut self, value: u8) {
         self.bytes.push(value);
     }
@@ -122,13 +122,13 @@ impl Encoder {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Bytes behind their length.
+    /// Writes length-prefixed bytes.
     pub fn put_bytes(&mut self, bytes: &[u8]) {
         self.put_varint(bytes.len() as u64);
         self.put_raw(bytes);
     }
 
-    /// Text behind its length.
+    /// Writes length-prefixed text.
     pub fn put_text(&mut self, text: &str) {
         self.put_bytes(text.as_bytes());
     }
@@ -141,12 +141,12 @@ impl Encoder {
         }
     }
 
-    /// A clock reading.
+    /// Writes an HLC value.
     pub fn put_hlc(&mut self, hlc: Hlc) {
         self.put_u64(hlc.0);
     }
 
-    /// A stamp.
+    /// Writes an HLC timestamp with its cluster.
     pub fn put_stamp(&mut self, stamp: Stamp) {
         self.put_hlc(stamp.hlc);
         self.put_cluster(stamp.cluster);
@@ -164,22 +164,22 @@ impl Encoder {
         self.put_varint(u64::from(origin.incarnation.0));
     }
 
-    /// A cluster.
+    /// Writes a cluster id.
     pub fn put_cluster(&mut self, cluster: ClusterId) {
         self.put_u8(cluster.0);
     }
 
-    /// A group.
+    /// Writes a group id.
     pub fn put_group(&mut self, group: GroupId) {
         self.put_varint(u64::from(group.0));
     }
 
-    /// A namespace.
+    /// Writes a namespace id.
     pub fn put_namespace(&mut self, namespace: NamespaceId) {
         self.put_varint(u64::from(namespace.0));
     }
 
-    /// A replica's tenure.
+    /// Writes a replica id.
     pub fn put_replica(&mut self, replica: ReplicaId) {
         self.put_varint(replica.0);
     }
@@ -189,12 +189,12 @@ impl Encoder {
         self.put_varint(epoch.0);
     }
 
-    /// A slot.
+    /// Writes a slot.
     pub fn put_slot(&mut self, slot: Slot) {
         self.put_u16(slot.0);
     }
 
-    /// A range of slots.
+    /// Writes a slot range.
     pub fn put_slots(&mut self, slots: SlotRange) {
         self.put_slot(slots.first);
         self.put_slot(slots.last);

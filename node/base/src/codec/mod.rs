@@ -1,32 +1,26 @@
-//! The one place that turns values into durable and wire bytes, and back.
+//! The versioned binary codec for all on-disk and wire formats.
 //!
-//! Everything that outlives a process or leaves it (log entries, rows, effects, snapshots, Raft
-//! frames, link batches) is laid out by [`Encoder`] and read by [`Decoder`]; each format begins
-//! with a version byte and is described beside its type. What must always hold:
-//! * A value has exactly one encoding: varints are canonical, flags are 0 or 1. So equal values
-//!   have equal bytes, and replicas can be compared by digests of bytes.
-//! * Reading never panics and never allocates more than the input could fill, whatever the bytes.
-//! * Every length is bounded by a maximum that the reader names, before anything is taken.
+//! Everything that is persisted or sent (log entries, rows, effects, snapshots, Raft frames, link
+//! batches) is written by `Encoder` and read by `Decoder`. Each format starts with a version byte
+//! and is documented next to its type. Invariants:
+//! * Encoding is canonical: varints are minimal and flags are 0 or 1. Equal values therefore have
+//!   equal bytes, and replicas can be compared by digest.
+//! * Decoding never panics and never allocates more than the input could fill, for any input.
+//! * Every length is checked against a maximum given by the caller before any data is read.
 //!
 //! | value | bytes |
 //! |---|---|
-//! | `u8`, `u16`, `u32`, `u64` | fixed, big-endian, so that their order is the order of bytes |
+//! | `u8`, `u16`, `u32`, `u64` | fixed width, big-endian, so byte order matches numeric order |
 //! | varint | LEB128, at most 10 bytes (19 for 128 bits) |
 //! | signed varint | zigzag, then varint |
 //! | bytes, text | varint length, then the bytes |
 //! | option | 0, or 1 and the value |
-//! | [`Hlc`] | 8 bytes, big-endian |
-//! | [`Stamp`] | [`Hlc`], then the cluster: 9 bytes, ordered as stamps are |
-//! | [`LogId`] | varint term, varint index |
-//! | [`Origin`] | cluster byte, varint incarnation |
-//! | [`SlotRange`] | first and last slot, 2 bytes each |
-//! | seal | crc32c of what stands before it, 4 bytes, big-endian |
-//!
-//! [`Hlc`]: flotilla_topology::stamp::Hlc
-//! [`Stamp`]: flotilla_topology::stamp::Stamp
-//! [`LogId`]: flotilla_topology::ids::LogId
-//! [`Origin`]: flotilla_topology::ids::Origin
-//! [`SlotRange`]: flotilla_topology::slot::SlotRange
+//! | `Hlc` | 8 bytes, big-endian |
+//! | `Stamp` | `Hlc`, then the cluster: 9 bytes that sort in timestamp order |
+//! | `LogId` | varint term, varint index |
+//! | `Origin` | cluster byte, varint incarnation |
+//! | `SlotRange` | first and last slot, 2 bytes each |
+//! | checksum (`seal`) | crc32c of the preceding bytes, 4 bytes, big-endian |
 
 mod decode;
 mod encode;
@@ -58,7 +52,7 @@ pub fn unseal(sealed: &[u8]) -> Result<&[u8], DecodeError> {
     let (body, seal) =
         sealed.split_last_chunk::<SEAL_BYTES>().ok_or(bad("a checksum of 4 bytes"))?;
     if crc32c::crc32c(body) != u32::from_be_bytes(*seal) {
-        return Err(bad("the checksum of the bytes before it"));
+        return Err(bad("a checksum that matches the preceding bytes"));
     }
     Ok(body)
 }

@@ -1,4 +1,4 @@
-//! The codec against itself: every value survives, no byte string panics, one value has one form.
+//! Codec properties: values round-trip, no input panics, and encodings are canonical.
 
 use super::*;
 use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};

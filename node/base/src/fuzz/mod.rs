@@ -1,17 +1,17 @@
-//! Fuzzing of what arrives: every decoder of bytes that another process wrote is given valid
-//! encodings that were damaged by chance.
+//! Mutation fuzzing of decoders: every decoder of bytes written by another process is fed randomly
+//! mutated valid encodings.
 //!
-//! A [`Target`] is one format: valid encodings of it, how it is read, how it is written. For every
-//! input must hold:
-//! * Reading and writing again never panic.
-//! * What can be read can be written and read again, and is the same value then.
-//! * Reading takes less than [`READ_MAX`].
-//! * What is read is no larger, written again, than [`written_max`] of the input's length. What a
-//!   decoder reserves before it has read is bounded by [`Decoder::count`](crate::codec::Decoder::count).
+//! A [`Target`] is one format: a corpus of valid encodings, a decoder and an encoder. For every
+//! input:
+//! * Decoding and re-encoding never panic.
+//! * A decoded value round-trips: encoding and decoding it again gives the same value.
+//! * Decoding takes less than [`READ_MAX`].
+//! * The re-encoded value is no larger than [`written_max`] of the input length. Preallocation in a
+//!   decoder is bounded by `Decoder::count`.
 //!
-//! An input depends on the seed and the number of the iteration alone, so a [`Finding`] is met again
-//! by running that one iteration, or by giving its bytes to [`Fuzzer::replay`]. Formats with a seal
-//! get a right one most of the time: a checksum would hide what stands behind it.
+//! An input depends only on the seed and the iteration number, so a [`Finding`] is reproduced by
+//! running that one iteration or by passing its bytes to [`Fuzzer::replay`]. Checksummed formats
+//! usually get a valid checksum, since a mismatch would keep the input from reaching the decoder.
 
 mod mutate;
 mod quiet;
@@ -40,7 +40,7 @@ pub fn written_max(bytes: usize) -> usize {
 /// What reading an input came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Read {
-    /// It was refused.
+    /// The decoder rejected the input.
     Refused,
     /// It is a value; whether its encoding is another one.
     Value { respelled: bool },
@@ -120,17 +120,17 @@ fn probe<T: PartialEq>(
         took = took.min(timed().1);
     }
     if took >= READ_MAX {
-        return Err(format!("reading took {took:.0?}"));
+        return Err(format!("decoding took {took:.0?}"));
     }
     let Ok(value) = read else { return Ok((Read::Refused, took)) };
     let written = encode(&value);
     if written.len() > written_max(input.len()) {
-        return Err(format!("{} bytes became {}", input.len(), written.len()));
+        return Err(format!("{} bytes were re-encoded as {}", input.len(), written.len()));
     }
     match decode(&written) {
-        Err(error) => Err(format!("what was read is refused once it is written again: {error}")),
+        Err(error) => Err(format!("the decoded value is rejected after re-encoding: {error}")),
         Ok(again) if again != value => {
-            Err("what was read is another value once it is written again".to_owned())
+            Err("the decoded value changes after re-encoding".to_owned())
         }
         Ok(_) => Ok((Read::Value { respelled: written != *input }, took)),
     }
@@ -139,7 +139,7 @@ fn probe<T: PartialEq>(
 /// An input that a decoder does not stand.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// The format.
+    /// Name of the format.
     pub target: &'static str,
     /// The seed, and the iteration that made the input; none if it is a valid encoding or was given.
     pub at: Option<(u64, u64)>,
@@ -163,9 +163,9 @@ impl fmt::Display for Finding {
 /// What became of the inputs of one target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
-    /// The format.
+    /// Name of the format.
     pub target: &'static str,
-    /// How many inputs.
+    /// Number of inputs tried.
     pub inputs: u64,
     /// How many of them were read as a value.
     pub read: u64,
@@ -215,14 +215,14 @@ impl Fuzzer {
         for target in &targets {
             let invalid = |fault, input| Finding { target: target.name, at: None, fault, input };
             if let Some(input) = &target.lost {
-                let fault = "a value is not read from its encoding".to_owned();
+                let fault = "a value does not round-trip through its encoding".to_owned();
                 return Err(invalid(fault, input.clone()));
             }
             for entry in &target.corpus {
                 let input = target.seal(entry.to_vec());
                 let read = examine(target, None, &input)?.0;
                 if read != (Read::Value { respelled: false }) {
-                    let fault = format!("a valid encoding is read as {read:?}");
+                    let fault = format!("a valid encoding decodes as {read:?}");
                     return Err(invalid(fault, input));
                 }
             }

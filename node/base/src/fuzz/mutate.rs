@@ -1,4 +1,4 @@
-//! Damage to valid encodings, by chance.
+//! Random mutations of valid encodings.
 
 /// Longest input.
 const INPUT_BYTES_MAX: usize = 64 << 10;

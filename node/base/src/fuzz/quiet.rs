@@ -1,4 +1,4 @@
-//! Panics that are looked for: caught, and told to whoever looks instead of to standard error.
+//! Catches panics during fuzzing and returns them to the caller instead of printing to stderr.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{self, AssertUnwindSafe};

@@ -2,8 +2,8 @@
 
 use flotilla_topology::ids::{GroupId, LogId};
 
-/// A group, of a number that takes two bytes.
+/// A group whose number takes two bytes.
 pub const GROUP: GroupId = GroupId(300);
 
-/// A position.
+/// A log position.
 pub const AT: LogId = LogId { term: 3, index: 70_000 };

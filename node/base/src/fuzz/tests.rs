@@ -38,7 +38,7 @@ fn a_panic_a_lost_value_and_a_refused_value_are_found() {
     assert!(panic.fault.contains("too long"), "{panic}");
     let lost =
         found_in(|bytes| Ok(bytes.first().copied().unwrap_or(0)), |digit| one(&(digit & 15)));
-    assert!(lost.fault.contains("another value"), "{lost}");
+    assert!(lost.fault.contains("value changes"), "{lost}");
     let refused = found_in(
         |bytes| match bytes[..] {
             [first, ..] => Ok(first),
@@ -60,12 +60,12 @@ fn slow_reading_and_swelling_are_found() {
         },
         one,
     );
-    assert!(slow.fault.contains("reading took"), "{slow}");
+    assert!(slow.fault.contains("decoding took"), "{slow}");
     let swells = found_in(
         |bytes| Ok(bytes.first().copied().unwrap_or(0)),
         |digit| if *digit == 200 { vec![*digit; 2 << 20].into() } else { one(digit) },
     );
-    assert!(swells.fault.contains("bytes became"), "{swells}");
+    assert!(swells.fault.contains("bytes were re-encoded as"), "{swells}");
 }
 
 #[test]

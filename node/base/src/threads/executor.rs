@@ -1,17 +1,18 @@
-//! Raft and commands take turns on one thread, for as long as that keeps up.
+//! A cooperative executor that runs Raft and commands on one thread while that thread keeps up.
 //!
-//! A write changes hands between a connection, an evaluator and Raft several times at each node. With one or two
-//! processors, waking another thread for that costs more than the work does. Yet no command may hold up a heartbeat.
-//! So the tasks that carry out commands are not the runtime's, and it is free while one of them runs:
+//! On each node, a write passes several times between a connection, an evaluator and Raft. With one
+//! or two cores, waking another thread for each handoff costs more than the work itself. But a
+//! command must never delay a heartbeat. So command tasks run outside the Tokio runtime, which
+//! another thread can drive while a command is running:
 //!
 //! ```text
-//! home thread   the runtime: sockets, timers, Raft -> commands, for a SLICE -> the runtime -> ...
-//! stand-in      runs the runtime while a command keeps the home thread away from it
-//! helpers       carry out commands meanwhile, and whenever these wait for too long
+//! main thread   the runtime: sockets, timers, Raft -> commands, for a SLICE -> the runtime -> ...
+//! stand-in      drives the runtime while a long command occupies the main thread
+//! helpers       execute commands meanwhile, and whenever commands have been queued for too long
 //! ```
 //!
-//! However long commands take and however many wait, the runtime has its turn within two [`LOOK`]s. Its own tasks must
-//! not block: nobody can stand in for those.
+//! However slow or numerous the commands are, the runtime is polled within two [`LOOK`] intervals.
+//! The runtime's own tasks must not block, because no other thread can take over for them.
 
 use super::RaftThreads;
 use futures::future::BoxFuture;
@@ -43,7 +44,7 @@ const BLOCKED_MAX: usize = 256;
 /// as a rule, so that what it sends leaves together.
 const EVENT_INTERVAL: u32 = 512;
 
-/// See the module.
+/// The cooperative executor.
 pub(super) struct Turns {
     pub(super) handle: Handle,
     /// Held by whoever polls a task: timers panic once it is gone.
@@ -208,7 +209,7 @@ impl Turns {
         }
     }
 
-    /// The home thread.
+    /// The main thread's loop.
     fn take_turns(self: &Arc<Turns>, runtime: &Runtime) {
         let _inside = self.handle.enter();
         CURRENT.set(Arc::downgrade(self));

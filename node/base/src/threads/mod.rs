@@ -1,4 +1,4 @@
-//! The process's threads: how they are scheduled, and what may hold those of a runtime up.
+//! The process's threads: their scheduling, and how blocking work is kept from stalling a runtime.
 
 mod executor;
 
@@ -54,7 +54,7 @@ impl NodeThreads {
         }
     }
 
-    /// For commands.
+    /// The workers that execute commands.
     pub fn workers(&self) -> Workers {
         match &self.0 {
             Layout::Turns(turns) => {
@@ -109,7 +109,7 @@ impl Workers {
 pub struct RaftThreads(Option<Runtime>);
 
 impl RaftThreads {
-    /// Starts so many.
+    /// Starts the given number of threads.
     pub fn start(threads: usize) -> io::Result<RaftThreads> {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(threads).thread_name("flotilla-raft").enable_all();
@@ -154,7 +154,7 @@ pub fn lock_patiently<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Has the kernel schedule this thread, and those that it starts from now on, as batch work: see
-/// [`flotilla_node::config::Scheduling::Batch`]. False if it does not; nothing else changes then. What an operator
+/// `scheduling = "batch"`. False if it does not; nothing else changes then. What an operator
 /// chose, other than the usual policy, stays.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
@@ -168,7 +168,7 @@ pub fn schedule_as_batch() -> bool {
     }
 }
 
-/// Not on this system.
+/// Not supported on this platform.
 #[cfg(not(target_os = "linux"))]
 pub fn schedule_as_batch() -> bool {
     false
@@ -185,7 +185,7 @@ pub fn set_nice(nice: i32) -> bool {
     unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, nice) == 0 }
 }
 
-/// Not on this system.
+/// Not supported on this platform.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn set_nice(_nice: i32) -> bool {
     false

@@ -1,4 +1,5 @@
-//! How what groups apply gets into the store: through the [`stage`](crate::engine::stage), and when it leaves that.
+//! The write path of applied rows: into the write-behind buffer (`write_behind`), and the policy
+//! for flushing that to RocksDB.
 
 use super::{Engine, EngineError};
 use crate::meta::GroupMeta;
@@ -35,7 +36,7 @@ impl Engine {
             runtime.spawn_blocking(move || match engine.settle_from(due) {
                 Ok(()) => engine.settling.store(false, Ordering::Release),
                 // Not tried here again: who applies meets the error when the stage is full, and stops.
-                Err(error) => tracing::error!(%error, "applied rows cannot be written"),
+                Err(error) => tracing::error!(%error, "cannot write applied rows to RocksDB"),
             });
         }
     }

@@ -1,12 +1,13 @@
-//! The node's one RocksDB: rows of all groups in the family `data`, what is known of the groups
-//! themselves in `meta`.
+//! The node's single RocksDB instance: the rows of all groups in the `data` column family, and
+//! per-group metadata in `meta`.
 //!
 //! Invariants:
-//! * No WAL. The Raft log is the WAL: every batch carries the applied log id of its group, both
-//!   families are flushed together (atomic flush), so whatever survives a crash is a prefix of each
-//!   group's log, and the rest is applied again.
-//! * A group's rows live under a *tablet* number, given out here and never reused. `meta` maps the
-//!   group to its tablet, so a snapshot fills a new tablet and becomes current with one row.
+//! * No WAL; the Raft log serves as one. Every batch carries its group's applied log id, and both
+//!   column families are flushed together (atomic flush). The state after a crash is therefore a
+//!   prefix of each group's log, and the rest is replayed.
+//! * A group's rows are prefixed with a *tablet* number, allocated here and never reused. `meta`
+//!   maps each group to its tablet, so a snapshot fills a new tablet and becomes current by a
+//!   single row write.
 //! * Every iterator has an upper bound inside its tablet.
 
 mod applied;
@@ -41,7 +42,7 @@ const NEXT_TABLET: &[u8] = b"\0next-tablet";
 /// The data store cannot be opened, or failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// RocksDB says so.
+    /// An error from RocksDB.
     #[error("data store: {0}")]
     Rocks(#[from] rocksdb::Error),
     /// Two processes cannot share a directory.
@@ -50,7 +51,7 @@ pub enum EngineError {
     /// A row of `meta` is not what was written.
     #[error("data store: group {group}: {source}")]
     Meta {
-        /// Whose row.
+        /// The group that the row belongs to.
         group: GroupId,
         /// What is wrong with it.
         source: DecodeError,

@@ -1,4 +1,4 @@
-//! How near the store is to a write stall.
+//! Measures how close RocksDB is to a write stall.
 
 use super::{Engine, EngineError};
 use crate::throttle::Throttle;

@@ -1,4 +1,4 @@
-//! Commands on hashes.
+//! Hash commands.
 
 use super::shared::args::{Outcome, Stop, integer};
 use super::shared::collection;

@@ -51,7 +51,7 @@ fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     }
     txn.undo();
     Err(Stop::error(format!(
-        "ERR this '{}' would write {written} bytes, the log takes {COMMAND_BYTES_MAX} at once: split it",
+        "ERR this '{}' would write {written} bytes, but the limit is {COMMAND_BYTES_MAX}: split it",
         command.spec.name
     )))
 }

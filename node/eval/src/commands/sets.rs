@@ -1,6 +1,6 @@
-//! Commands on sets. A member is an element with an empty value.
+//! Set commands. A member is an element with an empty value.
 //!
-//! Unions, intersections and differences are merges of [sorted streams](Streams).
+//! Unions, intersections and differences are streaming merges of sorted members; see `set_algebra`.
 
 use super::shared::args::{Outcome, Stop, integer, is};
 use super::shared::collection::{self, Budget, load, load_to_write, positive};

@@ -1,8 +1,8 @@
-//! Deleting what has ended, where nothing is synced.
+//! Active expiry: deletes expired keys in unsynced namespaces.
 //!
-//! A key that has ended is invisible at once; this gives its room back, through the log, so that
-//! replicas stay equal. In a synced namespace lapsed rows stay until every cluster has seen them
-//! lapse.
+//! An expired key is invisible immediately. This module reclaims its space, through the log so that
+//! replicas stay identical. In a synced namespace, expired rows stay until every cluster has seen
+//! them expire.
 
 use crate::limits::{STEP_BYTES_MAX, step};
 use crate::txn::{Txn, corrupt};

@@ -1,21 +1,22 @@
-//! The cleaner: forgets, through the log and in bounded steps, what no live cluster can need any
-//! more: removed elements, floors and what lies under them, expiries that have passed or were taken
-//! back, and last the heads of keys of which nothing else is left.
+//! The garbage collector for synced namespaces. Through the log and in bounded steps, it removes
+//! what no live cluster can still need: element tombstones, key tombstones and the rows they hide,
+//! passed or removed expiries, and finally the metadata rows of keys that have nothing else left.
 //!
-//! Where to look is indexed. Whatever leaves garbage behind puts a row into the garbage index, under
-//! the stamp from which on it can be collected ([`Head::garbage`](crate::model::Head::garbage) and
-//! its like); keys with an end are in the expiry index. So the cleaner never scans live data, except
-//! the elements of a key whose floor or end it collects: these it walks once, `budget` rows at a
-//! time, and notes in the index row how far it came. A step ends sooner where rows are large.
+//! Garbage is indexed. A write that leaves garbage adds a row to the garbage index, under the
+//! timestamp from which it can be collected (`Head::garbage` and similar); keys with a TTL are in
+//! the expiry index. The collector therefore never scans live data, except the elements of a key
+//! whose tombstone or expiry it is collecting. It scans those once, `budget` rows at a time, and
+//! saves its position in the index row. A step ends early when rows are large.
 //!
-//! Rules:
-//! * Cleaning changes nothing that can be seen, and nothing of it is shipped.
-//! * A floor or a passed expiry goes only after a whole walk under it found and removed what it
-//!   hides. A walk that was interrupted begins anew when floor or end have changed since, or when a
-//!   full state was merged in between: that may have brought back what the walk had removed.
-//! * A collected end is remembered, in the head and, for keys of which nothing is left, in the group:
-//!   a later expiry must go on hiding what it hid ([`Head::forgotten`](crate::model::Head::forgotten)).
-//! * Never while a full state is being merged into the group; who calls sees to that.
+//! Invariants:
+//! * Collection changes nothing visible, and is never replicated to other clusters.
+//! * A key tombstone or passed expiry is removed only after a complete scan has removed the rows
+//!   that it hides. An interrupted scan restarts if the tombstone or expiry has changed, or if a
+//!   full sync was merged in between, since that may have restored rows that the scan had removed.
+//! * A collected expiry is recorded as a GC horizon (`Head::forgotten`), in the key's metadata or,
+//!   if nothing is left of the key, in the group. A later expiry must keep hiding what it hid.
+//! * Collection never runs while a full sync is being merged into the group. The caller ensures
+//!   this.
 
 pub(crate) mod expire;
 

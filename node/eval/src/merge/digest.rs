@@ -1,9 +1,11 @@
-//! Convergence digests: what clusters compare to find out whether they hold the same.
+//! Convergence digests, which clusters compare to check that they hold the same data
+//! (anti-entropy).
 //!
-//! Per slot, the sum of a 128-bit hash over everything visible at one group time: each element
-//! with key, type, name, value and stamp, and each expiry with its end. Sums have no order, so the
-//! digest does not depend on how many groups a cluster has. Tombstones, floors and claims are not
-//! in it: clusters collect them at different times.
+//! A slot's digest is the sum of 128-bit hashes of everything visible at one group time: each
+//! element with its key, type, name, value and timestamp, and each expiry with its time. Addition
+//! is commutative, so the digest does not depend on how many groups a cluster has. Element
+//! tombstones, key tombstones and type registers are excluded, because clusters collect them at
+//! different times.
 
 use crate::txn::mix::Mix;
 use crate::txn::{Key, Txn};
@@ -16,7 +18,6 @@ use std::io;
 /// The digest of one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotDigest {
-    /// The slot.
     pub slot: Slot,
     /// Sum of the hashes of what is visible in it.
     pub sum: u128,
@@ -27,7 +28,6 @@ pub struct SlotDigest {
 /// The digest of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyDigest {
-    /// The key.
     pub key: Bytes,
     /// Sum of the hashes of what is visible of it.
     pub sum: u128,

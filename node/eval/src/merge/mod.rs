@@ -1,19 +1,20 @@
-//! Effects of other clusters: joined into this cluster's rows, in log order.
+//! Merges effects from other clusters into the local rows, in log order.
 //!
-//! Joining is all there is to it; which effects come, once each and without gaps, is decided by
-//! the group before this. What loses by it is counted and told, since a client was once told that
-//! it was written.
+//! This module only performs the CRDT join. The group has already ensured that effects arrive
+//! exactly once and without gaps. Writes that lose a conflict are counted and reported, because
+//! they were once acknowledged to a client.
 //!
-//! What counts as a loser:
-//! * **What arrives and does not win** against what is here, unless this group already had it (a
-//!   full state repeats what came by the log and was overwritten since). In the log's stream every
-//!   effect comes once, so whoever wrote what is here had not seen it, unless a third cluster had
-//!   and its answer came first.
-//! * **What was here and is replaced** by a value, removal, expiry, type or floor of another cluster
-//!   whose stamp is at most [`CONFLICT_WINDOW_MS`] later. Whether the other side had seen it when it
-//!   wrote is not in the stamps: clients of two clusters who take turns at a key within seconds are
-//!   counted too, and a cut that lasts longer is told of by the side that keeps its value, where
-//!   the losing one arrives. Fields that fall with a floor are told of as one loser, the key.
+//! A write counts as losing in two cases:
+//! * **An incoming write does not win** against the local state, unless this group already had it
+//!   (a full sync repeats writes that arrived through the log and were overwritten since). The log
+//!   stream delivers each effect once, so the writer of the local state had not seen it, unless a
+//!   third cluster had and that cluster's later write arrived first.
+//! * **A local write is replaced** by another cluster's value, removal, expiry, type or key
+//!   tombstone whose timestamp is at most [`CONFLICT_WINDOW_MS`] later. Timestamps do not show
+//!   whether the other side had seen the write, so clients in two clusters that alternate on a key
+//!   within seconds are counted too. After a longer partition, the conflict is reported by the side
+//!   that keeps its value, when the losing write arrives there. Fields hidden by a key tombstone
+//!   are reported as one conflict, on the key.
 
 pub(crate) mod digest;
 pub(crate) mod rejoin;
@@ -102,7 +103,7 @@ pub struct Loser {
 pub struct Losers {
     /// How many, by kind, in the order of [`LoserKind::ALL`].
     pub counts: [u64; LoserKind::ALL.len()],
-    /// The first of them.
+    /// Details of the first few losing writes.
     pub told: Vec<Loser>,
 }
 
@@ -151,7 +152,10 @@ pub fn remote_state<'e>(
             }
             // A string's element is in its head; no release ships it as a row.
             Effect::Element { ty: Type::String, .. } => {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a string's element row"));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "invalid effect: a string cannot have an element row",
+                ));
             }
             Effect::Element { slot, key, ty, name, element } => {
                 let key = txn.load_unseen(*slot, key)?;

@@ -1,9 +1,11 @@
-//! What a cluster that comes back from a fence still has, next to the state of one that went on.
+//! Rejoin after a fence: drops the rows of the returning cluster that a surviving cluster has
+//! already deleted.
 //!
-//! While it was away the others have deleted, and forgotten what they deleted. So what only it has is
-//! either new, because they never heard of it, or was deleted there, because they had it once. Which
-//! of the two is told by the closed stamps at the cut. Removals, floors, claims and expiries are
-//! never dropped for that reason: they are joined.
+//! While the cluster was away, the others deleted data and garbage-collected the tombstones. A row
+//! that only the returning cluster has is therefore either new (the survivor never received it) or
+//! deleted (the survivor once had it). The watermarks of the sync snapshot decide which. Element
+//! tombstones, key tombstones, type registers and expiries are never dropped by this rule; they are
+//! always joined.
 
 use crate::limits::step;
 use crate::txn::{Key, Txn, corrupt};
@@ -24,7 +26,7 @@ pub struct Coverage<'c> {
     pub heads: Range<Bytes>,
     /// Element rows that it speaks of.
     pub elements: Range<Bytes>,
-    /// Everything that stands there.
+    /// All rows that the other cluster has in these ranges.
     pub effects: &'c [Effect],
     /// Whether it had what was stamped so, in that slot.
     pub had: &'c dyn Fn(Slot, Stamp) -> bool,

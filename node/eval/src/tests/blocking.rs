@@ -1,4 +1,4 @@
-//! Commands that wait, evaluated: in a transaction of Redis they do not wait either.
+//! Evaluation of blocking commands, which never blocks, just as inside a Redis transaction.
 
 use super::redis::{Dice, Redis, Value, value_of, wall_ms};
 use super::world::World;

@@ -1,4 +1,4 @@
-//! Stories of single rules that a comparison with Redis cannot show.
+//! Tests of individual rules that a comparison with Redis cannot check.
 
 use super::world::{World, show};
 use flotilla_model::{Effect, keys};

@@ -1,4 +1,4 @@
-//! What commands on large keys may cost, in rows that they read.
+//! Bounds on the number of rows that commands on large keys read.
 
 use super::world::World;
 

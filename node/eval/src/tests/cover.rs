@@ -1,4 +1,4 @@
-//! A cluster that comes back from a fence, next to one that went on.
+//! Rejoin of a fenced cluster with a surviving one.
 
 use super::world::World;
 use crate::merge::rejoin::{Coverage, cover};

@@ -1,4 +1,4 @@
-//! DUMP and RESTORE: payloads that go from here to a running Redis and back, and payloads that lie.
+//! DUMP and RESTORE: round trips through a running Redis, and malformed payloads.
 
 use super::redis::{Dice, Redis, Value, value_of, wall_ms};
 use super::world::World;

@@ -1,4 +1,4 @@
-//! Places: random commands against a running Redis, synced and unsynced.
+//! Geospatial commands: randomized comparison with a running Redis, synced and unsynced.
 
 use super::redis::{Dice, Value, replies_are_the_same};
 use super::world::World;

@@ -1,4 +1,5 @@
-//! Payloads that nobody dumped: old forms, which Redis still reads, and damaged ones with a right checksum.
+//! Constructed RESTORE payloads: legacy encodings that Redis still reads, and corrupt payloads with
+//! a valid checksum.
 
 use super::dump::{contents, ok, ours, restore, sealed, words};
 use super::redis::{Dice, Redis, Value};

@@ -1,5 +1,5 @@
-//! Lists: random commands against a running Redis, synced and unsynced; indexes in blocks; and what two
-//! clusters make of them.
+//! Lists: randomized comparison with a running Redis, synced and unsynced; index lookups through
+//! blocks; and merges between two clusters.
 
 use super::redis::{Dice, replies_are_the_same};
 use super::world::World;

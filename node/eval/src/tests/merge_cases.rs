@@ -1,4 +1,5 @@
-//! Histories that broke earlier rules of merging, one test each.
+//! Regression tests for the merge rules: one history per test, each a counterexample to a simpler
+//! rule.
 
 use super::world::World;
 use crate::gc::{CleanFrom, CleanRules};
@@ -76,7 +77,7 @@ impl Clusters {
 /// A reset is joined per slot, whichever register wins: cluster 1 removes a counter that cluster 0
 /// had counted; a register of cluster 1 which knows nothing of the counter must not revive it.
 #[test]
-fn f1_a_later_register_does_not_undo_a_reset() {
+fn later_write_does_not_revive_a_deleted_counter() {
     for zero_first in [true, false] {
         let mut clusters = Clusters::new(3);
         clusters.run(0, 26, "HINCRBY h f 4");
@@ -93,7 +94,7 @@ fn f1_a_later_register_does_not_undo_a_reset() {
 
 /// What a passed expiry hid stays hidden when the expiry is replaced.
 #[test]
-fn f2_a_new_expiry_does_not_reveal_what_lapsed() {
+fn new_expiry_does_not_reveal_expired_fields() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 4, "HSET h f1 a");
     clusters.run(0, 5, "PEXPIREAT h 10");
@@ -108,7 +109,7 @@ fn f2_a_new_expiry_does_not_reveal_what_lapsed() {
 
 /// A hash that was emptied field by field and created anew has no expiry.
 #[test]
-fn f3_a_created_key_does_not_inherit_an_expiry() {
+fn recreated_key_does_not_inherit_an_expiry() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 4, "HSET h f a");
     clusters.run(0, 5, "PEXPIREAT h 100");
@@ -122,7 +123,7 @@ fn f3_a_created_key_does_not_inherit_an_expiry() {
 
 /// Floor and value of an overwrite have one stamp: a floor hides what is below it only.
 #[test]
-fn a14_an_overwrite_does_not_hide_its_own_value() {
+fn overwrite_does_not_hide_its_own_value() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 1, "HSET k f a");
     clusters.run(0, 2, "SET k v");
@@ -132,7 +133,7 @@ fn a14_an_overwrite_does_not_hide_its_own_value() {
 
 /// Two lives of a cluster that issue one stamp twice still agree: the greater encoding wins.
 #[test]
-fn a14_equal_stamps_fall_back_to_the_greater_value() {
+fn equal_timestamps_fall_back_to_the_greater_value() {
     let mut clusters = Clusters::new(2);
     clusters.worlds[1].origin = clusters.worlds[0].origin;
     clusters.run(0, 5, "SET k a");
@@ -143,7 +144,7 @@ fn a14_equal_stamps_fall_back_to_the_greater_value() {
 /// Every value write raises the claim, so the later write decides the type, and what the losing
 /// type wrote before its claim is gone for good.
 #[test]
-fn a15_the_later_claim_decides_the_type() {
+fn later_write_decides_the_type() {
     for string_first in [true, false] {
         let mut clusters = Clusters::new(3);
         clusters.run(0, 1, "HSET k f1 a");
@@ -163,7 +164,7 @@ fn a15_the_later_claim_decides_the_type() {
 
 /// A loser of a type conflict is told.
 #[test]
-fn a15_the_losing_type_is_told() {
+fn type_conflict_is_reported() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 1, "INCR k");
     clusters.run(1, 2, "HSET k f v");
@@ -276,7 +277,7 @@ fn what_is_told_is_bounded() {
 
 /// Increments of both sides add up; a value written over them absorbs just those it saw.
 #[test]
-fn a16_a_value_absorbs_the_increments_that_it_saw() {
+fn overwrite_absorbs_the_increments_it_saw() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 1, "INCRBY n 5");
     clusters.run(1, 1, "INCRBY n 7");
@@ -291,7 +292,7 @@ fn a16_a_value_absorbs_the_increments_that_it_saw() {
 
 /// A sum is killed by its start: increments from before a delete do not ride on a later one.
 #[test]
-fn a16_a_late_increment_does_not_bring_deleted_ones_back() {
+fn late_increment_does_not_revive_deleted_increments() {
     let mut clusters = Clusters::new(2);
     clusters.run(1, 1, "HINCRBY h f 5");
     clusters.send(1, 0);
@@ -304,7 +305,7 @@ fn a16_a_late_increment_does_not_bring_deleted_ones_back() {
 
 /// Negative increments: sums are never compared by size.
 #[test]
-fn a16_a_counter_may_fall() {
+fn counter_can_decrease() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 1, "INCRBY n 5");
     clusters.run(0, 2, "DECRBY n 9");
@@ -314,7 +315,7 @@ fn a16_a_counter_may_fall() {
 
 /// A write of the value that is there already still counts as a write.
 #[test]
-fn a20_an_unchanged_value_is_stamped_anew() {
+fn rewriting_an_unchanged_value_gets_a_new_timestamp() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 1, "HSET h f v");
     clusters.send(0, 1);
@@ -325,7 +326,7 @@ fn a20_an_unchanged_value_is_stamped_anew() {
 
 /// A refused condition is no write: it does not beat another cluster's delete.
 #[test]
-fn a20_a_failed_condition_stamps_nothing() {
+fn failed_condition_writes_no_timestamp() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 1, "SET k v");
     clusters.send(0, 1);

@@ -1,5 +1,5 @@
-//! Tests of evaluation: stories of single rules, Redis as the oracle of replies, and a simulation
-//! of clusters that must agree.
+//! Evaluation tests: individual rules, differential tests with Redis as the oracle, and a
+//! convergence simulation of several clusters.
 
 mod blocking;
 mod cases;

@@ -1,5 +1,5 @@
-//! Stories of what Redis as the oracle cannot show: limits, what is left to chance, pages of a hash,
-//! and keys under other names between clusters.
+//! Cases that a comparison with Redis cannot check: limits, random choices, hash pagination, and
+//! COPY and RENAME between clusters.
 
 use super::world::{World, elements, show};
 use crate::VALUE_BYTES_MAX;
@@ -63,7 +63,7 @@ fn a_rename_takes_all_along_and_leaves_nothing() {
         assert_eq!(world.cmd("COPY s t REPLACE"), "1");
         assert_eq!(world.cmd("GET t"), "\"v\"");
         assert_eq!(world.cmd("TTL t"), "-1", "the source had none");
-        let no_db = "ERR COPY has no option DB here: a key is copied within its namespace";
+        let no_db = "ERR COPY does not support DB: keys are copied within their namespace";
         assert_eq!(world.cmd("COPY s t DB 0"), no_db);
         assert_eq!(world.cmd("COPY s t DB 1"), "ERR DB index is out of range");
     }

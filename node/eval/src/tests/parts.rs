@@ -1,5 +1,5 @@
-//! Random commands on parts of strings, bits, sketches, and on keys under other names, for the
-//! comparison with Redis; and floats, which it compares in many more forms than others need.
+//! Random substring, bitmap, HyperLogLog, COPY and RENAME commands for the comparison with Redis.
+//! Floats are also compared here, in many more forms than the other tests need.
 
 use super::redis::{Dice, FIELDS, KEYS, NUMBERS, Redis, VALUES, Value, value_of};
 use super::world::World;
@@ -84,7 +84,6 @@ impl Words<'_> {
         self.words.push(word.to_owned());
     }
 
-    /// Now and then.
     fn maybe(&mut self, list: &[&str]) -> bool {
         let added = self.dice.roll(2) == 0;
         if added {

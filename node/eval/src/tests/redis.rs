@@ -1,5 +1,5 @@
-//! Redis as the oracle: the same random commands go to a `redis-server` and to evaluation, synced
-//! and unsynced, and every reply must be the same.
+//! Differential test with Redis as the oracle: the same random commands go to a `redis-server` and
+//! to the evaluator, synced and unsynced, and every reply must match.
 
 use super::parts::{self, SKETCHES};
 use super::world::World;

@@ -1,4 +1,4 @@
-//! A scan returns every key that is there throughout, whatever else comes and goes.
+//! A scan returns every key that is present throughout, whatever else is added or removed.
 
 use super::world::{World, elements, show};
 use crate::commands::keys::scan::{ScanCursor, ScanOptions, scan};

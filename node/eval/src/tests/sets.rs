@@ -1,4 +1,4 @@
-//! Sets: random commands against a running Redis, synced and unsynced, and what is left to chance.
+//! Sets: randomized comparison with a running Redis, synced and unsynced, and random sampling.
 
 use super::redis::{Dice, Redis, Value, value_of, wall_ms};
 use super::world::World;

@@ -1,8 +1,8 @@
-//! Clusters with one to three groups run random commands and exchange what they ship, in random
-//! order between streams and with repeats. In the end all must show the same; and at every step a
-//! command must do what it does in a namespace that is not synced, which Redis itself has judged.
-//! Some groups begin unsynced and are switched on under way: the full state is then the first thing that
-//! they ship.
+//! Convergence simulation. Clusters of one to three groups run random commands and exchange their
+//! effects, with duplicates and with streams randomly interleaved. All clusters must converge, and
+//! at every step a command must behave as it does in an unsynced namespace, which is itself checked
+//! against Redis. Some groups start unsynced and enable sync midway; they then send their full
+//! state first.
 
 use super::redis::Dice;
 use super::world::World;

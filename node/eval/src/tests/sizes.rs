@@ -1,4 +1,5 @@
-//! No entry is larger than a message between replicas may be, whatever is deleted, copied or collected at once.
+//! No log entry exceeds the size limit of a message between replicas, however much is deleted,
+//! copied or garbage-collected at once.
 
 use super::merge_cases::known;
 use super::world::World;

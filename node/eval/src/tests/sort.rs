@@ -1,5 +1,5 @@
-//! SORT: random commands against a running Redis, synced and unsynced; which patterns are refused; and
-//! what two clusters make of its results.
+//! SORT: randomized comparison with a running Redis, synced and unsynced; rejected patterns; and
+//! merges of its results between two clusters.
 
 use super::redis::{Dice, replies_are_the_same};
 use super::world::World;
@@ -165,7 +165,7 @@ fn a_list_that_is_too_large_is_not_sorted() {
         world.run(&[b"RPUSH", b"l", &element]);
     }
     let reply = world.cmd("SORT l ALPHA");
-    assert!(reply.contains("ERR 'sort' may read 33554432 bytes"), "{}", &reply[..100]);
+    assert!(reply.contains("ERR 'sort' may read at most 33554432 bytes"), "{}", &reply[..100]);
     assert_eq!(world.cmd("SORT l BY nosort GET nothing LIMIT 0 2"), "[nil nil]");
     let reply = world.cmd("SORT l BY nosort LIMIT 0 2 STORE m");
     assert!(reply.contains("ERR a command may write 20971520 bytes"), "{}", &reply[..100]);

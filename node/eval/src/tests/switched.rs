@@ -1,4 +1,4 @@
-//! Rows that were written before sync was switched on: what they mean from then on.
+//! How rows written before sync was enabled behave afterwards.
 
 use super::world::World;
 use crate::gc::{CleanFrom, CleanRules};

@@ -1,5 +1,5 @@
-//! What was deleted leaves traces in the store until that is compacted: commands that are given again and again do not
-//! step over more and more of them.
+//! Deletes leave RocksDB tombstones until compaction. Repeated commands must not skip over a
+//! growing number of them.
 
 use super::merge_cases::known;
 use super::world::World;

@@ -1,5 +1,5 @@
-//! A group in memory: rows, an overlay with entries in flight, a clock, and the effects that its
-//! entries would ship.
+//! An in-memory group for tests: rows, an overlay with in-flight entries, a clock, and the effects
+//! that its entries would send to other clusters.
 
 use crate::merge::Losers;
 use crate::merge::digest::SlotDigest;

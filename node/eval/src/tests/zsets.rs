@@ -1,5 +1,5 @@
-//! Sorted sets: random commands against a running Redis, synced and unsynced; ranks in blocks; and what
-//! two clusters make of them.
+//! Sorted sets: randomized comparison with a running Redis, synced and unsynced; rank lookups
+//! through blocks; and merges between two clusters.
 
 use super::redis::{Dice, Value, replies_are_the_same, value_of};
 use super::world::World;

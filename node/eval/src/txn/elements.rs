@@ -1,4 +1,4 @@
-//! Elements of a key: reading them, counting them, and writing them with what derives from them.
+//! Reads, counts and writes a key's elements, and maintains the data derived from them.
 
 use super::{Key, Txn};
 use bytes::Bytes;

@@ -1,9 +1,9 @@
-//! A fixed 64-bit hash. Digests are compared between clusters of different releases and scan
-//! cursors live in clients, so it never changes; the hashes of the standard library may.
+//! A stable 64-bit hash. Digests are compared between clusters on different releases, and clients
+//! hold scan cursors, so it must never change. The standard library's hashes may.
 //!
-//! Eight bytes at a time, little-endian, the last ones filled up with zeros:
-//! `h = (rotl(h, 27) ^ (word * A)) * B`; the start is mixed from the seed; at the end the
-//! finalizer of MurmurHash3, so that every input bit reaches every output bit.
+//! Input is read in little-endian words of eight bytes, the last one zero-padded:
+//! `h = (rotl(h, 27) ^ (word * A)) * B`. The initial state is derived from the seed. The
+//! MurmurHash3 finalizer is applied last, so that every input bit affects every output bit.
 
 const A: u64 = 0x9E37_79B9_7F4A_7C15;
 const B: u64 = 0xD6E8_FEB8_6659_FD93;

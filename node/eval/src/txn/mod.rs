@@ -1,12 +1,13 @@
-//! One command's work on keys: loading and saving heads, and the rules of writing.
+//! One command's access to keys: loading and saving key metadata, and the rules for writes.
 //!
-//! Rules of a synced namespace, all from the model (`crate::model`):
-//! * Every value write raises the claim to the command's stamp, also when the value is unchanged:
-//!   another cluster's older removal must lose against it.
-//! * DEL is a floor, and only on a key that exists; an overwrite is a floor and a value under one
-//!   stamp; removing an element is a register without a value and no claim.
-//! * A write that creates a key voids the expiry that an emptied one may have left.
-//! * A passed expiry is never made a floor: it hides by itself.
+//! In a synced namespace these rules follow from the CRDT model:
+//! * Every value write raises the type register to the command's timestamp, even if the value is
+//!   unchanged, because an older removal from another cluster must lose against it.
+//! * DEL writes a key tombstone, and only if the key exists. An overwrite writes a key tombstone
+//!   and a value with the same timestamp. Removing an element writes a register without a value,
+//!   and leaves the type register alone.
+//! * A write that creates a key voids any expiry left over from an emptied key of that name.
+//! * A passed expiry is never converted to a key tombstone: it hides older writes by itself.
 
 pub(crate) mod elements;
 pub(crate) mod mix;
@@ -129,7 +130,7 @@ impl<'a> Txn<'a> {
         self.needs_tick.get()
     }
 
-    /// What it reads from.
+    /// The view that the command reads from.
     pub fn view(&self) -> &View<'a> {
         &self.view
     }
@@ -234,7 +235,7 @@ impl<'a> Txn<'a> {
             let (row, value) = row?;
             match keys::decode(&row).map_err(corrupt)? {
                 RowKey::Head { slot, key } => self.open(key, slot, Some(self.read_head(&value)?)),
-                _ => Err(io::Error::new(io::ErrorKind::InvalidData, "not a head row")),
+                _ => Err(io::Error::new(io::ErrorKind::InvalidData, "expected a key metadata row")),
             }
         })
     }

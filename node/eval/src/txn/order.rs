@@ -1,8 +1,8 @@
-//! The order index of sorted sets and lists: local upkeep, from which elements come in their order.
+//! The order index of sorted sets and lists: a cluster-local index that returns elements in order.
 //!
-//! A row stands for an element as its element row is, visible or not, and has the stamp of the write
-//! that gave the value: so whoever walks over the index sees without another read what the key's floor
-//! hides. An element without a value, which was removed, has no row.
+//! Each index row mirrors an element row, visible or not, and holds the timestamp of the write that
+//! set the value. A scan of the index can therefore skip what the key tombstone hides without a
+//! second read. A removed element has no value and no index row.
 
 use super::{Key, Txn, corrupt};
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub(crate) fn score_of(value: &[u8]) -> Option<f64> {
 /// An element in its order.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Entry {
-    /// Where it stands.
+    /// Its sort key in the order index.
     pub(crate) place: Bytes,
     /// Its score, if it is a member of a sorted set; else 0.
     pub(crate) score: f64,

@@ -1,13 +1,15 @@
-//! Ranks in an order index without reading all that stands before.
+//! Rank queries on the order index without reading all preceding entries, in the manner of an
+//! indexable skip list.
 //!
-//! Entries are cut into blocks, and blocks into larger ones. Where one begins is said by a hash of its
-//! first entry's place, so nothing is ever balanced: one entry of 512 begins a block, one of 512 of these
-//! one of the next level. A block's row counts its entries; what stands before the first one is counted
-//! by reading it. So a rank is found in some hundred rows of each level.
+//! Entries are grouped into blocks, and blocks into larger blocks. A hash of an entry's sort key
+//! decides whether it starts a block, so no rebalancing is needed: one entry in 512 starts a block,
+//! and one in 512 of those starts a block of the next level. A block's row holds its entry count;
+//! entries before the first block are counted by reading them. A rank query therefore reads a few
+//! hundred rows per level.
 //!
-//! Blocks count rows, and those of a deleted key are still there until they are swept. Then ranks
-//! are found by walking, which costs what is walked over: the sum of all blocks tells, since it is only
-//! as large as the number of visible elements when nothing is hidden.
+//! Blocks count rows, including those of a deleted key that are not garbage-collected yet. While
+//! such rows exist, ranks are found by a linear scan. The sum of all blocks detects this case: it
+//! equals the number of visible elements only if no row is hidden.
 
 use super::mix::Mix;
 use super::order::{Entry, order_of};

@@ -1,12 +1,13 @@
-//! Where scans through the elements of a key stand: a cursor is a hash of the last name that was told.
+//! Cursors for scans over a key's elements. A cursor is a hash of the last name returned.
 //!
-//! Names stand in their own order, so a step reads on behind that name and costs what it tells, however
-//! large the key. The name itself is found by its hash:
-//! * at once if this replica gave the cursor not long ago ([`ScanMarks`]);
-//! * else by reading names from the first on: the scan goes on at another node, or many others run;
-//! * a name that has been removed meanwhile, and is not remembered, is nowhere found: the scan begins
-//!   anew. So an element that is there throughout is told at least once, and some perhaps twice, which is
-//!   what Redis promises.
+//! Elements are sorted by name, so a step resumes after that name, and its cost depends on the page
+//! size, not on the size of the key. The name is recovered from its hash:
+//! * immediately, if this replica issued the cursor recently ([`ScanMarks`]);
+//! * otherwise by reading names from the start, which happens when the scan continues on another
+//!   node or many other scans are running;
+//! * not at all if the name was removed in the meantime and is not cached. The scan then restarts.
+//!   An element that is present throughout is thus returned at least once and possibly twice, which
+//!   is the guarantee that Redis gives.
 
 use super::mix::Mix;
 use bytes::Bytes;

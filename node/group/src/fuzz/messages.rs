@@ -1,4 +1,4 @@
-//! What groups tell each other and keep, as targets of [`crate::fuzz`].
+//! Fuzz targets for the messages that groups exchange and the rows that they store.
 
 use crate::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
 use crate::fuzz::{sample_commands, sample_replies};
@@ -34,7 +34,6 @@ use flotilla_topology::stamp::Hlc;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// All of them.
 pub(crate) fn targets() -> Vec<Target> {
     let mut all = kept();
     all.extend(remote());

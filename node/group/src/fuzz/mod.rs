@@ -1,4 +1,4 @@
-//! The formats of this crate. Those whose decoders are a module's own affair are listed in it.
+//! Fuzz targets for the node's formats. A module with private decoders lists its own targets.
 
 mod messages;
 pub mod sample;

@@ -1,4 +1,4 @@
-//! Values that the valid encodings are made of.
+//! Sample values for the fuzz corpora.
 
 use crate::inspect::digest::look::{Cell, Cells, Look};
 use crate::messages::sync::Vector;
@@ -17,9 +17,9 @@ pub use flotilla_base::fuzz::sample::{AT, GROUP};
 
 /// A cluster in its second life.
 pub const ORIGIN: Origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(2) };
-/// A fence.
+/// A sample sequence guard.
 pub const FENCE: Fence = Fence { term: 3, next_seq: 400 };
-/// A slot.
+/// A sample slot.
 pub const SLOT: Slot = Slot(7_000);
 
 /// A stamp of this millisecond and cluster.

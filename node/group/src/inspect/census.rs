@@ -1,5 +1,5 @@
-//! What a replica's rows are, counted by a scan of all of them: live data, and what waits to be
-//! collected. Payload of RPC kind 37; any replica answers.
+//! Row statistics of a replica, from a full scan: live data, and rows awaiting garbage collection.
+//! Payload of RPC kind 37, which any replica can serve.
 
 use crate::messages::sync::Outcome;
 use crate::replica::Group;
@@ -85,7 +85,6 @@ pub fn encode_request(group: GroupId) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it.
 pub fn decode_request(payload: &[u8]) -> Result<GroupId, DecodeError> {
     let mut input = Decoder::new(payload);
     input.version(CENSUS_VERSION)?;

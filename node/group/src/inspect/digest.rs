@@ -1,14 +1,15 @@
-//! Digests of a group: what `flotilla verify` compares, and what tells replicas apart.
+//! Digests of a group: what `flotilla verify` compares to detect divergence between clusters or
+//! replicas.
 //!
-//! Payload of RPC kind 34, which asks one of four things:
+//! Payload of RPC kind 34, which has four requests:
 //! * **Slots** (version 1): the leader's convergence digests at one group time. Two clusters are
-//!   comparable when each one's closed vector covers the other's highest own stamp: then both have
-//!   seen the same writes, and equal digests mean equal data, whatever the partition counts.
-//! * **Keys** (version 2): the same of the keys of one slot, page by page: where slots differ.
+//!   comparable when each one's version vector covers the highest timestamp that the other
+//!   originated. Both have then seen the same writes, and equal digests mean equal data, whatever
+//!   the partition counts.
+//! * **Keys** (version 2): the same per key of one slot, in pages; used for slots that differ.
 //! * **Replica** (version 2): one replica's digest of all its rows at its applied position. At the
-//!   same position it is the same on all replicas of the group; there are no rows in which they may
-//!   differ.
-//! * **Look** (version 2): what an audit between clusters compares, see [`look`].
+//!   same position it is equal on all replicas of the group; no row is allowed to differ.
+//! * **Look** (version 2): a digest sample for the anti-entropy check between clusters; see `look`.
 
 pub mod look;
 mod replica;
@@ -33,7 +34,7 @@ use std::io;
 
 /// Of questions for slots, as they always were.
 const SLOTS_VERSION: u8 = 1;
-/// Of all others.
+/// Format version of all other requests.
 const DIGEST_VERSION: u8 = 2;
 const ASK_KEYS: u8 = 1;
 const ASK_REPLICA: u8 = 2;
@@ -144,10 +145,9 @@ impl DigestCall {
         }
     }
 
-    /// Reads it.
     pub fn decode(payload: &Bytes) -> Decoded<DigestCall> {
         let mut input = Decoder::shared(payload);
-        let unknown = input.error("a question for digests that this release knows");
+        let unknown = input.error("a digest request that this release supports");
         let call = match input.u8()? {
             SLOTS_VERSION => DigestCall::Slots(DigestRequest {
                 group: input.group()?,
@@ -223,7 +223,7 @@ impl Outcome for DigestAnswer {
 /// Keys of a slot, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyPage {
-    /// They, with their digests.
+    /// The keys, with their digests.
     pub keys: Vec<KeyDigest>,
     /// Whether there are more behind the last of them.
     pub more: bool,
@@ -276,7 +276,7 @@ impl Group {
         let ahead_ms = at_ms.saturating_sub(clock::wall_ms());
         if ahead_ms > self.context.max_skew_ms {
             return Err(Answer::Refused {
-                reason: format!("the time asked for is {ahead_ms} ms ahead of this node's clock"),
+                reason: format!("the requested time is {ahead_ms} ms ahead of this node's clock"),
             });
         }
         if self.applied().clock.ms() < at_ms && self.tick(at_ms).await.is_err() {

@@ -1,13 +1,15 @@
-//! Clients that wait for keys, at the leader: what is asked, as RPC kind 24, and how a leader wakes them.
+//! Blocking commands on the leader: the long-poll request (RPC kind 24), and how the leader wakes
+//! blocked clients.
 //!
-//! A poll asks for one of some keys to be there with a type. The leader answers when one is, or when the
-//! poll's time is up, which is soon: then it is asked again, of whoever leads. Nothing is popped for a
-//! poll. Who is told that a key is there executes its command, as if it had come then, so a client that
-//! is gone loses nothing and a poll that is lost does no harm.
+//! A poll waits for any of a set of keys to exist with a given type. The leader responds when one
+//! does, or when the poll's short timeout expires; the poll is then repeated against the current
+//! leader. A poll pops nothing. A woken client executes its command as if it had just arrived, so a
+//! disconnected client loses nothing and a lost poll is harmless.
 //!
-//! No wake-up is lost: entering and looking are one step of the evaluator, and every write comes by the
-//! run's overlay, which tells which keys were touched (`engine::waited`). Who is woken is evaluated
-//! behind the write that woke it. Which one that is its `Room` decides.
+//! No wake-up is lost: registering and checking the keys are one evaluator step, and every write
+//! goes through the proposer's overlay, which reports the keys that were touched (`view::waited`).
+//! A woken client's command is evaluated after the write that woke it. The wait queue (`Room`)
+//! decides which client is woken.
 
 mod room;
 #[cfg(test)]
@@ -87,7 +89,6 @@ impl WaitRequest {
         out.into_bytes()
     }
 
-    /// Reads it.
     pub fn decode(payload: &Bytes) -> Result<WaitRequest, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
@@ -98,10 +99,10 @@ impl WaitRequest {
             return Err(none);
         }
         let keys = (0..count).map(|_| input.bytes(usize::MAX)).collect::<Result<_, _>>()?;
-        let unknown = input.error("the number of a type");
+        let unknown = input.error("a type number");
         let ty = Type::from_number(input.u8()?).ok_or(unknown)?;
         let waited = Duration::from_micros(input.varint()?);
-        let long = input.error("at most as many milliseconds as a poll may wait");
+        let long = input.error("a timeout within the limit of one poll");
         let max = Duration::from_millis(input.varint()?);
         if max > WAIT_MAX {
             return Err(long);
@@ -136,7 +137,6 @@ impl Told {
         out.into_bytes()
     }
 
-    /// Reads it.
     pub fn decode(payload: &Bytes) -> Result<Told, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;

@@ -1,10 +1,10 @@
-//! What a leader does by itself: deleting what has ended, cleaning, ticks.
+//! Background maintenance on a leader: deleting expired keys, garbage collection, and ticks.
 //!
-//! A tick is an entry with only a stamp. It tells the other clusters how far this group has come,
-//! so that they can collect; it never decides safety. A group ticks once a second while something
-//! waits to be collected, or when its stamps or its closed vector moved since the last tick by an
-//! entry with effects; ticks of others do not count, or two clusters would answer each other for
-//! ever. Otherwise it ticks every half minute.
+//! A tick is an entry that holds only a timestamp. It advances this group's watermark in the other
+//! clusters so that they can garbage-collect; safety never depends on it. A group ticks once a
+//! second while garbage awaits collection, or when an entry with effects has advanced its
+//! timestamps or version vector since the last tick. Ticks from other clusters do not count, or two
+//! clusters would trigger each other forever. Otherwise it ticks every 30 seconds.
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::LeaderClock;

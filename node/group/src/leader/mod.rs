@@ -1,11 +1,13 @@
-//! What a group's leader does with work, without IO: it evaluates client commands, batches and full
-//! states of other clusters, cursors and cleaning through one [`Run`], and gives entries to propose.
+//! The sans-I/O logic of a group's leader. It evaluates client commands, batches and full syncs
+//! from other clusters, cursor updates and garbage collection through one proposer, and produces
+//! the entries to propose.
 //!
-//! The driver (`evaluator`) brings work, time and verdicts; the simulator does the same without
-//! disks, networks and clocks. Rules:
-//! * Everything that writes goes through here, in the order of the log.
-//! * An entry has one origin: a batch of another cluster never shares one with local commands.
-//! * Time comes with each call, as [`LeaderClock`].
+//! The `driver` supplies work, time and proposal results; the simulator does the same without
+//! disks, networks or clocks. Rules:
+//! * Every write goes through here, in log order.
+//! * An entry has one origin: a batch from another cluster never shares an entry with local
+//!   commands.
+//! * Each call is given the time as a [`LeaderClock`].
 
 pub mod blocking;
 pub mod maintenance;
@@ -44,14 +46,14 @@ const _: () = assert!(flotilla_eval::COMMAND_BYTES_MAX + ENTRY_BYTES_SOFT_MAX < 
 pub enum Work {
     /// Evaluate a connection's commands, in order.
     Exec {
-        /// They.
+        /// The commands to execute.
         commands: Vec<Command>,
         /// Outcomes, one for each.
         answer: oneshot::Sender<Vec<Outcome>>,
     },
     /// Watch keys, or carry out a transaction.
     Ask {
-        /// It.
+        /// The watch or transaction request.
         ask: Ask,
         /// One outcome.
         answer: oneshot::Sender<Vec<Outcome>>,
@@ -65,28 +67,28 @@ pub enum Work {
     },
     /// Merge a batch of another cluster.
     Remote {
-        /// It.
+        /// The batch to merge.
         batch: RemoteBatch,
         /// How far the group has come with that source group.
         answer: oneshot::Sender<RemoteAnswer>,
     },
     /// A step of merging the full state of a group of another cluster.
     State {
-        /// It.
+        /// The full-sync step.
         request: StateRequest,
-        /// What came of it.
+        /// Receives the result.
         answer: oneshot::Sender<Answer<StateVerdict>>,
     },
     /// Keep what a peer has acknowledged.
     LinkFloor {
-        /// It.
+        /// The acknowledged position to store.
         floor: LinkFloor,
         /// Whether it was applied.
         answer: oneshot::Sender<Verdict>,
     },
     /// Go by this set of clusters from now on, unless a newer one is known.
     Live {
-        /// It.
+        /// The new set of live clusters.
         set: LiveSet,
         /// Whether it was applied.
         answer: oneshot::Sender<Verdict>,
@@ -139,14 +141,14 @@ pub struct LeaderClock {
     pub now: Instant,
 }
 
-/// See the module.
+/// The sans-I/O state of a group's leader.
 pub struct Leader {
     context: Arc<GroupContext>,
     /// Its present run.
     pub run: Run,
     proposals: Vec<Proposal>,
     pub(crate) upkeep: Upkeep,
-    /// Who waits for keys.
+    /// Clients blocked on keys.
     pub(crate) room: Room,
 }
 
@@ -392,7 +394,7 @@ impl Leader {
             metrics::histogram!("flotilla_entry_bytes").record(bytes as f64);
             if bytes > PROPOSAL_BYTES_MAX {
                 let group = self.context.group;
-                tracing::error!(%group, bytes, "an entry is too large for a message: it is not applied");
+                tracing::error!(%group, bytes, "entry not applied: too large for a message");
                 return self.run.complete(proposal.seq, Verdict::NotApplied);
             }
             self.proposals.push(proposal);

@@ -1,12 +1,14 @@
-//! How a group's leader watches keys and carries out transactions.
+//! How a group's leader watches keys and executes transactions.
 //!
-//! Commands of a transaction are evaluated one by one, each with a stamp of its own, into a draft: an
-//! overlay above the run's. Only a whole transaction is taken over from there into the open entry, so
-//! one that turns out to be too large has written nothing, and no entry ends within one.
+//! The commands of a transaction are evaluated one by one, each with its own timestamp, into a
+//! draft: an overlay on top of the proposer's overlay. Only a complete transaction is moved from
+//! there into the open entry, so one that turns out to be too large has written nothing, and no
+//! transaction spans entries.
 //!
-//! Watches are kept by the run's overlay, where every write comes by, and are gone with the run: a
-//! key is unchanged only to the run that began to watch it. Whoever is told that a key is watched is
-//! told after everything evaluated before has taken effect, so what it reads next is no older.
+//! Watches live in the proposer's overlay, which sees every write, and are lost with the proposer:
+//! only the proposer that started watching a key can consider it unchanged. A watch is confirmed
+//! only after everything evaluated before it has taken effect, so the client's next read is at
+//! least as new.
 
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::Outcome;
@@ -73,8 +75,8 @@ impl Draft {
         } else if self.overlay.entry_bytes() > DRAFT_BYTES_MAX {
             too_much()
         } else if !done && all - longest > DRAFT_TIME_MAX {
-            "ERR not executed: this transaction takes more than a second, its longest command not counted: \
-             split it, or try again if the disk was slow"
+            "ERR not executed: this transaction takes more than a second, excluding its longest \
+             command: split it, or try again if the disk was slow"
                 .to_owned()
         } else {
             return None;

@@ -1,5 +1,6 @@
-//! Commands on their way to a group's leader and their outcomes on the way back: inside a node and
-//! as RPC kinds 20 (exec), 21 (read index), 22 (tick), 25 (read indexes of several groups) and 26 (with leases).
+//! Messages that carry commands to a group's leader and their outcomes back, both within a node and
+//! as RPC kinds 20 (exec), 21 (read index), 22 (tick), 25 (read indexes of several groups) and 26
+//! (the same with leases).
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -39,7 +40,7 @@ pub enum Outcome {
 pub struct ExecRequest {
     /// The group that owns the slots of all their keys.
     pub group: GroupId,
-    /// They.
+    /// The commands to execute.
     pub commands: Vec<Command>,
 }
 
@@ -62,7 +63,6 @@ impl ExecRequest {
         out.into_bytes()
     }
 
-    /// Reads it.
     pub fn decode(payload: &Bytes) -> Result<ExecRequest, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(EXEC_VERSION)?;
@@ -103,7 +103,6 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it.
 pub fn decode_outcomes(payload: &Bytes) -> Result<Vec<Outcome>, DecodeError> {
     let mut input = Decoder::shared(payload);
     input.version(EXEC_VERSION)?;
@@ -135,7 +134,6 @@ pub fn encode_barrier_request(group: GroupId, tick_ms: u64) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it.
 pub fn decode_barrier_request(payload: &Bytes) -> Result<(GroupId, u64), DecodeError> {
     let mut input = Decoder::shared(payload);
     input.version(EXEC_VERSION)?;
@@ -174,7 +172,7 @@ pub fn encode_barrier(answer: &BarrierAnswer) -> Bytes {
 pub fn decode_barrier(payload: &Bytes) -> Result<BarrierAnswer, DecodeError> {
     let mut input = Decoder::shared(payload);
     input.version(EXEC_VERSION)?;
-    let error = input.error("a barrier (0) or a leader (1)");
+    let error = input.error("a read barrier (0) or a leader (1)");
     let answer = barrier(&mut input)?.ok_or(error)?;
     input.finish()?;
     Ok(answer)
@@ -185,7 +183,6 @@ pub fn encode_barriers_request(groups: &[GroupId]) -> Bytes {
     begin_with_groups(groups).into_bytes()
 }
 
-/// Reads it.
 pub fn decode_barriers_request(payload: &Bytes) -> Result<Vec<GroupId>, DecodeError> {
     let mut input = Decoder::shared(payload);
     let groups = take_groups(&mut input)?;
@@ -200,7 +197,6 @@ pub fn encode_leases_request(groups: &[GroupId], length: Duration) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it.
 pub fn decode_leases_request(payload: &Bytes) -> Result<(Vec<GroupId>, Duration), DecodeError> {
     let mut input = Decoder::shared(payload);
     let request = (take_groups(&mut input)?, Duration::from_millis(input.varint()?));
@@ -237,7 +233,6 @@ pub fn encode_barriers(answers: &[Option<BarrierAnswer>]) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it.
 pub fn decode_barriers(payload: &Bytes) -> Result<Vec<Option<BarrierAnswer>>, DecodeError> {
     let mut input = Decoder::shared(payload);
     input.version(EXEC_VERSION)?;
@@ -262,7 +257,7 @@ fn put_barrier(out: &mut Encoder, answer: &BarrierAnswer) {
 }
 
 fn barrier(input: &mut Decoder<'_>) -> Result<Option<BarrierAnswer>, DecodeError> {
-    let error = input.error("a barrier (0, 4), a leader (1), or neither (3)");
+    let error = input.error("a read barrier (0, 4), a leader (1), or neither (3)");
     Ok(match input.u8()? {
         tag @ (DONE | LEASED) => {
             let (log_id, clock_ms) = (input.log_id()?, input.varint()?);

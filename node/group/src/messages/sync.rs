@@ -1,13 +1,14 @@
-//! What a syncer asks of the leader of a group of its own cluster: to merge a batch of another
-//! cluster ([`RemoteBatch`]), how far it has come with others ([`CursorsRequest`]), to keep how far
-//! others have come with it (`LinkFloor`), and where a learner may start (`SeedRequest`).
+//! Requests from a syncer to a group leader in its own cluster: merge a batch from another cluster
+//! ([`RemoteBatch`]), report the group's cursors ([`CursorsRequest`]), store the position that
+//! other clusters have acknowledged ([`LinkFloor`]), and report where a learner may start
+//! ([`SeedRequest`]).
 //!
-//! These are the payloads of RPC kinds 30 to 33 and nothing else: who evaluates them is the
-//! group's leader, who sends them is the syncer. What must always hold:
-//! * Each payload begins with a version byte; unknown versions are refused, never skipped.
-//! * Reading garbage gives an error; nothing is allocated beyond what the input could fill.
-//! * Effects pass through as bytes. The syncer knows their slot and never their meaning, so an
-//!   effect of a newer format reaches the leader, which refuses it with a reason.
+//! This module holds only the payloads of RPC kinds 30 to 33; the syncer sends them and the leader
+//! evaluates them. Invariants:
+//! * Each payload starts with a version byte. Unknown versions are rejected, never skipped.
+//! * Decoding garbage returns an error, and never allocates more than the input could fill.
+//! * Effects pass through as opaque bytes. The syncer knows only their slot, so an effect in a
+//!   newer format reaches the leader, which rejects it with a reason.
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -64,14 +65,12 @@ pub struct RemoteEffect {
 }
 
 impl RemoteEffect {
-    /// Appends it.
     pub fn put(&self, out: &mut Encoder) {
         out.put_varint(self.index);
         out.put_u16(self.slot.map_or(EVERY_SLOT, |slot| slot.0));
         out.put_bytes(&self.body);
     }
 
-    /// Reads it.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<RemoteEffect> {
         let index = from.varint()?;
         let error = from.error("a slot below 16384, or 65535 for all");
@@ -224,7 +223,7 @@ pub enum Verdict {
     },
     /// Not taken: the batch begins behind the cursor. Send from `cursor` on.
     Gap {
-        /// What is here.
+        /// The target's current cursor.
         cursor: LogId,
     },
     /// Not taken: its stamps run ahead of this cluster's clock. Send it again later.
@@ -236,9 +235,7 @@ pub enum Verdict {
 
 /// What an [`Answer`] can carry.
 pub trait Outcome: Sized {
-    /// Appends it.
     fn put(&self, out: &mut Encoder);
-    /// Reads it.
     fn take(from: &mut Decoder<'_>) -> Decoded<Self>;
 }
 
@@ -269,7 +266,7 @@ impl Outcome for Verdict {
     }
 
     fn take(from: &mut Decoder<'_>) -> Decoded<Verdict> {
-        let error = from.error("what came of a remote batch");
+        let error = from.error("the result of a remote batch");
         Ok(match from.u8()? {
             0 => Verdict::Accepted { cursor: from.log_id()? },
             1 => Verdict::Gap { cursor: from.log_id()? },
@@ -331,7 +328,7 @@ impl<T: Outcome> Answer<T> {
     pub fn decode(bytes: &[u8]) -> Decoded<Answer<T>> {
         let mut from = Decoder::new(bytes);
         from.version(REMOTE_VERSION)?;
-        let error = from.error("an answer of a group's leader");
+        let error = from.error("a response from a group's leader");
         let answer = match from.u8()? {
             0 => Answer::Done(T::take(&mut from)?),
             1 => Answer::NotLeader(LeaderIs::take(&mut from)?),
@@ -418,7 +415,6 @@ impl LinkFloor {
         out.put_option(self.merged, Encoder::put_varint);
     }
 
-    /// Reads it.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<LinkFloor> {
         from.version(REMOTE_VERSION)?;
         Ok(LinkFloor {

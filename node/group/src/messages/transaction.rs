@@ -1,8 +1,8 @@
-//! Transactions on their way to a group's leader: watched keys, conditions, commands; as TXN's
-//! arguments and as RPC kind 23.
+//! Transaction messages for a group's leader: watched keys, conditions and commands, both as the
+//! arguments of TXN and as RPC kind 23.
 //!
-//! A transaction is one entry of its group's log: all of it or nothing. All its keys are the
-//! group's; whoever makes one sees to that.
+//! A transaction is one entry in its group's log, and so is atomic. The caller must ensure that all
+//! its keys belong to that group.
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -42,9 +42,9 @@ pub struct Since {
 pub struct Watch {
     /// The group whose leader watches it.
     pub group: GroupId,
-    /// It.
+    /// The key's name.
     pub key: Bytes,
-    /// Since when.
+    /// When the watch began.
     pub since: Since,
 }
 
@@ -68,7 +68,7 @@ pub struct Transaction {
 pub enum Ask {
     /// Watch these keys: answered by [`told`].
     Watch(Vec<Bytes>),
-    /// Carry this out.
+    /// Executes a transaction.
     Transact(Transaction),
 }
 
@@ -243,7 +243,6 @@ impl AskRequest {
         out.into_bytes()
     }
 
-    /// Reads it.
     pub fn decode(payload: &Bytes) -> Result<AskRequest, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;

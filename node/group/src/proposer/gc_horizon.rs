@@ -1,5 +1,6 @@
-//! Up to when a group may have collected ends, and with them all that it knew of their keys: one row,
-//! which only rises. See [`Head::forgotten`](crate::model::Head::forgotten) for what it is good for.
+//! The GC horizon of a group: the time up to which it may have garbage-collected expiries, and with
+//! them everything it knew about their keys. It is stored in one row and only increases. See
+//! `Head::forgotten` for how it is used.
 
 use super::number;
 use flotilla_model::keys;

@@ -1,4 +1,4 @@
-//! What waits for entries of a [`Run`](super::run::Run): a client's commands, and whoever asked for an entry.
+//! Jobs that wait for the proposer's entries: a client's commands, and other requests for an entry.
 
 use crate::messages::exec::Outcome;
 use crate::messages::sync::Answer;

@@ -1,12 +1,13 @@
-//! One run of a group's evaluator: what it has proposed in one term, without a break, and what
-//! waits for it. Sans-io: the driver (`evaluator`) feeds work and verdicts and carries out proposals.
+//! The proposer: an unbroken sequence of entries that a leader proposes in one term, and the jobs
+//! that wait for them. Sans-I/O: the `driver` supplies work and proposal results, and submits the
+//! proposals.
 //!
 //! Invariants:
-//! * Entries are numbered 1, 2, 3... in the term, from where applied state stands, and proposed in
-//!   that order. After any refusal nothing is evaluated any more: everything in flight ends first,
-//!   the overlay goes, and a new run starts from applied state.
-//! * A job answers after the last entry of its prefix took effect, also when it wrote nothing: what
-//!   it saw in the overlay is then true.
+//! * Entries are numbered 1, 2, 3... within the term, continuing from applied state, and are
+//!   proposed in that order. After any rejection nothing more is evaluated: everything in flight
+//!   finishes, the overlay is discarded, and a new proposer starts from applied state.
+//! * A job is answered only after the last entry of its log prefix has taken effect, even if it
+//!   wrote nothing, so that what it read from the overlay is committed.
 //! * Every job is answered exactly once: done, not applied, or unknown.
 
 pub(crate) mod gc_horizon;
@@ -45,7 +46,7 @@ pub enum Verdict {
     Applied(LogId),
     /// It certainly did not and will not.
     NotApplied,
-    /// Nobody can tell.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -104,7 +105,7 @@ pub struct Proposal {
     pub bytes: Bytes,
 }
 
-/// One run.
+/// The proposer: an unbroken sequence of entries in one term.
 pub struct Run {
     /// The term it evaluates in.
     pub term: u64,

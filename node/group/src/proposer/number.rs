@@ -1,4 +1,4 @@
-//! Numbers that a group keeps in a row of their own: one for each kind of row key.
+//! Per-group numbers that are each stored in a row of their own, one per kind of row key.
 
 use bytes::Bytes;
 use flotilla_model::view::View;
@@ -9,7 +9,8 @@ use std::io;
 pub(crate) fn read(view: &View<'_>, kind: u8) -> io::Result<u64> {
     let Some(value) = view.get(&keys::single(kind))? else { return Ok(0) };
     let bad = |_| {
-        let what = format!("row {kind:#04x} holds {} bytes: a number has 8", value.len());
+        let what =
+            format!("row {kind:#04x} holds {} bytes, expected an 8-byte number", value.len());
         io::Error::new(io::ErrorKind::InvalidData, what)
     };
     <[u8; 8]>::try_from(&value[..]).map(u64::from_be_bytes).map_err(bad)

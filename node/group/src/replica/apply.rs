@@ -1,10 +1,13 @@
-//! Applying committed entries: a chunk of entries in one step, without reads.
+//! Applies committed entries: one chunk of entries per step, without reads.
 //!
 //! Invariants:
-//! * An entry takes effect only if the fence admits it; replicas and syncers share that rule.
-//! * The applied position, the fence and the clock stand in the same batch as the rows.
-//! * Within a chunk the last write of a row wins; a range delete comes before the rows that were written after it.
-//! * An entry that cannot be decoded stops the replica: going on would let it differ silently.
+//! * An entry takes effect only if the sequence guard (`Fence`) admits it; replicas and syncers use
+//!   the same rule.
+//! * The applied position, the sequence guard and the clock are written in the same batch as the
+//!   rows.
+//! * Within a chunk the last write to a row wins, and a range delete precedes the rows written
+//!   after it.
+//! * An entry that cannot be decoded stops the replica, which would otherwise diverge silently.
 
 use bytes::Bytes;
 use flotilla_engine::meta::GroupMeta;
@@ -75,8 +78,8 @@ impl Machine {
         };
         if meta.replica != replica {
             return Err(io::Error::other(format!(
-                "group {group} is here as replica {}, not {replica}: this directory belongs to \
-                 another member; start with the right `dir`",
+                "group {group} is stored here as replica {}, not {replica}: this directory \
+                 belongs to another member; start with the right `dir`",
                 meta.replica
             )));
         }
@@ -195,7 +198,7 @@ impl StateMachine for Machine {
 
     fn snapshot(&mut self) -> io::Result<SnapshotCut> {
         let (meta, stream) = RowStream::cut(&self.engine, self.group)?
-            .ok_or_else(|| io::Error::other("a group with a state machine has a meta row"))?;
+            .ok_or_else(|| io::Error::other("the group's meta row is missing"))?;
         let applied = Applied { log_id: meta.applied, membership: meta.membership };
         Ok(SnapshotCut { applied, source: Box::new(stream) })
     }
@@ -214,7 +217,7 @@ impl StateMachine for Machine {
         self.meta = self
             .engine
             .group(self.group)?
-            .ok_or_else(|| io::Error::other("an installed snapshot has a meta row"))?;
+            .ok_or_else(|| io::Error::other("the installed snapshot has no meta row"))?;
         self.since = since(&self.engine, self.meta.tablet)?;
         self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
         // Not sooner: who reads there and finds nothing sees then that it looked at the wrong place.

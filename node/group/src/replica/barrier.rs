@@ -1,4 +1,4 @@
-//! Read barriers: how a leader tells them, and how a replica waits for them.
+//! Read barriers (read index): how a leader issues them and how a replica waits for them.
 
 use crate::leader::Work;
 use crate::messages::exec::{Barrier, BarrierAnswer};

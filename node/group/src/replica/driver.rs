@@ -1,10 +1,11 @@
-//! The driver of a group's evaluator: takes work, evaluates it through a [`Run`] while this replica
-//! leads, proposes the entries, hands verdicts back.
+//! The task that drives a group's evaluator. While this replica leads, it takes work, evaluates it
+//! through the proposer, proposes the entries and passes their results back.
 //!
-//! One task per group and node. On followers it refuses work, naming the leader. Between winning an
-//! election and having applied the term's blank entry work waits in the queue, and so it does after a
-//! leadership was handed over, until somebody knows who leads now; after a refusal work is refused until
-//! everything in flight has ended. A clock that is too far ahead of the voters' is held back (`skew`).
+//! There is one task per group and node. On a follower it rejects work and names the leader. Work
+//! stays queued between winning an election and applying the term's blank entry, and after a
+//! leadership transfer until the new leader is known. After a rejected proposal, work is rejected
+//! until everything in flight has finished. A clock too far ahead of the voters' clocks is held
+//! back (see `skew`).
 
 use crate::context::GroupContext;
 use crate::leader::{Leader, LeaderClock, Work};
@@ -183,7 +184,7 @@ impl Evaluator {
             self.leader = Some(Leader::new(self.context.clone(), run));
             self.busy = Instant::now();
             self.learn_clocks();
-            tracing::info!(group = %self.context.group, term, "leads and evaluates");
+            tracing::info!(group = %self.context.group, term, "serving as leader");
         }
     }
 
@@ -312,8 +313,8 @@ impl Evaluator {
         if ahead_ms > self.context.max_skew_ms && skew.warns(now) {
             tracing::warn!(
                 group = %self.context.group, ahead_ms, max_skew_ms = self.context.max_skew_ms,
-                "this node's clock is too far ahead of those of the group's voters and is held \
-                 back: set the clock"
+                "this node's clock is too far ahead of the group's other voters, so its \
+                 timestamps are held back: correct the clock"
             );
         }
     }
@@ -335,7 +336,7 @@ impl Evaluator {
     /// A read failed half way through: what the overlay holds of it may not be proposed.
     fn ends_on_error(&mut self, evaluated: io::Result<()>) {
         if let (Err(error), Some(leader)) = (evaluated, &mut self.leader) {
-            tracing::error!(group = %self.context.group, %error, "evaluation failed, the run ends");
+            tracing::error!(group = %self.context.group, %error, "evaluation failed; stopping the proposer");
             leader.run.stop();
         }
     }

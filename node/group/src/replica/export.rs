@@ -1,10 +1,10 @@
-//! Full state of a group on its way out: cuts that a syncer reads from a replica, and what a target
-//! is asked to compare with (RPC kinds 36 to 38).
+//! The export side of full sync: sync snapshots that a syncer reads from a replica, and the
+//! comparisons that a target is asked to make (RPC kinds 36 to 38).
 //!
-//! A cut is one RocksDB snapshot, so rows, position, closed stamp and vector belong together. It is
-//! kept while it is read; one that nobody reads for [`CUT_IDLE`] is dropped, since it keeps deleted
-//! data on the disk. Any replica can be cut that has come far enough; one that does not lead has the
-//! time.
+//! A sync snapshot is one RocksDB snapshot, so its rows, position, watermark and version vector are
+//! consistent. It is kept while it is being read, and dropped after [`CUT_IDLE`] without reads,
+//! because it pins deleted data on disk. Any replica that has applied far enough can provide one,
+//! and a follower has more time to spare than the leader.
 
 pub use crate::sync::full::export_request::{
     KEYS_MAX, PARTS_MAX, ROWS_MAX, STRETCHES_MAX, SourceAnswer, SourceRequest, put_different,
@@ -83,7 +83,10 @@ impl Cuts {
         let frozen = FrozenRows::of_group(group.engine(), group.context.group);
         let (rows, meta) = frozen.map_err(|error| unreadable(&error))?;
         if meta.applied.index < after.index {
-            return Err(format!("this replica is at {}, {after} is needed", meta.applied));
+            return Err(format!(
+                "this replica has applied up to {}, but {after} is needed",
+                meta.applied
+            ));
         }
         let refused = refusal(&group.context, &rows, peer, mesh).map_err(|e| unreadable(&e))?;
         if let Some(reason) = refused {
@@ -96,7 +99,7 @@ impl Cuts {
         self.drop_idle();
         let mut kept = self.kept.lock();
         if kept.len() >= CUTS_MAX {
-            return Err(format!("{CUTS_MAX} cuts are being read here already: {LATER}"));
+            return Err(format!("{CUTS_MAX} sync snapshots are already being read here: {LATER}"));
         }
         // Numbers of another life of this node must not be taken for ours.
         let cut = flotilla_base::clock::wall_ms() << 20
@@ -127,14 +130,15 @@ impl Cuts {
                 self.kept.lock().remove(cut);
                 Ok(SourceAnswer::Dropped)
             }
-            _ => return Err("not a request that a cut can answer".into()),
+            _ => return Err("not a request for a sync snapshot".into()),
         };
         answer.map_err(|error| unreadable(&error))
     }
 
     fn kept(&self, cut: u64) -> Result<(Arc<FrozenRows>, u64), SourceRefusal> {
         let mut kept = self.kept.lock();
-        let kept = kept.get_mut(&cut).ok_or("this cut is not kept here any more: cut anew")?;
+        let kept =
+            kept.get_mut(&cut).ok_or("this sync snapshot has been released: take a new one")?;
         kept.used = Instant::now();
         Ok((Arc::clone(&kept.rows), kept.now_ms))
     }
@@ -151,12 +155,16 @@ pub fn refusal(
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
     if !context.synced(&view)?.is_on() {
-        return Ok(Some("sync is not switched on in the state of this replica yet".to_owned()));
+        return Ok(Some(
+            "this replica has not applied the entry that switches sync on yet".to_owned(),
+        ));
     }
     let set = LiveSet::read(&view)?.unwrap_or_default();
     if set.version < mesh {
         let known = set.version;
-        return Ok(Some(format!("the group goes by set {known} of clusters, not yet {mesh}")));
+        return Ok(Some(format!(
+            "the group's set of live clusters is at version {known}, not yet {mesh}"
+        )));
     }
     if peer == ClusterId(0) {
         return Ok(None);
@@ -191,7 +199,7 @@ pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::
 /// Refuses stretches that are none.
 fn check(request: &SourceRequest) -> Result<(), SourceRefusal> {
     match request.stretches().into_iter().find(|stretch| !stretch.is_sound()) {
-        Some(stretch) => Err(format!("a stretch with places outside of its slot {}", stretch.slot)),
+        Some(stretch) => Err(format!("a row range has bounds outside its slot {}", stretch.slot)),
         None => Ok(()),
     }
 }
@@ -203,7 +211,7 @@ fn read_keys(rows: &FrozenRows, stretches: &[Stretch]) -> io::Result<Vec<Stretch
         match compare::key_states(rows, stretch, &mut left)? {
             Some(keys) => told.push(StretchKeys { stretch: stretch.clone(), keys }),
             None if told.is_empty() => {
-                return Err(io::Error::other("a stretch of more rows than one is made of"));
+                return Err(io::Error::other("a row range exceeds the row limit"));
             }
             None => break,
         }
@@ -247,7 +255,7 @@ pub fn compare(group: &Group, request: &SourceRequest) -> Result<SourceAnswer, S
         SourceRequest::CompareKeys { keys, .. } => {
             compare::wanted_of(&rows, keys).map(SourceAnswer::Wanted)
         }
-        _ => return Err("not a comparison".into()),
+        _ => return Err("not a comparison request".into()),
     };
     answer.map_err(|error| unreadable(&error))
 }

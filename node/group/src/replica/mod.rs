@@ -1,8 +1,8 @@
-//! One Raft group on one node: what its log holds, how its leader evaluates, how its replicas apply
-//! and read.
+//! The replica of one Raft group on one node: it applies entries, serves reads, and drives the
+//! leader while it leads.
 //!
-//! [`Group`] is the handle that the router, the RPC service and maintenance use. Everything that
-//! writes goes through its evaluator's queue; everything that reads waits for a [`exec::Barrier`] first.
+//! `Group` is the handle used by the router, the RPC service and maintenance. Every write goes
+//! through its evaluator's queue, and every read first waits for a read `Barrier`.
 
 pub mod export;
 
@@ -66,11 +66,11 @@ pub struct QueueFull;
 
 /// A group on this node.
 pub struct Group {
-    /// What it is.
+    /// The group's identity and settings.
     pub context: Arc<GroupContext>,
     /// Which replica this node carries.
     pub replica: ReplicaId,
-    /// Its Raft.
+    /// The group's Raft replica.
     pub raft: RaftGroup,
     pub(crate) engine: Arc<Engine>,
     status: watch::Receiver<RaftStatus>,
@@ -131,7 +131,7 @@ impl Group {
     /// Returns when the target was told, or why it was not.
     pub async fn hand_over(&self, to: ReplicaId, applied: u64) -> Result<(), ChangeError> {
         HandOver::check(&self.raft.status(), to, applied)?;
-        let ended = || Stopped("the group's evaluator has ended".to_owned());
+        let ended = || Stopped("the group's evaluator has stopped".to_owned());
         let (asked, told) = HandOver::new(to);
         let answered = async {
             self.handovers.send(asked).await.map_err(|_| ended())?;

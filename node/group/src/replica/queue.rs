@@ -1,4 +1,5 @@
-//! Work on its way to a group's evaluator, which waits here while the store is [throttled](crate::engine::throttle).
+//! The work queue of a group's evaluator. Work waits here while the storage engine is throttled
+//! (backpressure).
 
 use crate::leader::Work;
 use flotilla_engine::throttle::{Throttle, Writes};

@@ -1,9 +1,10 @@
 //! Reads of applied state, on any replica.
 //!
-//! A read is linearizable if the caller got a [`Barrier`] from the leader after the client asked:
-//! the replica waits for the barrier's position and judges expiry by the barrier's clock. A key that
-//! is due by that clock and has not passed in applied state is answered only after a tick: the
-//! next leader's clock may be slower, and a key must not come back.
+//! A read is linearizable if the caller obtained a `Barrier` (read index) from the leader after the
+//! client's request. The replica waits for the barrier's position and evaluates expiry by the
+//! barrier's clock. If a key has expired by that clock but not yet in applied state, the read is
+//! answered only after a tick, because the next leader's clock may be slower and the key must not
+//! reappear.
 
 use crate::context::eval_context;
 use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
@@ -23,7 +24,7 @@ use std::time::Duration;
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// A key is due: commit a tick at this time (milliseconds), then read again behind it.
-    #[error("a key is due at {0}")]
+    #[error("a key is due to expire at {0}")]
     NeedsTick(u64),
     /// This replica did not reach the barrier in time: read elsewhere.
     #[error("this replica is behind")]

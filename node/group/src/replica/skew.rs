@@ -1,14 +1,16 @@
-//! A leader's limit on its own stamps: nothing is issued more than `max_skew` ahead of the median
-//! wall clock of the group's voters.
+//! Clock skew limit: a leader issues no HLC timestamp more than `max_skew` ahead of the median wall
+//! clock of the group's voters.
 //!
-//! A clock that runs ahead would let this group's writes win against later ones of others, end keys
-//! before their time, and have its stream parked by every other cluster; and stamps never go back.
-//! So a leader whose clock is too far ahead goes by the median and that much: its stamps still rise,
-//! keys end when they should, and everything is served. Sans-io: clocks and time are given.
+//! A fast clock would let this group's writes win against later writes from other clusters, expire
+//! keys early, and make every other cluster park its stream; and timestamps never go back. So a
+//! leader whose clock is too far ahead uses the median plus `max_skew`. Its timestamps still
+//! increase, keys expire when they should, and all requests are served. Sans-I/O: the caller
+//! supplies clocks and time.
 //!
-//! The median is of the clocks that are known, our own included. Of an even number the later one of
-//! the middle counts, and fewer than three say nothing: nobody is outvoted by half. A peer's clock is
-//! known to half a round trip; the later end of that counts.
+//! The median is taken over the known clocks, including our own. With an even number the later of
+//! the middle two counts, and with fewer than three there is no limit, so half of the clocks cannot
+//! outvote the rest. A peer's clock is known to within half a round trip, and the upper bound is
+//! used.
 
 use flotilla_raft::{Member, RaftStatus};
 use std::time::{Duration, Instant};
@@ -40,7 +42,7 @@ pub(crate) fn voters_clocks(status: &RaftStatus, own_ms: u64, clocks: &dyn Clock
     known.chain([own_ms]).collect()
 }
 
-/// See the module.
+/// The voters' clocks, from which a leader's timestamp limit is derived.
 #[derive(Debug)]
 pub struct SkewLimit {
     max_ms: u64,

@@ -1,9 +1,9 @@
-//! Handing a leadership over with nothing in flight.
+//! Graceful leadership transfer, with no proposals in flight.
 //!
-//! A leader that hands over takes no more proposals; those that come are refused and tried again
-//! elsewhere, and one that is in flight when the next term begins may end as unknown. So the evaluator takes
-//! no work, lets what is in flight end, and only then has the other replica told; what came meanwhile waits
-//! in the queue for the next leader's name.
+//! During a transfer the leader accepts no proposals: new ones are rejected and retried elsewhere,
+//! and one still in flight when the next term begins may have an unknown outcome. So the evaluator
+//! stops taking work, drains what is in flight, and only then notifies the target replica. Work
+//! that arrives in the meantime stays queued until the next leader is known.
 
 use crate::messages::exec::BARRIERS_MAX;
 use bytes::Bytes;
@@ -51,7 +51,8 @@ impl HandOver {
         for (verb, has, last) in [logged, applied] {
             if has + NEAR_ENTRIES < last {
                 let behind = format!(
-                    "replica {to} {verb} {has} of {last} entries: hand over when it has caught up"
+                    "replica {to} {verb} {has} of {last} entries: transfer leadership when it has \
+                     caught up"
                 );
                 return Err(ChangeError::Refused(behind));
             }
@@ -80,7 +81,6 @@ pub fn encode_applied(indexes: &[u64]) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it.
 pub fn decode_applied(payload: &Bytes) -> Result<Vec<u64>, DecodeError> {
     let mut input = Decoder::shared(payload);
     input.version(APPLIED_VERSION)?;

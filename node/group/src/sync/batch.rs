@@ -1,8 +1,9 @@
-//! Batches of other clusters, and what others have acknowledged, inside a [`Run`].
+//! Merges batches from other clusters, and records their acknowledged positions, in the proposer.
 //!
-//! A batch of another cluster is decided here, in log order and through the overlay: a gap is
-//! refused naming the cursor, what is at or below the cursor is skipped, the rest is joined, and
-//! the cursor moves in the same entry, also when nothing won. So two senders at once do no harm.
+//! A batch is evaluated in log order, through the overlay. A gap is rejected with the current
+//! cursor, anything at or below the cursor is skipped, and the rest is merged by CRDT join. The
+//! cursor advances in the same entry, even if no write won. Two concurrent senders are therefore
+//! harmless.
 
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::{self, Answer, LinkFloor, RemoteAnswer, RemoteBatch, Vector};
@@ -112,7 +113,7 @@ pub(crate) fn decode_effects<'b>(
         let effect = effect.map_err(|error| format!("{error}: upgrade this cluster"))?;
         if !context.slots.contains(effect.slot()) {
             return Err(format!(
-                "group {} does not carry slot {}: the sender's partition map is old",
+                "group {} does not own slot {}: the sender's partition map is out of date",
                 context.group,
                 effect.slot()
             ));
@@ -131,8 +132,8 @@ pub(crate) fn refusal(
 ) -> Option<String> {
     if !synced.is_on() {
         return Some(format!(
-            "group {} is not synced here: switch sync on with `flotilla namespace sync`; if that was \
-             done, its leader is about to",
+            "group {} is not synced here: switch sync on with `flotilla namespace sync`; if you \
+             already have, the group's leader will apply it shortly",
             context.group
         ));
     }

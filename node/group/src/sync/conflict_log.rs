@@ -1,10 +1,10 @@
-//! The log of losers: writes that a client was told of and that a merge has hidden, kept by each
-//! group so that people can find out what two clusters did to each other.
+//! The conflict log: acknowledged writes that a merge has hidden. Each group keeps one so that
+//! operators can inspect conflicts between clusters.
 //!
-//! Local upkeep of the group: its rows are written with the merge that they tell of, in the same
-//! entry, and are the same on all replicas; they are never shipped, and no digest that clusters
-//! compare looks at them. Rows are numbered without gaps, so the one that must go is known without
-//! counting: at most [`LOSERS_KEPT`] are there, whatever happens.
+//! The log is local to the group. Its rows are written in the same entry as the merge that they
+//! describe and are identical on all replicas. They are never shipped, and cross-cluster digests
+//! exclude them. Rows are numbered without gaps, so the row to evict is known without counting, and
+//! there are never more than [`LOSERS_KEPT`].
 
 use flotilla_eval::{Loser, LoserRow};
 use flotilla_model::Parts;
@@ -36,7 +36,7 @@ fn next_number(view: &View<'_>) -> io::Result<u64> {
     let Some(last) = view.scan(keys::of_kind(keys::LOSER), true).next() else { return Ok(0) };
     match keys::decode(&last?.0).map_err(io::Error::other)? {
         RowKey::Loser { number } => Ok(number + 1),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "not a row of the log of losers")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "not a conflict log row")),
     }
 }
 

@@ -1,8 +1,8 @@
-//! How far this group has come with the groups of other clusters: one row per source group, written
-//! in the same entry as the effects that it speaks of.
+//! Replication cursors: how far this group has applied each group of other clusters. There is one
+//! row per source group, written in the same entry as the effects that it accounts for.
 //!
-//! The syncer reads the same rows out of committed entries to know the closed vector as of each
-//! index; that is why their format and [`closed_vector`] are public.
+//! The syncer reads these rows from committed entries to know the version vector at each index,
+//! which is why their format and [`closed_vector`] are public.
 
 use crate::messages::sync::{Vector, put_vector, take_vector};
 use bytes::Bytes;

@@ -1,16 +1,17 @@
-//! Since when a group is kept in step with other clusters.
+//! Enabling sync: the point from which a group is replicated to other clusters.
 //!
-//! A group is synced from its birth on if the map says that it was born so. Any other is synced from an
-//! entry on that its leader writes when the map wants it: the entry puts its own stamp into a row, which
-//! stays for good. So the log decides, not the map, and all replicas agree. What must hold:
-//! * Commands before that entry leave no stamps and delete physically; commands behind it do as in
-//!   any synced group.
-//! * A row without stamps counts as written by that entry, wherever rows are read
-//!   ([`decode_head_since`](crate::model::decode_head_since) and its like).
-//! * Keys that have ended by its time are deleted before: their rows would count as written after
-//!   their end, and be seen again.
-//! * What stands in the log before that entry has no stamps and is never shipped: who is not behind it
-//!   merges a full state.
+//! A group is synced from the start if the map says that it was created that way. Any other group
+//! is synced from an entry that its leader writes when the map asks for it. That entry stores its
+//! own timestamp in a permanent row, so the log decides rather than the map, and all replicas
+//! agree. Invariants:
+//! * Commands before that entry write no timestamps and delete physically. Commands after it behave
+//!   as in any synced group.
+//! * Wherever rows are read, a row without timestamps counts as written by that entry (see
+//!   `decode_head_since` and related functions).
+//! * Keys that have expired by the entry's time are deleted first. Otherwise their rows would count
+//!   as written after their expiry and reappear.
+//! * The log before that entry has no timestamps and is never shipped: a peer whose position is not
+//!   past the entry needs a full sync.
 
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::{LinkFloor, Seed};

@@ -1,9 +1,10 @@
-//! The life of its cluster that a group is in.
+//! The cluster incarnation that a group has applied, and its progress in rejoining.
 //!
-//! A cluster that was fenced comes back in a new life, with its data. Others have deleted meanwhile and
-//! forgotten what they deleted, so before the group gives its state to anybody, it *covers* it with
-//! the states of all live clusters: what only it has, and they once had, was deleted. Until then
-//! nothing is collected here, and no cut of the group is given to another cluster.
+//! A fenced cluster rejoins as a new incarnation, with its data. In the meantime the other clusters
+//! have deleted data and garbage-collected the tombstones. So before the group exports its state,
+//! it compares it with the state of every live cluster and drops already-deleted rows: a row that
+//! only it has, and that they once had, was deleted. Until then the group collects no garbage and
+//! gives no sync snapshot to another cluster.
 
 use crate::context::GroupContext;
 use crate::sync::full::import_request::StateCut;
@@ -25,7 +26,7 @@ const CLUSTERS_MAX: usize = 254;
 /// Which life it is, and what must still be merged before the group is one of the mesh again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Life {
-    /// The life.
+    /// The cluster incarnation.
     pub life: Incarnation,
     /// Slots that are not yet covered with the state of a cluster.
     pub owed: BTreeMap<ClusterId, Vec<SlotRange>>,
@@ -74,11 +75,15 @@ impl Life {
             return None;
         }
         if self.life < life {
-            return Some(format!("this replica is not in life {life} of the cluster yet"));
+            return Some(format!("this replica has not applied cluster incarnation {life} yet"));
         }
         let owed: Vec<String> = self.owed.keys().map(ToString::to_string).collect();
-        (!self.is_whole())
-            .then(|| format!("the group returns: clusters {} come first", owed.join(", ")))
+        (!self.is_whole()).then(|| {
+            format!(
+                "the group is rejoining: it needs a full sync from clusters {} first",
+                owed.join(", ")
+            )
+        })
     }
 
     /// Whether nothing is owed.
@@ -115,7 +120,11 @@ pub(crate) fn refuses_states(
     let known = Life::read(view)?.filter(|known| known.life < life);
     let refused = known.filter(|_| !flaws::has(Flaw::CoveredByJoin));
     Ok(refused.map(|known| {
-        format!("the group goes by life {} of its cluster, not yet {life}: try again", known.life)
+        format!(
+            "the group is still at cluster incarnation {} and has not applied incarnation {life} \
+             yet: try again",
+            known.life
+        )
     }))
 }
 
@@ -199,7 +208,9 @@ mod tests {
         };
         assert_eq!(refuses(None), None, "it has no state of another life");
         assert!(
-            refuses(Some(1)).is_some_and(|why| why.contains("life 1") && why.contains("yet 2"))
+            refuses(Some(1)).is_some_and(
+                |why| why.contains("incarnation 1") && why.contains("incarnation 2 yet")
+            )
         );
         assert_eq!(refuses(Some(2)), None);
     }

@@ -1,7 +1,8 @@
-//! Which other clusters count: for collection, for the purge floor, and whose streams are taken.
+//! The set of live clusters. It determines which clusters garbage collection and log purging wait
+//! for, and whose streams are accepted.
 //!
-//! The set is a versioned, committed fact of every group, written by the group's leader when PD's
-//! map shows a newer one. Without it nothing is collected.
+//! The set is versioned, committed state of every group. The leader writes it when PD's map has a
+//! newer version. Without it nothing is garbage-collected.
 
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
 use crate::sync::reconcile;
@@ -171,8 +172,8 @@ pub fn refusal(
     }
     if set.barred.get(&origin.cluster).is_some_and(|life| origin.incarnation <= *life) {
         let line = format!(
-            "life {origin} was fenced here: come back with a higher `incarnation`, so that what was \
-             deleted meanwhile does not come back with you"
+            "incarnation {origin} was fenced here: rejoin with a higher `incarnation`, so that \
+             data deleted in the meantime does not reappear"
         );
         return Ok(Some(line));
     }
@@ -187,13 +188,15 @@ pub fn refusal(
             continue;
         };
         if by != origin {
-            let line = format!("{origin} is an earlier life of a cluster that is known here");
+            let line =
+                format!("{origin} is an earlier incarnation of a cluster that is known here");
             return Ok(Some(line));
         }
         // What it sent last may have been deleted and forgotten: see `cursor::sources_of`.
         if Cursor::decode(&value).map_err(io::Error::other)?.slots.intersects(&slots) {
             let line = format!(
-                "group {group} was dropped there with its namespace: group {later} has its slots now"
+                "source group {group} was dropped with its namespace: group {later} owns its \
+                 slots now"
             );
             return Ok(Some(line));
         }

@@ -1,9 +1,10 @@
-//! What the clusters that go on had of one that they fence: each has a part of what it sent last.
+//! Reconciliation after a fence.
 //!
-//! They merge their full states into each other, cut after they took nothing of it any more. Then each
-//! has what any of them had, and may say so: otherwise what the fenced one wrote last could never be
-//! collected, and when it comes back, what was deleted of it meanwhile would be taken for new. Until
-//! a group has all these states the fenced cluster counts there as if it were live.
+//! Each surviving cluster may hold a different part of the fenced cluster's last writes, so the
+//! survivors full-sync with each other, from snapshots taken after they stopped accepting its data.
+//! Each then holds the union and may advertise that. Otherwise those writes could never be
+//! garbage-collected, and on rejoin the ones deleted in the meantime would look new. Until a group
+//! has merged every survivor's snapshot, it treats the fenced cluster as live.
 
 use crate::sync::cursor::{Cursor, SourceGroup};
 use crate::sync::full::import_request::{Heard, OpenMerge, StateCut};

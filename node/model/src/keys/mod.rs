@@ -1,29 +1,29 @@
-//! Row keys: their layout and the ranges of rows that belong together.
+//! Row key encoding, and the key ranges of related rows.
 //!
 //! | kind | key | value |
 //! |---|---|---|
-//! | 0x10 head | slot, escaped key | `model::Head` |
-//! | 0x20 element | slot, escaped key, type, name | `model::Element` |
-//! | 0x30 expiry index | end in ms (8), slot, key | empty |
-//! | 0x31 garbage index | stamp's clock (8), slot, escaped key, [type, name] | how far a walk came, or empty |
-//! | 0x32, 0x33 order index | see [`super::order`] | |
-//! | 0x60 cursor | origin, source group | a position in another cluster's log |
-//! | 0x61 link floor | peer cluster | a position that a peer has acknowledged |
-//! | 0x62 range floor | kept for deletes of key ranges | |
-//! | 0x63 live set | | which clusters count |
-//! | 0x64 open merge | origin, source group | the full state that is being merged |
-//! | 0x65 merges | | how many full states were merged |
-//! | 0x66 forgotten | | up to when ends may have been collected (8) |
-//! | 0x67 levelled | origin, source group | what other clusters had of a fenced one |
-//! | 0x68 life | | the life of this cluster that the group is in, and what it owes |
-//! | 0x69 levels | | whose states were merged since a cluster is fenced |
-//! | 0x6A synced | | the stamp of the entry that switched sync on |
-//! | 0x70 loser | number (8) | a write that lost against another cluster's |
+//! | 0x10 `HEAD` | slot, escaped key | key metadata (`Head`) |
+//! | 0x20 `ELEMENT` | slot, escaped key, type, name | `Element` |
+//! | 0x30 `EXPIRY` index | expiry time in ms (8), slot, key | empty |
+//! | 0x31 `GARBAGE` index | HLC (8), slot, escaped key, [type, name] | GC scan position, or empty |
+//! | 0x32 `ORDER`, 0x33 `BLOCK` | see `order` | |
+//! | 0x60 `CURSOR` | origin, source group | position in another cluster's log |
+//! | 0x61 `LINK_FLOOR` | peer cluster | position acknowledged by the peer |
+//! | 0x62 `RANGE_FLOOR` | reserved for key range deletes | |
+//! | 0x63 `LIVE` | | the set of live clusters |
+//! | 0x64 `MERGE` | origin, source group | the full sync in progress |
+//! | 0x65 `MERGES` | | number of full syncs merged |
+//! | 0x66 `FORGOTTEN` | | GC horizon: expiries up to it may have been collected (8) |
+//! | 0x67 `LEVELLED` | origin, source group | what other clusters held of a fenced one |
+//! | 0x68 `LIFE` | | the group's cluster incarnation, and the merges it needs to rejoin |
+//! | 0x69 `LEVELS` | | the sources whose snapshots were merged since a fence |
+//! | 0x6A `SYNCED` | | timestamp of the entry that enabled sync |
+//! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
 //!
-//! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and ends with 0x00 0x01, so
-//! that rows stand in the order of (slot, key, element) and no key's rows contain another's. The
-//! local tablet number, which the engine puts in front, is not part of a row key: row keys are in
-//! log entries and are the same on all replicas.
+//! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
+//! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
+//! engine prefixes the node-local tablet number, which is not part of the row key: row keys appear
+//! in log entries and are identical on all replicas.
 
 pub mod order;
 
@@ -80,39 +80,27 @@ const TERMINATOR: u8 = 0x01;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RowKey {
     /// The head of a key.
-    Head {
-        /// The key's slot.
-        slot: Slot,
-        /// The key.
-        key: Bytes,
-    },
+    Head { slot: Slot, key: Bytes },
     /// An element of a key.
     Element {
-        /// The key's slot.
         slot: Slot,
-        /// The key.
         key: Bytes,
         /// The type it belongs to.
         ty: Type,
-        /// Its name.
         name: Bytes,
     },
     /// When a key ends.
     Expiry {
         /// The end, in milliseconds since 1970.
         at: u64,
-        /// The key's slot.
         slot: Slot,
-        /// The key.
         key: Bytes,
     },
     /// Something waits to be collected.
     Garbage {
         /// The clock of the stamp from which on it can be.
         at: Hlc,
-        /// The key's slot.
         slot: Slot,
-        /// The key.
         key: Bytes,
         /// The element, or none for the key as a whole.
         element: Option<(Type, Bytes)>,
@@ -121,21 +109,18 @@ pub enum RowKey {
     Merge {
         /// Where its entries were born.
         origin: Origin,
-        /// The group there.
+        /// The source group in that cluster.
         group: GroupId,
     },
     /// How far another cluster's group has been received.
     Cursor {
         /// Where its entries were born.
         origin: Origin,
-        /// The group there.
+        /// The source group in that cluster.
         group: GroupId,
     },
     /// How far a peer has acknowledged this group.
-    LinkFloor {
-        /// The peer.
-        peer: ClusterId,
-    },
+    LinkFloor { peer: ClusterId },
     /// A write that lost.
     Loser {
         /// Counts the group's losers.

@@ -1,12 +1,13 @@
-//! Keys of the order index: the elements of a sorted set or a list in their order, and blocks of them.
+//! Row keys of the order index, which lists the elements of a sorted set or list in order and
+//! counts them in blocks.
 //!
-//! | first byte | then | value |
+//! | first byte | rest of the key | value |
 //! |---|---|---|
-//! | 0x32 | slot, escaped key, type, place | stamp of the element's value; a member's score |
-//! | 0x33 | slot, escaped key, type, level, place of its first entry | how many entries the block has |
+//! | 0x32 | slot, escaped key, type, place | timestamp of the element's value; a member's score |
+//! | 0x33 | slot, escaped key, type, level, place of the first entry | entries in the block |
 //!
-//! A *place* is bytes that stand in the order of the elements: a member's ordered score before its name,
-//! a list element's position as it is.
+//! A *place* is an element's sort key, compared bytewise: for a sorted set member, its
+//! order-preserving score followed by its name; for a list element, its position unchanged.
 
 use super::{BLOCK, ORDER, start};
 use crate::Type;
@@ -24,7 +25,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// Everything.
+    /// The unbounded span.
     pub const ALL: Span = Span { start: Bytes::new(), end: None };
 
     /// All that stands before a place.
@@ -43,9 +44,7 @@ pub fn ordered_score(score: f64) -> [u8; 8] {
 /// The order index of one key.
 #[derive(Debug, Clone, Copy)]
 pub struct OrderOf<'k> {
-    /// The key's slot.
     pub slot: Slot,
-    /// The key.
     pub key: &'k [u8],
     /// The type that its elements are of.
     pub ty: Type,

@@ -1,4 +1,4 @@
-//! Ranges whose stored rows are deleted by entries that are not applied yet.
+//! Pending range deletes: ranges whose stored rows are deleted by entries that are not applied yet.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,9 +1,12 @@
-//! Where ranges are without rows that are read from their ends again and again, as the order of a queue is.
+//! Cache of empty sub-ranges in ranges that are repeatedly read from either end, such as the order
+//! index of a queue.
 //!
-//! Each row that was taken from an end leaves a trace in the store until that is compacted, and a scan from the
-//! range's end steps over all of them. So stretches are remembered in which a scan has found nothing, two of each range:
-//! that nearest to its start, and that nearest to its end. Invariant: no row stands in them. Whatever is written comes
-//! by the overlay, which shortens them; what is deleted does not matter. A range is known from its first slow scan on.
+//! Each popped row leaves a RocksDB tombstone until compaction, and a scan from that end has to
+//! skip all of them. So for each range, two sub-ranges that a scan found empty are cached: the one
+//! nearest its start and the one nearest its end. A range is tracked from its first slow scan.
+//!
+//! Invariant: a cached sub-range holds no row. Every write passes through the overlay, which
+//! shrinks the sub-ranges; deletes do not affect them.
 
 use super::{Overlay, RowIter, View};
 use crate::keys::behind;
@@ -31,7 +34,7 @@ impl Default for Ends {
 }
 
 impl Ends {
-    /// A row is written.
+    /// Shrinks the empty sub-ranges to exclude a row that is being written.
     pub(super) fn shrink(&mut self, row: &Bytes) {
         self.ranges.get_mut().around(row).for_each(|(_, gaps)| gaps.shrink(row));
     }

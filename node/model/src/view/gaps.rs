@@ -1,4 +1,4 @@
-//! Stretches of a range in which no row stands, so that a scan need not step over what was deleted there.
+//! Sub-ranges known to hold no rows, which let a scan skip the RocksDB tombstones in them.
 
 use crate::keys::behind;
 use bytes::Bytes;
@@ -76,7 +76,7 @@ impl Gaps {
         Gaps { first: empty.clone(), last: empty.clone() }
     }
 
-    /// A row is written.
+    /// Shrinks the gaps to exclude a row that is being written.
     pub fn shrink(&mut self, row: &[u8]) {
         let is_in = |gap: &Range<Bytes>| *gap.start <= *row && *row < *gap.end;
         let long = row.len() > ROW_BYTES_MAX;

@@ -1,14 +1,14 @@
-//! The one way in which evaluation and reads see data: an overlay over stored rows.
+//! The only data access path for evaluation and reads: an in-memory overlay on top of stored rows.
 //!
-//! The [`Overlay`] holds what proposed entries wrote and storage does not have yet. A [`View`] is
-//! both together. What must always hold:
-//! * A row in the overlay is newer than the stored row of the same key and than every range
+//! The [`Overlay`] holds the writes of proposed entries that storage does not have yet. A [`View`]
+//! combines the two. Invariants:
+//! * An overlay row is newer than the stored row with the same key, and newer than every range
 //!   delete in the overlay: a range delete removes the overlay rows that it covers.
-//! * Rows leave the overlay only by [`Overlay::retire`], after storage has them, or all at once
-//!   when a run of the evaluator ends.
-//! * [`Overlay::finish`] gives exactly what was written since [`Overlay::begin`], each row once.
+//! * Rows leave the overlay only through [`Overlay::retire`], once storage has them, or all at once
+//!   when the leader discards its proposer.
+//! * [`Overlay::finish`] returns exactly the rows written since [`Overlay::begin`], each once.
 //!
-//! A client's read uses a view with an empty overlay: it sees applied state only.
+//! Client reads use a view with an empty overlay, so they see applied state only.
 
 mod deleted;
 mod ends;
@@ -81,7 +81,6 @@ impl Rows for BTreeMap<Bytes, Bytes> {
 /// One row as an entry writes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowWrite {
-    /// The row key.
     pub key: Bytes,
     /// The new value, or none to delete the row.
     pub value: Option<Bytes>,

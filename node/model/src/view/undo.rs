@@ -1,4 +1,5 @@
-//! What a command has changed in an overlay, so that one that turns out to write too much leaves nothing.
+//! Undo log of one command's changes to the overlay, so that a command that exceeds the write limit
+//! can be rolled back.
 
 use super::deleted::Replaced;
 use super::ends::Ends;

@@ -1,7 +1,7 @@
-//! Which of the keys that somebody waits for were written.
+//! Detects writes to keys that blocked clients are waiting for.
 //!
-//! Cheap: while nobody waits, a write pays one comparison. Every write of a group goes through one
-//! overlay, so none is missed. Deletes of whole ranges are not looked at: nothing appears by them.
+//! While no client is blocked, a write costs one comparison. Every write of a group passes through
+//! one overlay, so none is missed. Range deletes are ignored, since they cannot add an element.
 
 use super::watch::name_of;
 use crate::keys;
@@ -56,7 +56,7 @@ impl Waited {
         touched
     }
 
-    /// A row is written.
+    /// Records a write to a row.
     pub(crate) fn touch(&mut self, row: &[u8]) {
         if self.keys.is_empty() {
             return;

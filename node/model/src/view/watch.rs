@@ -1,12 +1,12 @@
-//! Which watched keys were written since somebody began to watch them.
+//! Change tracking for WATCH: which watched keys were written since the watch began.
 //!
-//! Exact and cheap: only keys that are watched are remembered, whatever they hold, and while none is,
-//! a write pays one comparison. Every write of a group goes through one overlay, so none is missed.
-//! Invariants:
-//! * A key that is no longer remembered counts as changed, and is never remembered with a number
-//!   that was given out before: forgetting may only fail a transaction, never let one through.
-//! * A watch lives for [`WATCH_AGE`] at least, unless [`WATCHED_KEYS_MAX`] other keys or
-//!   [`WATCHED_BYTES_MAX`] are watched meanwhile.
+//! Tracking is exact and cheap: only watched keys are recorded, whatever their contents, and while
+//! there are none a write costs one comparison. Every write of a group passes through one overlay,
+//! so none is missed. Invariants:
+//! * An evicted key counts as changed, and is never tracked again under a number that was already
+//!   issued. Eviction can therefore abort a transaction, but never let a conflicting one commit.
+//! * A watch lasts at least [`WATCH_AGE`], unless [`WATCHED_KEYS_MAX`] other keys or
+//!   [`WATCHED_BYTES_MAX`] bytes are watched in the meantime.
 
 use crate::keys;
 use bytes::Bytes;

@@ -1,11 +1,11 @@
-//! How nodes, syncers and the command line talk to PD: whichever one leads, wherever it is.
+//! The PD client of nodes, syncers and the CLI. It finds and follows the PD leader.
 //!
-//! The data path never waits for PD. So the map that was seen last is kept in a file, and a process
-//! that starts while PD is down starts with that one. Invariants:
-//! * The map that [`PdClient::watch_map`] shows never goes back to an older epoch, nor to one of a PD that
-//!   does not know of groups that this process has heard of: that one works on an old copy of its store.
-//! * The file holds a complete map or is not there: it is written beside and renamed.
-//! * A request may arrive twice when an answer is lost; all of PD's requests bear that.
+//! The data path never waits for PD. The latest map is cached in a file, so a process can start
+//! while PD is down. Invariants:
+//! * The map from [`PdClient::watch_map`] never regresses to an older epoch, or to a map from a PD
+//!   that is unaware of groups this process has seen: such a PD runs on an old copy of its store.
+//! * The file is either complete or absent: it is written to a temporary file and renamed.
+//! * A request may be delivered twice when a response is lost; all PD requests tolerate that.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -61,11 +61,11 @@ pub enum PdError {
     #[error("{0}")]
     Refused(String),
     /// No PD answered, or none leads, or it has lost its store: try again later, and go on meanwhile.
-    #[error("no PD serves: {0}")]
+    #[error("no PD is available: {0}")]
     Unavailable(String),
 }
 
-/// See the module. Clones share connections and the watch, which ends with the last of them.
+/// A client of PD. Clones share connections and the watch, which ends with the last of them.
 #[derive(Clone)]
 pub struct PdClient {
     core: Arc<Core>,
@@ -206,11 +206,11 @@ impl Core {
         };
         let call = PdCall { seen_epoch: self.seen_epoch(), process: *PROCESS, request };
         let payload = serde_json::to_vec(&call)
-            .map_err(|error| PdError::Refused(format!("the request cannot be written: {error}")))?;
+            .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);
         let end = Instant::now() + deadline;
         let mut pause = PAUSE_MIN;
-        let mut reason = "no address of a PD is configured".to_owned();
+        let mut reason = "no PD address is configured".to_owned();
         loop {
             // One round: everybody who is known, and whom they point to, once each. Who is pointed to may be
             // nobody, and must not take another one's turn.
@@ -253,8 +253,8 @@ impl Core {
             Ok(answer) => match serde_json::from_slice(&answer) {
                 Ok(PdResponse::NotLeader { leader }) => {
                     let why = match &leader {
-                        Some(leader) => format!("{addr} points to {leader}"),
-                        None => format!("{addr} does not lead and knows nobody who does"),
+                        Some(leader) => format!("{addr} redirects to {leader}"),
+                        None => format!("{addr} is not the leader and knows of no leader"),
                     };
                     Try::Elsewhere(leader, why)
                 }
@@ -263,7 +263,8 @@ impl Core {
                 Err(error) => Try::Elsewhere(
                     None,
                     format!(
-                        "the answer of {addr} cannot be read ({error}): is it of another version?"
+                        "cannot decode the response from {addr} ({error}): does it run another \
+                         version?"
                     ),
                 ),
             },
@@ -341,7 +342,7 @@ impl Core {
             match self.call(&PdRequest::WatchMap { revision }).await {
                 Ok(PdResponse::Map { map }) => {
                     if !serving {
-                        tracing::info!("PD serves again, map epoch {}", map.epoch);
+                        tracing::info!("PD is available again, map epoch {}", map.epoch);
                     }
                     serving = true;
                     self.look_back(&map);
@@ -352,10 +353,10 @@ impl Core {
                         self.keep(&newest).await;
                     }
                 }
-                Ok(_) => tracing::error!("PD answers a watch of the map with something else"),
+                Ok(_) => tracing::error!("unexpected response from PD to a map watch"),
                 Err(error) => {
                     if serving {
-                        tracing::warn!("{error}; going on with the map that is known");
+                        tracing::warn!("{error}; continuing with the last known map");
                     }
                     serving = false;
                     revision = 0;
@@ -372,8 +373,9 @@ impl Core {
         let Some(known) = self.map.borrow().clone() else { return };
         if map.epoch < known.epoch || forgets(map, &known) {
             tracing::error!(
-                "PD's map has epoch {} and {} groups were ever made, this process has seen epoch {} and {} \
-                 groups: PD's store was lost or is an old copy. Its map is not taken; give it its store back",
+                "PD's map has epoch {} and {} groups ever created, but this process has seen \
+                 epoch {} and {} groups: PD's store was lost or is an old copy. Its map is \
+                 ignored; give PD its original store back",
                 map.epoch,
                 map.next_group.0.saturating_sub(1),
                 known.epoch,
@@ -393,7 +395,7 @@ impl Core {
         let told = told(&map);
         match tokio::task::spawn_blocking(move || write_map(&file, &map)).await {
             Ok(Ok(())) => *kept = Some(told),
-            Ok(Err(error)) => tracing::warn!("cannot keep the map in {shown}: {error}"),
+            Ok(Err(error)) => tracing::warn!("cannot save the map to {shown}: {error}"),
             Err(_) => {} // the process ends
         }
     }

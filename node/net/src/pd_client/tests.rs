@@ -1,4 +1,4 @@
-//! A client among PDs that are played.
+//! Tests of the PD client against mock PDs.
 
 use super::testing::{map, play, tls};
 use super::*;

@@ -1,7 +1,7 @@
-//! When the certificate of this process runs out: a metric, and a warning in the log.
+//! Reports the expiry of this process's certificate, as a metric and as a log warning.
 //!
-//! It is read once, at start. Connections that are open outlive it, so nothing is noticed on the day
-//! itself; after the next fault of the network nobody can connect any more, everywhere at once.
+//! The certificate is read once, at startup. Open connections outlive it, so nothing fails on the
+//! day it expires; but after the next network fault, all processes fail to reconnect at once.
 
 use flotilla_base::clock;
 use rustls::pki_types::CertificateDer;
@@ -49,12 +49,13 @@ fn seconds_left() -> Option<i64> {
 
 fn warning(seconds: i64) -> Option<String> {
     let days = seconds.div_euclid(DAY_S);
-    let what_to_do =
-        "issue a new one with `flotilla cert issue` and start this process again with it";
+    let what_to_do = "issue a new one with `flotilla cert issue` and restart this process with it";
     match days {
         WARN_DAYS.. => None,
-        0.. => Some(format!("the certificate runs out in {days} days: {what_to_do}")),
-        _ => Some(format!("the certificate ran out, nobody takes new connections: {what_to_do}")),
+        0.. => Some(format!("the certificate expires in {days} days: {what_to_do}")),
+        _ => Some(format!(
+            "the certificate has expired, so new connections are rejected: {what_to_do}"
+        )),
     }
 }
 
@@ -67,6 +68,6 @@ mod tests {
         assert_eq!(warning(WARN_DAYS * DAY_S), None);
         let soon = warning(WARN_DAYS * DAY_S - 1).unwrap();
         assert!(soon.contains("in 29 days") && soon.contains("flotilla cert issue"), "{soon}");
-        assert!(warning(-1).unwrap().contains("ran out"));
+        assert!(warning(-1).unwrap().contains("has expired"));
     }
 }

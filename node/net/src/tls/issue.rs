@@ -1,8 +1,8 @@
-//! Makes certificates: the authority of an installation, and what it issues to each process.
+//! Creates an installation's certificate authority (CA) and issues process certificates.
 //!
-//! Behind `flotilla cert`, the demo (an authority per run) and the tests. An installation that has
-//! an authority of its own may use that instead: all that a process looks at is the chain and the
-//! identity URI. Files are never overwritten, and keys are readable by their owner alone.
+//! Used by `flotilla cert`, the demo (one CA per run) and the tests. An installation may use its
+//! own CA instead: processes check only the chain and the identity URI. Files are never
+//! overwritten, and keys are readable only by their owner.
 
 use super::{Tls, TlsError, TlsFiles};
 use flotilla_base::clock;
@@ -91,7 +91,7 @@ impl Authority {
         let key = KeyPair::from_pem(&key_pem)
             .map_err(|_| TlsError::Pem { what: key_file, wanted: "private key" })?;
         let issuer = Issuer::from_ca_cert_pem(&cert_pem, key)
-            .map_err(|_| TlsError::Pem { what: cert_file, wanted: "authority's certificate" })?;
+            .map_err(|_| TlsError::Pem { what: cert_file, wanted: "CA certificate" })?;
         Ok(Authority { cert_pem, key_pem, issuer })
     }
 
@@ -178,7 +178,7 @@ fn set_validity(params: &mut CertificateParams, days: u32) -> Result<(), TlsErro
 
 fn make_dir(dir: &Path) -> Result<(), TlsError> {
     std::fs::create_dir_all(dir).map_err(|source| TlsError::File {
-        verb: "make the directory",
+        verb: "create the directory",
         path: dir.display().to_string(),
         source,
     })

@@ -1,16 +1,17 @@
-//! Who a process is and whom it believes: mutual TLS 1.3 on every internal port, over TCP and QUIC.
+//! Process identity and trust: mutual TLS 1.3 on every internal port, over TCP and QUIC.
 //!
-//! The identity of a process is a URI in its certificate, `flotilla://<cluster>/<role>/<name>`.
-//! Host names in certificates mean nothing here: processes move between addresses, and a name that
-//! resolves proves less than the cluster's own authority does. What must always hold:
-//! * Both sides show a certificate that chains to the configured authorities and carries exactly
-//!   one identity. Which identities are welcome is the port's business, after the handshake.
-//! * TLS 1.3 only, one crypto provider (`ring`), handed over explicitly and not by process default.
-//! * No tickets, no resumption, no early data: a resumed session would skip the verifier, so a
-//!   certificate that ran out could live on.
+//! A process's identity is a URI in its certificate, `flotilla://<cluster>/<role>/<name>`. Host
+//! names in certificates are ignored: processes change addresses, and DNS proves less than the
+//! cluster's own certificate authority (CA). Invariants:
+//! * Both sides present a certificate that chains to a configured CA and carries exactly one
+//!   identity. Each port authorizes identities itself, after the handshake.
+//! * TLS 1.3 only, with one crypto provider (`ring`) that is passed explicitly rather than
+//!   installed as the process default.
+//! * No session tickets, resumption or early data: a resumed session would skip the verifier, so an
+//!   expired certificate could remain in use.
 //! * Private keys never appear in errors or logs.
 //!
-//! Certificates are made by [`dev::Authority`], which stands behind `flotilla cert` and the demo.
+//! `issue::Authority` issues certificates for `flotilla cert` and the demo.
 
 pub(crate) mod expiry;
 pub mod issue;
@@ -59,17 +60,17 @@ pub enum TlsError {
     /// A file cannot be read or written.
     #[error("cannot {verb} {path}: {source}")]
     File {
-        /// What was tried.
+        /// The operation that failed.
         verb: &'static str,
-        /// Which file.
+        /// Path of the file.
         path: String,
-        /// Why it failed.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The file stands where a new one should be written.
     #[error("{path} exists already: remove it first, or give another --out")]
     Exists {
-        /// Which file.
+        /// Path of the file.
         path: String,
     },
     /// The text is not the PEM that is needed.
@@ -118,9 +119,9 @@ impl Tls {
     /// As [`Tls::load`], from PEM in memory.
     pub fn from_pem(ca: &str, cert: &str, key: &str) -> Result<Tls, TlsError> {
         Tls::build(
-            authorities(ca.as_bytes(), "the authority's text")?,
-            chain(cert.as_bytes(), "the certificate's text")?,
-            private_key(key.as_bytes(), "the key's text")?,
+            authorities(ca.as_bytes(), "the CA text")?,
+            chain(cert.as_bytes(), "the certificate text")?,
+            private_key(key.as_bytes(), "the key text")?,
         )
     }
 
@@ -172,7 +173,7 @@ impl Tls {
     /// Who the owner of a verified chain is: exactly one identity, in the first certificate.
     pub fn peer_identity(certs: &[CertificateDer<'_>]) -> Result<Identity, TlsError> {
         let problem = |what: &str| TlsError::Identity(what.to_owned());
-        let first = certs.first().ok_or_else(|| problem("none was shown"))?;
+        let first = certs.first().ok_or_else(|| problem("none was presented"))?;
         let (_, cert) = X509Certificate::from_der(first).map_err(|_| problem("not X.509"))?;
         let names = cert
             .subject_alternative_name()
@@ -218,7 +219,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 fn warn_if_others_read(key: &Path) {
     let mode = std::fs::metadata(key).map_or(0, |metadata| metadata.permissions().mode());
     if mode & 0o007 != 0 {
-        tracing::warn!("{} can be read by everybody here: chmod 600 it", key.display());
+        tracing::warn!("{} is readable by all users: chmod 600 it", key.display());
     }
 }
 

@@ -1,4 +1,4 @@
-//! What fits together loads; what does not is refused at start, in one line that says what to do.
+//! Matching certificates load; others are rejected at startup with a one-line error and a remedy.
 
 use super::issue::{Authority, DAYS_MAX, Issued, Request};
 use super::*;

@@ -1,4 +1,4 @@
-//! The door for callers: a [`Client`] is one peer, with a lane per class.
+//! The calling side: a [`Client`] represents one peer, with one lane per traffic class.
 
 use super::lane::{Lane, Target};
 use super::{Class, Expect, PeerClock, RpcError};
@@ -141,10 +141,10 @@ async fn finish(
         Ok(outcome) => {
             ticket.waits = false;
             // The sender is dropped without a word only when the whole runtime goes down.
-            outcome.unwrap_or_else(|_| Err(RpcError::Lost("the runtime ended".into())))
+            outcome.unwrap_or_else(|_| Err(RpcError::Lost("the runtime shut down".into())))
         }
         Err(_) => match ticket.give_up() {
-            Some(false) => Err(RpcError::Unreachable("no connection in time".into())),
+            Some(false) => Err(RpcError::Unreachable("timed out waiting for a connection".into())),
             _ => Err(RpcError::Timeout),
         },
     }

@@ -1,9 +1,9 @@
-//! Frames: what travels inside a connection, and the loops that read and write many at a time.
+//! The frame format of a connection, and the loops that read and write frames in batches.
 //!
 //! ```text
-//! length u32 ‖ id u64 ‖ kind u16 ‖ sort u8 ‖ payload        length = what follows it
+//! length u32 ‖ id u64 ‖ kind u16 ‖ sort u8 ‖ payload        length = bytes that follow it
 //! ```
-//! No checksum: TLS authenticates every byte.
+//! There is no checksum, because TLS authenticates every byte.
 
 use super::stats::Meter;
 use bytes::{Bytes, BytesMut};
@@ -40,7 +40,7 @@ const COPY_BYTES_MAX: usize = 16 << 10;
 /// What a frame is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sort {
-    /// Client: do this.
+    /// Client: a request.
     Request = 0,
     /// Server: done, this is the result.
     Answer = 1,
@@ -134,7 +134,7 @@ impl FrameReader {
         let mut input = Decoder::shared(&whole);
         input.u32()?;
         let (id, kind) = (input.u64()?, input.u16()?);
-        let error = input.error("a sort of frame that this release knows");
+        let error = input.error("a frame type that this release knows");
         let sort = Sort::from_byte(input.u8()?).ok_or(error)?;
         Ok(Some(Frame { id, kind, sort, payload: input.rest_bytes() }))
     }
@@ -162,7 +162,9 @@ impl FrameReader {
             self.buffer.reserve(missing.max(READ_ROOM_BYTES));
         }
         match input.read_buf(&mut self.buffer).await? {
-            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer hung up")),
+            0 => {
+                Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the peer closed the connection"))
+            }
             bytes => Ok(bytes),
         }
     }
@@ -260,11 +262,11 @@ pub(super) fn hello(class: super::Class) -> Bytes {
 /// Reads the payload of [`Sort::Hello`].
 pub(super) fn read_hello(payload: &[u8]) -> Result<super::Class, DecodeError> {
     let mut input = Decoder::new(payload);
-    if input.raw(MAGIC.len(), "a Flotilla greeting")? != MAGIC {
-        return Err(DecodeError { expected: "a Flotilla greeting", offset: 0 });
+    if input.raw(MAGIC.len(), "a Flotilla handshake")? != MAGIC {
+        return Err(DecodeError { expected: "a Flotilla handshake", offset: 0 });
     }
     input.version(PROTOCOL)?;
-    let error = input.error("a class of connection");
+    let error = input.error("a connection class");
     let class = super::Class::from_byte(input.u8()?).ok_or(error)?;
     input.finish()?;
     Ok(class)

@@ -1,4 +1,4 @@
-//! Frames and greetings between nodes, as targets of [`crate::fuzz`].
+//! Fuzz targets for the frames and handshakes between nodes.
 
 use super::frame::{Frame, FrameReader, Sort, hello, read_hello};
 use super::{Class, RpcRefused, kinds};
@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::DecodeError;
 use flotilla_base::fuzz::Target;
 
-/// All of them.
+/// The transport's fuzz targets.
 pub fn targets() -> Vec<Target> {
     let refused = RpcRefused::new(RpcRefused::TOO_LARGE, "it is too large");
     vec![

@@ -1,5 +1,5 @@
-//! The numbers of the requests that processes send each other. A number is never reused for
-//! another meaning; the payload's own version byte says how to read it.
+//! The numeric kinds of RPC requests. A number is never reused for another meaning; the payload has
+//! its own version byte.
 
 /// Raft: append entries, or a heartbeat.
 pub const RAFT_APPEND: u16 = 1;

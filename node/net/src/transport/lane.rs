@@ -1,9 +1,9 @@
-//! One class of connection to one peer: its queue, its calls in flight, and the task that dials
-//! and drives it while it is needed.
+//! A lane is the connection of one traffic class to one peer: its queue, its in-flight calls, and
+//! the task that dials and drives it on demand.
 //!
 //! Invariants:
-//! * A frame leaves the queue in the order in which it came in, and only while its call waits.
-//! * Every call ends exactly once: by its answer, by being forgotten, or with the connection.
+//! * Frames leave the queue in FIFO order, and only if their call is still pending.
+//! * Every call completes exactly once: by its response, by cancellation, or with the connection.
 //! * `in_flight` and `in_flight_bytes` count the calls that are marked as sent.
 //! * A driver task runs exactly while the phase is `Dialing`, `Up` or `Draining`.
 
@@ -42,7 +42,7 @@ pub(super) struct Target {
     pub tls: Arc<rustls::ClientConfig>,
     /// Where Raft's connections live.
     pub raft: Handle,
-    /// Where all others do.
+    /// The runtime for all other connections.
     pub runtime: Handle,
     /// When a connection of any class last came up.
     pub reached: Mutex<Option<Instant>>,
@@ -91,7 +91,7 @@ struct State {
     in_flight_bytes: usize,
 }
 
-/// See the module's text.
+/// The connection of one traffic class to one peer.
 pub(super) struct Lane {
     class: Class,
     target: Arc<Target>,
@@ -169,7 +169,7 @@ impl Lane {
         let full = state.queue.len() >= QUEUED_CALLS_MAX
             || (!state.queue.is_empty() && state.queue_bytes + bytes > QUEUED_BYTES_MAX);
         if full {
-            return Err(self.unreachable("the queue of calls is full"));
+            return Err(self.unreachable("the call queue is full"));
         }
         match &state.phase {
             Phase::Dialing | Phase::Up => return Ok(()),
@@ -370,10 +370,10 @@ fn timed_out(what: &'static str) -> io::Error {
 
 async fn connect(target: &Target, class: Class) -> io::Result<(TlsStream<TcpStream>, FrameReader)> {
     let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.addr));
-    let tcp = tcp.await.map_err(|_| timed_out("no answer to the dial"))??;
+    let tcp = tcp.await.map_err(|_| timed_out("the connection attempt timed out"))??;
     tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(target, class, tcp))
         .await
-        .map_err(|_| timed_out("no answer in the handshake"))?
+        .map_err(|_| timed_out("the handshake timed out"))?
 }
 
 async fn greet(
@@ -402,7 +402,7 @@ async fn greet(
             let reason = String::from_utf8_lossy(&welcome.payload).into_owned();
             Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
         }
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "expected a welcome")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "expected a welcome frame")),
     }
 }
 
@@ -440,7 +440,7 @@ fn handle(lane: &Lane, pulse: &Pulse, frame: Frame) -> io::Result<()> {
             return Ok(());
         }
         Sort::Request | Sort::Hello | Sort::Welcome => {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "expected an answer"));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a response frame"));
         }
     };
     if let Some(call) = lane.take_call(frame.id) {
@@ -485,7 +485,7 @@ async fn ping_loop(lane: &Lane, pulse: &Pulse) -> io::Result<()> {
     loop {
         ticks.tick().await;
         if pulse.silent_for() > SILENCE_MAX {
-            return Err(timed_out("the peer fell silent"));
+            return Err(timed_out("the peer stopped responding"));
         }
         lane.push_pulse(Frame::pulse(Sort::Ping, pulse.ping(), clock::wall_ms()));
     }

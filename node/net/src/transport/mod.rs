@@ -1,39 +1,40 @@
-//! Requests and answers between processes: framed, multiplexed, over mutual TLS.
+//! RPC between processes: framed, multiplexed requests and responses over mutual TLS.
 //!
-//! A [`Client`] stands for one peer process. It keeps up to five TCP connections to it, one per
-//! [`Class`], so that a heartbeat never queues behind data, and dials each when it is first used.
-//! A [`Server`] accepts connections and hands every request to its [`Service`].
+//! A `Client` represents one peer process. It keeps up to five TCP connections to it, one per
+//! [`Class`], so that a heartbeat never queues behind data, and dials each on first use. A `Server`
+//! accepts connections and passes every request to its `Service`.
 //!
 //! ```text
 //! Client::call ──▶ queue ──▶ writer ══ TLS ══▶ reader ──▶ Service::call
 //!      ▲                                                        │
-//!   answer ◀────── reader ◀═══════════ writer ◀── queue ◀── ReplyTo::send
+//!  response ◀────── reader ◀═══════════ writer ◀── queue ◀── ReplyTo::send
 //! ```
 //!
-//! What callers may rely on:
-//! * **Order.** [`Client::call`] enqueues before it returns its future. Within a class, requests
-//!   reach [`Service::call`] in the order of the calls. A connection that ends takes everything
-//!   with it that was queued on it: a later call never overtakes one that failed, and nothing that
-//!   was called before the break arrives after it.
-//! * **Outcome.** [`RpcError::Unreachable`] means that the service never saw the request,
-//!   [`RpcError::Refused`] that it said no. [`RpcError::Lost`] and [`RpcError::Timeout`] mean that
-//!   nobody knows. Nothing is ever sent twice.
-//! * **Speed of failure.** While a peer is down, calls fail at once until the next dial is due
-//!   ([`RECONNECT_MAX`] at most), or a connection of another class reaches it; who repeats a call waits
-//!   before it does.
-//! * **Dropping** the future of a call gives it up: it is not sent if it still waits in the queue,
-//!   and its answer is ignored otherwise.
+//! Guarantees:
+//! * **Ordering.** `Client::call` enqueues the request before it returns its future. Within a
+//!   class, requests reach `Service::call` in call order. When a connection closes, everything
+//!   queued on it fails: a later call never overtakes a failed one, and no call made before the
+//!   disconnect arrives after it.
+//! * **Outcome.** [`RpcError::Unreachable`] means that the service never saw the request, and
+//!   [`RpcError::Refused`] that it rejected it. After [`RpcError::Lost`] or [`RpcError::Timeout`]
+//!   the outcome is unknown. Delivery is at most once.
+//! * **Fail fast.** While a peer is down, calls fail immediately until the next dial is due (at
+//!   most [`RECONNECT_MAX`]) or a connection of another class reaches it. Callers must back off
+//!   before they retry.
+//! * **Cancellation.** Dropping a call's future cancels it: a request that is still queued is not
+//!   sent, and otherwise its response is ignored.
 //!
-//! What is bounded: calls and bytes in flight, calls and bytes queued behind them (then calls are
-//! unreachable), a frame, the greeting, connections, handshakes in time. A server that has too
-//! much in hand stops reading, and TCP holds back the client.
+//! These are bounded: calls and bytes in flight, calls and bytes queued (further calls fail as
+//! unreachable), frame size, hello size, connections, and handshake time. An overloaded server
+//! stops reading, so the client gets TCP backpressure.
 //!
-//! Liveness: each side pings each second with its wall clock, and drops a connection on which
-//! nothing came for [`SILENCE_MAX`]. A server that reads nothing, since it has too much in hand, waits for
-//! [`STALLED_MAX`] until something of that moves. [`Client::clock`] tells round trip time and clock offset.
+//! Liveness: each side sends a ping with its wall clock every second, and drops a connection that
+//! has been silent for [`SILENCE_MAX`]. A server that has stopped reading because of overload waits
+//! up to [`STALLED_MAX`] for its pending requests to make progress. `Client::clock` reports the
+//! round-trip time and the clock offset.
 //!
-//! Authentication: both certificates must chain to the authority (see [`crate::tls`]); the client
-//! then checks that it reached whom it [`Expect`]s, the server asks its `allow` predicate.
+//! Authentication: both certificates must chain to the CA (see `tls`). The client then checks the
+//! server's identity against its [`Expect`], and the server applies its `allow` predicate.
 
 mod client;
 mod frame;
@@ -230,10 +231,10 @@ pub enum RpcError {
     /// is unknown.
     #[error("outcome unknown: {0}")]
     Lost(Arc<str>),
-    /// The peer said no.
+    /// The peer rejected the request.
     #[error("refused: {0}")]
     Refused(#[from] RpcRefused),
     /// The deadline passed after the request had left: the outcome is unknown.
-    #[error("outcome unknown, no answer in time")]
+    #[error("outcome unknown: the request timed out")]
     Timeout,
 }

@@ -1,10 +1,11 @@
-//! The accepting side: checks who comes, hands requests to the [`Service`] in the order in which
-//! they arrive, and sends the answers in the order in which they are ready.
+//! The accepting side: authorizes peers, passes requests to the [`Service`] in arrival order, and
+//! sends responses in completion order.
 //!
 //! Invariants:
-//! * The service sees no byte from a peer that `allow` does not know.
-//! * A connection owes at most [`SERVED_CALLS_MAX`] answers; then it reads no further.
-//! * Every request that the service got is answered exactly once, if need be by [`ReplyTo`]'s drop.
+//! * The service sees no data from a peer that `allow` rejects.
+//! * A connection has at most `SERVED_CALLS_MAX` outstanding responses; then it stops reading.
+//! * Every request passed to the service is answered exactly once, if necessary when its
+//!   [`ReplyTo`] is dropped.
 
 use super::frame::{
     Frame, FrameReader, GREETING_BYTES_MAX, Sort, Source, WRITE_BATCH_BYTES, first_to_end, invalid,
@@ -62,7 +63,7 @@ struct Shared {
     room: Arc<Semaphore>,
     /// Accept nothing, let answers that are owed leave.
     drain: CancellationToken,
-    /// Leave now.
+    /// Cancelled to close connections immediately.
     cut: CancellationToken,
 }
 
@@ -163,7 +164,7 @@ async fn connection(shared: &Shared, tcp: TcpStream, from: SocketAddr) {
         }
         Err(_) => {
             count_rejected("timeout");
-            return tracing::debug!("connection from {from} dropped: no greeting in time");
+            return tracing::debug!("connection from {from} dropped: the handshake timed out");
         }
     };
     let Greeted { stream, reader, peer, class } = greeted;
@@ -208,7 +209,7 @@ async fn greet(shared: &Shared, tcp: TcpStream) -> io::Result<Greeted> {
     let mut reader = FrameReader::greeting();
     let hello = reader.one(&mut stream).await?;
     if hello.sort != Sort::Hello {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a hello"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a hello frame"));
     }
     let class = read_hello(&hello.payload).map_err(invalid)?;
     reader.widen();
@@ -216,7 +217,7 @@ async fn greet(shared: &Shared, tcp: TcpStream) -> io::Result<Greeted> {
     Ok(Greeted { stream, reader, peer, class })
 }
 
-/// What a connection owes.
+/// A connection's outstanding responses.
 #[derive(Default)]
 struct Conn {
     state: Mutex<ConnState>,
@@ -367,7 +368,12 @@ async fn read_loop(
                     let there_ms = there_ms.unwrap_or_default();
                     conn.pulse.pong(frame.id, there_ms, clock::wall_ms());
                 }
-                _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a request")),
+                _ => {
+                    return Err(io::Error::new(
+                        io::ErrorKind::InvalidData,
+                        "expected a request frame",
+                    ));
+                }
             }
         }
         reader.fill(input).await?;
@@ -393,7 +399,7 @@ async fn pulse_loop(conn: &Conn) -> io::Result<()> {
         ticks.tick().await;
         let stalled = conn.state.lock().stalled;
         if !stalled && conn.pulse.silent_for() > SILENCE_MAX {
-            return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer fell silent"));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
         }
         conn.push(Frame::pulse(Sort::Ping, conn.pulse.ping(), clock::wall_ms()));
     }
@@ -455,7 +461,7 @@ impl ReplyTo {
 impl Drop for ReplyTo {
     fn drop(&mut self) {
         if self.to.is_some() {
-            let message = "the peer dropped the request without an answer";
+            let message = "the peer dropped the request without a response";
             self.deliver(Err(RpcRefused::new(RpcRefused::DROPPED, message)));
         }
     }
@@ -465,7 +471,7 @@ fn limited(answer: Bytes) -> Result<Bytes, RpcRefused> {
     if answer.len() <= PAYLOAD_BYTES_MAX {
         return Ok(answer);
     }
-    let message = format!("its answer of {} bytes is too large", answer.len());
+    let message = format!("its response of {} bytes is too large", answer.len());
     Err(RpcRefused::new(RpcRefused::DROPPED, message))
 }
 

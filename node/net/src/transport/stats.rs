@@ -1,4 +1,4 @@
-//! What the transport counts, and what pings measure.
+//! Transport metrics, and the round-trip time and clock offset measured by pings.
 
 use super::frame::Frame;
 use super::{Class, RpcError};
@@ -122,7 +122,7 @@ struct PulseState {
     samples: VecDeque<Sample>,
 }
 
-/// What a pong told.
+/// The measurement from one pong.
 struct Sample {
     rtt: Duration,
     /// The peer's wall clock at `at`, about.
@@ -155,12 +155,12 @@ impl Default for Pulse {
 }
 
 impl Pulse {
-    /// Bytes came.
+    /// Records that bytes were received.
     pub fn heard(&self) {
         self.state.lock().heard = Instant::now();
     }
 
-    /// How long nothing came.
+    /// Time since bytes were last received.
     pub fn silent_for(&self) -> Duration {
         self.state.lock().heard.elapsed()
     }

@@ -1,4 +1,4 @@
-//! Clients and servers over loopback, with certificates made for the test.
+//! Clients and servers over loopback, with test certificates.
 
 mod authentic;
 mod bounded;

@@ -1,7 +1,7 @@
-//! Patterns of SCAN MATCH, CONFIG GET and COMMAND LIST: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
+//! Glob patterns for SCAN MATCH, CONFIG GET and COMMAND LIST: `*`, `?`, `[a-z]`, `[^a]`, `\x`.
 //!
-//! One star is remembered at a time: a later star makes an earlier one's choice final. So the cost
-//! is at most pattern times text, whatever a client sends.
+//! The matcher backtracks only to the most recent star: a later star fixes what an earlier one
+//! matched. The cost is therefore O(pattern length * text length) for any input.
 
 /// Whether all of `text` matches `pattern`; letters of any case are alike if `any_case`.
 pub fn glob_matches(pattern: &[u8], text: &[u8], any_case: bool) -> bool {

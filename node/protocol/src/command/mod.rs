@@ -1,12 +1,11 @@
-//! Commands: which there are, and one that a client sent.
+//! The command table and parsed client commands.
 //!
-//! [`Spec`] says all that is known of a command before it runs: its shape, where its keys stand,
-//! where it is carried out, and what it means between clusters. The table in `table` is the only
-//! list of commands, with that of their subcommands; COMMAND, the routing of keys and the documentation are
-//! drawn from them. `refused` lists what Redis has beyond them.
-//! [`Command`] is a request whose name and number of arguments are right.
+//! `Spec` holds a command's static metadata: arity, key positions, where it executes, and its
+//! cross-cluster semantics. `table` and `subcommands` are the only lists of commands; COMMAND, key
+//! routing and the documentation are derived from them. `refused` lists the Redis commands that are
+//! not supported. `Command` is a request whose name and arity have been validated.
 //!
-//! What a command does is not here: connections answer some (`server`), groups the others.
+//! Commands are not executed here: the connection answers some (`server`), and groups the rest.
 
 mod glob;
 mod keys;

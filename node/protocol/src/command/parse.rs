@@ -1,7 +1,8 @@
-//! A request whose name and number of arguments are right, and its form between nodes.
+//! A request with a validated name and arity, and its wire format between nodes.
 //!
-//! Wire form: the number of arguments, then each behind its length, the name first. The name and
-//! not a number is what travels, so that tables of two releases cannot be mixed up.
+//! Wire format: the argument count, then each argument with a length prefix, the name first. The
+//! name is sent rather than a table index, so that releases with different tables cannot confuse
+//! commands.
 
 use super::refused::refusal_of;
 use super::spec::{Spec, Split};

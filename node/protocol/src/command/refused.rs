@@ -1,6 +1,8 @@
-//! What Redis 7.0 has and this has not, and the other way round: so the documentation can say how many
-//! of its commands are supported, and an unknown one gets a reason. A test holds it against a running
-//! Redis: together with the table it is all of COMMAND DOCS.
+//! The Redis 7.0 commands that Flotilla lacks, and the commands that it adds.
+//!
+//! The documentation counts supported commands from these lists, and the error reply to an
+//! unsupported command takes its reason from them. A test checks against a running Redis that they
+//! and the command table together cover all of COMMAND DOCS.
 
 /// The release whose commands are counted.
 pub const REDIS_COUNTED: &str = "7.0.15";
@@ -8,7 +10,7 @@ pub const REDIS_COUNTED: &str = "7.0.15";
 /// Commands and subcommands of Redis that are refused for one reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refused {
-    /// What they are about.
+    /// The feature area of these commands.
     pub topic: &'static str,
     /// One line: why there are none, or what to use.
     pub why: &'static str,
@@ -18,7 +20,7 @@ pub struct Refused {
 
 macro_rules! refused {
     ($($topic:literal, $why:literal: $($name:literal)*;)*) => {
-        /// All of them.
+        /// All unsupported Redis commands, grouped by reason.
         pub const REFUSED: &[Refused] =
             &[$(Refused { topic: $topic, why: $why, names: &[$($name),*] },)*];
     };
@@ -39,7 +41,7 @@ refused! {
         "psubscribe" "publish" "pubsub" "pubsub|channels" "pubsub|help" "pubsub|numpat"
         "pubsub|numsub" "pubsub|shardchannels" "pubsub|shardnumsub" "punsubscribe" "spublish"
         "ssubscribe" "subscribe" "sunsubscribe" "unsubscribe";
-    "access control lists", "there is one user, whose password stands in the node's file":
+    "access control lists", "there is one user, whose password is set in the node's config file":
         "acl" "acl|cat" "acl|deluser" "acl|dryrun" "acl|genpass" "acl|getuser" "acl|help" "acl|list"
         "acl|load" "acl|log" "acl|save" "acl|setuser" "acl|users" "acl|whoami";
     "modules", "none can be loaded":
@@ -59,11 +61,11 @@ refused! {
         "migrate" "move" "restore-asking" "swapdb";
     "deleting everything", "find keys with SCAN and delete them with UNLINK":
         "flushall" "flushdb";
-    "client-side caching", "no client is told of changes":
+    "client-side caching", "clients are not notified of changes":
         "client|caching" "client|tracking";
-    "other connections", "a connection cannot end, stop or watch another one":
+    "other connections", "a connection cannot close, pause or monitor another one":
         "client|kill" "client|pause" "client|unpause" "monitor";
-    "the process", "a supervisor and the node's file control it":
+    "the process", "a supervisor and the node's config file control it":
         "config|rewrite" "debug" "lolwut" "shutdown";
     "measurements", "see the metrics and INFO":
         "latency" "latency|doctor" "latency|graph" "latency|help" "latency|histogram" "latency|history"

@@ -1,4 +1,4 @@
-//! What is known of a command before it runs.
+//! Static metadata of a command: arity, flags, key positions and where it executes.
 
 use super::table::Id;
 use std::ops::BitOr;
@@ -6,19 +6,19 @@ use std::ops::BitOr;
 /// One command of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spec {
-    /// What code matches on.
+    /// The identifier that dispatch code matches on.
     pub id: Id,
-    /// In lower case.
+    /// The command name, in lower case.
     pub name: &'static str,
     /// Number of arguments, the name included; negative: at least so many.
     pub arity: i16,
-    /// As COMMAND shows them.
+    /// The flags that COMMAND reports.
     pub flags: Flags,
-    /// Where the keys stand.
+    /// The positions of the key arguments.
     pub keys: KeySpec,
     /// What kind of data it works on.
     pub family: Family,
-    /// Who carries it out.
+    /// Where the command executes.
     pub place: Place,
     /// What becomes of it when its keys lie in several groups.
     pub split: Split,
@@ -101,7 +101,7 @@ pub(super) fn arity_fits(arity: i16, args: usize) -> bool {
 pub struct Flags(u16);
 
 impl Flags {
-    /// None of them.
+    /// No flags.
     pub const NONE: Flags = Flags(0);
     /// May change data.
     pub const WRITE: Flags = Flags(1);
@@ -244,7 +244,7 @@ impl KeySpec {
         KeySpec { options: Some(options), ..KeySpec::ONE }
     }
 
-    /// Whether there are any.
+    /// Whether the command takes any keys.
     pub fn has_keys(self) -> bool {
         self.first > 0 || self.counted > 0
     }
@@ -267,7 +267,7 @@ pub enum Family {
     SortedSet,
     /// Strings as rows of bits.
     Bitmap,
-    /// Places, in sorted sets.
+    /// Geospatial commands, on sorted sets.
     Geo,
     /// Strings that count different elements.
     HyperLogLog,

@@ -1,5 +1,5 @@
-//! The subcommands that there are. One that is not listed here is refused by name, so a row is all
-//! that the documentation, COMMAND and HELP have to know of it. Arity and flags are those of Redis.
+//! The table of subcommands. Any subcommand that is not listed is rejected by name, and the
+//! documentation, COMMAND and HELP are all derived from these rows. Arity and flags match Redis.
 
 use super::parse::CommandError;
 use super::spec::{Flags, KeySpec, Spec, arity_fits};
@@ -15,7 +15,7 @@ pub struct Subcommand {
     pub full_name: &'static str,
     /// Number of arguments, both names included; negative: at least so many.
     pub arity: i16,
-    /// As COMMAND shows them.
+    /// The flags that COMMAND reports.
     pub flags: Flags,
     /// One line that says what it does.
     pub summary: &'static str,
@@ -37,7 +37,7 @@ impl Subcommand {
         arity_fits(self.arity, args)
     }
 
-    /// Where its keys stand.
+    /// The positions of its key arguments.
     pub fn keys(&self) -> KeySpec {
         let data = self.flags.has(Flags::READONLY) || self.flags.has(Flags::WRITE);
         if data { self.container().keys } else { KeySpec::NONE }
@@ -64,7 +64,7 @@ const LIST_NAMES: &str = "The subcommands that there are.";
 
 macro_rules! subcommands {
     ($($container:ident $full_name:literal $arity:literal $flags:expr, $summary:expr;)*) => {
-        /// All of them.
+        /// All supported subcommands.
         pub const SUBCOMMANDS: &[Subcommand] = &[$(Subcommand {
             container: Id::$container,
             full_name: $full_name,
@@ -104,7 +104,7 @@ subcommands! {
     Config "config|get" -3 ADMIN, "Settings of this node that match a pattern, in Redis' words where it has one.";
     Config "config|help" 2 ANY_TIME, LIST_NAMES;
     Config "config|resetstat" 2 ADMIN, "Sets the counters of INFO to zero.";
-    Config "config|set" -4 ADMIN, "Refused, unless a setting has the value already: settings live in the node's file.";
+    Config "config|set" -4 ADMIN, "Refused, unless a setting has the value already: settings live in the node's config file.";
 
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;

@@ -1,5 +1,5 @@
-//! The table of commands: the only list of them. Arity, flags and key positions are those of Redis
-//! (a test compares them with a running one); what a command means between clusters is ours.
+//! The command table: the only list of commands. Arity, flags and key positions match Redis (a test
+//! compares them with a running server); the cross-cluster semantics are Flotilla's own.
 
 use super::spec::{Family, Flags, KeySpec, Place, Spec, Split};
 use quick_cache::DefaultHashBuilder;
@@ -45,7 +45,8 @@ const RANK: &str =
     "O(log(N)) of N members; O(N) while members that were deleted elsewhere are not swept yet";
 const RANGE: &str = "O(log(N)+M) of N members, M of them in the range";
 const SORT: &str = "O(N+M*log(M)) of N elements returned, M in the key";
-const PUSHES: &str = "all elements stay; those that two clusters put at one place stand in the order of their stamps";
+const PUSHES: &str =
+    "all elements stay; those that two clusters put at one place are ordered by their timestamps";
 const PUSHES_IF: &str = "whether the list exists is asked in this cluster only; all elements stay";
 const POPS_ELEMENT: &str = "two clusters may pop the same element: work a queue off in one cluster only; what was pushed elsewhere meanwhile stays";
 const MOVES_ELEMENT: &str = "a removal and a push: two clusters that move the same element make two of it: work a queue off in one cluster only";
@@ -59,12 +60,11 @@ const ONE_UNIT: &str = "arrives elsewhere as one unit, and there each write is m
 const REMOVES: &str =
     "removes what was written before it; a write that it has not seen and that is later survives";
 const MOVES: &str = "a delete of the old name and an overwrite of the new one; a write that it has not seen and that is later stays where it was made";
-const EXPIRY: &str =
-    "the later change of the expiry wins; a passed one removes what was written before it";
+const EXPIRY: &str = "the later change of the expiry wins; once it is reached, it removes what was written before it";
 const REMOVES_IF: &str =
     "the condition holds in this cluster only; removes what was written before it";
 const NOTHING: &str = "concerns this connection only";
-const SERVER: &str = "tells of this cluster only";
+const SERVER: &str = "describes this cluster only";
 
 macro_rules! commands {
     ($($id:ident $name:literal $arity:literal $flags:expr, $keys:ident, $family:ident,
@@ -112,7 +112,7 @@ commands! {
     IncrByFloat "incrbyfloat" 3 GROW_FAST, ONE, String, Group, No, "O(1)", WHOLE, "Adds to a float; the sum is written as a value.";
     GetRange "getrange" 4 READ, ONE, String, Group, No, "O(N) of N bytes", LOCAL, "Part of a value.";
     Substr "substr" 4 READ, ONE, String, Group, No, "O(N) of N bytes", LOCAL, "Part of a value; the old name of GETRANGE.";
-    SetRange "setrange" 4 GROW, ONE, String, Group, No, "O(N) of the value's N bytes", WHOLE, "Writes over part of a value, behind zeros if it is shorter.";
+    SetRange "setrange" 4 GROW, ONE, String, Group, No, "O(N) of the value's N bytes", WHOLE, "Writes over part of a value, padding it with zeros if it is shorter.";
     Lcs "lcs" -3 READ, TWO, String, Group, No, "O(N*M) of values of N and M bytes, which may be 16785409 at most", LOCAL, "The longest common subsequence of two values, with LEN, IDX, MINMATCHLEN, WITHMATCHLEN; refused if (N+1)*(M+1) is above 16785409.";
     MsetNx "msetnx" -3 GROW, PAIRS, String, Group, No, "O(N) of N keys", "the condition holds in this cluster only; the later write wins, key by key", "Sets several keys of one slot, if none of them exists.";
     Cas "cas" -4 GROW_FAST, ONE, String, Group, No, "O(1)", CONDITION, "CAS key old new [EX s, PX ms, EXAT s or PXAT ms]: sets a key that holds the old value; 1 done, 0 it holds another, -1 no key.";
@@ -137,15 +137,15 @@ commands! {
     Scan "scan" -2 READ, NONE, Keyspace, EveryGroup, No, "O(1) per call, O(N) in all", LOCAL, "Goes through all keys of the namespace, with MATCH, COUNT and TYPE.";
     DbSize "dbsize" 1 READ_FAST, NONE, Keyspace, EveryGroup, No, "O(groups)", LOCAL, "How many keys the namespace has.";
     Keys "keys" 2 READ, NONE, Keyspace, EveryGroup, No, "O(N) of N keys", LOCAL, "All keys that match a pattern, up to 48 MiB of them; each group answers for its own moment.";
-    RandomKey "randomkey" 1 READ, NONE, Keyspace, EveryGroup, No, "O(1); O(N) where N keys have ended", LOCAL, "One of the keys, by chance; groups take turns.";
+    RandomKey "randomkey" 1 READ, NONE, Keyspace, EveryGroup, No, "O(1); O(N) where N keys have expired", LOCAL, "A random key; groups are chosen round-robin.";
     Sort "sort" -2 GROW_MOVABLE, SORTED, Keyspace, Group, No, SORT, STORES_LIST, "The elements of a list, set or sorted set in order, with BY, LIMIT, GET, ASC, DESC, ALPHA and STORE; at most 32 MiB. A pattern of BY or GET needs the key's hash tag before its `*`.";
     SortRo "sort_ro" -2 READ_MOVABLE, ONE, Keyspace, Group, No, SORT, LOCAL, "SORT without STORE.";
     Copy "copy" -3 GROW, TWO, Keyspace, Group, No, "O(N) of N elements", "the target is overwritten: the later write wins; counters arrive as numbers", "Copies a key within its slot, with REPLACE; at most 20 MiB. There is no option DB.";
-    Rename "rename" 3 WRITE, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "Gives a key another name within its slot; at most 20 MiB, since its rows are written anew.";
+    Rename "rename" 3 WRITE, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "Gives a key another name within its slot; at most 20 MiB, since its rows are rewritten.";
     RenameNx "renamenx" 3 WRITE_FAST, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "RENAME, if the new name is not taken in this cluster.";
     Dump "dump" 2 READ, ONE, Keyspace, Group, No, "O(N) of N elements", LOCAL, "The value of a key as bytes that RESTORE takes, here or in Redis 4 and newer; 16 MiB at most.";
     Restore "restore" -4 GROW, ONE, Keyspace, Group, No, "O(N*log(N)) of N elements", "the key is overwritten: the later write wins; counters arrive as numbers", "Makes a key of what DUMP gave, here or in Redis up to 7.2, with REPLACE and ABSTTL; at most 20 MiB, no streams and no modules. IDLETIME and FREQ are checked and change nothing, since nothing is evicted.";
-    Object "object" -2 READ, SECOND, Keyspace, Group, No, "O(1); ENCODING of a collection O(N) of N elements, 512 at most", LOCAL, "What there is to tell of a value besides what it is.";
+    Object "object" -2 READ, SECOND, Keyspace, Group, No, "O(1); ENCODING of a collection O(N) of N elements, 512 at most", LOCAL, "Metadata of a key's value.";
 
     Hset "hset" -4 GROW_FAST, ONE, Hash, Group, No, "O(N) of N fields", LATER_FIELD, "Sets fields of a hash.";
     HsetNx "hsetnx" 4 GROW_FAST, ONE, Hash, Group, No, "O(1)", CONDITION, "Sets a field that does not exist.";
@@ -160,7 +160,7 @@ commands! {
     Hkeys "hkeys" 2 READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "All fields.";
     Hvals "hvals" 2 READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "All values.";
     HstrLen "hstrlen" 3 READ_FAST, ONE, Hash, Group, No, "O(1)", LOCAL, "The length of a field's value.";
-    HrandField "hrandfield" -2 READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "Fields by chance, with a count and WITHVALUES.";
+    HrandField "hrandfield" -2 READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "Random fields, with a count and WITHVALUES.";
     Hscan "hscan" -3 READ, ONE, Hash, Group, No, "O(N) of N fields per call, in at most about 64 calls", LOCAL, "Goes through all fields and values, with MATCH and COUNT; up to 1024 fields come at once.";
     HincrByFloat "hincrbyfloat" 4 GROW_FAST, ONE, Hash, Group, No, "O(1)", WHOLE, "Adds to a float in a field; the sum is written as a value.";
 
@@ -188,7 +188,7 @@ commands! {
     GeoRadiusByMemberRo "georadiusbymember_ro" -5 READ, ONE, Geo, Group, No, "O(N+log(M)) of N members in cells that cover the circle, M in the set", LOCAL, "Members within a circle around another one; an old form of GEOSEARCH.";
 
     Lpush "lpush" -3 GROW_FAST, ONE, List, Group, No, "O(N) of N elements given", PUSHES, "Puts elements before the first of a list.";
-    Rpush "rpush" -3 GROW_FAST, ONE, List, Group, No, "O(N) of N elements given", PUSHES, "Puts elements behind the last of a list.";
+    Rpush "rpush" -3 GROW_FAST, ONE, List, Group, No, "O(N) of N elements given", PUSHES, "Puts elements after the last of a list.";
     LpushX "lpushx" -3 GROW_FAST, ONE, List, Group, No, "O(N) of N elements given", PUSHES_IF, "LPUSH, if the list exists.";
     RpushX "rpushx" -3 GROW_FAST, ONE, List, Group, No, "O(N) of N elements given", PUSHES_IF, "RPUSH, if the list exists.";
     Lpop "lpop" -2 WRITE_FAST, ONE, List, Group, No, "O(N) of N popped", POPS_ELEMENT, "Removes elements from the left end and returns them.";
@@ -196,10 +196,10 @@ commands! {
     Lmpop "lmpop" -4 WRITE_MOVABLE, COUNTED, List, Group, No, "O(K+N) of K keys and N popped", POPS_ELEMENT, "Removes elements from an end of the first of the keys that is not empty.";
     Lmove "lmove" 5 GROW, TWO, List, Group, No, "O(1)", MOVES_ELEMENT, "Moves an element from an end of a list to an end of the same or another one.";
     RpopLpush "rpoplpush" 3 GROW, TWO, List, Group, No, "O(1)", MOVES_ELEMENT, "LMOVE from the right end to the left one; its old name.";
-    BlPop "blpop" -3 WAIT, BUT_LAST, List, Group, No, "O(K) of K keys", POPS_ELEMENT, "Removes an element from the left end of the first of the keys that is not empty; waits for one, for so many seconds, 0 without end.";
-    BrPop "brpop" -3 WAIT, BUT_LAST, List, Group, No, "O(K) of K keys", POPS_ELEMENT, "Removes an element from the right end of the first of the keys that is not empty; waits for one, for so many seconds, 0 without end.";
-    BlmPop "blmpop" -5 WAIT_MOVABLE, COUNTED_SECOND, List, Group, No, "O(K+N) of K keys and N popped", POPS_ELEMENT, "LMPOP; waits for an element, for so many seconds, 0 without end.";
-    BlMove "blmove" 6 WAIT_GROW, TWO, List, Group, No, "O(1)", MOVES_ELEMENT, "LMOVE; waits for an element, for so many seconds, 0 without end.";
+    BlPop "blpop" -3 WAIT, BUT_LAST, List, Group, No, "O(K) of K keys", POPS_ELEMENT, "Removes an element from the left end of the first of the keys that is not empty; waits for one, for so many seconds, 0 for no timeout.";
+    BrPop "brpop" -3 WAIT, BUT_LAST, List, Group, No, "O(K) of K keys", POPS_ELEMENT, "Removes an element from the right end of the first of the keys that is not empty; waits for one, for so many seconds, 0 for no timeout.";
+    BlmPop "blmpop" -5 WAIT_MOVABLE, COUNTED_SECOND, List, Group, No, "O(K+N) of K keys and N popped", POPS_ELEMENT, "LMPOP; waits for an element, for so many seconds, 0 for no timeout.";
+    BlMove "blmove" 6 WAIT_GROW, TWO, List, Group, No, "O(1)", MOVES_ELEMENT, "LMOVE; waits for an element, for so many seconds, 0 for no timeout.";
     BrpopLpush "brpoplpush" 4 WAIT_GROW, TWO, List, Group, No, "O(1)", MOVES_ELEMENT, "BLMOVE from the right end to the left one; its old name.";
     Llen "llen" 2 READ_FAST, ONE, List, Group, No, "O(1)", LOCAL, "How many elements a list has.";
     Lindex "lindex" 3 READ, ONE, List, Group, No, RANK, LOCAL, "The element of an index.";
@@ -217,8 +217,8 @@ commands! {
     SmisMember "smismember" -3 READ_FAST, ONE, Set, Group, No, "O(N) of N members", LOCAL, "Which members are in a set.";
     Scard "scard" 2 READ_FAST, ONE, Set, Group, No, "O(1)", LOCAL, "How many members a set has.";
     Smove "smove" 4 WRITE_FAST, TWO, Set, Group, No, "O(1)", "a removal and an add: the later write wins in each set, so a member may end in both or in none if two clusters move it", "Moves a member from one set to another.";
-    Spop "spop" -2 WRITE_FAST, ONE, Set, Group, No, "O(N) of N popped", POPS, "Removes members chosen by chance and returns them.";
-    SrandMember "srandmember" -2 READ, ONE, Set, Group, No, "O(N) of N returned", LOCAL, "Members chosen by chance.";
+    Spop "spop" -2 WRITE_FAST, ONE, Set, Group, No, "O(N) of N popped", POPS, "Removes random members and returns them.";
+    SrandMember "srandmember" -2 READ, ONE, Set, Group, No, "O(N) of N returned", LOCAL, "Random members.";
     Sscan "sscan" -3 READ, ONE, Set, Group, No, "O(N) of N members per call, in at most about 64 calls", LOCAL, "Goes through all members, with MATCH and COUNT; up to 1024 members come at once.";
     Sinter "sinter" -2 READ, ALL, Set, Group, No, "O(N) of N members in all sets", LOCAL, "Members that are in all sets.";
     SinterCard "sintercard" -3 READ_MOVABLE, COUNTED, Set, Group, No, "O(N) of N members in all sets", LOCAL, "How many members are in all sets, up to a LIMIT.";
@@ -251,10 +251,10 @@ commands! {
     ZpopMin "zpopmin" -2 WRITE_FAST, ONE, SortedSet, Group, No, "O(N*log(M)) of N popped, M in the set", POPS, "Removes the members with the lowest scores and returns them.";
     ZpopMax "zpopmax" -2 WRITE_FAST, ONE, SortedSet, Group, No, "O(N*log(M)) of N popped, M in the set", POPS, "Removes the members with the highest scores and returns them.";
     Zmpop "zmpop" -4 WRITE_MOVABLE, COUNTED, SortedSet, Group, No, "O(K) of K keys and O(N*log(M)) of N popped, M in the set", POPS, "Removes members with the lowest or highest scores from the first of the keys that is not empty.";
-    BzPopMin "bzpopmin" -3 WAIT_FAST, BUT_LAST, SortedSet, Group, No, "O(K+log(N)) of K keys and N members", POPS, "Removes the member with the lowest score of the first of the keys that is not empty; waits for one, for so many seconds, 0 without end.";
-    BzPopMax "bzpopmax" -3 WAIT_FAST, BUT_LAST, SortedSet, Group, No, "O(K+log(N)) of K keys and N members", POPS, "Removes the member with the highest score of the first of the keys that is not empty; waits for one, for so many seconds, 0 without end.";
-    BzmPop "bzmpop" -5 WAIT_MOVABLE, COUNTED_SECOND, SortedSet, Group, No, "O(K) of K keys and O(N*log(M)) of N popped, M in the set", POPS, "ZMPOP; waits for a member, for so many seconds, 0 without end.";
-    ZrandMember "zrandmember" -2 READ, ONE, SortedSet, Group, No, "O(N) of N returned", LOCAL, "Members chosen by chance, with their scores if WITHSCORES.";
+    BzPopMin "bzpopmin" -3 WAIT_FAST, BUT_LAST, SortedSet, Group, No, "O(K+log(N)) of K keys and N members", POPS, "Removes the member with the lowest score of the first of the keys that is not empty; waits for one, for so many seconds, 0 for no timeout.";
+    BzPopMax "bzpopmax" -3 WAIT_FAST, BUT_LAST, SortedSet, Group, No, "O(K+log(N)) of K keys and N members", POPS, "Removes the member with the highest score of the first of the keys that is not empty; waits for one, for so many seconds, 0 for no timeout.";
+    BzmPop "bzmpop" -5 WAIT_MOVABLE, COUNTED_SECOND, SortedSet, Group, No, "O(K) of K keys and O(N*log(M)) of N popped, M in the set", POPS, "ZMPOP; waits for a member, for so many seconds, 0 for no timeout.";
+    ZrandMember "zrandmember" -2 READ, ONE, SortedSet, Group, No, "O(N) of N returned", LOCAL, "Random members, with their scores if WITHSCORES.";
     Zscan "zscan" -3 READ, ONE, SortedSet, Group, No, "O(N) of N members per call, in at most about 64 calls", LOCAL, "Goes through all members and scores, with MATCH and COUNT; up to 1024 members come at once.";
     Zunion "zunion" -3 READ_MOVABLE, COUNTED, SortedSet, Group, No, "O(N*log(N)) of N members in all keys", LOCAL, "Members that are in any of the keys, sorted sets or sets, with WEIGHTS, AGGREGATE and WITHSCORES.";
     ZunionStore "zunionstore" -4 GROW_MOVABLE, ONE_AND_COUNTED, SortedSet, Group, No, "O(N*log(N)) of N members in all keys", STORES, "Stores what ZUNION returns.";
@@ -265,15 +265,15 @@ commands! {
     ZdiffStore "zdiffstore" -4 GROW_MOVABLE, ONE_AND_COUNTED, SortedSet, Group, No, "O(N*log(N)) of N members in all keys", STORES, "Stores what ZDIFF returns.";
 
     Multi "multi" 1 SESSION, NONE, Transaction, Transaction, No, "O(1)", ONE_UNIT, "Begins a transaction: commands are queued until EXEC.";
-    Exec "exec" 1 ALWAYS.and(Flags::NOSCRIPT).and(Flags::SKIP_SLOWLOG), NONE, Transaction, Transaction, No, "that of the queued commands", ONE_UNIT, "Carries out what is queued, all or nothing, if no watched key was changed. All keys must be in one group, or in one slot if the namespace is synced.";
-    Discard "discard" 1 SESSION, NONE, Transaction, Transaction, No, "O(N) of N queued commands", NOTHING, "Forgets what is queued and watched.";
+    Exec "exec" 1 ALWAYS.and(Flags::NOSCRIPT).and(Flags::SKIP_SLOWLOG), NONE, Transaction, Transaction, No, "that of the queued commands", ONE_UNIT, "Executes the queued commands, all or nothing, if no watched key was changed. All keys must be in one group, or in one slot if the namespace is synced.";
+    Discard "discard" 1 SESSION, NONE, Transaction, Transaction, No, "O(N) of N queued commands", NOTHING, "Discards the queued commands and unwatches all keys.";
     Watch "watch" -2 SESSION, ALL, Transaction, Transaction, No, "O(1) for each key", "notices what this cluster merges, not what is still on its way", "Lets EXEC answer nil if one of the keys is changed until then.";
-    Unwatch "unwatch" 1 SESSION, NONE, Transaction, Transaction, No, "O(1)", NOTHING, "Forgets what is watched.";
-    Txn "txn" -5 WRITE, SECOND, Transaction, Transaction, No, "that of the commands", ONE_UNIT, "TXN IF key EXISTS, NOTEXISTS, or EQ, NE, GT, GE, LT or LE value [IF ...] THEN [n command ...] [ELSE [n command ...]]: carries out one list of commands or the other, all or nothing. n is the number of words of the command behind it.";
+    Unwatch "unwatch" 1 SESSION, NONE, Transaction, Transaction, No, "O(1)", NOTHING, "Unwatches all keys.";
+    Txn "txn" -5 WRITE, SECOND, Transaction, Transaction, No, "that of the commands", ONE_UNIT, "TXN IF key EXISTS, NOTEXISTS, or EQ, NE, GT, GE, LT or LE value [IF ...] THEN [n command ...] [ELSE [n command ...]]: executes one list of commands or the other, all or nothing. n is the number of words of the command after it.";
 
     Ping "ping" -1 Flags::FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers PONG, or its argument.";
     Echo "echo" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers its argument.";
-    Hello "hello" -1 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Chooses RESP2 or RESP3, with AUTH and SETNAME; tells of the server.";
+    Hello "hello" -1 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Chooses RESP2 or RESP3, with AUTH and SETNAME; describes the server.";
     Auth "auth" -2 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Authenticates with the node's password.";
     Select "select" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Chooses a namespace by name; 0 is `default`.";
     Client "client" -2 Flags::NONE, NONE, Connection, Connection, No, "O(1); LIST O(N) of N connections", NOTHING, "The connections of this node.";
@@ -286,7 +286,7 @@ commands! {
     Time "time" 1 ALWAYS_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "This node's clock, in seconds and microseconds; it is read to a millisecond.";
     Info "info" -1 ALWAYS, NONE, Server, Connection, No, "O(1)", SERVER, "Facts and counters of this node, by section.";
     Config "config" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N settings", SERVER, "Settings of this node.";
-    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "tells what lost when this cluster merged; another cluster may know of others", "What is not of Redis.";
+    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "lists the writes that lost when this cluster merged; another cluster may know of others", "What is not of Redis.";
     Cluster "cluster" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N nodes", SERVER, "Where the slots of the namespace lie (cluster port).";
 }
 

@@ -1,4 +1,4 @@
-//! The table and the parser.
+//! Tests of the command table and the parser.
 
 use super::*;
 use bytes::Bytes;
@@ -47,7 +47,7 @@ fn errors_have_the_words_of_redis() {
     let sub = |words: &[&str]| subcommand(Id::Client, &args(words)).unwrap_err().to_string();
     assert_eq!(sub(&["client", "foo"]), "ERR unknown subcommand 'foo'. Try CLIENT HELP.");
     assert_eq!(sub(&["client", "Caching", "yes"]), {
-        "ERR unknown subcommand 'Caching': no client is told of changes"
+        "ERR unknown subcommand 'Caching': clients are not notified of changes"
     });
     assert_eq!(sub(&["client", "Id", "x"]), {
         "ERR wrong number of arguments for 'client|id' command"

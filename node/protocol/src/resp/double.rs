@@ -1,8 +1,8 @@
-//! Floats as Redis 7.2 prints them.
+//! Formats floats as Redis 7.2 does.
 //!
-//! The shortest digits that read back to the same float; plain for integers below 2^52 and for
-//! numbers of moderate size, `d.ddde+x` for others. (Redis 7.0 printed 17 digits: 3.1 came out as
-//! 3.1000000000000001. We say that we are compatible with 7.2.)
+//! Uses the shortest digits that round-trip: plain notation for integers below 2^52 and for numbers
+//! of moderate size, `d.ddde+x` otherwise. (Redis 7.0 prints 17 digits, so 3.1 becomes
+//! 3.1000000000000001. Flotilla advertises compatibility with 7.2.)
 
 /// Integers up to here are printed as integers, whatever their zeros.
 const INTEGER_MAX: f64 = 4_503_599_627_370_495.0; // 2^52 - 1

@@ -1,13 +1,14 @@
-//! Writes replies as RESP2 or RESP3, as Redis does.
+//! Encodes replies as RESP2 or RESP3, as Redis does.
 //!
-//! The `redis-protocol` crate writes every scalar that it writes as Redis does. Ours are:
+//! The `redis-protocol` crate encodes the scalars for which its output matches Redis. The rest is
+//! encoded here:
 //! * doubles: the crate prints 1e300 with 301 digits;
-//! * integers: the crate sizes them through `f64` and leaves a NUL behind 999999999999999999;
-//! * error and status lines: they may carry a client's bytes, which need not be UTF-8, and a line
+//! * integers: the crate sizes them through `f64` and leaves a NUL after 999999999999999999;
+//! * error and status lines: they may contain client bytes, which need not be UTF-8, and a line
 //!   break in them would end the reply early;
-//! * headers of aggregates: elements are written one by one, without building the crate's tree;
-//! * byte strings: the crate allocates to print their length, and fills their room with zeros first;
-//! * RESP2's null array, which the crate does not have.
+//! * aggregate headers: elements are written one by one, without building the crate's tree;
+//! * bulk strings: the crate allocates to print the length, and zero-fills the buffer first;
+//! * RESP2's null array, which the crate lacks.
 
 use super::double::format_double;
 use super::reply::{Protocol, Reply};

@@ -1,7 +1,7 @@
-//! Inline commands: a line of words, as people type them into telnet.
+//! Parses inline commands: a line of words, as typed into telnet.
 //!
-//! Quoting is that of Redis: `"..."` knows \n \r \t \b \a \xHH and \ before any other byte;
-//! `'...'` knows only \'. A closing quote must be followed by white space or the end.
+//! Quoting follows Redis: `"..."` supports \n \r \t \b \a \xHH and \ before any other byte; `'...'`
+//! supports only \'. A closing quote must be followed by whitespace or the end of the line.
 
 use bytes::Bytes;
 

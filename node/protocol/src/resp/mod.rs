@@ -1,10 +1,11 @@
-//! The Redis protocol as bytes: requests in, replies out. Nobody else reads or writes RESP.
+//! The Redis wire protocol: parses requests and encodes replies. No other module reads or writes
+//! RESP.
 //!
-//! * [`RequestReader`] takes commands from a growing buffer, within [`Limits`].
-//! * [`Reply`] is what a command answers; [`Reply::encode`] is its one writer, for both versions
-//!   of the protocol, and [`Reply::to_wire`] carries it between nodes.
+//! * `RequestReader` parses commands incrementally from a growing buffer, within `Limits`.
+//! * `Reply` is a command's result. `Reply::encode` is its only encoder, for both protocol
+//!   versions, and `Reply::to_wire` serializes it between nodes.
 //!
-//! What commands mean is not known here (`command`), nor are sockets (`server`).
+//! Command semantics (`command`) and sockets (`server`) are handled elsewhere.
 
 mod double;
 mod encode;

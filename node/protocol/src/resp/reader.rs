@@ -1,15 +1,15 @@
-//! Takes requests from a growing buffer: arrays of bulk strings, and inline commands.
+//! Incremental request parser for arrays of bulk strings and inline commands.
 //!
-//! The buffer is the caller's; the reader remembers where it stands in the request at its front.
+//! The caller owns the buffer; the reader keeps its position within the first request in it.
 //! Invariants:
-//! * No byte is looked at twice, however the request is cut into packets, and the result does not
-//!   depend on the cut.
-//! * Every length is checked against [`Limits`] when it is declared, before any of it has come, and
-//!   nothing is reserved on the word of a client: memory follows the bytes that have arrived.
-//! * After an error the reader gives nothing but that error: bytes behind it have no known meaning.
+//! * No byte is scanned twice, and the result does not depend on how the request is split into
+//!   packets.
+//! * Every length is checked against [`Limits`] when it is declared, before the data arrives.
+//!   Nothing is preallocated from a declared length: memory use follows the bytes received.
+//! * After an error the reader returns only that error, since later bytes cannot be interpreted.
 //!
-//! Error texts are those of Redis. Arguments are slices of the read buffer; one that is kept for
-//! long should be copied, since it keeps the buffer alive.
+//! Error texts match Redis. Arguments are slices of the read buffer; copy one that is kept for
+//! long, because it keeps the whole buffer alive.
 
 use super::inline;
 use super::reply::Reply;

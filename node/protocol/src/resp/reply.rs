@@ -1,9 +1,9 @@
-//! What a command answers, and its form between nodes (a forwarded command's reply).
+//! The reply to a command, and its wire format between nodes (for forwarded commands).
 //!
-//! Wire form: a kind byte, then what the kind holds; byte strings and elements stand behind their
-//! number. Invariants:
-//! * A reply read from the wire is nested at most [`DEPTH_MAX`] deep and no larger than its bytes.
-//! * Bytes are shared with the message they came in, not copied.
+//! Wire format: a kind byte, then the payload of that kind; byte strings are prefixed with their
+//! length and aggregates with their element count. Invariants:
+//! * A decoded reply is nested at most [`DEPTH_MAX`] deep and is no larger than its encoding.
+//! * Decoding is zero-copy: byte strings share the buffer of the message.
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};

@@ -1,4 +1,4 @@
-//! The reader against the `redis-protocol` crate's decoder, and the writer against both decoders.
+//! Checks the reader against the `redis-protocol` decoder, and the encoder against both decoders.
 
 use super::*;
 use bytes::{Bytes, BytesMut};

@@ -1,4 +1,4 @@
-//! One replica of one group: the handle that the rest of the program holds.
+//! The handle through which the rest of the program uses one replica of one Raft group.
 
 use crate::adapter::{Machine, Progress};
 use crate::commit_notify::Told;
@@ -318,7 +318,7 @@ impl RaftGroup {
             raft.change_membership(changes, false).await
         });
         let Ok(changed) = tokio::time::timeout(CHANGE_WAIT, changed).await else {
-            let why = format!("not committed within {CHANGE_WAIT:?}, it goes on");
+            let why = format!("not committed within {CHANGE_WAIT:?}; still in progress");
             return Err(ChangeError::Refused(why));
         };
         match changed {
@@ -347,7 +347,7 @@ impl RaftGroup {
         }
         // The library checks nothing: told to transfer to a dead node, it refuses writes for good.
         if !status.membership.is_voter(to) {
-            return Err(ChangeError::Refused(format!("replica {to} does not vote")));
+            return Err(ChangeError::Refused(format!("replica {to} is not a voter")));
         }
         let matched = status.matched(to);
         if matched < status.last_index {

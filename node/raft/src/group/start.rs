@@ -1,4 +1,4 @@
-//! Starting a replica: its log, its state, the library and what stands around it.
+//! Starts a replica: its log, its state machine, OpenRaft and the supporting tasks.
 
 use super::{Inner, Raft, RaftGroup};
 use crate::adapter::Machine;

@@ -1,14 +1,16 @@
-//! The log engine's files, written past the page cache.
+//! Direct I/O for the log engine's files.
 //!
-//! A batch reaches the disk by one call (`O_DIRECT | O_DSYNC`), which takes 18 us of CPU where a write and an
-//! `fdatasync` took 43. The bytes in the files are the same either way. Invariants:
-//! * When [`Handle::sync`] returns, all that was done to the file is durable: direct writes are so by themselves, and
-//!   anything else leaves a mark that has it synced.
-//! * A direct write is of whole blocks: what its first one held already, and zeros behind its end, where the engine
-//!   has nothing, since it only appends. It never makes the file longer.
+//! A batch reaches the disk in one call (`O_DIRECT | O_DSYNC`), which costs 18 us of CPU, against
+//! 43 us for a write plus `fdatasync`. The file contents are the same either way. Invariants:
+//! * When [`Handle::sync`] returns, every change to the file is durable: direct writes already are,
+//!   and any other change marks the file as needing a sync.
+//! * A direct write covers whole blocks. It rewrites the existing contents of its first block and
+//!   pads the last with zeros, which is safe because the engine only appends. It never extends the
+//!   file.
 //!
-//! Reads go through the page cache, for its read-ahead; the kernel drops from it what a direct write replaces. So do
-//! large writes, and all of them where the file system has no direct ones.
+//! Reads use the page cache for its read-ahead; the kernel invalidates the pages that a direct
+//! write replaces. Large writes also use the page cache, as do all writes on a file system without
+//! direct I/O.
 
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::fs::FallocateFlags;
@@ -37,7 +39,7 @@ const DELETE_PAUSE: Duration = Duration::from_millis(100);
 /// The log engine over these files.
 pub(super) type Engine = raft_engine::Engine<Files>;
 
-/// See the module.
+/// The log engine's file system, with direct I/O.
 #[derive(Default)]
 pub(super) struct Files {
     pauses: AtomicU32,
@@ -50,7 +52,7 @@ impl Files {
     }
 }
 
-/// One of them.
+/// An open log file.
 pub(super) struct LogFile {
     file: File,
     path: PathBuf,

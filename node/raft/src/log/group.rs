@@ -1,8 +1,8 @@
-//! One group's durable log: a view of the node's store.
+//! One group's durable log: a view of the node's shared log store.
 //!
-//! Its state (positions, vote, tail) changes at once, in memory, under one lock; the writer makes it
-//! durable in the same order. So whoever reads sees what was appended last, and whoever needs
-//! durability waits for the callback.
+//! Its state (positions, vote, tail) changes immediately, in memory, under one lock; the writer
+//! thread persists the changes in the same order. Readers therefore see the latest append, and
+//! callers that need durability wait for the flush callback.
 
 use super::files::Engine;
 use super::record::{Record, StoredIndex};
@@ -88,7 +88,7 @@ impl GroupInner {
         };
         let cut = match engine.get(id, KEY_CUT) {
             Some(bytes) => u64::from_be_bytes(
-                bytes.try_into().map_err(|_| damaged("cut mark: not 8 bytes".into()))?,
+                bytes.try_into().map_err(|_| damaged("truncation mark: not 8 bytes".into()))?,
             ),
             None => NO_CUT,
         };
@@ -106,7 +106,7 @@ impl GroupInner {
                 if last.term >= purged.term {
                     if first > purged.index + 1 && purged.index > 0 {
                         return Err(damaged(format!(
-                            "entries begin at {first}, but it is purged up to {}",
+                            "entries begin at {first}, but the log is only purged up to {}",
                             purged.index
                         )));
                     }

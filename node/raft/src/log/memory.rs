@@ -1,13 +1,13 @@
-//! A log that vanishes with its process, for learners that are only a window on a group's log.
+//! An in-memory log for learners that only observe a group's log.
 //!
-//! It is seeded as purged up to a position, so that the leader streams from there on. Nothing is
-//! written anywhere: its promises ("durable when called back") count for nothing but a learner's
-//! progress, and a learner that lost its log must come back under a new replica id.
+//! It starts as if purged up to a given position, so the leader streams from there. Nothing is
+//! persisted: its flush callbacks only advance a learner's progress, and a learner that lost its
+//! log must rejoin under a new replica id.
 //!
-//! What was applied is let go at once: nobody asks a learner for entries. What was not is bounded by
-//! [`MEMORY_LOG_BYTES_MAX`]: above it, appends are not reported as flushed until enough was applied.
-//! So the leader's window fills and it stops sending. Every entry that is reported can be applied,
-//! hence this always ends.
+//! Applied entries are dropped immediately, since a learner never serves entries. Unapplied entries
+//! are bounded by [`MEMORY_LOG_BYTES_MAX`]: above it, appends are not reported as flushed until
+//! enough has been applied, so the leader's window fills and it stops sending (backpressure). Every
+//! reported entry can be applied, so this cannot deadlock.
 
 use super::tail::Tail;
 use super::{Flushed, Log, LogState, Record};

@@ -1,17 +1,17 @@
-//! The Raft logs of all groups of one process: one file sequence, one writer thread, one sync for
-//! everybody who waits.
+//! The shared Raft log of all groups in a process, with group commit: one file sequence, one writer
+//! thread, and one sync for all waiting appends.
 //!
 //! Owns the durable log and votes. Invariants:
-//! * What a flush callback reports is on the disk: entries of any group and votes alike.
-//! * A write or sync that fails ends the process. It is never retried, because after a failed sync
-//!   nobody knows what the disk holds.
-//! * Entries are readable from the moment that `append` returns, from memory until they are
-//!   written, and from the files afterwards.
-//! * Every queue and buffer has a limit in bytes: [`LogConfig`].
+//! * Whatever a flush callback reports is on disk, both entries of any group and votes.
+//! * A failed write or sync exits the process. It is never retried, because the disk's contents are
+//!   unknown after a failed sync.
+//! * Entries are readable as soon as `append` returns: from memory until they are written, and from
+//!   the files afterwards.
+//! * Every queue and buffer has a byte limit: see [`LogConfig`].
 //!
-//! [`MemoryLog`] has the same face for a learner whose log may vanish with it.
+//! `MemoryLog` implements the same interface for a learner whose log need not survive a restart.
 //!
-//! Not here: what an entry means (`crate::raft`, `crate::group`), when to purge (`crate::group`).
+//! What an entry means and when to purge are decided by the Raft and group layers.
 
 mod files;
 mod group;
@@ -50,7 +50,7 @@ pub struct LogState {
 }
 
 impl LogState {
-    /// Nothing behind `purged`.
+    /// An empty log, purged up to `purged`.
     pub fn behind(purged: LogId) -> LogState {
         LogState { purged, first: purged.index + 1, last: purged }
     }
@@ -82,7 +82,7 @@ impl LogState {
 /// One group's log. The caller is one task per group for everything that changes it; readers may
 /// be many.
 pub trait Log: Clone + Send + Sync + 'static {
-    /// Which part is there.
+    /// The range of entries that the log holds.
     fn state(&self) -> LogState;
 
     /// Appends entries that follow `state().last` without a gap. They are readable when this
@@ -199,13 +199,13 @@ pub enum LogError {
     Io {
         /// The directory.
         dir: String,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// What is on the disk is not what we wrote.
     #[error("log of group {group} is damaged: {reason}")]
     Damaged {
-        /// Whose log.
+        /// The group whose log is damaged.
         group: u32,
         /// What is wrong with it.
         reason: String,

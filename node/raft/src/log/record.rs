@@ -1,10 +1,10 @@
-//! One entry of a log, and its durable form.
+//! A log entry and its on-disk format.
 //!
 //! Format, version 1: version byte, kind byte, term (varint), index (varint), payload (to the end),
-//! crc32c of all of it. The index stands in it so that an entry found in the wrong place is noticed.
+//! and a crc32c of all of it. The index is included to detect an entry stored in the wrong place.
 //!
-//! `Stored` carries a record through the log engine's interface, which speaks protobuf: a length
-//! and the bytes above, no protobuf fields.
+//! `Stored` passes a record through the log engine's protobuf-based interface as a length and the
+//! bytes above, without protobuf fields.
 
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, SEAL_BYTES, unseal_bytes};
@@ -96,7 +96,7 @@ impl Record {
         let body = unseal_bytes(bytes)?;
         let mut input = Decoder::shared(&body);
         input.version(VERSION)?;
-        let bad_kind = input.error("the kind of an entry, 0 to 2");
+        let bad_kind = input.error("an entry kind, 0 to 2");
         let kind = RecordKind::from_byte(input.u8()?).ok_or(bad_kind)?;
         let id = input.log_id()?;
         Ok(Record { id, kind, payload: input.rest_bytes() })
@@ -163,7 +163,7 @@ impl Message for Stored {
         let crc = crc32c::crc32c_append(crc32c::crc32c(header.as_slice()), &self.record.payload);
         let len = header.len() + self.record.payload.len() + SEAL_BYTES;
         let len = u32::try_from(len).map_err(|_| {
-            ProtobufError::IoError(io::Error::other("a log entry of more than 4 GiB"))
+            ProtobufError::IoError(io::Error::other("log entry is larger than 4 GiB"))
         })?;
         out.write_raw_varint32(len)?;
         out.write_raw_bytes(header.as_slice())?;

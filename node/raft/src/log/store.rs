@@ -1,4 +1,4 @@
-//! The node's log store: the engine, its writer thread, and its upkeep thread.
+//! The node's log store: the log engine, its writer thread and its maintenance thread.
 
 use super::files::{Engine, Files};
 use super::group::GroupLog;
@@ -86,7 +86,7 @@ impl LogStore {
             let (dir, files) = (dir.to_owned(), files.clone());
             let body = move || {
                 if is_new && let Err(error) = write_zeros_back(&dir, &stop) {
-                    tracing::debug!(%error, "the kernel will write new log files when it likes");
+                    tracing::debug!(%error, "cannot flush new log files; leaving writeback to the kernel");
                 }
                 upkeep(&engine, &files, &shared, &groups, &stop);
             };

@@ -1,10 +1,10 @@
-//! The newest entries of one log, in memory.
+//! In-memory cache of the newest entries of one log.
 //!
 //! Invariants:
-//! * The entries are consecutive and end at the log's last one.
-//! * What the engine does not hold yet is never evicted: until then this is the only copy.
-//! * `written` never claims an entry of a truncated past: a truncation starts a new era, and what
-//!   the writer finishes for an older era counts for nothing.
+//! * The entries are consecutive and end at the log's last entry.
+//! * An entry that the engine does not hold yet is never evicted, because this is the only copy.
+//! * `written` never counts a truncated entry: a truncation starts a new epoch (`era`), and writes
+//!   that complete for an older epoch are ignored.
 
 use super::Record;
 use std::collections::VecDeque;

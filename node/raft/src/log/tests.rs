@@ -1,4 +1,4 @@
-//! The store as a whole: what survives, what is read back, how many syncs it takes.
+//! Tests of the whole log store: durability, reading back, and the number of syncs.
 
 use super::*;
 use flotilla_topology::ids::GroupId;

@@ -1,12 +1,12 @@
-//! The thread that writes the logs of all groups.
+//! Group commit: the thread that writes the logs of all groups.
 //!
-//! It takes everything that waits (appends, votes, truncations, purges of any group), writes it as
-//! one batch, syncs once, and calls back everybody who waited for it. While it syncs, the next
-//! batch gathers, so the slower the disk, the more goes into one sync. It is woken when the thread
-//! that feeds it has nothing else to do, so all groups' appends of that turn share a sync.
+//! It takes everything queued (appends, votes, truncations and purges of any group), writes it as
+//! one batch, syncs once, and runs the callbacks. The next batch accumulates during the sync, so a
+//! slower disk gets larger batches. The writer is woken when the thread that feeds it goes idle, so
+//! the appends that all groups made until then share a sync.
 //!
-//! It must not fail: whatever goes wrong here ends the process, because callers have been promised
-//! an order and a durability that nobody could restore.
+//! Any failure here exits the process, because callers rely on ordering and durability guarantees
+//! that could not be restored.
 
 use super::files::Engine;
 use super::group::GroupInner;
@@ -262,7 +262,7 @@ fn add(batch: &mut LogBatch, job: &mut Job, entries: &mut usize) -> Option<(u64,
     let id = job.group.engine_id();
     let put = |batch: &mut LogBatch, key: &[u8], value: Vec<u8>| {
         if let Err(error) = batch.put(id, key.to_vec(), value) {
-            stop_process(&format!("the log engine refuses a key: {error}"));
+            stop_process(&format!("the log engine rejected a key: {error}"));
         }
     };
     match &mut job.work {
@@ -272,7 +272,7 @@ fn add(batch: &mut LogBatch, job: &mut Job, entries: &mut usize) -> Option<(u64,
             let last = stored.last()?.record.id.index;
             *entries += stored.len();
             if let Err(error) = batch.add_entries::<StoredIndex>(id, &stored) {
-                stop_process(&format!("the log engine refuses entries: {error}"));
+                stop_process(&format!("the log engine rejected entries: {error}"));
             }
             if job.group.cut.swap(false, Ordering::Relaxed) {
                 put(batch, KEY_CUT, NO_CUT.to_be_bytes().to_vec());

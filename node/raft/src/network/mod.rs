@@ -1,10 +1,9 @@
-//! The sending side: what the library asks us to carry to other members.
+//! The sending side of Raft RPCs: OpenRaft's network interface.
 //!
-//! Appends are pipelined: the next ones leave while earlier ones are not answered, within a window,
-//! and each carries its stream's number and its place in it, so that the receiver notices a gap.
-//! Any failure ends the stream; the library then opens a new one behind what was acknowledged. The
-//! library's own deadlines are not used for appends: they are as short as a heartbeat, and a burst
-//! of data is no reason to tear a stream down.
+//! Appends are pipelined within a window. Each carries a stream id and a sequence number, so the
+//! receiver detects gaps. Any failure closes the stream, and OpenRaft opens a new one after the
+//! last acknowledged entry. OpenRaft's own deadlines are not used for appends: they are as short as
+//! a heartbeat interval, and a burst of data should not tear a stream down.
 
 pub(crate) mod send_snapshot;
 
@@ -127,7 +126,7 @@ fn rpc_error(error: RpcError) -> RPCError<C> {
 }
 
 fn garbage(error: DecodeError) -> RPCError<C> {
-    RPCError::Unreachable(Unreachable::from_string(format!("answer not understood: {error}")))
+    RPCError::Unreachable(Unreachable::from_string(format!("cannot decode the response: {error}")))
 }
 
 impl Link {
@@ -353,7 +352,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
                 Some(()) = OptionFuture::from(news_due) => {}
                 request = self.input.next(), if room && !held => match request {
                     Some(request) if self.lacks_purged(&request) => {
-                        let reason = "the member is too far behind: it is sent a snapshot";
+                        let reason = "the member is too far behind and will be sent a snapshot";
                         return Some(Err(RPCError::Network(NetworkError::from_string(reason))));
                     }
                     Some(request) => self.take(request),

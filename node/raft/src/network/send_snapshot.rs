@@ -1,9 +1,8 @@
-//! Sends one snapshot: begin, chunks in a small window, end.
+//! Sends one snapshot: a begin message, chunks in a small window, and an end message.
 //!
-//! Chunks that are not acknowledged are kept, so that a broken connection does not cost the cut:
-//! the receiver says which chunk it expects, and sending goes on from there. A transfer that makes no
-//! progress for [`Settings::snapshot_stall_ms`](super::Settings) is given up; the library then takes
-//! a new cut.
+//! Unacknowledged chunks are retained, so a transfer survives a broken connection: the receiver
+//! reports which chunk it expects, and sending resumes there. A transfer that makes no progress for
+//! `Settings::snapshot_stall_ms` is abandoned, and OpenRaft then takes a new snapshot.
 
 use super::Link;
 use crate::adapter::SnapshotData;
@@ -39,7 +38,7 @@ pub(crate) async fn send(
     data: SnapshotData,
 ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
     let SnapshotData::Cut(cut) = data else {
-        return Err(give_up("only a cut can be sent"));
+        return Err(give_up("only a snapshot of the local state can be sent"));
     };
     let mut transfer = Transfer::new(link, vote, cut);
     let result = transfer.run().await;
@@ -127,7 +126,7 @@ impl<'a> Transfer<'a> {
         let (next, wants_data) = match self.answer(begun)? {
             Ok(SnapshotAnswer::Next { seq, wants_data }) => (seq, wants_data),
             Ok(SnapshotAnswer::Done(vote)) => return Ok(Ok(vote)),
-            Ok(SnapshotAnswer::Lost) => return Ok(Err("the receiver lost its place".into())),
+            Ok(SnapshotAnswer::Lost) => return Ok(Err("the receiver lost the transfer".into())),
             Err(error) => return Ok(Err(error)),
         };
         if wants_data {
@@ -142,7 +141,7 @@ impl<'a> Transfer<'a> {
         let ended = ended.await;
         match self.answer(ended)? {
             Ok(SnapshotAnswer::Done(vote)) => Ok(Ok(vote)),
-            Ok(_) => Ok(Err("the receiver lacks chunks".into())),
+            Ok(_) => Ok(Err("the receiver is missing chunks".into())),
             Err(error) => Ok(Err(error)),
         }
     }
@@ -165,7 +164,7 @@ impl<'a> Transfer<'a> {
     fn acknowledge(&mut self, next: u64) -> Result<(), StreamingError<C>> {
         if next < self.oldest || next > self.oldest + self.kept.len() as u64 {
             return Err(give_up(format!(
-                "the receiver expects chunk {next}; kept are {} from {}",
+                "the receiver expects chunk {next}, but the sender holds {} chunks starting at {}",
                 self.kept.len(),
                 self.oldest
             )));
@@ -211,7 +210,7 @@ impl<'a> Transfer<'a> {
                     self.acknowledge(seq)?;
                     at -= usize::try_from(seq - before).unwrap_or(at);
                 }
-                Ok(_) => return Ok(Err("the receiver lost its place".into())),
+                Ok(_) => return Ok(Err("the receiver lost the transfer".into())),
                 Err(error) => return Ok(Err(error)),
             }
         }
@@ -224,7 +223,8 @@ impl<'a> Transfer<'a> {
             let chunk = source.next_chunk();
             (source, chunk)
         });
-        let (source, chunk) = read.await.map_err(|error| give_up(format!("reading: {error}")))?;
+        let (source, chunk) =
+            read.await.map_err(|error| give_up(format!("snapshot reader failed: {error}")))?;
         match chunk {
             Ok(Some(chunk)) => {
                 self.source = Some(source);

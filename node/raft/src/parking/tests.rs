@@ -1,4 +1,4 @@
-//! One replica that parks, with time and messages given.
+//! Tests of one replica's parking state machine, with simulated time and messages.
 
 use super::*;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! All groups of one process, by number: hands each message to its group.
+//! The Raft groups of one process, by id. Dispatches each message to its group.
 
 pub(crate) mod parking_coordinator;
 
@@ -50,7 +50,7 @@ impl RaftGroups {
         };
         match self.get(group) {
             Some(raft) => raft.handle(kind, payload, reply),
-            None => reply.send(Err(refused(format!("group {group} is not here")))),
+            None => reply.send(Err(refused(format!("group {group} has no replica here")))),
         }
     }
 }

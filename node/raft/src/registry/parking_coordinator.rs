@@ -1,10 +1,12 @@
-//! Parks the groups of one process that have nothing to do, and wakes them: see [`super::parking`].
+//! Parking coordinator: parks (quiesces) the idle groups of one process and wakes them. See
+//! `parking`.
 //!
-//! Once a round the process lists to every other one the groups that it leads, that are parked, and of
-//! which the other has a voter: one message for all of them, in the place of a heartbeat for each. The
-//! answer names those to which the other does not agree, since it knows more or less than their leader;
-//! they are woken. A replica that no listing names any more, because its leader woke, was replaced,
-//! ended or cannot be reached, stands for election as if its heartbeats had ceased.
+//! Once per round, the process sends each other process one coalesced heartbeat (a `Listing`) in
+//! place of a heartbeat per group. It names the parked groups that this process leads and that have
+//! a voter on the receiver. The response names the groups where the receiver disagrees, because it
+//! is ahead of or behind the leader; those are woken. A replica that is no longer named, because
+//! its leader woke, was replaced, exited or is unreachable, starts an election as if heartbeats had
+//! stopped.
 
 use super::RaftGroups;
 use crate::group::RaftGroup;
@@ -97,7 +99,7 @@ impl RaftGroup {
         let (parking, settings, now) = (self.parking(), self.settings(), Instant::now());
         if self.reader().role() != RaftRole::Leader {
             if parking.follow(late, settings, now) {
-                tracing::debug!(group = %self.group(), "its leader's process is silent: awake");
+                tracing::debug!(group = %self.group(), "unparked: the leader's process is silent");
             }
             return parking.parked();
         }

@@ -1,10 +1,11 @@
-//! The receiving side: messages of other members, in the order in which they arrived.
+//! The receiving side of Raft RPCs: handles messages from other members in arrival order.
 //!
-//! Appends of a stream are fed into the library in order, without waiting for one to be answered
-//! before the next. There is one stream, as there is one leader: a new one replaces it, unless it is of
-//! a former leader. Of that one's stream the library answers the first message, and so tells of the newer
-//! leader: one that has handed over sends no heartbeats by which it could hear. A message out of its place is
-//! refused, which makes the sender open a new stream. Everything else stands alone.
+//! The appends of a stream are fed to OpenRaft in order, without waiting for each response. There
+//! is one leader and so one stream: a new stream replaces it, unless it comes from a former leader.
+//! In that case OpenRaft still responds to the first message, which reports the newer leader; a
+//! leader that has transferred leadership sends no heartbeats and would not learn of it otherwise.
+//! An out-of-order message is rejected, which makes the sender open a new stream. All other
+//! messages are independent of each other.
 
 pub(crate) mod recv_snapshot;
 
@@ -83,7 +84,7 @@ impl Gate {
 }
 
 struct AppendStream {
-    /// Its leader's.
+    /// The term of the leader that opened the stream.
     term: u64,
     id: u64,
     next: u64,
@@ -174,10 +175,10 @@ impl Door {
                 let part = take!(SnapshotPart::take(kind, input));
                 return self.snapshots.try_send((part, reply)).map_err(|error| {
                     let (_, reply) = error.into_inner();
-                    (reply, "too many parts of snapshots wait".to_owned())
+                    (reply, "too many snapshot messages are queued".to_owned())
                 });
             }
-            _ => return Err((reply, format!("message kind {kind} is not one of Raft's"))),
+            _ => return Err((reply, format!("message kind {kind} is not a Raft message"))),
         }
         Ok(())
     }
@@ -191,11 +192,11 @@ impl Door {
         }
         let now = Instant::now();
         if now < *silent_until {
-            return Some("no votes yet: a lease of a former life may hold");
+            return Some("not voting yet: a lease from before the restart may still be valid");
         }
         match parking.vote(from, settings, now) {
             Ballot::Pass => None,
-            Ballot::Refuse => Some("the group is parked and its leader is there"),
+            Ballot::Refuse => Some("the group is parked and its leader is alive"),
             Ballot::Lead => {
                 let raft = self.raft.clone();
                 self.runtime.spawn(async move { raft.trigger().heartbeat().await });
@@ -224,7 +225,7 @@ impl Door {
             return Err((reply, "this append stream has ended".to_owned()));
         };
         if open.next != seq {
-            let error = format!("append {seq} of its stream, expected {}", open.next);
+            let error = format!("append out of order: got number {seq}, expected {}", open.next);
             *slot = None;
             return Err((reply, error));
         }

@@ -1,8 +1,9 @@
-//! Receives snapshots of one group: one at a time, one task, in the order of arrival.
+//! Receives the snapshots of one group: one at a time, in one task, in arrival order.
 //!
-//! Parts of a transfer that is not the current one are answered "lost"; a `Begin` of another
-//! transfer drops what was received so far, since only a leader starts one, and it starts another
-//! only when it gave up the last. A chunk that is repeated is answered without being written again.
+//! Messages of any transfer but the current one get the response "lost". A `Begin` of another
+//! transfer discards what was received so far, since only a leader starts a transfer, and only
+//! after abandoning its previous one. A duplicate chunk is acknowledged without being written
+//! again.
 
 use super::refused;
 use crate::adapter::{Machine, SnapshotData};
@@ -58,7 +59,7 @@ pub(crate) async fn run(
             Some(_) => match tokio::time::timeout(IDLE_MAX, parts.recv()).await {
                 Ok(part) => part,
                 Err(_) => {
-                    tracing::warn!("a snapshot transfer fell silent; dropped");
+                    tracing::warn!("dropped a stalled snapshot transfer");
                     receiver.incoming = None;
                     continue;
                 }
@@ -121,7 +122,7 @@ impl Receiver {
         self.incoming = None;
         let target = self.target.clone();
         let (sink, applied) = blocking(move || Ok((target.open(&applied)?, applied))).await?;
-        tracing::info!(at = %applied.log_id, from = vote.leader_id.voted_for, "a snapshot comes in");
+        tracing::info!(at = %applied.log_id, from = vote.leader_id.voted_for, "receiving a snapshot");
         let incoming = Incoming { transfer, applied, sink, next: 0 };
         let answer = self.next(&incoming);
         self.incoming = Some(incoming);

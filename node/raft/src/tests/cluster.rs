@@ -1,4 +1,4 @@
-//! Electing, proposing, reading, changing members.
+//! Tests of elections, proposals, reads and membership changes.
 
 use super::harness::{Book, Cluster, id, member, payload, until};
 use crate::catch_up_rate::Pace;

@@ -1,4 +1,4 @@
-//! What a replica makes of messages that no good leader sends, or sends no more.
+//! Tests of how a replica handles invalid or stale messages.
 
 use super::harness::{Cluster, GROUP, id, until};
 use crate::config::Vote;

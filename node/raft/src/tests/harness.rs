@@ -1,4 +1,4 @@
-//! A state machine that remembers what it was given, and a group of replicas with it.
+//! Test harness: a state machine that records its input, and a group of replicas that use it.
 
 use super::net::{NodeNet, TestNet};
 use super::real::RealNet;

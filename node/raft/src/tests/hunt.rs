@@ -1,4 +1,4 @@
-//! Random cuts and restarts under proposals: what was promised must hold, whatever happens.
+//! Randomized partitions and restarts during proposals: every guarantee must still hold.
 
 use super::harness::{Cluster, id, payload};
 use crate::types::{Completion, Outcome, Verdict};

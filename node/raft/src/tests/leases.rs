@@ -1,4 +1,4 @@
-//! Who may answer reads alone, and how old a state may be taken to be.
+//! Tests of lease reads and staleness bounds.
 
 use super::harness::{Book, Cluster, id, member, payload, until};
 use crate::config::Vote;

@@ -1,4 +1,5 @@
-//! Groups of several replicas in one process, over real logs on disk and a network that tests cut.
+//! Tests of multi-replica groups in one process, with real on-disk logs and a network that can be
+//! partitioned.
 
 mod cluster;
 mod door;

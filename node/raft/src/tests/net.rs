@@ -1,5 +1,5 @@
-//! A network in one process: messages in order per link and class, links that can be cut, bulk
-//! messages that get lost.
+//! An in-process network: ordered delivery per link and class, links that can be cut, and loss of
+//! bulk messages.
 
 use crate::catch_up_rate::Pace;
 use crate::peer::{Network, Peer};

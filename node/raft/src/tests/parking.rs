@@ -1,4 +1,4 @@
-//! Groups that have nothing to do: they cost no message, and are there when they are wanted.
+//! Tests that idle groups send no messages and wake on demand.
 
 use super::harness::{Cluster, GROUP, id, member, payload, until};
 use super::net::NodeNet;

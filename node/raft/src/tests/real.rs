@@ -1,4 +1,4 @@
-//! The same replicas over the real transport: TLS, sockets, one connection per class.
+//! Tests of replicas over the real transport: TLS, sockets, one connection per class.
 
 use super::harness::{Cluster, id, payload, until};
 use crate::peer::{Network, Peer};

@@ -1,4 +1,4 @@
-//! Restarts, purges, snapshots.
+//! Tests of restarts, purges and snapshots.
 
 use super::harness::{Book, CHUNK_ENTRIES, Cluster, id, payload, until};
 use crate::log::{Record, RecordKind};

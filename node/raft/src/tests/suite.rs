@@ -1,4 +1,4 @@
-//! The library's own tests of a log and a state machine, over both of our logs.
+//! OpenRaft's storage test suite, run against both of our logs.
 
 use crate::adapter::Machine;
 use crate::config::C;

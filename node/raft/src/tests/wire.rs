@@ -1,4 +1,4 @@
-//! Raft's bytes: golden, whole, cut, and garbage.
+//! Tests of the Raft wire format: golden bytes, round trips, truncated input and garbage.
 
 use crate::config::{C, Vote};
 use crate::convert;

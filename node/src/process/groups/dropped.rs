@@ -1,9 +1,11 @@
-//! Drops groups that PD has dropped: those that run here, and what is left of others since this node was down
-//! then, or was killed on the way. The same for replicas that were replaced, and count no more.
+//! Removes groups that PD has dropped: running ones, and data left over because this node was down
+//! at the time or was killed during the removal. Replaced replicas that are no longer members are
+//! removed in the same way.
 //!
-//! A map without a group is no proof that it was dropped: a PD that works on an old copy of its store has
-//! never heard of the newest ones. So only groups go whose number it had given out. Likewise a replica goes only
-//! if the map has one of the group with a higher number, since that came after it.
+//! A group's absence from the map does not prove that it was dropped: a PD running on an old copy
+//! of its store does not know the newest groups. So a group is removed only if PD has already
+//! allocated its id. Likewise, a replica is removed only if the map has a replica of that group
+//! with a higher id, which must have been created later.
 
 use super::GroupKeeper;
 use flotilla_engine::rocks::EngineError;
@@ -30,7 +32,7 @@ impl GroupKeeper {
         }
         for id in dropped {
             if let Err(error) = self.drop_stored(id).await {
-                tracing::error!(group = %id, %error, "data of a dropped group stays");
+                tracing::error!(group = %id, %error, "cannot delete the data of a dropped group");
             }
         }
     }
@@ -38,7 +40,7 @@ impl GroupKeeper {
     /// Replicas of which there are rows on the disk.
     fn stored(&self) -> BTreeMap<GroupId, ReplicaId> {
         let stored = self.engine.groups().unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot tell of which groups there are rows");
+            tracing::error!(%error, "cannot list the groups that have stored rows");
             Vec::new()
         });
         stored.into_iter().map(|(id, meta)| (id, meta.replica)).collect()
@@ -65,7 +67,7 @@ impl GroupKeeper {
     /// Drops all that the disk has of a group. The rows last: they tell of which replica they are, so who was
     /// interrupted begins again.
     pub(super) async fn drop_stored(&self, id: GroupId) -> anyhow::Result<()> {
-        tracing::info!(group = %id, "the map has this replica no more: dropping its data");
+        tracing::info!(group = %id, "this replica is no longer in the map: dropping its data");
         self.logs.drop_group(id).await?;
         let engine = self.engine.clone();
         let drop_rows = move || match engine.group(id)? {

@@ -1,8 +1,10 @@
-//! A node among the members of its cluster: it registers at PD, follows its map, and tells what is here.
+//! Cluster membership of a node: registers with PD, watches the map, and reports replica status in
+//! heartbeats.
 //!
-//! One name is one process, since two copies of one data directory would vote twice. PD tells processes apart: who
-//! starts while the one before it seems to live waits for a moment, also if PD answers only later, and who runs while
-//! PD knows another process under its name ends itself, also if it had started without PD.
+//! Only one process may hold a name, because two copies of a data directory would vote twice. PD
+//! distinguishes processes. A process that starts while its predecessor still appears alive waits
+//! briefly, even if PD only answers later. A running process exits if PD has another process
+//! registered under its name, even if it started without PD.
 
 use super::GroupKeeper;
 use crate::process::StartError;
@@ -41,10 +43,10 @@ pub async fn join(
     let request = PdRequest::RegisterNode { node: info, directory };
     if let Err(error) = register(&pd, &request).await? {
         let goes_on = match keeper.places.map() {
-            Some(_) => "going on with the last map",
-            None => "there is no map yet, so nobody is served before it answers",
+            Some(_) => "continuing with the last known map",
+            None => "there is no map yet, so no client is served until PD responds",
         };
-        tracing::warn!(%error, "PD is not reachable (`pd`, its `listen.rpc`): {goes_on}");
+        tracing::warn!(%error, "PD is not reachable (check `pd` and PD's `listen.rpc`): {goes_on}");
     }
     // Not what it has just answered: the client passes a map over that is older than the one it has.
     let newest = maps.borrow_and_update().clone();
@@ -67,7 +69,9 @@ pub async fn join(
     tokio::spawn(keeper.clone().keep(stop.clone()));
     tokio::spawn(async move {
         if let Some(reason) = speak(&keeper, &pd, request, &stop).await {
-            tracing::error!("this node ends, as its name is another process's: {reason}");
+            tracing::error!(
+                "this node is exiting because another process has taken its name: {reason}"
+            );
             std::process::exit(EXIT_NAME_TAKEN);
         }
     });
@@ -86,7 +90,7 @@ impl Former {
     fn may_pass(&mut self, reason: &str) -> bool {
         let since = *self.since.get_or_insert_with(|| {
             tracing::info!(
-                "waits {FORMER_MAX:?} at most for the process before this one: {reason}"
+                "waiting up to {FORMER_MAX:?} for the previous process with this name: {reason}"
             );
             Instant::now()
         });
@@ -104,7 +108,7 @@ async fn register(pd: &PdClient, request: &PdRequest) -> Result<Result<(), PdErr
             Ok(PdResponse::Taken { reason, .. }) | Err(PdError::Refused(reason)) => {
                 return Err(StartError::Refused(reason));
             }
-            Ok(other) => return Err(StartError::Refused(format!("unexpected answer {other:?}"))),
+            Ok(other) => return Err(StartError::Refused(format!("unexpected response {other:?}"))),
             Err(error) => return Ok(Err(error)),
         }
         tokio::time::sleep(FORMER_PAUSE).await;
@@ -144,14 +148,14 @@ pub(super) async fn speak(
                 if !had_name && former.may_pass(&reason) => {}
             Ok(PdResponse::Taken { reason, .. }) if !stop.is_cancelled() => return Some(reason),
             Err(PdError::Refused(reason)) => {
-                tracing::warn!(reason, "PD refuses this node's heartbeat: registering again");
+                tracing::warn!(reason, "PD rejected this node's heartbeat: registering again");
                 registered = false;
             }
             Ok(_) => (registered, had_name) = (true, true),
             Err(error) if keeper.places.map().is_none() => {
-                tracing::warn!(%error, "still waits for PD (`pd`, its `listen.rpc`)");
+                tracing::warn!(%error, "still waiting for PD (check `pd` and PD's `listen.rpc`)");
             }
-            Err(error) => tracing::debug!(%error, "PD did not hear the heartbeat"),
+            Err(error) => tracing::debug!(%error, "heartbeat to PD failed"),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Makes the members of the groups that this node leads those that the map wants: learners of syncers, and
-//! replicas that take the place of others. Such a one begins as a learner, too, and votes once it has the log.
+//! Raft membership changes: reconciles the members of the groups that this node leads with the map.
+//! That covers syncer learners and replacement replicas. A replacement also starts as a learner,
+//! and is promoted to voter once it has caught up.
 
 use super::GroupKeeper;
 use flotilla_group::replica::Group;
@@ -50,7 +51,10 @@ impl GroupKeeper {
         let Some(next) = next_voters(&status.membership.configs, &wanted, has_log, alive) else {
             return Ok(());
         };
-        tracing::info!(group = %info.id, voters = ?next, "who has taken the place of another one votes");
+        tracing::info!(
+            group = %info.id, voters = ?next,
+            "changing the voters to complete a replica replacement"
+        );
         group.raft.set_voters(&next).await
     }
 }

@@ -1,4 +1,4 @@
-//! Keepers over real stores, with maps as PD gives them.
+//! Tests of `GroupKeeper` on real stores, with maps like those from PD.
 
 use super::join::speak;
 use super::*;

@@ -1,8 +1,8 @@
-//! CLUSTER: the partition map of the session's namespace, in the words of Redis Cluster.
+//! CLUSTER: presents the partition map of the session's namespace in Redis Cluster terms.
 //!
-//! A group is a shard: its leader is the master, its other replicas are the slaves. A node leads
-//! some groups and follows others, which SLOTS and SHARDS can say and NODES cannot: there a node
-//! that leads anything is a master, and any other is the slave of the first leader it follows.
+//! A group is a shard: its leader is the master and its other replicas are the slaves. A node leads
+//! some groups and follows others, which SLOTS and SHARDS can express but NODES cannot. In NODES, a
+//! node that leads any group is a master, and any other is a slave of the first leader it follows.
 
 use super::super::session::Session;
 use super::needs_cluster_door;

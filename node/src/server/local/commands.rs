@@ -1,4 +1,4 @@
-//! COMMAND: the table, as clients ask for it.
+//! COMMAND: exposes the command table to clients.
 
 use super::super::session::Session;
 use super::syntax_error;

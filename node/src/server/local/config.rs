@@ -1,4 +1,4 @@
-//! CONFIG: what this node's settings are, in Redis' words where it has one.
+//! CONFIG: this node's settings, under their Redis names where those exist.
 
 use super::super::backend::Door;
 use super::super::session::Session;
@@ -91,7 +91,10 @@ fn set(session: &Session, pairs: &[Bytes]) -> Reply {
     for pair in pairs.chunks(2) {
         let name = lower(&pair[0]);
         if settings.get(&name).is_none_or(|value| value.as_bytes() != &pair[1][..]) {
-            return refused(&pair[0], "can't set immutable config; set it in the node's file");
+            return refused(
+                &pair[0],
+                "can't set immutable config; set it in the node's config file",
+            );
         }
     }
     Reply::Ok

@@ -152,7 +152,7 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
     let given = &args[1];
     let name = if &given[..] == b"0" { DEFAULT_NAMESPACE.as_bytes() } else { given };
     let Ok(name) = std::str::from_utf8(name) else {
-        return Reply::error("ERR a namespace's name is made of a-z A-Z 0-9 . _ -");
+        return Reply::error("ERR a namespace name may contain only a-z A-Z 0-9 . _ -");
     };
     if name != DEFAULT_NAMESPACE && session.shared.backend.namespace(name).is_none() {
         if integer(given).is_some() && session.door == Door::Cluster {

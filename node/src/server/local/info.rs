@@ -1,4 +1,4 @@
-//! INFO: the fields that tools look for, in Redis' sections, and a `Flotilla` section of our own.
+//! INFO: the fields that tools expect, in Redis' sections, plus a `Flotilla` section.
 
 use super::super::backend::Door;
 use super::super::session::Session;

@@ -54,7 +54,6 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
     }
 }
 
-/// TIME.
 fn time() -> Reply {
     let ms = flotilla_base::clock::wall_ms();
     let micros = ms % 1000 * 1000;

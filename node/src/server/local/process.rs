@@ -1,4 +1,4 @@
-//! What the operating system tells of this process.
+//! Process information from the operating system.
 
 use std::fs;
 

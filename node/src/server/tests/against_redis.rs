@@ -1,4 +1,4 @@
-//! What connections answer, side by side with redis-server 7.0.
+//! Compares the replies of connection-local commands with redis-server 7.0.
 
 use super::*;
 use flotilla_protocol::command::{BEYOND_REDIS, REFUSED, SUBCOMMANDS, TABLE};
@@ -422,5 +422,5 @@ async fn all_of_redis_is_supported_or_refused_for_a_reason() {
     ours.extend(REFUSED.iter().flat_map(|refused| refused.names).map(|name| (*name).to_owned()));
     let theirs = names_of(redis.address).await;
     assert_eq!(ours, theirs);
-    assert_eq!(theirs.len(), 366, "what README.md counts");
+    assert_eq!(theirs.len(), 366, "the count in docs/commands.md");
 }

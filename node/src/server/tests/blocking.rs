@@ -1,4 +1,4 @@
-//! Commands that wait, on a whole node, side by side with redis-server and by themselves.
+//! Blocking commands on a full node, compared with redis-server and tested on their own.
 
 use super::against_redis::Redis;
 use super::*;
@@ -407,7 +407,7 @@ async fn a_wait_takes_as_long_as_it_was_asked_for() {
     assert!(usec.parse::<u64>().unwrap() < 3_000_000, "{line}");
     let keys: Vec<String> = (0..=WAIT_KEYS_MAX).map(|key| format!("{{q}}{key}")).collect();
     let refused = client.ask(&format!("BLPOP {} 0", keys.join(" "))).await;
-    assert_eq!(refused, "-ERR a command may wait for 1024 keys: name fewer\r\n");
+    assert_eq!(refused, "-ERR a command may wait for at most 1024 keys: name fewer\r\n");
     let crossed = client.ask("BLPOP a b 0").await;
     assert!(crossed.starts_with("-CROSSSLOT"), "{crossed}");
 }

@@ -1,4 +1,4 @@
-//! Everything that a client can make grow ends at a limit, and with words.
+//! Every resource that a client can grow has a limit, and exceeding it gives an explicit error.
 
 use super::*;
 use std::sync::atomic::Ordering;
@@ -58,7 +58,7 @@ async fn half_sent_values_come_off_one_budget() {
     until_held(plain, 2, 290_000).await;
     let mut third = Client::connect(plain).await;
     let _ = third.0.write_all(&half).await;
-    let line = "-ERR clients of this node hold clients_memory_max bytes together, closing this one";
+    let line = "-ERR this node's clients together have reached clients_memory_max: closing this connection";
     third.expect(&format!("{line}\r\n")).await;
     third.expect_end().await;
     for client in &mut clients {
@@ -89,16 +89,16 @@ async fn replies_beyond_the_output_limit_close() {
     assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
     let many = vec!["k"; 18];
     let words = [&["MGET"][..], &many].concat();
-    let line = "-UNKNOWN outcome: this command and those behind it may have been applied; closing, as their \
-         replies take more than output_bytes_max\r\n";
+    let line = "-UNKNOWN outcome: this command and those after it may have been applied; closing \
+         the connection because their replies exceed output_bytes_max\r\n";
     assert_eq!(talk(plain, &request(&words)).await, line);
     let fits = [&["MGET"][..], &many[..15]].concat();
     assert_eq!(talk(plain, &request(&fits)).await.len(), 5 + 15 * (value.len() + 12));
     until("they are gone", || server.clients() == 0).await;
 }
 
-const NO_ROOM: &str = "-UNKNOWN outcome: this command and those behind it may have been applied; closing, as \
-    clients of this node hold clients_memory_max bytes together\r\n";
+const NO_ROOM: &str = "-UNKNOWN outcome: this command and those after it may have been applied; \
+    closing the connection because this node's clients together have reached clients_memory_max\r\n";
 
 #[tokio::test]
 async fn who_gets_no_reply_for_want_of_memory_is_told_that_the_outcome_is_unknown() {

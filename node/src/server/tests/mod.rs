@@ -1,4 +1,4 @@
-//! The server against a backend that keeps keys in a map, and against a real Redis.
+//! Tests of the server with an in-memory backend, and against a real Redis.
 
 mod against_redis;
 mod blocking;

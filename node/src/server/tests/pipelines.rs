@@ -1,4 +1,4 @@
-//! Pipelines whose client reads nothing before it has sent all of them, as most clients do it.
+//! Pipelines from a client that reads nothing until it has sent everything, as most clients do.
 
 use super::super::listener::Shared;
 use super::super::memory::Charge;

@@ -1,4 +1,4 @@
-//! Requests on the wire: order, pieces, garbage.
+//! Wire-level requests: ordering, fragmentation and malformed input.
 
 use super::super::listener::Shared;
 use super::super::memory::Charge;

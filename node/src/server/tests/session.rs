@@ -1,4 +1,4 @@
-//! What a connection agrees with its client.
+//! Tests of per-connection session state.
 
 use super::*;
 use flotilla_protocol::resp::Protocol;
@@ -213,7 +213,7 @@ async fn the_cluster_door_tells_the_map() {
 async fn a_node_without_a_map_asks_to_try_again() {
     let fake = Fake::build(0, false);
     let (_server, plain, cluster) = start(fake, ServerConfig::default()).await;
-    let line = "-LOADING this node has not heard of its cluster yet, try again\r\n";
+    let line = "-LOADING this node has not received its cluster's map yet, try again\r\n";
     assert_eq!(
         talk(plain, b"GET a\r\nSELECT 0\r\nSELECT x\r\n").await,
         format!("{line}+OK\r\n{line}")

@@ -1,4 +1,5 @@
-//! MULTI, EXEC and WATCH on real evaluation, side by side with redis-server, and what is ours.
+//! MULTI, EXEC and WATCH with real evaluation, compared with redis-server, plus Flotilla-specific
+//! behaviour.
 
 use super::against_redis::Redis;
 use super::*;
@@ -316,7 +317,10 @@ async fn a_watch_that_failed_lets_exec_carry_out_nothing() {
     }
     let many = (0..=WATCHES_MAX).map(|key| format!("WATCH k{key}\r\n")).collect::<String>();
     let text = talk(plain, format!("{many}{rest}").as_bytes()).await;
-    assert!(text.contains("-ERR a connection may watch 1024 keys: UNWATCH some\r\n"), "{text}");
+    assert!(
+        text.contains("-ERR a connection may watch at most 1024 keys: UNWATCH some\r\n"),
+        "{text}"
+    );
     assert!(text.contains("-EXECABORT"), "{text}");
 }
 

@@ -1,4 +1,4 @@
-//! What connections do while a command waits, with a backend in which nothing ever comes.
+//! Connection behaviour during a blocking command, with a backend whose keys never become ready.
 
 use super::*;
 use crate::server::socket::KEPT_BYTES_MAX;
@@ -87,7 +87,7 @@ async fn what_comes_meanwhile_comes_off_the_budget() {
     observer.until_waiting(1).await;
     let set = request(&["SET", "k", &"v".repeat(290_000)]);
     let _ = client.0.write_all(&set.repeat(2)).await; // it may be closed before all has left
-    let line = "-ERR clients of this node hold clients_memory_max bytes together, closing this one";
+    let line = "-ERR this node's clients together have reached clients_memory_max: closing this connection";
     client.expect(&format!("{line}\r\n")).await;
     client.expect_end().await;
     observer.until_waiting(0).await;

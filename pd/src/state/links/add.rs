@@ -1,4 +1,4 @@
-//! A peer is added while PD runs, or brought back after it was removed.
+//! Adds a peer cluster at runtime, or re-adds one that was removed.
 
 use super::{PeerRecord, groups, unchanged};
 use crate::state::members::{check_address, check_name};
@@ -34,16 +34,17 @@ impl State {
                      restart PD"
                 )
             }
-            Some((None, _)) => vec![format!("the addresses of `{name}` change")],
+            Some((None, _)) => vec![format!("the addresses of `{name}` are updated")],
             Some((Some(_), _)) => vec![
                 format!(
-                    "`{name}` is a peer again, fenced: rows may have been collected without it"
+                    "`{name}` is a peer again, but fenced: rows may have been garbage-collected \
+                     without it"
                 ),
-                format!("it comes back by `flotilla link return {name}`"),
+                format!("let it rejoin with `flotilla link return {name}`"),
             ],
             None => vec![
-                format!("`{name}` is a peer, live from now on"),
-                format!("it is sent the whole state of {} first", groups(self.synced_groups())),
+                format!("`{name}` is now a live peer"),
+                format!("it first gets a full sync of {}", groups(self.synced_groups())),
             ],
         };
         // What was deleted before it came may be forgotten: logs alone would bring it back there.
@@ -83,10 +84,13 @@ impl State {
         let (id, name) = (new.id, &new.name);
         check_name("cluster", name)?;
         if asked != name && asked != id.to_string() {
-            refuse!("asked to add `{asked:.80}` and told of cluster {id} `{name}`: name one");
+            refuse!(
+                "the request adds `{asked:.80}` but describes cluster {id} `{name}`: name one \
+                 cluster"
+            );
         }
         if id.0 == 0 {
-            refuse!("cluster id 0 means none: give the one that `{name}` has with --id, 1 to 255");
+            refuse!("the cluster id is missing or 0: pass the id of `{name}` with --id, 1 to 255");
         }
         if id == self.settings.cluster || *name == self.settings.name {
             refuse!(
@@ -97,21 +101,21 @@ impl State {
         }
         let listed = self.settings.peers.iter().find(|listed| listed.id == id);
         if let Some(listed) = listed.filter(|listed| listed.name != *name) {
-            refuse!("the topology file calls cluster {id} `{}`: so must you", listed.name);
+            refuse!("the topology file calls cluster {id} `{}`: use that name", listed.name);
         }
         let mut present = self.durable.present_peers();
         if let Some(twin) = present.find(|peer| (peer.id == id) != (peer.name == *name)) {
             refuse!(
-                "cluster {} is called `{}` here: ids and names of clusters are unique, give those \
-                 that the new one has in its own configuration",
+                "cluster {} is called `{}` here: cluster ids and names must be unique, use those \
+                 from the new cluster's own configuration",
                 twin.id,
                 twin.name
             );
         }
         if new.syncers.is_empty() || new.syncers.len() > ADDRESSES_MAX {
             refuse!(
-                "`{name}` comes with {} syncer addresses: give 1 to {ADDRESSES_MAX} with --syncer, \
-                 else the mesh is partial and what it lacks would never reach it",
+                "`{name}` has {} syncer addresses: pass 1 to {ADDRESSES_MAX} with --syncer, \
+                 otherwise the mesh is partial and some writes would never reach it",
                 new.syncers.len()
             );
         }

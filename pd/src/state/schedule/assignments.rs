@@ -1,12 +1,12 @@
-//! Which syncer holds which group: every group of a synced namespace has one tenure, under a Raft
-//! node id of its own.
+//! Assigns groups to syncers. Every group of a synced namespace has one assignment (`Tenure`), with
+//! its own Raft learner id.
 //!
 //! Invariants:
-//! * A tenure ends for good when its syncer registers again, renews it or is removed, or when the
-//!   group is given to another one, since its syncer is silent, has too many or does not follow it (`stuck`).
-//!   The learner's number is never given out again.
-//! * A learner is in the map only after its syncer said that it runs.
-//! * At most [`TENURES_PER_STEP`] tenures begin in one step, so that a step is one transaction.
+//! * An assignment ends permanently when its syncer registers again, renews it or is removed, or
+//!   when the group is reassigned because its syncer is down, has too many groups or does not
+//!   follow it (`stuck`). The learner id is never reused.
+//! * A learner appears in the map only after its syncer has reported that it is running.
+//! * At most [`TENURES_PER_STEP`] assignments begin per step, so a step fits one transaction.
 
 use crate::state::durable::{CHANGES_MAX, Durable, GroupRecord, Tenure};
 use crate::state::{Assigned, Done, Refusal, State, refuse};
@@ -14,7 +14,8 @@ use flotilla_topology::api::Assignment;
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::BTreeMap;
 
-/// See the module. Each may stand in another record; members and counters need a few more.
+/// New assignments per step. Each may be in a different record; members and counters need a few
+/// more.
 const TENURES_PER_STEP: usize = 64;
 const _: () = assert!(TENURES_PER_STEP + 8 <= CHANGES_MAX);
 
@@ -55,8 +56,8 @@ impl State {
                 Ok(Done::Plain)
             }
             _ => refuse!(
-                "tenure {learner} of `{name}` in group {group} has ended: drop that learner and \
-                 go by the assignments"
+                "assignment {learner} of `{name}` to group {group} has ended: drop that learner \
+                 and use the current assignments"
             ),
         }
     }
@@ -76,7 +77,7 @@ impl State {
             refuse!("group {group} does not exist any more: drop its learner");
         };
         if learner.0 >= self.durable.counters.replica {
-            refuse!("tenure {learner} was never given out: go by the assignments");
+            refuse!("assignment {learner} was never allocated: use the current assignments");
         }
         let holds = |tenure: &Tenure| tenure.syncer == name && tenure.learner == learner;
         if self.is_synced(record) && self.tenure(record).is_some_and(holds) {

@@ -1,18 +1,18 @@
-//! Clusters give up one that has been away for long beyond its backlog budget: together, and by
-//! themselves, if the configuration says after how long (`fence_after_seconds`).
+//! Automatic fencing. If `fence_after_seconds` is set, the clusters jointly fence a peer that has
+//! been unreachable and beyond its backlog budget for that long.
 //!
-//! A peer is *away beyond its budget* while some group's log no longer reaches back to it and none of
-//! the links to it moves. It is *overdue* when that lasted for so long; the syncers tell the other
-//! clusters so, and these tell us what they find. It is fenced here when every other cluster that
-//! counts finds it overdue too, or has fenced it. So:
-//! * It takes three clusters. Of two that cannot see each other each would give up the other, and
-//!   neither could come back with its data.
-//! * A cluster that sees nobody fences nobody: it hears no other cluster's view.
-//! * Who has another trouble has no say: all other links must move, and nobody that counts may have
-//!   been fenced elsewhere. So nobody speaks against two at once, of which each could be the other's
-//!   witness.
+//! A peer is *away beyond its budget* while it is behind the retained log of some group and none of
+//! the links to it makes progress. It is *overdue* once that has lasted `fence_after_seconds`.
+//! Syncers exchange this view with the other clusters. The peer is fenced here when every other
+//! unfenced cluster also finds it overdue or has fenced it. Therefore:
+//! * At least three clusters are needed. Two partitioned clusters would each fence the other, and
+//!   neither could rejoin with its data.
+//! * An isolated cluster fences no peer, because it receives no other cluster's view.
+//! * A cluster with any other problem abstains: all its other links must make progress, and no peer
+//!   that is unfenced here may have been fenced elsewhere. So no cluster votes against two peers at
+//!   once, each of which could be the witness against the other.
 //!
-//! What is known for this is heard, not stored: after a restart of PD the time begins anew.
+//! This state comes from heartbeats and is not persisted: the timer restarts when PD restarts.
 
 use crate::state::State;
 use flotilla_topology::api::{PeerCluster, PeerView, Standing, View};

@@ -1,11 +1,14 @@
-//! The clusters that go on level what they had of one that they fenced: each merges its state into the others, so
-//! that what the fenced one wrote last is everywhere or nowhere (`group::levelled` of the node).
+//! Reconciliation after a fence. The surviving clusters full-sync with each other, so each of the
+//! fenced cluster's last writes ends up in all of them or in none (the node's side is
+//! `sync::reconcile` in the group crate).
 //!
-//! A cluster takes that only once its own groups have fenced that one, and operators do it at one cluster after the
-//! other. So each peer is sent our state once more when it says that it has.
+//! A cluster accepts such a sync as reconciliation only after its own groups have applied the
+//! fence, and operators fence one cluster at a time. So each peer gets another full sync when it
+//! reports that it has fenced the cluster too.
 //!
-//! When it takes a fence back its groups forget what they were sent, and it may fence anew before we hear of either. So
-//! with every new version of its mesh it is sent our state again, as long as both have fenced the same cluster.
+//! When a peer lifts a fence, its groups discard their record of those syncs, and it may fence
+//! again before we learn of either change. So it gets another full sync for every new version of
+//! its mesh, as long as both sides have fenced the same cluster.
 
 use crate::state::links::PeerRecord;
 use crate::state::problems::count_groups;
@@ -149,21 +152,22 @@ impl State {
             let name = &other.name;
             match self.apart(other, id, &links) {
                 Some(Apart::Counts) => refuse!(
-                    "cluster `{name}` has not fenced it: do that there first, or the two may go on with \
-                     different parts of what it sent last"
+                    "cluster `{name}` has not fenced it: fence it there first, or the two clusters \
+                     may keep different parts of its last writes"
                 ),
                 Some(Apart::Unheard) => refuse!(
-                    "cluster `{name}` is not heard, and may have another part of what it sent last: try \
-                     again when the link to `{name}` is up, or fence that one too"
+                    "cluster `{name}` is unreachable and may hold a different part of the fenced \
+                     cluster's last writes: try again when the link to `{name}` is up, or fence \
+                     that cluster too"
                 ),
                 Some(Apart::Sent) => refuse!(
-                    "cluster `{name}` is being sent what we have of it{}: try again when `flotilla link list` \
-                     shows no merge, here and there",
+                    "cluster `{name}` is receiving our copy of the fenced cluster's writes{}: try \
+                     again when `flotilla link list` shows no link merging on either side",
                     self.waiting_groups(other, &links)
                 ),
                 Some(Apart::Untold) => refuse!(
-                    "syncers have not told yet whether cluster `{name}` has what we have of it: try again in \
-                     some seconds"
+                    "syncers have not reported yet whether cluster `{name}` has our copy of the \
+                     fenced cluster's writes: try again in a few seconds"
                 ),
                 Some(Apart::Stranger) | None => {}
             }
@@ -193,21 +197,25 @@ impl State {
                 let (Some(apart), name) = (self.apart(by, of, &links), &by.name) else { continue };
                 let what = match apart {
                     Apart::Counts => format!(
-                        "has not fenced `{fenced}`, this one has: deletes are not collected until `flotilla \
-                         link fence {fenced}` there or `flotilla link return {fenced}` here"
+                        "has not fenced `{fenced}`, but this cluster has: tombstone collection is \
+                         paused until you run `flotilla link fence {fenced}` there or \
+                         `flotilla link return {fenced}` here"
                     ),
                     Apart::Stranger => format!(
-                        "does not know `{fenced}`, which is fenced: deletes are not collected until \
-                         `flotilla link remove {fenced}` at every cluster that does"
+                        "does not know `{fenced}`, which is fenced: tombstone collection is paused \
+                         until you run `flotilla link remove {fenced}` on every cluster that knows \
+                         it"
                     ),
                     Apart::Unheard => format!(
-                        "is not heard since `{fenced}` was fenced: deletes are not collected until the link \
-                         to it is up, or `flotilla link fence {name}`"
+                        "is unreachable since `{fenced}` was fenced: tombstone collection is \
+                         paused until the link to it is up, or you run \
+                         `flotilla link fence {name}`"
                     ),
                     Apart::Untold => continue,
                     Apart::Sent => format!(
-                        "is being sent what we had of `{fenced}`, which is fenced: deletes are not collected \
-                         until that is done; if it takes long, look at `flotilla link list`"
+                        "is receiving our copy of the writes of fenced cluster `{fenced}`: \
+                         tombstone collection is paused until that finishes; if it takes long, \
+                         check `flotilla link list`"
                     ),
                 };
                 lines.push(format!("cluster `{name}` {what}"));

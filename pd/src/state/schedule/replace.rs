@@ -1,15 +1,16 @@
-//! The replicas of a node that never comes back are given to others.
+//! Replaces the replicas of a permanently lost node with new replicas on other nodes.
 //!
 //! Invariants:
-//! * A replica is not moved but replaced: the new one has a number of its own and begins with nothing. Its group's
-//!   leader sends it what there is, and lets it vote in the place of the former one when it has that.
-//! * Until the leader says that the former one votes no more, it is kept in mind: should its node come back after
-//!   all, it goes on, since a majority may need it. No other replica of the group is placed there meanwhile.
-//! * A former replica that votes still, on a node that is alive again, takes its place back from a successor that does
-//!   not vote yet and is lost itself.
-//! * Where replicas stand keeps the rule for datacenters, or nothing is replaced.
-//! * Letting somebody in takes a majority of those who vote, so groups that have none are left as they are.
-//! * At most [`REPLACED_PER_STEP`] records of groups change in one step, so that a step is one transaction.
+//! * A replica is replaced, not moved: the new one has its own id and starts empty. The group's
+//!   leader sends it the data and, once it has caught up, makes it a voter in place of the old one.
+//! * The old replica stays on record until the leader reports that it is no longer a voter. If its
+//!   node returns, it keeps running, because the quorum may need it. Meanwhile no other replica of
+//!   the group is placed on that node.
+//! * An old replica that is still a voter, on a node that is alive again, takes its place back from
+//!   a successor that is not yet a voter and is itself lost.
+//! * Placement obeys the datacenter spread rule, or nothing is replaced.
+//! * A membership change needs a quorum of voters, so groups without one are left unchanged.
+//! * At most [`REPLACED_PER_STEP`] group records change per step, so a step fits one transaction.
 
 use crate::state::durable::{CHANGES_MAX, GroupRecord};
 use crate::state::{Done, Refusal, State, refuse};
@@ -18,8 +19,8 @@ use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::placement::{CannotPlace, Host, add_voter};
 use std::collections::BTreeMap;
 
-/// See the module. Each may stand in another record, twice if former ones are forgotten in the same step; the
-/// counters need one more.
+/// Replacements per step. Each may be in a different record, and as many again if former replicas
+/// are dropped in the same step; the counters need one more.
 const REPLACED_PER_STEP: usize = 24;
 const _: () = assert!(2 * REPLACED_PER_STEP + 72 <= CHANGES_MAX);
 
@@ -86,10 +87,10 @@ impl State {
     /// Who takes the place of each replica of a node, and why some are left as they are.
     fn replacements(&self, name: &str) -> Result<(Vec<Replacement>, Vec<String>), Refusal> {
         if !self.durable.nodes.contains_key(name) {
-            refuse!("there is no node `{name:.80}`: `flotilla member list` names all");
+            refuse!("there is no node `{name:.80}`: see `flotilla member list`");
         }
         if self.live.shown.nodes.contains(name) {
-            refuse!("node `{name}` is alive: only the replicas of one that is gone are replaced");
+            refuse!("node `{name}` is alive: only a lost node can be replaced");
         }
         let mut hosts = self.hosts();
         let voters = self.voters();
@@ -101,8 +102,8 @@ impl State {
             let id = group.id;
             if !self.has_majority(group, &voters) {
                 let why = format!(
-                    "group {id} has no leader with a majority: wait a moment, or start more of its nodes; \
-                     if there is no majority left, it needs `{name}` back"
+                    "group {id} has no leader with a majority: wait a moment, or start more of its \
+                     nodes; if the majority is lost, `{name}` must be brought back"
                 );
                 left.push(why);
                 continue;
@@ -116,8 +117,8 @@ impl State {
                     all.push(Replacement { group: id, former: former.id, by: Successor::New(by) });
                 }
                 Err(CannotPlace::TooFewNodes { .. }) => left.push(format!(
-                    "group {id} has a replica on each node that is alive: start another node first, \
-                     with an empty directory and a new name"
+                    "group {id} already has a replica on every live node: start another node \
+                     first, with an empty directory and a new name"
                 )),
                 Err(why) => left.push(format!("group {id}: {why}")),
             }
@@ -198,8 +199,8 @@ impl State {
             self.durable.groups.values().filter(|group| !group.former.is_empty()).count();
         if under_way > 0 {
             lines.push(format!(
-                "{under_way} groups let a new replica take the place of another one: wait while it is sent \
-                 their data, and keep the other nodes up"
+                "{under_way} groups are replacing a replica: wait for the new replicas to catch \
+                 up, and keep the other nodes running"
             ));
         }
     }
@@ -252,23 +253,26 @@ fn what_it_means(
     for one in all {
         *given.entry(one.by.node()).or_default() += 1;
     }
-    let of = |(by, count)| format!("node `{by}` is given {count} replicas that `{name}` had");
+    let of = |(by, count)| format!("node `{by}` takes over {count} replicas from `{name}`");
     let mut lines: Vec<String> = given.into_iter().map(of).collect();
     if let Some(why) = left.first() {
         lines.push(format!(
-            "{} groups are left as they are, and it is to be repeated: {why}",
+            "{} groups are left unchanged; run the command again for them: {why}",
             left.len()
         ));
     }
     lines.push(match (all.is_empty(), former) {
-        (true, 0) => format!("node `{name}` carries no replicas: `flotilla member remove {name}`"),
+        (true, 0) => format!(
+            "node `{name}` hosts no replicas: remove it with `flotilla member remove {name}`"
+        ),
         (true, _) => format!(
-            "the replicas of node `{name}` have been replaced, and {former} count until others have their \
-             data: wait, then `flotilla member remove {name}`"
+            "the replicas of node `{name}` have been replaced, but {former} remain voters until \
+             their replacements have caught up: wait, then run `flotilla member remove {name}`"
         ),
         (false, _) => format!(
-            "each is sent its data by the leader of its group; `flotilla status` tells when all have it, \
-             and until then one more loss may stop a group; then `flotilla member remove {name}`"
+            "each new replica copies its data from its group's leader; until `flotilla status` \
+             shows that all have caught up, one more failure may stop a group; afterwards run \
+             `flotilla member remove {name}`"
         ),
     });
     lines

@@ -1,8 +1,10 @@
-//! Syncers that reach PD but not the nodes: they are alive, and yet nothing is shipped of the groups that they hold.
+//! Detects syncers that reach PD but not the nodes: they are alive, but replicate nothing for their
+//! groups.
 //!
-//! A group that has a leader, and that its syncer does not follow for [`STUCK_MS`], is given to another syncer that
-//! follows all of its own. The former one is given no groups of others for [`BARRED_MS`]: what is taken from it would
-//! come back at once to even things out, and if it is the group that cannot be followed it moves no more often.
+//! If a group has a leader and its syncer has not followed its log for [`STUCK_MS`], the group is
+//! reassigned to a syncer that follows all of its own groups. The stuck syncer then takes over no
+//! groups from others for [`BARRED_MS`]. Otherwise rebalancing would give the groups straight back;
+//! and if the group itself is at fault, this limits how often it moves.
 
 use crate::state::State;
 use crate::state::problems::{count_groups, hears_nothing};
@@ -16,7 +18,7 @@ pub const STUCK_MS: u64 = 20_000;
 /// Half of that is worth a word.
 const TOLD_MS: u64 = STUCK_MS / 2;
 
-/// See the module.
+/// How long a stuck syncer takes over no groups from other syncers.
 pub const BARRED_MS: u64 = 600_000;
 
 /// How often groups are looked at.
@@ -116,8 +118,8 @@ impl State {
             groups.retain(|id| !ready(id));
             if !groups.is_empty() {
                 lines.push(format!(
-                    "{} not followed by syncer `{name}`, which holds them, and not shipped: look at its log, and \
-                     whether it reaches the nodes' `rpc` addresses",
+                    "{} not followed by syncer `{name}`, the assigned syncer, and not replicated: \
+                     check its log, and that it can reach the nodes' `rpc` addresses",
                     count_groups(&groups)
                 ));
             }

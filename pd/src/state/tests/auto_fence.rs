@@ -1,4 +1,4 @@
-//! Stories of a cluster that is away beyond its backlog budget.
+//! Automatic fencing of a cluster that is beyond its backlog budget, and reconciliation afterwards.
 
 use super::*;
 use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerView, Standing, View};
@@ -239,7 +239,7 @@ fn who_fences_later_is_sent_once_more_what_the_others_had() {
     three.views[0] = Some(View::Fenced);
     three.pass(1);
     let reason = three.world.refused(link(LinkOp::Remove));
-    assert!(reason.contains("`west` is being sent"), "{reason}");
+    assert!(reason.contains("`west` is receiving our copy"), "{reason}");
     three.pass(20);
     assert_eq!(merges(&three), 2);
     // It takes the fence back, and fences once more.
@@ -287,7 +287,7 @@ fn who_is_fenced_is_remembered_until_the_others_have_merged_what_was_had_of_it()
         let problems = three.world.state.status().problems;
         problems
             .iter()
-            .any(|line| line.contains(words) && line.contains("deletes are not collected"))
+            .any(|line| line.contains(words) && line.contains("tombstone collection is paused"))
     };
     assert!(told(&three, "`west` has not fenced `north`"));
     (three.views[0], three.merges_wait) = (Some(View::Fenced), true);
@@ -295,8 +295,8 @@ fn who_is_fenced_is_remembered_until_the_others_have_merged_what_was_had_of_it()
         three.links[0] = state;
         three.pass(20);
         let reason = three.world.refused(link(LinkOp::Remove));
-        assert!(reason.contains("`west` is being sent"), "{state:?}: {reason}");
-        assert!(told(&three, "`west` is being sent"));
+        assert!(reason.contains("`west` is receiving our copy"), "{state:?}: {reason}");
+        assert!(told(&three, "`west` is receiving our copy"));
     }
     three.merges_wait = false;
     three.pass(1);
@@ -315,8 +315,8 @@ fn who_is_fenced_is_remembered_until_the_others_have_merged_what_was_had_of_it()
     three.pass(1);
     three.world.ask(link(LinkOp::Fence));
     let reason = three.world.refused(link(LinkOp::Remove));
-    assert!(reason.contains("`west` is not heard"), "{reason}");
-    assert!(told(&three, "`west` is not heard"));
+    assert!(reason.contains("`west` is unreachable"), "{reason}");
+    assert!(told(&three, "`west` is unreachable"));
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn what_syncers_have_not_told_yet_is_no_problem() {
     let problems = three.world.state.status().problems;
     assert!(!problems.iter().any(|line| line.contains("`west`")), "{problems:?}");
     let reason = three.world.refused(link(LinkOp::Remove));
-    assert!(reason.contains("have not told yet"), "{reason}");
+    assert!(reason.contains("have not reported yet"), "{reason}");
     three.pass(1);
     three.world.ask(link(LinkOp::Remove));
     assert_eq!(three.world.state.map().peers.len(), 1);

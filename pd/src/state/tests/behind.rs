@@ -1,4 +1,4 @@
-//! Stories of a PD that was given an old copy of its store.
+//! A PD that is started with an old copy of its store.
 
 use super::super::recover::recovered;
 use super::*;

@@ -1,5 +1,5 @@
-//! Whatever happens in whatever order, with restarts in between: nothing is forgotten, no number
-//! is given out twice, versions rise, and replicas stay spread.
+//! Property tests: for any sequence of requests and restarts, no state is lost, no id is allocated
+//! twice, versions increase, and replicas stay spread.
 
 use super::*;
 use flotilla_topology::api::{LinkOp, Standing};

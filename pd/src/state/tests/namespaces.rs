@@ -1,4 +1,4 @@
-//! Stories of namespaces: how they are created, and synced later.
+//! Creating namespaces, and enabling sync on them later.
 
 use super::*;
 
@@ -43,7 +43,7 @@ fn sync_is_switched_on_once_and_for_good() {
     let epoch = world.state.map().epoch;
     let PdResponse::LinkPlan { lines, done: false } = world.ask(ask(true)) else { panic!() };
     let told = lines.join("\n");
-    for word in ["in 4 groups", "`west`", "full state", "tombstones", "no way back"] {
+    for word in ["in 4 groups", "`west`", "full sync", "tombstones", "cannot be undone"] {
         assert!(told.contains(word), "{told}");
     }
     assert_eq!(world.state.map().epoch, epoch, "a dry run changes nothing");
@@ -63,14 +63,14 @@ fn sync_is_switched_on_once_and_for_good() {
     world.beat(&["n1", "n2", "n3"], &[]);
     assert!(info(&world).spec.synced && !info(&world).born_synced(), "it is stored");
     let reason = world.refused(PdRequest::CreateNamespace { spec: plain });
-    assert!(reason.contains("never switched off"), "{reason}");
+    assert!(reason.contains("cannot be disabled"), "{reason}");
     let other = NamespaceSpec { synced: false, ..spec("other", 1, 3) };
     world.ask(PdRequest::CreateNamespace { spec: other });
     let reason = world.refused(PdRequest::CreateNamespace { spec: spec("other", 1, 3) });
     assert!(reason.contains("flotilla namespace sync other"), "{reason}");
     let nothing = PdRequest::SyncNamespace { name: "nothing".into(), dry_run: false };
     let reason = world.refused(nothing);
-    assert!(reason.contains("no namespace `nothing`: there are default, old"), "{reason}");
+    assert!(reason.contains("no namespace `nothing`; known namespaces: default, old"), "{reason}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Stories of links: what operators do with them, restarts in between, and what the file says.
+//! Link operations, restarts between them, and their interaction with the topology file.
 
 use super::*;
 use flotilla_topology::api::{LinkOp, Standing};
@@ -56,7 +56,7 @@ fn pauses_and_epochs_survive_restarts_and_bear_repeating() {
     let problems = world.state.status().problems;
     assert!(problems.iter().any(|line| line.contains("link resume west")), "{problems:?}");
     world.does("west", LinkOp::Rewind);
-    assert!(world.does("west", LinkOp::Merge).contains("it begins with `flotilla link resume"));
+    assert!(world.does("west", LinkOp::Merge).contains("starts after `flotilla link resume"));
     world.restart();
     let west = world.peer("west").unwrap();
     assert_eq!((west.paused, west.rewind_epoch, west.merge_epoch), (true, 1, 1));
@@ -142,7 +142,7 @@ fn who_adds_a_peer_is_told_what_it_will_not_get() {
     let spec = NamespaceSpec { synced: false, ..spec("jobs", 1, 1) };
     world.ask(PdRequest::CreateNamespace { spec });
     let said = world.does("north", LinkOp::Add { peer: peer(3, "north") });
-    let expected = "nothing of `jobs` travels until `flotilla namespace sync jobs`";
+    let expected = "`jobs` will not be replicated until you run `flotilla namespace sync jobs`";
     assert!(said.contains(expected), "{said}");
 }
 
@@ -150,7 +150,7 @@ fn who_adds_a_peer_is_told_what_it_will_not_get() {
 fn peers_are_added_while_pd_runs_and_the_file_wins_on_addresses() {
     let mut world = east();
     let said = world.does("north", LinkOp::Add { peer: peer(3, "north") });
-    assert!(said.contains("add it at `west` too") && !said.contains("travels"), "{said}");
+    assert!(said.contains("add it at `west` too") && !said.contains("not be replicated"), "{said}");
     assert_eq!((world.standing("north"), world.mesh()), (Standing::Live, 2));
     let again = world.does("3", LinkOp::Add { peer: peer(3, "north") });
     assert!(again.contains("nothing changes"), "{again}");
@@ -267,7 +267,7 @@ fn what_cannot_be_a_peer_is_refused() {
     }
     let reason = world.refuses("other", LinkOp::Add { peer: peer(3, "north") });
     assert!(reason.contains("name one"), "{reason}");
-    assert!(world.refuses("north", LinkOp::Pause).contains("there are west"));
+    assert!(world.refuses("north", LinkOp::Pause).contains("known peers: west"));
     assert_eq!((world.state.map().peers.len(), world.mesh()), (1, 1));
 }
 
@@ -327,7 +327,7 @@ fn one_tenure_is_renewed_and_the_others_go_on() {
     }
     assert_eq!(world.ask(renew("s1", old)), PdResponse::Done, "the answer was lost");
     assert_eq!(world.held("s1"), after, "once is enough");
-    assert!(world.refused(renew("s1", ReplicaId(9_999))).contains("never given out"));
+    assert!(world.refused(renew("s1", ReplicaId(9_999))).contains("never allocated"));
     assert!(world.refused(renew("s9", old)).contains("register first"));
     world.register_syncer("s2");
     assert_eq!(world.ask(renew("s2", after[3].learner)), PdResponse::Done);

@@ -1,4 +1,4 @@
-//! Stories of nodes that never come back.
+//! Replacing permanently lost nodes.
 
 use super::*;
 
@@ -27,7 +27,7 @@ fn the_replicas_of_a_dead_node_go_to_who_is_free() {
     let PdResponse::LinkPlan { lines, done: false } = world.ask(replace("n3", true)) else {
         panic!("a dry run")
     };
-    assert!(lines[0].contains("`n4` is given 8 replicas"), "{lines:?}");
+    assert!(lines[0].contains("`n4` takes over 8 replicas"), "{lines:?}");
     assert_eq!(world.state.map().epoch, before.epoch, "a dry run changes nothing");
 
     assert!(matches!(world.ask(replace("n3", false)), PdResponse::LinkPlan { done: true, .. }));
@@ -39,7 +39,7 @@ fn the_replicas_of_a_dead_node_go_to_who_is_free() {
         assert_ne!(group.preferred_leader, "n3");
     }
     let remove = || PdRequest::RemoveNode { name: "n3".into() };
-    assert!(world.refused(remove()).contains("8 replicas of node `n3` still count"));
+    assert!(world.refused(remove()).contains("8 replicas of node `n3` are still voters"));
     world.beat(&["n1", "n2", "n4"], &[]);
     assert_eq!(world.ask(remove()), PdResponse::Done);
     world.restart();
@@ -65,7 +65,7 @@ fn a_former_replica_counts_until_its_successor_votes() {
     assert_eq!(former(&world), ["n3"; 8], "should it come back, it goes on");
     let problems = world.state.status().problems;
     assert!(
-        problems.iter().any(|line| line.contains("8 groups let a new replica")),
+        problems.iter().any(|line| line.contains("8 groups are replacing a replica")),
         "{problems:?}"
     );
 
@@ -138,7 +138,7 @@ fn what_cannot_be_replaced_holds_up_nothing_else() {
     let PdResponse::LinkPlan { lines, done: true } = world.ask(replace(&gone, false)) else {
         panic!("those with three replicas are replaced")
     };
-    assert!(lines.iter().any(|line| line.contains("left as they are")), "{lines:?}");
+    assert!(lines.iter().any(|line| line.contains("left unchanged")), "{lines:?}");
     assert!((1..before).contains(&carriers(&world, &gone)));
 }
 

@@ -1,4 +1,4 @@
-//! Stories of two processes under one name.
+//! Two processes that register under the same name.
 
 use super::*;
 

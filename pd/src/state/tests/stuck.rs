@@ -1,4 +1,4 @@
-//! Stories of syncers that reach PD but not the nodes.
+//! Syncers that reach PD but not the nodes.
 
 use super::*;
 use crate::state::schedule::stuck::{BARRED_MS, STUCK_MS};

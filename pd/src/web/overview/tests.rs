@@ -1,4 +1,4 @@
-//! What the sentence says in each situation.
+//! The page's summary sentence in each situation.
 
 use super::*;
 use flotilla_topology::api::{
@@ -122,7 +122,8 @@ fn all_is_well() {
     says(
         &idle,
         Level::Warn,
-        "Nobody tells how east→west stands: no syncer of the sending cluster reports it: start one.",
+        "The state of east→west is unknown: no syncer of the sending cluster reports this link: \
+         start one.",
     );
     assert_eq!(idle.links.len(), 1, "west has no link to east");
 }
@@ -134,7 +135,8 @@ fn the_worst_comes_first() {
     says(
         &cut,
         Level::Warn,
-        "east→west is disconnected in 1 of 2 groups: 7 entries wait, local writes go on.",
+        "east→west is disconnected in 1 of 2 groups: 7 entries in the backlog, local writes \
+         continue.",
     );
     let behind = both(vec![live.clone(), link(2, WEST, LinkState::CatchingUp, 2400.0, 70)]);
     says(
@@ -148,18 +150,19 @@ fn the_worst_comes_first() {
     says(
         &paused,
         Level::Warn,
-        "east→west is paused by an operator in 1 of 2 groups: 1 entry waits, local writes go on.",
+        "east→west is paused by an operator in 1 of 2 groups: 1 entry in the backlog, local writes \
+         continue.",
     );
     let forth = &paused.links[0];
     assert_eq!((forth.runway_seconds, forth.standing), (Some(700.0), Some(Standing::Live)));
     let mut merging = link(2, WEST, LinkState::Merging, 0.0, 0);
     merging.merge_done = Some(0.421);
     let merging = both(vec![live.clone(), merging]);
-    says(&merging, Level::Warn, "east→west merges its state, 42 %.");
+    says(&merging, Level::Warn, "east→west is running a full sync, 42 %.");
     let mut dead = status(EAST, WEST, vec![live]);
     dead.replicas.pop();
     let seen = overview("pd-1", vec![source(EAST, "east", Some(dead))]);
-    says(&seen, Level::Bad, "Group 2 of east has no leader: its writes wait.");
+    says(&seen, Level::Bad, "Group 2 of east has no leader: its writes are blocked.");
 }
 
 #[test]
@@ -170,7 +173,7 @@ fn what_differs_is_told_before_what_is_behind() {
         LinkStatus { audit, ..link(group, WEST, LinkState::CatchingUp, 2400.0, 70) }
     };
     let seen = both(vec![compared(1, 0, Some(4.0)), compared(2, 3, Some(9.0))]);
-    says(&seen, Level::Bad, "east and west differ in 3 slots: both serve what they have.");
+    says(&seen, Level::Bad, "east and west differ in 3 slots: each serves its own data.");
     let forth = &seen.links[0];
     assert_eq!((forth.different_slots, forth.audit_age_seconds), (3, Some(9.0)));
     let begun = both(vec![compared(1, 0, Some(4.0)), compared(2, 0, None)]);
@@ -185,37 +188,42 @@ fn silence_and_blindness_are_told() {
     (second.name, second.alive) = ("n2".into(), false);
     east.map.nodes.push(second);
     let seen = overview("pd-1", vec![source(EAST, "east", Some(east))]);
-    says(&seen, Level::Warn, "All groups have a leader, but node n2 in east is silent.");
+    says(&seen, Level::Warn, "All groups have a leader, but node n2 in east is not responding.");
 
     let silent = Source { error: Some("no answer".into()), ..source(WEST, "west", None) };
     let east = source(EAST, "east", Some(status(EAST, WEST, vec![live])));
     let seen = overview("pd-1", vec![east, silent]);
-    says(&seen, Level::Warn, "Nobody tells how west→east stands: the PD of west does not answer.");
+    says(
+        &seen,
+        Level::Warn,
+        "The state of west→east is unknown: the PD of west is not responding.",
+    );
 
-    let follower = Source { error: Some("pd-2 does".into()), ..source(EAST, "east", None) };
+    let follower =
+        Source { error: Some("the leader is at pd-2".into()), ..source(EAST, "east", None) };
     let seen = overview("pd-1", vec![follower]);
-    says(&seen, Level::Warn, "This PD does not lead: pd-2 does.");
+    says(&seen, Level::Warn, "This PD is not the leader: the leader is at pd-2.");
 }
 
 #[test]
 fn it_never_looks_better_than_what_pd_complains_of() {
     let live = |group| link(group, WEST, LinkState::Live, 31.0, 0);
     let (from, to) = (EAST, WEST);
-    let line = "link to cluster `west`: group 2 is live: 300 s behind, as nothing comes from this \
-                cluster's nodes: can they reach the syncers' `rpc` addresses?";
+    let line = "link to cluster `west`: group 2 is live: 300 s behind, because no entries arrive \
+                from this cluster's nodes: can they reach the syncers' `rpc` addresses?";
     let mut east = status(from, to, vec![live(1), live(2)]);
     east.problems.push(line.into());
     let back = status(to, from, [1, 2].map(|n| link(n, EAST, LinkState::Live, 20.0, 0)).into());
     let west = || source(WEST, "west", Some(back.clone()));
     let seen = overview("pd-1", vec![source(EAST, "east", Some(east.clone())), west()]);
-    let told = "east: link to cluster `west`: group 2 is live: 300 s behind, as nothing comes from \
-                this cluster's nodes.";
+    let told = "east: link to cluster `west`: group 2 is live: 300 s behind, because no entries \
+                arrive from this cluster's nodes.";
     says(&seen, Level::Warn, told);
 
     east.problems.clear();
     east.links.pop();
     let seen = overview("pd-1", vec![source(EAST, "east", Some(east)), west()]);
-    says(&seen, Level::Warn, "Only 1 of 2 groups tell how east→west stands.");
+    says(&seen, Level::Warn, "Only 1 of 2 groups report the state of east→west.");
 }
 
 #[test]
@@ -243,7 +251,7 @@ fn a_cluster_whose_pd_lost_its_store_is_not_called_dead() {
         overview("pd-1", vec![source(EAST, "east", Some(east))]).verdict
     };
     let lost = says_of(&["node n1 has seen map epoch 9, this PD is at 1: PD's store was lost"]);
-    let sentence = "PD of east has lost its store. The nodes serve on.";
+    let sentence = "The PD of east has lost its store. The nodes keep serving.";
     assert_eq!(lost, Verdict { level: Level::Warn, sentence: sentence.into() });
     let dead = says_of(&["node `n1` is silent", "group 1 has no leader", "group 2 has no leader"]);
     assert_eq!(dead.level, Level::Bad);

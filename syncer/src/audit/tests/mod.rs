@@ -1,4 +1,5 @@
-//! Random histories of clusters of which the audit may say nothing wrong, and must find what is.
+//! Random cluster histories, in which the audit must raise no false alarm and must find real
+//! divergence.
 
 mod world;
 

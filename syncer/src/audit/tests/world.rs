@@ -1,6 +1,6 @@
-//! A model of clusters, as far as an audit sees them: rows that the later stamp wins, tombstones and
-//! ends, streams that keep their order and take their time, vectors, ticks, and collection of what is
-//! stable. It shares no code with the real ones.
+//! A model of clusters as the audit sees them: last-writer-wins rows, tombstones and expiries,
+//! ordered streams with delay, version vectors, ticks, and garbage collection of stable state. It
+//! shares no code with the real implementation.
 
 use crate::wire::audit::Part;
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! What operators and deaths do to a link: pauses, fences, rewinds, removals, and a syncer that is
-//! gone.
+//! How a link reacts to operator actions and failures: pauses, fences, rewinds, removals, and the
+//! loss of a syncer.
 
 use super::*;
 use crate::outbound::{Merger, Merges, Window};
@@ -232,7 +232,7 @@ async fn who_is_fenced_while_it_is_connected_is_told() {
     let west = listen(&tls(WEST), sink.clone());
     let mut link = dial(&tls(EAST), west, 10.0);
     up(&mut link).await;
-    *sink.fenced.lock() = Some("this cluster has fenced yours: it must return".into());
+    *sink.fenced.lock() = Some("this cluster has fenced yours: yours must rejoin".into());
     let why = refused(&mut link).await;
     assert!(why.contains("has fenced yours"), "{why}");
     *sink.fenced.lock() = None;
@@ -286,7 +286,7 @@ async fn who_waits_to_be_merged_is_served_and_not_called_refused() {
     let first = Rig::with(&ca, node.clone(), west, merges.in_turn(&turns), (1, 0));
     first.until("it merges", |_| *begun.lock() == [1]).await;
     let mut rig = Rig::with(&ca, node, west, merges.in_turn(&turns), (2, 0));
-    let waits = |rig: &Rig| rig.window.status.lock().detail.contains("waits for merges");
+    let waits = |rig: &Rig| rig.window.status.lock().detail.contains("queued behind other");
     rig.until("it waits", |rig| waits(rig) && rig.state() == LinkState::Merging).await;
     rig.commit(10);
     rig.all_arrive().await;

@@ -1,4 +1,4 @@
-//! Strangers at the port that faces the WAN.
+//! Unauthenticated clients on the WAN-facing port.
 
 use super::*;
 use crate::link::CONNECTIONS_MAX;

@@ -1,4 +1,4 @@
-//! What a shipper tells of itself.
+//! Read-only views of a shipper's state, for status and metrics.
 
 use super::Shipper;
 use crate::learner::learned::Learned;

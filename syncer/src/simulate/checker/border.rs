@@ -1,4 +1,5 @@
-//! From the node's entries, effects and replies to the plain ones of the checker, and nothing else.
+//! Converts the node's entries, effects and replies to the checker's own types, and does nothing
+//! else.
 
 use super::history::{Entry as PlainEntry, Told};
 use super::judge::Written;

@@ -1,9 +1,9 @@
-//! One plain state for each group, joined from what was committed there and what arrived, in the
-//! order of the group's log; and the judgement of every command on the way.
+//! The reference state of each group, joined in log order from its local commits and received
+//! writes. Every command is checked along the way.
 //!
-//! What arrived is known by the cursors: an entry that moves the cursor of a source group brings
-//! everything that this group's entries said up to there. Only rows of a full state come without
-//! one; they must say nothing that their source did not know.
+//! Received writes are inferred from the cursors: an entry that advances a source group's cursor
+//! brings everything that group wrote up to that position. Only full-sync rows arrive without a
+//! cursor; they must contain nothing that their source did not know.
 
 use super::judge::{Case, Written};
 use super::local::{Answer, Place, carry_out};
@@ -73,7 +73,7 @@ struct Group {
 /// Where the rules and the product part, or nothing.
 pub type Verdict<T = ()> = Result<T, String>;
 
-/// See the module.
+/// The reference state of every group.
 #[derive(Default)]
 pub struct History {
     groups: BTreeMap<At, Group>,
@@ -142,7 +142,7 @@ impl Group {
         let before = self.key(&command.words[1]);
         let want = lines(&before.seen(place.now));
         if let Some(found) = command.before.as_ref().filter(|found| **found != want) {
-            return Err(format!("{} found {found:?}, there was {want:?}", command.line()));
+            return Err(format!("{} found {found:?}, expected {want:?}", command.line()));
         }
         let words: Vec<&[u8]> = command.words.iter().map(|word| &word[..]).collect();
         let outcome = carry_out(&before, &words, place);
@@ -163,7 +163,9 @@ impl Group {
             return Ok(());
         }
         let (ms, highest) = (self.clock >> 16, self.highest);
-        Err(format!("stamps {first:?} to {last:?}, while {highest:?} was here, at {ms}"))
+        Err(format!(
+            "timestamps {first:?} to {last:?}, but the highest known was {highest:?}, at {ms}"
+        ))
     }
 }
 
@@ -205,7 +207,7 @@ impl History {
             }
             answer = Some(group.command(entry, &told, command)?);
         } else if let Some(told) = told.first() {
-            return Err(format!("an entry without a command says {:?}", told.written.said));
+            return Err(format!("an entry without a command writes {:?}", told.written.said));
         }
         group.clock = entry.clock;
         group.highest = group.highest.max(entry.last);
@@ -227,11 +229,14 @@ impl History {
         let place = Place { stamp, now, counter, fresh: &[] };
         let (before, said, answer) = group.carry_out(command, place)?;
         if said != Key::default() {
-            return Err(format!("{} said nothing, it should {said:?}", command.line()));
+            return Err(format!("{} wrote nothing, expected {said:?}", command.line()));
         }
         let ends = before.counting_expiry().map_or(0, |expiry| expiry.end);
         if ends > group.clock >> 16 && ends <= now {
-            return Err(format!("{} saw the end at {ends}, which is in no entry", command.line()));
+            return Err(format!(
+                "{} observed the expiry at {ends}, which no entry records",
+                command.line()
+            ));
         }
         Ok(answer)
     }
@@ -258,7 +263,10 @@ impl History {
             let known = source.map(|(_, source)| source.key(&row.key)).unwrap_or_default();
             let both = known.with(&row.written.said);
             if both != known {
-                return Err(format!("a full state says {:?} of {known:?}", row.written.said));
+                return Err(format!(
+                    "a full sync carries {:?}, but its source knew {known:?}",
+                    row.written.said
+                ));
             }
         }
         let group = self.group(at);
@@ -310,14 +318,14 @@ impl Group {
         let name = &command.words[1];
         if let Some(other) = told.iter().find(|told| told.key != *name) {
             let key = String::from_utf8_lossy(&other.key);
-            return Err(format!("{} says something of {key}", command.line()));
+            return Err(format!("{} unexpectedly writes to {key}", command.line()));
         }
         let nothing = Written::default();
         let written = told.first().map_or(&nothing, |told| &told.written);
         let case = Case { before: &before, rules: &said, entry: written, now };
         if let Some(wrong) = case.wrong() {
             return Err(format!(
-                "{} with stamp {:?}: {wrong}; the key was {before:?}",
+                "{} with timestamp {:?}: {wrong}; the key was {before:?}",
                 command.line(),
                 entry.last
             ));

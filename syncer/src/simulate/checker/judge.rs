@@ -1,15 +1,16 @@
-//! Whether what an entry says of a key is what the rules say.
+//! Checks that what an entry writes to a key is what the reference rules prescribe.
 //!
-//! It must be that, word for word, with these liberties, which come from what a cluster may have
-//! forgotten by then and a checker has not:
-//! * A register need not take in sums that are gone where it was written, if they counted for
-//!   nothing any more, nor sums of which more was taken in before, by a register that is known there.
-//!   It may say the latter again. A cluster that lacks that other register, or the floor under which
-//!   the sums went, shows them on top of this one until that arrives, too.
-//! * The floor that a lost claim leaves may be said or not: everybody works it out from the claims.
-//! * `low` may be higher than the rule says, as long as that hides nothing that is seen. It may be
-//!   missing where all that it would hide is under the floor: an end is collected when everybody has
-//!   all that it hides.
+//! The match must be exact, with these exceptions, which exist because a cluster may have
+//! garbage-collected state that the checker still has:
+//! * A register need not absorb counter totals that no longer counted and were already collected
+//!   where it was written, nor totals of which a register known there has already absorbed more. It
+//!   may repeat the latter. A cluster that lacks that other register, or the key tombstone under
+//!   which the totals were collected, shows them on top of this register until that arrives too.
+//! * The key tombstone implied by a losing type register is optional: every cluster derives it from
+//!   the type registers.
+//! * `low` may be higher than the rule prescribes, provided that it hides nothing visible. It may
+//!   be missing if everything it would hide is below the key tombstone: an expiry is collected once
+//!   every cluster has everything that it hides.
 
 use super::plain::{Counter, Element, Floor, Key, Kind, Stamp, Text};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What an entry says of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
-    /// It.
     pub said: Key,
     /// Counters whose sums the written elements still hold.
     pub holds: BTreeMap<(Kind, Text), BTreeSet<Counter>>,
@@ -25,7 +25,7 @@ pub struct Written {
 
 /// A key before a command, and what the rules and the entry say that it did.
 pub struct Case<'a> {
-    /// Before.
+    /// The key before the command.
     pub before: &'a Key,
     /// What the rules say.
     pub rules: &'a Key,
@@ -40,12 +40,12 @@ impl Case<'_> {
     pub fn wrong(&self) -> Option<String> {
         let (rules, entry) = (self.rules, &self.entry.said);
         if rules.claim != entry.claim {
-            return Some(format!("claim {:?}, not {:?}", entry.claim, rules.claim));
+            return Some(format!("type register {:?}, not {:?}", entry.claim, rules.claim));
         }
         let known = self.before.with(rules).floor;
         let derived = rules.floor == Floor::default() && entry.floor <= known;
         if rules.floor != entry.floor && !derived {
-            return Some(format!("floor {:?}, not {:?}", entry.floor, rules.floor));
+            return Some(format!("key tombstone {:?}, not {:?}", entry.floor, rules.floor));
         }
         let names: BTreeSet<_> = rules.elements.keys().chain(entry.elements.keys()).collect();
         let none = Element::default();
@@ -96,14 +96,17 @@ impl Case<'_> {
             rule != Some(*reset) && !again
         });
         if let Some((who, reset)) = more {
-            return Some(format!("takes in {reset:?}, not {:?}", rules.resets.get(who)));
+            return Some(format!(
+                "absorbs counter totals {reset:?}, not {:?}",
+                rules.resets.get(who)
+            ));
         }
         let mut missed = rules.resets.iter().filter(|(who, rule)| {
             let taken = known(who).is_some_and(|before| rule.loses_to(before));
             let here = self.holds(name, **who) || self.counts(name, **who);
             !entry.resets.contains_key(who) && here && !taken
         });
-        missed.next().map(|(_, rule)| format!("does not take in {rule:?}"))
+        missed.next().map(|(_, rule)| format!("does not absorb counter total {rule:?}"))
     }
 
     fn holds(&self, name: &(Kind, Text), who: Counter) -> bool {

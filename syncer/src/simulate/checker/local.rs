@@ -1,7 +1,9 @@
-//! What a command must do where it is carried out: its answer, and what it says of the key.
+//! The reference semantics of a command in the cluster that executes it: its reply, and what it
+//! writes to the key.
 //!
-//! One stamp for all of it. What a command says is what it means, also when that changes nothing:
-//! a value that is set once more has a later stamp. A condition that fails says nothing.
+//! All writes of a command share one timestamp. A command writes its intent even if nothing visible
+//! changes: setting the same value again gives it a later timestamp. A failed condition writes
+//! nothing.
 
 use super::ordered;
 use super::plain::{

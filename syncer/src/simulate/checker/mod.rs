@@ -1,21 +1,22 @@
-//! A second opinion: the histories of the simulator, replayed by the plain rules of the merge.
+//! An independent reference model: replays the simulator's histories with a naive implementation of
+//! the CRDT rules.
 //!
-//! The oracle of the simulation joins with the node's own code, so a rule that is wrong there is
-//! wrong in both. This checker shares no code with the node's `model` and `eval`: it has its own
-//! stamps, registers, sums, floors, claims and expiries ([`plain`]), its own idea of what each
-//! command must say ([`local`]), and one plain state for each group that never forgets anything
-//! ([`history`]). Only [`border`] knows the node's types, and only to take them apart.
+//! The simulator's oracle joins with the node's own code, so a wrong rule is wrong in both. This
+//! checker shares no code with the node's `model` and `eval`. It has its own timestamps, registers,
+//! counter totals, key tombstones, type registers and expiries (`plain`), its own definition of
+//! what each command must write (`local`), and a state per group that is never garbage-collected
+//! (`history`). Only `border` knows the node's types, and only to convert them.
 //!
-//! What it says, as the invariant `plain_rules`:
-//! * A command found of its key what the rules show there: whatever was collected, nobody can see.
-//! * It answered what the rules answer, and its entry says what the rules say ([`judge`]).
-//! * Its stamp is above all that was known where it was carried out; an end that it saw is in an
-//!   entry; an entry without a command says nothing of keys.
-//! * An answer holds only if the entries below it took effect, and the other way round.
-//! * A full state says nothing that its source did not know.
-//! * In the end every cluster shows of every key what the rules make of everything that was said.
+//! It checks, as the invariant `plain_rules`:
+//! * A command saw its key as the rules show it there, so garbage collection is unobservable.
+//! * Its reply and its entry match the rules (`judge`).
+//! * Its timestamp is above all that were known where it ran; an expiry that it observed is
+//!   recorded in an entry; an entry without a command writes no keys.
+//! * A reply is valid only if the entries that it depends on took effect, and vice versa.
+//! * A full sync carries nothing that its source did not know.
+//! * At the end, every cluster shows for every key what the rules derive from all writes.
 //!
-//! What it says nothing about: that things are collected, cursors, losers, counts on the way.
+//! It does not check that garbage is collected, nor cursors, losing writes or intermediate counts.
 
 mod border;
 
@@ -110,7 +111,7 @@ struct Awaited {
     wrote: bool,
 }
 
-/// See the module.
+/// Replays a history against the reference model.
 #[derive(Default)]
 pub struct Checker {
     history: History,
@@ -343,7 +344,7 @@ impl World {
                     let came = self.checker.history.shows_at((place, at), key.as_bytes(), ms);
                     if came != want {
                         return broken(&format!(
-                            "cluster {place} has heard {came:?} of {key} at {ms}, not {want:?}"
+                            "cluster {place} has received {came:?} for {key} at {ms}, not {want:?}"
                         ));
                     }
                     if shown != want {

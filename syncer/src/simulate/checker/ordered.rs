@@ -1,7 +1,7 @@
-//! What commands on sorted sets and lists must do.
+//! The reference semantics of sorted-set and list commands.
 //!
-//! Of a list's positions the rules only say what they must be like: new, and where the element goes.
-//! What is to be seen decides that, so they are taken from the entry and checked.
+//! The rules only constrain list positions: they must be new, and sort where the element belongs.
+//! That depends on what is visible, so positions are taken from the entry and then checked.
 
 use super::local::{Answer, Outcome, Writer, error, put, remove, told};
 use super::plain::{Kind, Text, integer};

@@ -1,12 +1,12 @@
-//! What a key is, in the plainest form: everything that was ever said of it, joined, and what can be
-//! seen of it at a time.
+//! The reference CRDT for a key: the join of all writes ever made to it, and what is visible at a
+//! given time.
 //!
-//! Nothing is optimised, nothing is ever forgotten, and no code is shared with the model of the
-//! node: these are the same rules written a second time, so that a slip in one of them shows.
+//! Nothing is optimised or garbage-collected, and no code is shared with the node's model. The same
+//! rules are written a second time, so that a mistake in either version shows.
 //!
-//! * A state and what a command did to it are the same thing, a [`Key`]; [`Key::join`] is all that
-//!   ever happens to one. It keeps the later of two stamps, part by part.
-//! * What is seen is worked out anew each time ([`Key::seen`]) and never stored.
+//! * States and deltas have the same type, [`Key`], and [`Key::join`] is the only operation on it:
+//!   last-writer-wins, part by part.
+//! * The visible value is recomputed each time ([`Key::seen`]) and never stored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -60,7 +60,6 @@ pub type Text = Vec<u8>;
 /// Hides what is stamped below it, and what is stamped like it if `too`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Floor {
-    /// Where it stands.
     pub stamp: Stamp,
     /// Its own stamp is hidden as well.
     pub too: bool,
@@ -86,9 +85,7 @@ impl Floor {
 /// The last value write of a key, and what kind it made it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
-    /// When.
     pub stamp: Stamp,
-    /// What.
     pub kind: Kind,
 }
 
@@ -108,9 +105,7 @@ pub struct Expiry {
 /// The last value of an element, or none when that was its removal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Register {
-    /// When.
     pub stamp: Stamp,
-    /// What.
     pub value: Option<Text>,
 }
 
@@ -127,7 +122,7 @@ pub struct Sum {
     pub start: Stamp,
     /// Its last.
     pub stamp: Stamp,
-    /// All of them.
+    /// The total of the increments.
     pub sum: i128,
 }
 
@@ -161,7 +156,7 @@ pub struct Element {
 }
 
 impl Element {
-    /// Both.
+    /// The CRDT join.
     pub fn join(&mut self, other: &Element) {
         if other.register > self.register {
             self.register.clone_from(&other.register);
@@ -270,7 +265,7 @@ pub struct Seen {
 }
 
 impl Key {
-    /// Both.
+    /// The CRDT join.
     pub fn join(&mut self, other: &Key) {
         self.floor = self.floor.max(other.floor);
         if let (Some(mine), Some(theirs)) = (self.claim, other.claim)

@@ -1,4 +1,4 @@
-//! Clusters: who they are, where they stand and how they are reached.
+//! Validates clusters: their ids and names, datacenters and addresses.
 
 use super::super::raw::{At, RawCluster, RawFile};
 use super::super::{CLUSTER_DATACENTERS_MAX, Cluster, Datacenter, REPLICAS_DEFAULT};
@@ -37,7 +37,7 @@ pub(super) fn clusters(
         if !raw.clusters.is_empty() && !mentioned(&datacenter.value.name) {
             checker.problem(
                 datacenter.line,
-                format!("no cluster stands in datacenter {}", datacenter.value.name),
+                format!("datacenter {} has no cluster", datacenter.value.name),
                 "add it to a cluster's datacenters, give it a cluster, or delete it",
             );
         }
@@ -68,7 +68,7 @@ fn cluster(
     }
     let syncers = addresses(checker, &mut seen.syncers, "syncer address", &value.syncers);
     if linked && value.syncers.is_empty() {
-        let message = format!("{label} is to be linked and has no syncer that others could reach");
+        let message = format!("{label} must be linked but has no syncer for its peers to reach");
         checker.problem(line, message, "add syncers = [\"host:port\"]");
     }
     checker.aside += checker.problems.len() - before;
@@ -115,13 +115,13 @@ fn stands_in(
     datacenters: &[Spanned<String>],
 ) -> Vec<String> {
     if datacenters.is_empty() {
-        let message = format!("{label} stands in no datacenter");
+        let message = format!("{label} has no datacenter");
         checker.problem(table, message, "add datacenters = [\"...\"]");
     }
     if let Some(extra) = datacenters.get(CLUSTER_DATACENTERS_MAX) {
         let line = checker.lines.locate(extra).line;
         let message = format!("{label} spans more than {CLUSTER_DATACENTERS_MAX} datacenters");
-        checker.problem(line, message, "make several clusters of it and link them");
+        checker.problem(line, message, "split it into several linked clusters");
     }
     let mut names: Vec<String> = Vec::new();
     for datacenter in datacenters {
@@ -181,7 +181,7 @@ fn replicas(checker: &mut Checker<'_>, replicas: Option<&Spanned<i64>>) -> u8 {
         3 => 3,
         5 => 5,
         _ => {
-            let message = format!("{value} replicas are not 1, 3 or 5");
+            let message = format!("replicas must be 1, 3 or 5, not {value}");
             checker.problem(line, message, "use 3, or 5 where two nodes may fail at once");
             REPLICAS_DEFAULT
         }

@@ -1,4 +1,4 @@
-//! Links: all of them or none listed, since anything less than a full mesh does not hold.
+//! Validates links: a file lists all of them or none, because replication needs a full mesh.
 
 use super::super::raw::{At, RawFile};
 use super::super::{Cluster, Link};
@@ -30,10 +30,8 @@ pub(super) fn links(
         }
         let link = Link { from, to };
         if let Some(first) = seen.get(&link) {
-            let message = format!(
-                "the link from {} to {} stands on line {first} already",
-                link.from, link.to
-            );
+            let message =
+                format!("the link from {} to {} is already on line {first}", link.from, link.to);
             checker.problem(line, message, "delete one of the two");
         } else {
             links.push(link.clone());

@@ -1,8 +1,7 @@
-//! Looks at everything that a file says and collects what is wrong with it.
+//! Validates a whole topology file and collects its problems.
 //!
-//! Each section is checked even when an earlier one is wrong; what could not be made out is left
-//! out of the draft, and checks that build on it are left out with it, so that one mistake is one
-//! problem and not ten.
+//! Each section is checked even if an earlier one is invalid. Invalid values are left out of the
+//! draft, and checks that depend on them are skipped, so that one mistake is reported once.
 
 mod clusters;
 mod links;
@@ -20,9 +19,9 @@ use toml::Spanned;
 pub(crate) struct Draft {
     /// The declaration.
     pub file: TopologyFile,
-    /// Where `mode` stands.
+    /// The line of `mode`.
     pub mode_line: usize,
-    /// Where the wants stand.
+    /// The lines of the `[wants]` entries.
     pub wants: wants::WantLines,
     /// Whether datacenters and clusters are right: what survives can be told.
     pub shape_known: bool,
@@ -130,7 +129,7 @@ impl Checker<'_> {
         line: usize,
     ) {
         if let Some(first) = seen.get(&key) {
-            let message = format!("{what} {key} stands on line {first} already");
+            let message = format!("{what} {key} is already on line {first}");
             self.problem(line, message, "change or delete one of the two");
         } else {
             seen.insert(key, line);

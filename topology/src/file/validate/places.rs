@@ -1,4 +1,4 @@
-//! Regions, datacenters and the time between them.
+//! Validates regions, datacenters and the round trip times between datacenters.
 
 use super::super::raw::{At, RawFile};
 use super::super::{DATACENTERS_MAX, Datacenter, RTT_MS_MAX, Rtt};
@@ -27,7 +27,7 @@ fn refuse_kind(checker: &mut Checker<'_>, what: &str, name: &At<String>) {
     if KINDS.contains(&name.value.as_str()) {
         checker.problem(
             name.line,
-            format!("a {what} cannot be named {:?}, which means any one of them", name.value),
+            format!("a {what} cannot be named {:?}, which is a keyword in `survive`", name.value),
             "give it another name",
         );
     }
@@ -51,7 +51,7 @@ pub(super) fn datacenters(
         checker.unique("datacenter", &mut seen, name.value.clone(), name.line);
         refuse_kind(checker, "datacenter", &name);
         if known.contains(&name.value.as_str()) {
-            let message = format!("{} is a region and a datacenter", name.value);
+            let message = format!("{} is both a region and a datacenter", name.value);
             checker.problem(name.line, message, "give one of them another name");
         }
         let region = region.map(|region| region.value.clone());
@@ -101,7 +101,7 @@ pub(super) fn rtts(
         pair.sort();
         if let Some(first) = pairs.get(&pair) {
             let message = format!(
-                "the time between {} and {} stands on line {first} already",
+                "the round trip time between {} and {} is already on line {first}",
                 a.value, b.value
             );
             checker.problem(line, message, "delete one of the two");

@@ -1,4 +1,4 @@
-//! What the owner wants, as far as it can be read; whether it holds is asked of the plan.
+//! Parses the requirements in `[wants]`. Whether they are met is checked in `plan`.
 
 use super::super::raw::{At, RawFile};
 use super::super::{Datacenter, Wants};
@@ -7,13 +7,13 @@ use super::places::KINDS;
 use crate::duration::Ms;
 use toml::Spanned;
 
-/// Where each want stands.
+/// The line of each `[wants]` entry.
 pub(crate) struct WantLines {
-    /// `rpo`.
+    /// The line of `rpo`.
     pub rpo: usize,
-    /// `write_latency`.
+    /// The line of `write_latency`.
     pub write_latency: usize,
-    /// Each entry of `survive`.
+    /// The line of each entry of `survive`.
     pub survive: Vec<usize>,
 }
 
@@ -37,7 +37,11 @@ pub(super) fn wants(
         let loss = checker.lines.locate(loss);
         if loss.value == "region" && regions.is_empty() {
             let remedy = "list the regions and give each datacenter its region";
-            checker.problem(loss.line, "the file has no region to survive".into(), remedy);
+            checker.problem(
+                loss.line,
+                "`survive` lists region, but the file declares no regions".into(),
+                remedy,
+            );
         } else if checker.known("loss", &loss, &known) {
             wants.survive.push(loss.value.clone());
             lines.survive.push(loss.line);

@@ -1,12 +1,12 @@
-//! Which scores the members around a place have.
+//! Computes the score ranges that contain the members near a point.
 //!
-//! A cell of the grid of `1 << steps` rows and columns is one range of scores, since scores are hashes
-//! whose first bits name the cell. Nine cells cover whatever is looked for: the one of its middle and
-//! those around it, as small as they may be.
+//! Scores are geohashes whose leading bits identify a cell, so each cell in a grid of `1 << steps`
+//! rows and columns is one score range. A search area is covered by nine cells of the smallest
+//! sufficient size: the one that contains its centre, and the eight neighbours.
 //!
-//! Their size and order are those of Redis, so what is found without an order comes as it does there.
-//! But around a pole Redis takes cells that are too small and misses members beside them; here they are
-//! as large as they must be.
+//! Cell size and order match Redis, so unsorted results come in the same order. The exception is
+//! near the poles, where Redis picks cells that are too small and misses members; here the cells
+//! are large enough.
 
 use super::hash::{EARTH_METERS, LATITUDE_MAX, LONGITUDE_MAX, Place, STEPS, edges, part, spread};
 use std::f64::consts::{FRAC_PI_2, PI};

@@ -1,4 +1,4 @@
-//! Geohashes of 52 bits, bit by bit those of Redis, and distances on a sphere.
+//! 52-bit geohashes, bit-identical to those of Redis, and great-circle distances.
 
 /// The latitudes that web maps show, in degrees.
 pub(super) const LATITUDE_MAX: f64 = 85.05112878;
@@ -30,7 +30,7 @@ pub(super) fn spread(number: u32) -> u64 {
     bits
 }
 
-/// The opposite.
+/// Extracts the even bits: the inverse of the function above.
 fn gather(bits: u64) -> u32 {
     let mut number = bits & 0x5555_5555_5555_5555;
     for (shift, mask) in [
@@ -72,7 +72,7 @@ fn bits_of(score: f64) -> u64 {
 }
 
 impl Place {
-    /// One that Redis takes.
+    /// `None` if the coordinates are outside the range that Redis accepts.
     pub(super) fn new(longitude: f64, latitude: f64) -> Option<Place> {
         let fits = longitude.abs() <= LONGITUDE_MAX && latitude.abs() <= LATITUDE_MAX;
         fits.then_some(Place { longitude, latitude })

@@ -1,4 +1,4 @@
-//! Commands on places. A member is one of a sorted set; its score is a geohash of 52 bits.
+//! Geospatial commands. A location is a sorted set member whose score is a 52-bit geohash.
 
 mod cells;
 mod hash;

@@ -1,6 +1,7 @@
-//! What is within a circle or a box.
+//! Searches within a circle or a box: the GEOSEARCH and GEORADIUS families.
 //!
-//! All forms are read as Redis reads them, in its order, so that of several mistakes the same is told.
+//! Arguments are parsed in the same order as in Redis, so a command with several mistakes returns
+//! the same error.
 
 use super::cells::Shape;
 use super::hash::Place;
@@ -25,7 +26,7 @@ enum MiddleIn {
     Option,
     /// In a place before the options, with a radius behind it.
     Place,
-    /// In a member there.
+    /// In a member name before the options.
     Member,
 }
 

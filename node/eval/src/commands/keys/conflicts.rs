@@ -1,8 +1,8 @@
-//! FLOTILLA CONFLICTS over one group: the log of losers, newest first.
+//! FLOTILLA CONFLICTS for one group: the log of losing writes, newest first.
 //!
-//! The rows are written where batches of other clusters are merged (`group::losers`); their format
-//! is here. Row value: version, clock of the merge, kind, the stamp that lost, the one that won,
-//! key, element, first bytes of the losing value; sealed.
+//! The group's `conflict_log` writes these rows when it merges batches from other clusters; this
+//! file defines their format. Row value: version, clock at the merge, kind, losing timestamp,
+//! winning timestamp, key, element, first bytes of the losing value, checksum.
 
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::merge::{Loser, LoserKind, NAME_TOLD_BYTES, told_bytes};
@@ -25,7 +25,7 @@ pub const CONFLICTS_MAX: usize = 1_000;
 pub struct LoserRow {
     /// The group's clock when it lost.
     pub at: Hlc,
-    /// What lost.
+    /// The losing write.
     pub loser: Loser,
 }
 
@@ -50,7 +50,7 @@ impl LoserRow {
         let mut input = Decoder::shared(&body);
         input.version(LOSER_VERSION)?;
         let at = input.hlc()?;
-        let unknown = input.error("a kind of loser that this release knows");
+        let unknown = input.error("a conflict kind that this release knows");
         let kind = *LoserKind::ALL.get(usize::from(input.u8()?)).ok_or(unknown)?;
         let (lost, won) = (input.stamp()?, input.stamp()?);
         let key = input.bytes(NAME_TOLD_BYTES)?;
@@ -83,7 +83,7 @@ impl LoserRow {
 pub struct ConflictOptions {
     /// Only of this key.
     pub key: Option<Bytes>,
-    /// How many at most.
+    /// The maximum number of conflicts to return.
     pub count: usize,
 }
 

@@ -1,5 +1,6 @@
-//! All that a key holds, read at once and written over another key: what COPY, RENAME, DUMP and RESTORE
-//! have in common. It fits one command's write, since rows carry the name of their key.
+//! Reads a key's whole contents and overwrites another key with them, for COPY, RENAME, DUMP and
+//! RESTORE. Row keys contain the key name, so every row is rewritten and the contents must fit in
+//! one command's write.
 
 use crate::commands::lists;
 use crate::commands::shared::args::Stop;
@@ -37,7 +38,7 @@ pub(crate) fn read(
         if bytes > WRITE_BYTES_MAX {
             return Err(Stop::error(format!(
                 "ERR '{command}' of this key would write more than {WRITE_BYTES_MAX} bytes: copy \
-                 its elements in parts"
+                 its elements in batches"
             )));
         }
         all.push((name, value));

@@ -1,5 +1,5 @@
-//! HSCAN, SSCAN and ZSCAN: the elements of one key in steps, each behind the last [name](super::marks) of
-//! the one before.
+//! HSCAN, SSCAN and ZSCAN: pages of one key's elements. Each page resumes after the last name of
+//! the previous one; see `scan_cursors`.
 
 use super::scan::cursor_of;
 use crate::commands::shared::args::{Outcome, Stop, integer, is};

@@ -99,7 +99,7 @@ pub(crate) fn type_of(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 /// The answer to KEYS if they take more than [`COMMAND_REPLY_BYTES_MAX`], here or in all groups.
 pub fn too_many_keys() -> Reply {
-    Reply::error("ERR these keys take more than 48 MiB: use SCAN, or a narrower pattern")
+    Reply::error("ERR the matching keys exceed 48 MiB: use SCAN or a narrower pattern")
 }
 
 /// KEYS in this group.
@@ -156,7 +156,7 @@ pub(crate) fn random_key(txn: &mut Txn<'_>) -> Outcome {
 pub(crate) fn object(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let sub = subcommand(Id::Object, args).map_err(|error| Stop::Reply(error.reply()))?;
     let Some(name) = args.get(2) else {
-        return Err(Stop::error(format!("ERR '{}' is not carried out by a group", sub.full_name)));
+        return Err(Stop::error(format!("ERR '{}' cannot be executed by a group", sub.full_name)));
     };
     let key = txn.load(name)?;
     let Some(ty) = key.ty else { return Ok(Reply::Null) };

@@ -1,9 +1,10 @@
-//! A page of something that has no order which an integer could name: items stand by a fixed 32-bit
-//! hash, and a cursor is the hash to go on from.
+//! Pagination for items whose order cannot be expressed as an integer cursor. Items are ordered by
+//! a stable 32-bit hash, and the cursor is the hash to resume from.
 //!
-//! All items are offered for each page and the lowest are kept, so an item that is there throughout
-//! is on exactly one page, whatever comes and goes around it. Items of one hash are never parted.
-//! Pages grow with what is offered, so that it is read about [`PASSES_MAX`] times at most.
+//! Each page considers all items and keeps those with the lowest remaining hashes. An item that is
+//! present throughout is thus on exactly one page, whatever else is added or removed. Items with
+//! the same hash are never split across pages. The page size grows with the number of items, so
+//! that they are read at most about [`PASSES_MAX`] times.
 
 use crate::txn::mix::Mix;
 use std::collections::BinaryHeap;

@@ -1,10 +1,10 @@
 //! COPY, RENAME and RENAMENX.
 //!
-//! Rows carry the name of their key, so all of a value is read and written again, in one command:
-//! it must fit [`WRITE_BYTES_MAX`](super::WRITE_BYTES_MAX). The target is overwritten as by SET, and of a rename the source
-//! is deleted as by DEL; the expiry goes along. Between clusters it is just these: what another
-//! cluster writes to the source at the same time stays there if it is later, and does not follow.
-//! Counters arrive as the number that they were here.
+//! Row keys contain the key name, so one command reads and rewrites the whole value, which must fit
+//! in `WRITE_BYTES_MAX`. The target is overwritten as by SET, a rename deletes the source as by
+//! DEL, and the expiry carries over. Other clusters see only those writes: a concurrent write to
+//! the source in another cluster stays on the source if it is later, and does not follow the
+//! rename. Counters are copied as their current local value.
 
 use super::contents;
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
@@ -23,7 +23,7 @@ fn copy_over(txn: &mut Txn<'_>, source: &Key, target: Key, command: &str) -> Res
 fn database(number: &[u8]) -> Stop {
     Stop::error(match integer(number) {
         Err(stop) => return stop,
-        Ok(0) => "ERR COPY has no option DB here: a key is copied within its namespace".to_owned(),
+        Ok(0) => "ERR COPY does not support DB: keys are copied within their namespace".to_owned(),
         Ok(_) => "ERR DB index is out of range".to_owned(),
     })
 }

@@ -1,12 +1,12 @@
-//! SCAN and DBSIZE over one group.
+//! SCAN and DBSIZE for one group.
 //!
-//! A cursor is an integer in the client's hands, so all state is in it: a slot and a position in
-//! the slot. Slots are visited in order, and groups own ranges of slots, so one cursor leads
-//! through all groups of a namespace, also when they split or move in between. Within a slot keys
-//! come in pages ([`Page`]), and the position is where a page goes on.
+//! The cursor is an integer held by the client, so it encodes all scan state: a slot and a position
+//! within that slot. Slots are visited in order and groups own slot ranges, so one cursor traverses
+//! all groups of a namespace, even if they split or move during the scan. Within a slot, keys are
+//! paginated (`Page`), and the position is where the next page starts.
 //!
-//! Slots have few keys as a rule and are returned whole. One with many (a hash tag) is read once
-//! for each page of it. A cursor has 46 bits: clients that keep it in a double keep all of it.
+//! Most slots have few keys and are returned whole. A slot with many keys (a hash tag) is read once
+//! per page. A cursor has 46 bits, so clients that store it in a double lose no precision.
 
 use super::page::{Page, position_of};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
@@ -172,7 +172,7 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
 fn slot_of_row(row: &[u8]) -> io::Result<Slot> {
     match keys::decode(row).map_err(crate::txn::corrupt)? {
         keys::RowKey::Head { slot, .. } => Ok(slot),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "not a head row")),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "expected a key metadata row")),
     }
 }
 

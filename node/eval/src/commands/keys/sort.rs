@@ -1,7 +1,8 @@
 //! SORT and SORT_RO.
 //!
-//! What the patterns of BY and GET name is read together with the sorted key, so it must lie in the
-//! same slot, whatever the elements are: a pattern's hash tag stands before its `*`, and is the key's.
+//! The keys named by BY and GET patterns are read together with the sorted key, so they must be in
+//! its slot for every possible element. A pattern's hash tag must therefore precede its `*` and
+//! match the key's.
 
 use crate::commands::lists;
 use crate::commands::shared::args::{Outcome, ReadBudget, Stop, integer, is};
@@ -20,7 +21,7 @@ const SORT_BYTES_MAX: usize = 32 << 20;
 /// What an element leads to.
 #[derive(Debug)]
 enum Pattern {
-    /// To itself.
+    /// The element itself.
     Itself,
     /// To nothing: the pattern has no `*`.
     Nothing,
@@ -241,7 +242,7 @@ impl Asked {
 struct Item {
     element: Bytes,
     score: f64,
-    /// Nothing comes first.
+    /// `None` sorts first.
     text: Option<Bytes>,
 }
 

@@ -1,4 +1,4 @@
-//! Writes anywhere in a list.
+//! List commands that write at arbitrary positions.
 
 use super::{elements, from_index, load_to_write, position, position_at};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};

@@ -1,4 +1,4 @@
-//! Pushes, pops and moves.
+//! List pushes, pops and moves.
 
 use super::{Side, edge, load, load_to_write, position};
 use crate::commands::shared::args::{Outcome, Stop};

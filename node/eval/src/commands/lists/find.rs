@@ -1,4 +1,4 @@
-//! Reads.
+//! Read-only list commands.
 
 use super::{elements, from_index, load, position_at};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};

@@ -1,5 +1,5 @@
-//! Commands on lists. An element's name is its [position](position), and the order index tells without
-//! reading elements which stand at the ends and at which index.
+//! List commands. An element's name is its position (see `position`). The order index finds the
+//! elements at either end or at a given index without reading element rows.
 
 mod edit;
 mod ends;

@@ -1,14 +1,16 @@
-//! Positions of list elements: bytes between any two of which another one fits, and which in a synced namespace no
-//! two commands ever make alike.
+//! Position identifiers for list elements, as in a sequence CRDT. They are densely ordered (another
+//! fits between any two), and in a synced namespace no two commands generate the same one.
 //!
-//! A position is a path of steps, each a digit and the stamp of the command that made it; where nothing is synced
-//! that only names the cluster. At the ends the first digit goes up or down by one, so a position there has one step
-//! however long a list becomes; between two neighbours a step is added behind the left one's if there is no room
-//! beside it. Two clusters that push at the same time make the same digit, and the stamps say which comes first.
+//! A position is a path of steps. Each step is a digit and the timestamp of the command that
+//! created it; in an unsynced namespace the timestamp only identifies the cluster. A push
+//! increments or decrements the first digit, so positions at the ends have one step however long
+//! the list grows. An insert between two neighbours appends a step to the left one's path if no
+//! digit is free next to it. Two clusters that push concurrently generate the same digit, and the
+//! timestamps break the tie.
 //!
-//! A step is a byte 0x80 + n and a number of n bytes, big-endian, or 0x7F - n and the complement of
-//! -1 - digit in n bytes if the digit is negative; then the stamp's clock (8) and its cluster (1). So
-//! bytes stand in the order of the paths, and one that goes on stands behind the one that it goes on from.
+//! A step is encoded as the byte 0x80 + n and an n-byte big-endian digit or, for a negative digit,
+//! as 0x7F - n and the complement of -1 - digit in n bytes. The timestamp's clock (8) and cluster
+//! (1) follow. Byte order therefore equals path order, and a path sorts after its prefixes.
 
 use crate::commands::shared::args::Stop;
 use bytes::Bytes;
@@ -115,7 +117,7 @@ pub(super) fn between(left: &[u8], right: &[u8], stamp: Stamp) -> Result<Bytes, 
     match made.into_iter().find(fits) {
         Some(made) if made.len() <= POSITION_BYTES_MAX => Ok(made.into()),
         _ => Err(Stop::error(
-            "ERR too many elements were put between the same two: copy the list".to_owned(),
+            "ERR too many inserts between the same two elements: copy the list".to_owned(),
         )),
     }
 }

@@ -1,4 +1,4 @@
-//! Arguments of commands, and how a command stops early.
+//! Command argument parsing, and early exits from a command.
 
 use crate::limits::{ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use flotilla_base::integer::parse_integer;
@@ -15,7 +15,7 @@ pub(crate) type Outcome = Result<Reply, Stop>;
 /// Why a command stopped before its end, having written nothing.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// With this answer.
+    /// The command ends with this reply.
     Reply(Reply),
     /// Rows could not be read.
     Io(io::Error),
@@ -116,7 +116,9 @@ impl ReadBudget {
     pub(crate) fn take(&mut self, bytes: usize) -> Result<(), Stop> {
         let spent = || {
             let (name, max) = (self.name, self.max);
-            Stop::error(format!("ERR '{name}' may read {max} bytes: give it fewer or smaller keys"))
+            Stop::error(format!(
+                "ERR '{name}' may read at most {max} bytes: use fewer or smaller keys"
+            ))
         };
         // Each key costs something, however little it holds.
         let bytes = bytes + ROW_OVERHEAD_BYTES;
@@ -137,7 +139,7 @@ pub(crate) fn is(option: &[u8], word: &str) -> bool {
 
 pub(crate) fn write_too_large() -> Stop {
     Stop::error(format!(
-        "ERR a command may write {WRITE_BYTES_MAX} bytes, values {VALUE_BYTES_MAX}: split it"
+        "ERR a command may write {WRITE_BYTES_MAX} bytes, and a value may have {VALUE_BYTES_MAX}: split it"
     ))
 }
 

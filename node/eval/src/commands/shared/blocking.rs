@@ -1,7 +1,7 @@
-//! What commands that wait have beyond those that do not: a timeout, and what they wait for.
+//! The parts specific to blocking commands: the timeout, and what the command waits for.
 //!
-//! Evaluated they never wait: what is there is popped, or a null says that there is nothing. Waiting is
-//! the router's, which then asks again for the one key that has come.
+//! Evaluation never blocks: it pops an element if there is one and returns null otherwise. The
+//! router does the waiting, then retries the command on the one key that became ready.
 
 use super::args::Stop;
 use super::long_double::LongDouble;
@@ -49,7 +49,7 @@ impl Awaited {
             Id::BzPopMin | Id::BzPopMax => (Type::SortedSet, args.last()),
             Id::BzmPop => (Type::SortedSet, args.get(1)),
             _ => {
-                let line = format!("ERR '{}' does not wait", command.spec.name);
+                let line = format!("ERR '{}' is not a blocking command", command.spec.name);
                 return Err(Reply::error(line));
             }
         };

@@ -1,4 +1,4 @@
-//! What commands on all types with elements have in common.
+//! Code shared by the commands of all collection types.
 
 use super::args::{Outcome, Stop, integer, is, write_too_large};
 use super::blocking::timeout;
@@ -112,7 +112,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// Of an answer.
+    /// The size budget of one reply.
     pub(crate) fn reply() -> Budget {
         let (left, each) = (COMMAND_REPLY_BYTES_MAX, size_of::<Reply>());
         Budget { left, each, beyond: Stop::reply_too_large }

@@ -1,5 +1,5 @@
-//! Floats of 64 bits as Redis reads them, which is as C's `strtod` does: decimal, hexadecimal or an infinity.
-//! Where they stand says what else is allowed around them, and how far they may reach.
+//! Parses 64-bit floats as Redis does, following C's `strtod`: decimal, hexadecimal or infinity.
+//! The context determines which surrounding characters and what range are accepted.
 
 /// What all of a text is.
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -1,8 +1,10 @@
-//! The `long double` of x86-64, in which Redis adds floats: 64 bits of mantissa, 15 of exponent.
+//! Software emulation of the x86-64 `long double` (64-bit mantissa, 15-bit exponent), which Redis
+//! uses to add floats.
 //!
-//! A float of 64 bits would show: 3 + 0.2 is 3.2 in Redis, and 0.1 + 0.2 is 0.3. So texts are read,
-//! added and printed here exactly as `strtold`, the processor and `%.17Lf` do: every step rounds to
-//! the nearest, ties to even. A text has [`TEXT_BYTES_MAX`] bytes, so no number is large for long.
+//! With `f64` the results would differ visibly: in Redis, 3 + 0.2 is 3.2 and 0.1 + 0.2 is 0.3. So
+//! parsing, addition and printing match `strtold`, the CPU and `%.17Lf` exactly: every step rounds
+//! to nearest, ties to even. Input is limited to [`TEXT_BYTES_MAX`] bytes, which bounds the work on
+//! large numbers.
 
 use std::cmp::Ordering;
 
@@ -38,7 +40,6 @@ enum Size {
 }
 
 impl LongDouble {
-    /// Zero.
     pub(crate) const ZERO: LongDouble =
         LongDouble { negative: false, size: Size::Finite { mantissa: 0, exponent: 0 } };
 

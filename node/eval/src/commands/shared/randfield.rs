@@ -1,4 +1,4 @@
-//! HRANDFIELD and ZRANDMEMBER: elements by chance.
+//! HRANDFIELD and ZRANDMEMBER: random elements.
 
 use super::args::{Outcome, Stop, integer, is};
 use super::collection::{self, Budget};

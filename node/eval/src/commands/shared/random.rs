@@ -1,5 +1,5 @@
-//! Numbers by chance, without a source of chance: what a command draws is hashed from the number that
-//! whoever has it evaluated gave it, and its key. Of a write that number is its stamp.
+//! Deterministic pseudo-random numbers. A command's draws are hashed from its key and from a seed
+//! that the caller supplies. For a write, the seed is its HLC timestamp.
 
 use crate::txn::Txn;
 use crate::txn::mix::Mix;

@@ -1,10 +1,11 @@
-//! Elements chosen by chance, without loading a key.
+//! Random sampling of elements without loading the whole key.
 //!
-//! A small key is read whole, and so is one of which much is wanted. In a large sorted set a draw takes a
-//! rank. In another key it walks down the names like down a tree: of the bytes that may follow what is chosen already it takes
-//! one by chance, between those of the first and of the last name there, until one does follow. Names of
-//! one length, numbered or random, come about equally often; in general those with few neighbours come
-//! more often. A draw reads a few rows for each byte in which names differ.
+//! A key is read in full if it is small or if the sample is a large part of it. In a large sorted
+//! set, a draw picks a random rank. In other keys, a draw descends the names like a trie: it picks
+//! random next bytes, between those of the first and the last name with the current prefix, until
+//! one exists. Names of equal length, numbered or random, are drawn about uniformly; in general,
+//! names with few neighbours are drawn more often. A draw reads a few rows for each byte in which
+//! names differ.
 
 use super::args::Stop;
 use super::collection::Budget;

@@ -1,5 +1,6 @@
-//! Several collections as one sorted stream: nothing of them is loaded but where each stands. Of an
-//! intersection or a difference those that are far larger than it can be are not even read: they are asked.
+//! Union, intersection and difference as a streaming k-way merge, which keeps only the current
+//! position of each collection in memory. In an intersection or difference, inputs far larger than
+//! the result can be are probed with point lookups instead of being scanned.
 
 use crate::txn::{Key, Txn};
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! BITFIELD and BITFIELD_RO: integers of 1 to 64 bits at any place of a string.
+//! BITFIELD and BITFIELD_RO: integers of 1 to 64 bits at any offset in a string.
 
 use super::bits::{bit_offset, up_to, write};
 use super::value_of;

@@ -1,5 +1,6 @@
-//! Strings as rows of bits: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP. Bit 0 is the highest of the
-//! first byte. What is written is a string: between clusters the later result wins as a whole.
+//! Bitmap commands: SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP. Bit 0 is the most significant bit of
+//! the first byte. The result is written as a string, so between clusters the whole value is
+//! last-writer-wins.
 
 use super::ranges::range;
 use super::{replace, value_of};

@@ -1,8 +1,8 @@
-//! Commands that write only if a value is what the client thinks it is, and the conditions of TXN.
+//! Compare-and-set commands, and the conditions of TXN.
 //!
-//! Names and answers are those that exist: CAS and CAD of Kvrocks and Tair, DELIFEQ of Valkey 9,
-//! DELEX and SET's IFEQ and IFNE of Redis 8.4. The comparison and the write are one command, decided
-//! once by the group's leader.
+//! Names and replies follow existing implementations: CAS and CAD from Kvrocks and Tair, DELIFEQ
+//! from Valkey 9, and DELEX and SET's IFEQ and IFNE from Redis 8.4. The comparison and the write
+//! are one command, evaluated once by the group's leader.
 
 use super::set::{Deadline, deadline, end_of, set_with_end};
 use super::value_of;
@@ -68,7 +68,6 @@ impl Comparison {
 pub struct Condition {
     /// The key that it looks at.
     pub key: Bytes,
-    /// How.
     pub comparison: Comparison,
     /// What the value is compared with; empty if it is not.
     pub value: Bytes,

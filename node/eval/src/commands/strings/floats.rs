@@ -1,5 +1,5 @@
-//! INCRBYFLOAT and HINCRBYFLOAT: as in Redis the sum is computed once and written as a value, since
-//! sums of floats depend on their order. So between clusters the later sum wins as a whole.
+//! INCRBYFLOAT and HINCRBYFLOAT. Float addition depends on order, so, as in Redis, the sum is
+//! computed once and written as a plain value. Between clusters it is last-writer-wins.
 
 use super::value_of;
 use crate::commands::hashes;

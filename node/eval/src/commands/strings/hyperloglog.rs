@@ -1,12 +1,12 @@
-//! PFADD, PFCOUNT, PFMERGE: how many different elements there are, about, in 12 KiB.
+//! PFADD, PFCOUNT, PFMERGE: HyperLogLog cardinality estimates in 12 KiB.
 //!
-//! A sketch is a string in Redis' own format: a header of 16 bytes (`HYLL`, encoding, three zeros, the
-//! cached count with its highest bit set if it is void), then 16384 registers of 6 bits. Redis' sparse
-//! form is read; what is written is dense. The hash and the estimate are Redis', so that a sketch
-//! counts the same in both.
+//! A sketch is a string in Redis' own format: a 16-byte header (`HYLL`, encoding, three zeros, and
+//! the cached count, whose highest bit is set if it is stale), then 16384 registers of 6 bits. Both
+//! the sparse and the dense encoding are read; only the dense one is written. The hash function and
+//! estimator are those of Redis, so a sketch gives the same count in both.
 //!
-//! A sketch is a string to the merge too: of two clusters that add at once, the later result wins as
-//! a whole. A PFADD that changes no register writes nothing.
+//! A sketch also merges as a string: if two clusters add concurrently, the whole value is
+//! last-writer-wins. A PFADD that changes no register writes nothing.
 
 use super::value_of;
 use crate::commands::shared::args::{Outcome, ReadBudget, Stop, no_handler};

@@ -1,7 +1,7 @@
 //! LCS: the longest common subsequence of two strings.
 //!
-//! The table of lengths is the one of Redis, and ways through it are chosen in the same order, so
-//! that of several longest ones the same is answered. It holds a cell for each pair of positions.
+//! The dynamic programming table and the backtracking order match Redis, so ties give the same
+//! result. The table has one cell for each pair of positions.
 
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::txn::Txn;

@@ -1,4 +1,4 @@
-//! Commands on strings, but those with SET's options (`set`).
+//! String commands, except those that take SET's options (see `set`).
 
 pub(crate) mod bitfield;
 pub(crate) mod bits;

@@ -1,4 +1,4 @@
-//! Parts of strings: GETRANGE (SUBSTR), SETRANGE.
+//! Substring commands: GETRANGE (SUBSTR), SETRANGE.
 
 use super::value_of;
 use crate::commands::shared::args::{Outcome, Stop, integer};

@@ -1,4 +1,4 @@
-//! Unions, intersections and differences of sorted sets and sets, whose members have the score 1.
+//! Union, intersection and difference of sorted sets. Members of plain sets have the score 1.
 
 use super::answer;
 use super::range::store;

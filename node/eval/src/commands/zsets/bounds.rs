@@ -1,4 +1,4 @@
-//! Which members of a sorted set are meant: by rank, by score or by name.
+//! Range bounds that select members of a sorted set: by rank, by score or lexicographically.
 
 use crate::commands::shared::args::{Stop, integer};
 use crate::commands::shared::doubles;
@@ -45,7 +45,7 @@ impl Scores {
         }
     }
 
-    /// Its places.
+    /// The matching range of the order index.
     pub(super) fn span(self) -> Span {
         let start = match self.least {
             // Where the set begins, which is remembered.
@@ -162,7 +162,7 @@ impl Section {
         })
     }
 
-    /// Them, in order.
+    /// The members of the section, in order.
     pub(super) fn members(
         &self,
         txn: &Txn<'_>,
@@ -189,7 +189,7 @@ impl Section {
         }
     }
 
-    /// How many there are.
+    /// The number of members in the section.
     pub(super) fn count(&self, txn: &Txn<'_>, key: &Key) -> io::Result<u64> {
         match self.names {
             None => txn.count_in(key, &self.span),

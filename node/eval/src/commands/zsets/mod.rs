@@ -1,5 +1,5 @@
-//! Commands on sorted sets. A member is an element whose value is its score; the order index has them by
-//! score and name.
+//! Sorted set commands. A member is an element whose value is its score. The order index sorts
+//! members by score, then by name.
 
 mod add;
 mod algebra;
@@ -29,7 +29,7 @@ use flotilla_model::keys::order::Span;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 
-/// Which end is meant.
+/// One end of a sorted set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum End {
     Min,

@@ -1,4 +1,4 @@
-//! Members taken from either end.
+//! Commands that pop members from either end of a sorted set.
 
 use super::{End, load_to_write, pair};
 use crate::commands::shared::args::{Outcome, Stop};

@@ -1,4 +1,4 @@
-//! Commands on members between two ranks, scores or names.
+//! Commands on a range of members, by rank, by score or lexicographically.
 
 use super::bounds::{Names, Scores, Section, places, ranks};
 use super::{answer, load, load_to_write};
@@ -36,7 +36,7 @@ impl Source {
     pub(crate) const REV_BY_NAME: Source = Source::Old { by: By::Name, reverse: true };
 }
 
-/// The two ends, read.
+/// The two parsed bounds of a range.
 #[derive(Debug, Clone)]
 enum Ends {
     Ranks(i64, i64),

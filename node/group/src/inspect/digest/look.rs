@@ -1,10 +1,10 @@
-//! What an audit between clusters looks at: of cells of a group, what is visible in them, and a
-//! digest of everything that they hold, hidden or not.
+//! Digest samples for the anti-entropy check between clusters. For each cell of a group, a sample
+//! has a digest of the visible data and a digest of the whole state, visible or not.
 //!
-//! A cell is a slot, or those keys of a slot whose hash falls into one of some buckets. With what is
-//! visible clusters are compared; by the state digest is known whether a cell was written between two
-//! looks: what is visible may go and come back. The answer carries what tells which writes the group
-//! had seen: its clock, above which no stamp in it lies, and its closed vector.
+//! A cell is a slot, or the keys of a slot that hash to one bucket. Clusters are compared by
+//! visible data. The state digest shows whether a cell was written between two samples, since
+//! visible data can change and change back. The response also identifies the writes that the group
+//! had seen: its clock, an upper bound on its timestamps, and its version vector.
 
 use super::{Decoded, put_sum, take_sum, told};
 use crate::context::{GroupContext, eval_context};
@@ -35,10 +35,10 @@ pub const CELLS_MAX: usize = SLOT_COUNT as usize;
 /// Bytes of a cell, at least.
 const CELL_BYTES_MIN: usize = 29;
 
-/// Which cells.
+/// The cells to sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cells {
-    /// Of these slots.
+    /// The slots that the cells belong to.
     pub slots: SlotRange,
     /// Into how many buckets the keys of each slot fall; 1 means the slot as a whole.
     pub buckets: u16,
@@ -62,16 +62,14 @@ impl Cells {
         (mix.finish() % u64::from(self.buckets)) as u16
     }
 
-    /// Appends it.
     pub fn put(&self, out: &mut Encoder) {
         out.put_slots(self.slots);
         out.put_varint(u64::from(self.buckets));
         out.put_u64(self.seed);
     }
 
-    /// Reads it.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<Cells> {
-        let error = from.error("slots and buckets within the cells of one look");
+        let error = from.error("slots and buckets within the cell limit of a digest sample");
         let slots = from.slots()?;
         let buckets = u16::try_from(from.varint()?).map_err(|_| error)?;
         let cells = Cells { slots, buckets, seed: from.u64()? };
@@ -160,7 +158,7 @@ impl Outcome for Look {
         let unsettled = from.option(|from| Ok(from.text(TEXT_BYTES_MAX)?.to_owned()))?;
         let mut cells = BTreeMap::new();
         for _ in 0..from.count(CELLS_MAX, CELL_BYTES_MIN)? {
-            let error = from.error("the number of a bucket");
+            let error = from.error("a bucket number");
             let slot = from.slot()?;
             let bucket = u16::try_from(from.varint()?).map_err(|_| error)?;
             let sum = take_sum(from)?;
@@ -197,9 +195,9 @@ fn look(
     let unsettled = if set.live.is_empty() {
         Some("the group does not know of other clusters yet")
     } else if !incarnation::is_whole(&view)? {
-        Some("the group has not covered what it has since its cluster came back")
+        Some("the group has not dropped already-deleted rows since its cluster rejoined")
     } else if reconcile::counting(&view, context.slots, &set)? != set.live {
-        Some("the group has not got all yet that others had of a fenced cluster")
+        Some("the group has not yet received its peers' copies of a fenced cluster's writes")
     } else {
         None
     };

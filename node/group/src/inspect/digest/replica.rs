@@ -1,4 +1,4 @@
-//! The digest of one replica: all its rows, and what else applying decides, at one position.
+//! The digest of one replica at one log position: all its rows and the rest of its applied state.
 
 use super::{put_sum, take_sum};
 use crate::messages::sync::Outcome;

@@ -1,11 +1,12 @@
-//! Who waits for which key, and who is woken next. Pure state: time comes with each call.
+//! The wait queue: which clients are blocked on which keys, and which is woken next. Pure state:
+//! each call is given the time.
 //!
 //! Rules, for each key:
-//! * Who has waited longest, of those who want the key's type, is woken first.
-//! * One is woken at a time. The next one is when a waiting command has popped and something is left;
-//!   or when [`NEXT_AFTER`] has passed, since who was woken may be gone.
+//! * Among the clients that want the key's type, the one that has waited longest is woken first.
+//! * Clients are woken one at a time. The next is woken when a blocking command has popped and
+//!   elements remain, or after [`NEXT_AFTER`], since the woken client may have disconnected.
 //!
-//! What cannot be kept: who asks for the first time is not kept from an element by those who wait.
+//! Limitation: a new request can take an element ahead of the blocked clients.
 
 use super::{Told, Wait};
 use bytes::Bytes;
@@ -51,7 +52,7 @@ struct Line {
     woken_until: Option<Instant>,
 }
 
-/// See the module.
+/// The wait queue of one leader.
 #[derive(Default)]
 pub struct Room {
     opened: Option<Instant>,

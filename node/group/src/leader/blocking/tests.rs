@@ -1,4 +1,4 @@
-//! The waiting room by itself, and a leader that wakes.
+//! Tests of the wait queue alone, and of a leader that wakes blocked clients.
 
 use super::*;
 use crate::testing::Solo;

@@ -1,4 +1,4 @@
-//! Transactions on real evaluation: a group that is led in memory, and what its entries hold.
+//! Tests of transactions with real evaluation: an in-memory leader and the entries it produces.
 
 use super::*;
 use crate::leader::Work;

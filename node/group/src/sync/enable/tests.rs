@@ -1,4 +1,5 @@
-//! The switch in a leader, in applied state over restarts and snapshots, and where learners begin.
+//! Tests of enabling sync: in the leader, in applied state across restarts and snapshots, and for
+//! the start position of learners.
 
 use super::*;
 use crate::leader::tests::new_leader;

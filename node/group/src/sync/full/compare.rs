@@ -1,15 +1,15 @@
-//! What two clusters compare to find out which rows must travel.
+//! Digest comparison for full sync: finds the rows that one cluster must send to another.
 //!
-//! A state digest covers everything that a join looks at, hidden or not: tombstones, floors, claims
-//! and sums too. If two groups have the same digest of a stretch, joining one into the other changes
-//! nothing there, so nothing of it needs to travel; if they differ only in what one of them has
-//! collected already, the rows travel in vain and change nothing either. Counts and what was forgotten
-//! are not covered: they are each cluster's own.
+//! A state digest covers everything that a CRDT join reads, visible or not, including element and
+//! key tombstones, type registers and per-cluster counter totals. If two groups have the same
+//! digest for a row range, joining them changes nothing there, so none of its rows are sent. If
+//! they differ only in what one has already garbage-collected, the rows are sent needlessly but
+//! change nothing. Element counts and GC horizons are local to each cluster and are not covered.
 //!
-//! The source says of its rows, stretch by stretch, what they sum to ([`states`]); the target finds the
-//! stretches that sum to something else there ([`differing`]); of these the source names the keys
-//! ([`key_states`]), and the target those that it wants ([`wanted_of`]). A stretch is a slot, or a part
-//! of one that holds many rows, so that no step is larger for a large slot or a large key.
+//! The source computes a digest per row range ([`states`]), and the target finds the ranges whose
+//! digests differ ([`differing`]). The source lists the keys of those ranges ([`key_states`]), and
+//! the target picks the ones it needs ([`wanted_of`]). A row range (`Stretch`) is a slot, or part
+//! of a slot with many rows, so a large slot or key does not make any step larger.
 
 use bytes::Bytes;
 use flotilla_eval::Mix;
@@ -29,7 +29,7 @@ const LOOKS_MAX: u64 = 1 << 17;
 /// How much the source looks at in one step.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
-    /// Slots.
+    /// Maximum number of slots.
     pub slots: u16,
     /// Rows of one stretch: a slot with more has several.
     pub stretch_rows: u64,
@@ -80,11 +80,11 @@ pub fn row_digests(
 /// The state digest of a stretch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StretchState {
-    /// Which.
+    /// The row range.
     pub stretch: Stretch,
     /// Sum over its rows.
     pub sum: u64,
-    /// How many these are.
+    /// The number of rows.
     pub rows: u64,
 }
 
@@ -221,7 +221,7 @@ pub struct KeyState {
 /// State digests of the keys of a stretch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StretchKeys {
-    /// Which.
+    /// The row range.
     pub stretch: Stretch,
     /// In the order of their hashes.
     pub keys: Vec<KeyState>,
@@ -254,7 +254,7 @@ pub fn key_states(
 /// Which rows of a stretch shall travel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
-    /// Which.
+    /// The row range.
     pub stretch: Stretch,
     /// Of these keys, by hash, in order; all if none.
     pub keys: Option<Vec<u64>>,

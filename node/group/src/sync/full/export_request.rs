@@ -1,4 +1,4 @@
-//! What is asked of replicas about full state, and their answers: payload of RPC kind 36.
+//! Full-sync requests to replicas, and their responses: the payload of RPC kind 36.
 
 use crate::messages::sync::{EFFECT_BYTES_MAX, Outcome};
 use crate::sync::full::compare::{Different, KeyState, States, StretchKeys, StretchState, Wanted};
@@ -43,7 +43,7 @@ pub enum SourceRequest {
     States {
         /// From [`SourceAnswer::Cut`].
         cut: u64,
-        /// Which.
+        /// The slots to digest.
         slots: SlotRange,
         /// From this place of the first on.
         from: Option<Resume>,
@@ -54,14 +54,14 @@ pub enum SourceRequest {
     Keys {
         /// From [`SourceAnswer::Cut`].
         cut: u64,
-        /// Which.
+        /// The row ranges whose keys to list.
         stretches: Vec<Stretch>,
     },
-    /// Rows.
+    /// Reads rows from a sync snapshot.
     Rows {
         /// From [`SourceAnswer::Cut`].
         cut: u64,
-        /// Which.
+        /// The rows to read.
         wanted: Vec<Wanted>,
     },
     /// The cut is not needed any more.
@@ -92,7 +92,7 @@ pub enum SourceAnswer {
     Cut {
         /// Its number; 0 if it is not kept.
         cut: u64,
-        /// What it holds.
+        /// The snapshot's metadata.
         state: StateCut,
     },
     /// State digests.
@@ -106,7 +106,7 @@ pub enum SourceAnswer {
     Different(Vec<Different>),
     /// What must travel.
     Wanted(Vec<Wanted>),
-    /// Dropped.
+    /// The sync snapshot was released.
     Dropped,
 }
 
@@ -152,7 +152,7 @@ pub fn put_different(out: &mut Encoder, list: &[Different]) {
 /// Reads which stretches differ.
 pub fn take_different(from: &mut Decoder<'_>) -> Decoded<Vec<Different>> {
     take_list(from, STRETCHES_MAX, 2, |from| {
-        let error = from.error("a place in a list of stretches");
+        let error = from.error("an index into a list of row ranges");
         let at = usize::try_from(from.varint()?).ok().filter(|at| *at < STRETCHES_MAX);
         Ok(Different { at: at.ok_or(error)?, empty: from.bool()? })
     })
@@ -278,11 +278,10 @@ impl SourceRequest {
         out.into_bytes()
     }
 
-    /// Reads it.
     pub fn decode(payload: &Bytes) -> Decoded<SourceRequest> {
         let mut from = Decoder::shared(payload);
         from.version(SOURCE_VERSION)?;
-        let unknown = from.error("a request for full state (1 to 7)");
+        let unknown = from.error("a full-sync request (1 to 7)");
         let request = match from.u8()? {
             1 => SourceRequest::Cut {
                 group: from.group()?,
@@ -351,7 +350,7 @@ impl Outcome for SourceAnswer {
     }
 
     fn take(from: &mut Decoder<'_>) -> Decoded<SourceAnswer> {
-        let unknown = from.error("an answer about full state (1 to 7)");
+        let unknown = from.error("a full-sync response (1 to 7)");
         Ok(match from.u8()? {
             1 => SourceAnswer::Cut { cut: from.u64()?, state: StateCut::take(from)? },
             2 => SourceAnswer::States(States {

@@ -1,5 +1,5 @@
-//! Merging the full state of a group of another cluster, inside a [`Run`]: the target's side, one
-//! bounded step at a time. See [`crate::group::state`] for what must hold.
+//! The import side of full sync: merges the full state of a group of another cluster in the
+//! proposer, one bounded step at a time. See `import_request` for the invariants.
 
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::Answer;
@@ -130,7 +130,9 @@ fn open(
     }
     // A syncer that has lost its PD does not know that the group has another one now.
     if read_open(&view, cut.origin, cut.group)?.is_some_and(|open| is_former(id, open.id)) {
-        return refused("a later tenure of that group's syncer is merging it".into());
+        return refused(
+            "a syncer with a newer assignment is running a full sync of that group".into(),
+        );
     }
     end_former(&mut view, source, cut.slots)?;
     let row = keys::merge(cut.origin, cut.group);
@@ -156,7 +158,7 @@ fn cover(
     for StretchRows { stretch, .. } in stretches {
         let slot = stretch.slot;
         if !stretch.is_sound() || !cut.slots.contains(slot) || !context.slots.contains(slot) {
-            return refused("a stretch of slots that this merge is not about".into());
+            return refused("a row range is outside the slots of this full sync".into());
         }
     }
     let all = stretches.iter().flat_map(|one| &one.effects);
@@ -288,7 +290,7 @@ fn all_open(view: &View<'_>) -> io::Result<Vec<(Bytes, SourceGroup)>> {
         let (row, _) = row?;
         match keys::decode(&row).map_err(io::Error::other)? {
             RowKey::Merge { origin, group } => Ok((row, (origin, group))),
-            other => Err(io::Error::other(format!("{other:?} among the open merges"))),
+            other => Err(io::Error::other(format!("unexpected {other:?} among open full syncs"))),
         }
     });
     origins.collect()

@@ -1,15 +1,16 @@
-//! Full state of a group of another cluster on its way into a group of this one: what a syncer asks
-//! of the target's leader (RPC kinds 35 to 37), and the row that says that such a merge is open.
+//! Import requests of a full sync from a group of another cluster: what a syncer sends to the
+//! target group's leader (RPC kinds 35 to 37), and the row that marks a full sync as open.
 //!
-//! A merge opens by an entry in the target group, which stops collection there; its chunks count
-//! only as long as it is open; and only its end moves the target's cursor, closed stamp and vector
-//! to those of the cut, never back. What the source has forgotten counts here from the end on. So a
-//! merge may be given up at any time and begun anew.
+//! A full sync is opened by an entry in the target group, which pauses garbage collection there.
+//! Its chunks are accepted only while it is open. Only closing it advances the target's cursor,
+//! watermark and version vector to those of the sync snapshot, and they never move back. The
+//! source's GC horizon also applies here from then on. A full sync can therefore be abandoned and
+//! restarted at any time.
 //!
-//! A group that comes back from a fence in a new life *covers* its state with those of all live
-//! clusters before it gives anything away (see [`crate::group::life`]): such a merge goes stretch by
-//! stretch over all rows of the cut, and each stretch also drops what was deleted and forgotten there
-//! ([`crate::eval::cover`]).
+//! A group that rejoins after a fence, in a new incarnation, must full-sync from every live cluster
+//! before it exports anything (see `sync::incarnation`). Such a full sync goes through all rows of
+//! the snapshot, range by range, and in each range also drops the rows that the source has deleted
+//! and garbage-collected (see `merge::rejoin` in the eval crate).
 
 use crate::messages::sync::{EFFECT_BYTES_MAX, Outcome, Vector, put_vector, take_vector};
 use crate::sync::cursor::Cursors;
@@ -66,12 +67,12 @@ pub struct Heard {
     pub group: GroupId,
     /// Its slots.
     pub slots: SlotRange,
-    /// Up to here.
+    /// The watermark.
     pub closed: Stamp,
 }
 
 impl Heard {
-    /// Out of cursors.
+    /// Builds the list from a group's cursors.
     pub fn of(cursors: &Cursors) -> Vec<Heard> {
         let each = cursors.iter().map(|((origin, group), cursor)| Heard {
             origin: *origin,
@@ -100,7 +101,6 @@ impl Heard {
 }
 
 impl StateCut {
-    /// Appends it.
     pub fn put(&self, out: &mut Encoder) {
         out.put_origin(self.origin);
         out.put_group(self.group);
@@ -119,7 +119,6 @@ impl StateCut {
         }
     }
 
-    /// Reads it.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<StateCut> {
         Ok(StateCut {
             origin: from.origin()?,
@@ -167,7 +166,7 @@ pub struct StateRequest {
     pub step: StateStep,
 }
 
-/// See [`StateRequest`].
+/// One step of a [`StateRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateStep {
     /// A merge of this cut begins; another one of the same source group that is open ends without
@@ -254,7 +253,7 @@ impl StateRequest {
         let mut from = Decoder::shared(payload);
         from.version(STATE_VERSION)?;
         let (target, id) = (from.group()?, from.u64()?);
-        let unknown = from.error("a step of a merge (1 open, 2 chunk, 3 close, 4 cover)");
+        let unknown = from.error("a full-sync step (1 open, 2 chunk, 3 close, 4 rejoin)");
         let step = match from.u8()? {
             OPEN => StateStep::Open(StateCut::take(&mut from)?),
             CHUNK => {
@@ -290,7 +289,7 @@ pub enum StateVerdict {
     },
     /// Not taken: the target has come further by the log than this cut. Cut a newer one.
     Older {
-        /// What it has.
+        /// The target's current cursor.
         cursor: LogId,
     },
     /// Not taken: this merge is not the one that is open.
@@ -325,7 +324,7 @@ impl Outcome for StateVerdict {
     }
 
     fn take(from: &mut Decoder<'_>) -> Decoded<StateVerdict> {
-        let unknown = from.error("what came of a step of a merge");
+        let unknown = from.error("the result of a full-sync step");
         Ok(match from.u8()? {
             0 => StateVerdict::Done,
             1 => StateVerdict::Older { cursor: from.log_id()? },
@@ -333,7 +332,7 @@ impl Outcome for StateVerdict {
             3 => StateVerdict::Parked { ahead_ms: from.varint()? },
             4 => StateVerdict::Covers,
             5 => {
-                let error = from.error("a number of stretches");
+                let error = from.error("a number of row ranges");
                 let done = usize::try_from(from.varint()?).map_err(|_| error)?;
                 StateVerdict::More { done, from: Resume::take(from)? }
             }
@@ -345,7 +344,7 @@ impl Outcome for StateVerdict {
 /// The row of an open merge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenMerge {
-    /// Which one.
+    /// The merge id.
     pub id: u64,
     /// What is being merged.
     pub cut: StateCut,

@@ -1,8 +1,10 @@
-//! Which merge a step belongs to, in one number that the sender chooses anew for each attempt.
+//! The merge id: identifies the full sync that a step belongs to. The sender picks a new id for
+//! each attempt.
 //!
-//! It also says in which tenure of the source group's syncer the merge began: of two syncers that hold
-//! themselves for the group's own, the later one is right, and the other one must not end its merges.
-//! Releases before this chose the number by chance; they tell no tenure, and are never refused.
+//! The id also encodes the assignment of the source group's syncer under which the full sync began.
+//! If two syncers both believe that they own the group, the later assignment wins, and the other
+//! syncer must not abort its full syncs. Older releases pick random ids, which carry no assignment
+//! and are never rejected.
 
 /// Above these bits stands [`MARK`].
 const BITS: u32 = 50;

@@ -1,4 +1,4 @@
-//! Nobody without the right certificate gets a request through, and nobody is fooled by a server.
+//! Mutual authentication: clients and servers without the right certificate are rejected.
 
 use super::*;
 use rcgen::{CertificateParams, Issuer, KeyPair};

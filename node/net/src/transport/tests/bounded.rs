@@ -1,4 +1,4 @@
-//! Limits hold, and what is not our protocol costs the sender its connection and nobody else.
+//! Limits are enforced, and a protocol violation closes only the sender's connection.
 
 use super::*;
 use crate::transport::frame::{Frame, FrameReader, Sort, hello, write_one};
@@ -169,7 +169,10 @@ async fn a_peer_that_falls_silent_is_dropped() {
     let client = Client::new(addr, &node(&authority, "b"), any_node());
     let started = Instant::now();
     let lost = echo(&client, Class::Control, "anybody there?").await;
-    assert!(matches!(&lost, Err(RpcError::Lost(why)) if why.contains("silent")), "{lost:?}");
+    assert!(
+        matches!(&lost, Err(RpcError::Lost(why)) if why.contains("stopped responding")),
+        "{lost:?}"
+    );
     assert!(started.elapsed() >= SILENCE_MAX);
     mute.abort();
 }

@@ -1,4 +1,4 @@
-//! Sums, and what registers take in of them.
+//! Counter totals, and how overwrites absorb them.
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn a_sum_goes_on_and_two_clusters_add_up() {
 }
 
 #[test]
-fn a4_a_removed_sum_begins_anew_and_the_late_one_counts_from_the_removal_on() {
+fn a_removed_sum_begins_anew_and_the_late_one_counts_from_the_removal_on() {
     let mut story = Story::new();
     story.did(2, 10, "HINCRBY h f 1", "hash; f sum 1 since 10").arrives(2, 1);
     story.never(1, 20, "HDEL h f", &["f gone", "f gone; f takes 1@10.1", "f gone; f takes 2@10.2"]);
@@ -30,7 +30,7 @@ fn a4_a_removed_sum_begins_anew_and_the_late_one_counts_from_the_removal_on() {
 }
 
 #[test]
-fn a16_a_floor_goes_by_the_first_increment_of_a_sum() {
+fn a_floor_goes_by_the_first_increment_of_a_sum() {
     let mut story = Story::new();
     story.did(2, 10, "HINCRBY h f 5", "hash; f sum 5 since 10").arrives(2, 1);
     story.did(1, 20, "DEL h", "floor").did(2, 30, "HINCRBY h f 1", "hash; f sum 6 since 10");
@@ -40,14 +40,14 @@ fn a16_a_floor_goes_by_the_first_increment_of_a_sum() {
 }
 
 #[test]
-fn a16_a_smaller_sum_may_be_the_later_one() {
+fn a_smaller_sum_may_be_the_later_one() {
     let mut story = Story::new();
     story.did(1, 10, "INCRBY s 5", "text; . sum 5 since 10").arrives(1, 2);
     story.did(1, 20, "INCRBY s -9", "text; . sum -4 since 10").ends(21, "s", "string -4 -1");
 }
 
 #[test]
-fn a16_sums_do_not_count_on_what_is_no_number() {
+fn sums_do_not_count_on_what_is_no_number() {
     let mut story = Story::new();
     story.did(1, 10, "INCRBY s 5", "text; . sum 5 since 10");
     story.did(2, 20, "APPEND s x", "text; .=x").ends(21, "s", "string x -1");
@@ -56,7 +56,7 @@ fn a16_sums_do_not_count_on_what_is_no_number() {
 }
 
 #[test]
-fn a16_an_increment_past_the_range_is_refused_and_two_at_once_stay_at_the_end_of_it() {
+fn an_increment_past_the_range_is_refused_and_two_at_once_stay_at_the_end_of_it() {
     let most = i64::MAX;
     let mut story = Story::new();
     story.did(1, 10, &format!("SET s {most}"), &format!("floor; text; .={most}"));
@@ -76,7 +76,7 @@ fn a16_an_increment_past_the_range_is_refused_and_two_at_once_stay_at_the_end_of
 }
 
 #[test]
-fn f1_a_reset_outlives_the_register_that_made_it() {
+fn a_counter_reset_outlives_the_register_that_made_it() {
     let mut story = Story::new();
     story.did(1, 26, "HINCRBY h f 4", "hash; f sum 4 since 26");
     story.did(1, 27, "HDEL h f", "f gone; f takes 4@26.1").arrives(1, 2);
@@ -86,7 +86,7 @@ fn f1_a_reset_outlives_the_register_that_made_it() {
 }
 
 #[test]
-fn f1_a_register_takes_in_what_is_still_there() {
+fn an_overwrite_absorbs_the_counter_totals_still_present() {
     let mut story = Story::new();
     story.did(1, 10, "HINCRBY h f 4", "hash; f sum 4 since 10").arrives(1, 2);
     story.never(

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a10_an_end_that_a_command_saw_is_in_an_entry() {
+fn an_end_that_a_command_saw_is_in_an_entry() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 11, "PEXPIREAT h 20", "ends hash 20");
     story.never(1, 20, "DEL h", &[""]);
@@ -13,7 +13,7 @@ fn a10_an_end_that_a_command_saw_is_in_an_entry() {
 }
 
 #[test]
-fn a11_a_passed_end_hides_what_is_older_and_nothing_else() {
+fn a_passed_end_hides_what_is_older_and_nothing_else() {
     let mut story = Story::new();
     story.did(1, 1, "HSET h f 1", "hash; f=1").arrives(1, 2);
     story.did(1, 2, "PEXPIREAT h 5", "ends hash 5").did(2, 7, "HSET h g 1", "hash; g=1");
@@ -22,7 +22,7 @@ fn a11_a_passed_end_hides_what_is_older_and_nothing_else() {
 }
 
 #[test]
-fn a11_a_passed_end_is_never_said_as_a_floor() {
+fn a_passed_end_is_never_said_as_a_floor() {
     let mut story = Story::new();
     story.did(1, 1, "HSET h f 1", "hash; f=1").did(1, 2, "PEXPIREAT h 5", "ends hash 5");
     story.never(1, 7, "HSET h g 1", &["floor; hash; g=1", "over 5@1; hash; g=1", ""]);
@@ -52,7 +52,7 @@ fn an_end_is_said_whole_and_an_end_in_the_past_deletes() {
 }
 
 #[test]
-fn f2_a_new_end_goes_on_hiding_what_had_ended() {
+fn a_new_expiry_keeps_expired_elements_hidden() {
     let mut story = Story::new();
     story.did(1, 4, "HSET h f 1", "hash; f=1").did(1, 5, "PEXPIREAT h 10", "ends hash 10");
     story.did(1, 12, "HSET h g 2", "hash; g=2");
@@ -63,7 +63,7 @@ fn f2_a_new_end_goes_on_hiding_what_had_ended() {
 }
 
 #[test]
-fn f2_low_may_be_higher_as_long_as_nothing_seen_is_below() {
+fn low_may_be_higher_if_it_hides_nothing_visible() {
     let mut story = Story::new();
     story.did(1, 12, "HSET h g 2", "hash; g=2").did(
         1,
@@ -81,7 +81,7 @@ fn f2_low_may_be_higher_as_long_as_nothing_seen_is_below() {
 }
 
 #[test]
-fn f2_an_end_that_a_delete_has_voided_is_not_remembered() {
+fn an_expiry_cancelled_by_a_delete_is_not_remembered() {
     let mut story = Story::new();
     story.did(1, 4, "SET s 1 PXAT 10", "floor; text; .=1; ends text 10");
     story.did(1, 8, "DEL s", "floor").did(1, 9, "APPEND s x", "text; .=x");
@@ -89,7 +89,7 @@ fn f2_an_end_that_a_delete_has_voided_is_not_remembered() {
 }
 
 #[test]
-fn f3_a_key_that_is_created_again_does_not_get_the_end_of_the_emptied_one() {
+fn a_recreated_key_does_not_inherit_the_emptied_keys_expiry() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 11, "PEXPIREAT h 50", "ends hash 50");
     story.did(1, 12, "HDEL h f", "f gone");
@@ -100,7 +100,7 @@ fn f3_a_key_that_is_created_again_does_not_get_the_end_of_the_emptied_one() {
 }
 
 #[test]
-fn f3_the_void_goes_on_hiding_what_had_ended_before() {
+fn clearing_an_expiry_keeps_expired_elements_hidden() {
     let mut story = Story::new();
     story.did(1, 1, "HSET h e 1", "hash; e=1").did(1, 2, "PEXPIREAT h 5", "ends hash 5");
     story.did(1, 6, "HSET h f 1", "hash; f=1").did(1, 7, "PEXPIREAT h 50", "ends hash 50 low 5");
@@ -110,7 +110,7 @@ fn f3_the_void_goes_on_hiding_what_had_ended_before() {
 }
 
 #[test]
-fn f3_a_passed_end_needs_no_void() {
+fn a_past_expiry_needs_no_clearing() {
     let mut story = Story::new();
     story.did(1, 1, "HSET h e 1", "hash; e=1").did(1, 2, "PEXPIREAT h 5", "ends hash 5");
     story.never(1, 6, "HSET h f 1", &["hash; f=1; ends hash 0", "hash; f=1; ends hash 0 low 5"]);
@@ -118,7 +118,7 @@ fn f3_a_passed_end_needs_no_void() {
 }
 
 #[test]
-fn f11_an_end_speaks_of_the_type_that_it_was_set_on() {
+fn an_expiry_applies_only_to_the_type_it_was_set_on() {
     let mut story = Story::new();
     story.did(1, 1, "HSET k f 1", "hash; f=1").did(2, 2, "APPEND k v", "text; .=v");
     story.did(2, 3, "PEXPIREAT k 5", "ends text 5").did(1, 4, "HSET k g 1", "hash; g=1");

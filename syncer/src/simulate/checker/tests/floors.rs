@@ -1,9 +1,9 @@
-//! Claims, values, removals and deletes.
+//! Type registers, values, element removals and key deletes.
 
 use super::*;
 
 #[test]
-fn a20_a_value_that_is_set_again_has_a_new_stamp() {
+fn a_value_that_is_set_again_has_a_new_stamp() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").arrives(1, 2);
     story.did(2, 30, "HDEL h f", "f gone");
@@ -23,7 +23,7 @@ fn a_condition_that_fails_says_nothing() {
 }
 
 #[test]
-fn a14_floor_and_value_have_one_stamp_and_the_value_stands() {
+fn floor_and_value_have_one_stamp_and_the_value_stands() {
     let mut story = Story::new();
     story.did(1, 10, "HSET k f 1", "hash; f=1").arrives(1, 2);
     story.never(1, 20, "SET k v", &["text; .=v", "floor; .=v", "floor; text", "floor; text; .=w"]);
@@ -33,14 +33,14 @@ fn a14_floor_and_value_have_one_stamp_and_the_value_stands() {
 }
 
 #[test]
-fn a14_stamps_of_two_clusters_order_values_that_came_crosswise() {
+fn stamps_of_two_clusters_order_values_that_came_crosswise() {
     let mut story = Story::new();
     story.did(1, 10, "SET k a", "floor; text; .=a").did(2, 10, "SET k b", "floor; text; .=b");
     story.ends(11, "k", "string b -1");
 }
 
 #[test]
-fn a15_of_two_types_the_later_claim_wins_and_the_other_is_gone_for_good() {
+fn of_two_types_the_later_claim_wins_and_the_other_is_gone_for_good() {
     let mut story = Story::new();
     story.did(1, 10, "HSET k f 1", "hash; f=1").did(2, 20, "APPEND k v", "text; .=v");
     story.did(1, 30, "HSET k g 3", "hash; g=3");
@@ -51,7 +51,7 @@ fn a15_of_two_types_the_later_claim_wins_and_the_other_is_gone_for_good() {
 }
 
 #[test]
-fn a15_the_floor_of_a_lost_claim_may_be_said_but_no_higher_one() {
+fn the_floor_of_a_lost_claim_may_be_said_but_no_higher_one() {
     let mut story = Story::new();
     story.did(1, 10, "HSET k f 1", "hash; f=1").did(1, 20, "HDEL k f", "f gone");
     story.never(1, 30, "APPEND k v", &["over 20@1; text; .=v", "floor; text; .=v", ".=v"]);
@@ -79,7 +79,7 @@ fn a_delete_is_a_floor_and_only_of_a_key_that_exists() {
 }
 
 #[test]
-fn a24_a_stamp_is_above_all_that_was_known_where_it_was_given() {
+fn a_stamp_is_above_all_that_was_known_where_it_was_given() {
     let mut story = Story::new();
     story.did(2, 30, "HSET h f 1", "hash; f=1").arrives(2, 1);
     story.never(1, 20, "HSET h f 2", &["hash; f=2"]);
@@ -106,7 +106,7 @@ fn an_entry_says_what_its_command_said_and_of_that_key_only() {
 }
 
 #[test]
-fn a3_what_comes_back_is_found_where_a_command_meets_it() {
+fn what_comes_back_is_found_where_a_command_meets_it() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h e 1", "hash; e=1").arrives(1, 2).did(2, 20, "DEL h", "floor");
     story.arrives(2, 3).arrives(1, 3);

@@ -1,4 +1,4 @@
-//! Cursors, and rows of full states.
+//! Cursors, and rows received by full sync.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn rows(key: &str, says: &str, at_: Stamp) -> Vec<Told> {
 }
 
 #[test]
-fn a22_rows_of_a_full_state_count_before_the_cursor_moves() {
+fn rows_of_a_full_state_count_before_the_cursor_moves() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").arrives(1, 2);
     let (now, none) = (stamp(10, 1), Entry::default());
@@ -18,7 +18,7 @@ fn a22_rows_of_a_full_state_count_before_the_cursor_moves() {
 }
 
 #[test]
-fn a6_a_full_state_says_nothing_that_its_source_did_not_know() {
+fn a_full_state_says_nothing_that_its_source_did_not_know() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 20, "HSET h f 2", "hash; f=2");
     let none = Entry::default();
@@ -35,7 +35,7 @@ fn a6_a_full_state_says_nothing_that_its_source_did_not_know() {
 }
 
 #[test]
-fn f4_rows_without_their_head_show_what_was_deleted() {
+fn rows_sent_without_key_metadata_expose_deleted_data() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 20, "DEL h", "floor");
     story.did(1, 30, "HSET h g 1", "hash; g=1");
@@ -47,7 +47,7 @@ fn f4_rows_without_their_head_show_what_was_deleted() {
 }
 
 #[test]
-fn a8_what_lies_at_or_below_a_cursor_came_once_and_what_lies_above_not_yet() {
+fn what_lies_at_or_below_a_cursor_came_once_and_what_lies_above_not_yet() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 20, "HSET h f 2", "hash; f=2");
     let none = Entry::default();
@@ -60,7 +60,7 @@ fn a8_what_lies_at_or_below_a_cursor_came_once_and_what_lies_above_not_yet() {
 }
 
 #[test]
-fn a8_a_group_takes_what_touches_its_slots() {
+fn a_group_takes_what_touches_its_slots() {
     let mut history = History::default();
     history.add(at(1), GroupIs { counter: counter(1), slots: ALL });
     history.add((1, 0), GroupIs { counter: counter(2), slots: (0, 6) });

@@ -1,4 +1,4 @@
-//! Small histories by hand: what the rules allow, and that anything else is found.
+//! Small scripted histories: the checker accepts what the rules allow and rejects anything else.
 
 mod counters;
 

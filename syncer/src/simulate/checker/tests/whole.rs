@@ -1,4 +1,4 @@
-//! The checker on histories of the simulator: rules of the product put wrong are found by it alone.
+//! The checker on simulator histories: it detects injected bugs without help from other invariants.
 
 use super::super::{Checker, Command};
 use super::words;
@@ -28,43 +28,43 @@ fn finds_from(flaw: Flaw, first: u64, histories: u64) {
 }
 
 #[test]
-fn f2_finds_ends_that_forget_what_had_ended() {
+fn finds_new_expiries_that_revive_expired_elements() {
     finds(Flaw::NoLow);
 }
 
 #[test]
-fn f2_finds_ends_that_forget_what_was_collected() {
+fn finds_new_expiries_that_ignore_a_collected_expiry() {
     // It takes an end that was collected and another one soon after: one history of some thousand.
     finds_from(Flaw::LowForgotten, 1425, 10_000);
 }
 
 #[test]
-fn f3_finds_inherited_ends() {
+fn finds_inherited_expiries() {
     finds(Flaw::TtlInherited);
 }
 
 #[test]
-fn a16_finds_sums_that_outlive_a_delete() {
+fn finds_sums_that_outlive_a_delete() {
     finds_from(Flaw::SumByLast, 405, HISTORIES);
 }
 
 #[test]
-fn a24_finds_stamps_below_what_was_merged() {
+fn finds_stamps_below_what_was_merged() {
     finds(Flaw::ClockBehind);
 }
 
 #[test]
-fn a8_finds_batches_behind_a_gap() {
+fn finds_batches_behind_a_gap() {
     finds(Flaw::GapTaken);
 }
 
 #[test]
-fn a1_finds_entries_that_were_evaluated_on_what_never_was() {
+fn finds_entries_that_were_evaluated_on_what_never_was() {
     finds(Flaw::FenceByTerm);
 }
 
 #[test]
-fn f11_finds_rows_that_went_with_an_end_of_another_type() {
+fn finds_rows_removed_by_an_expiry_of_another_type() {
     finds(Flaw::ExpiryAnyType);
 }
 
@@ -81,7 +81,7 @@ fn heard(want: Option<Answer>, wrote: bool, outcome: Outcome) -> bool {
 }
 
 #[test]
-fn a18_an_answer_holds_only_if_what_it_saw_took_effect() {
+fn an_answer_holds_only_if_what_it_saw_took_effect() {
     let done = |number| Outcome::Done(Reply::Int(number));
     let not = || Outcome::NotApplied { leader: None };
     assert!(!heard(Some(Answer::Int(1)), true, done(1)));

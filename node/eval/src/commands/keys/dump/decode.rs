@@ -1,4 +1,5 @@
-//! The body of a payload as contents, in every form that Redis has written since 2.6.
+//! Decodes a payload body into a key's contents, in every encoding that Redis has written since
+//! 2.6.
 
 use super::encode::LONG_MARK;
 use super::input::{Input, bad};
@@ -93,11 +94,11 @@ fn type_of(form: u8) -> Result<Type, Stop> {
         | form::SORTED_SET_ZIPLIST
         | form::SORTED_SET_LISTPACK => Type::SortedSet,
         form::STREAM | form::STREAM_2 | form::STREAM_3 => {
-            return not_supported("there is no type for streams here");
+            return not_supported("streams are not supported");
         }
-        form::MODULE | form::MODULE_2 => return not_supported("it is a value of a module"),
+        form::MODULE | form::MODULE_2 => return not_supported("module values are not supported"),
         form::HASH_ZIPMAP => {
-            return not_supported("it is a zipmap; Redis 2.6 to 7.2 dump it in another form");
+            return not_supported("zipmaps are not supported; dump the key with Redis 2.6 to 7.2");
         }
         _ => return Err(bad()),
     })

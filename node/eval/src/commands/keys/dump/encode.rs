@@ -1,4 +1,4 @@
-//! Contents as the body of a payload: strings as they are, in a type's plainest form.
+//! Encodes a key's contents as a payload body, with raw strings and each type's simplest encoding.
 
 use super::decode::form;
 use crate::commands::keys::contents::Contents;

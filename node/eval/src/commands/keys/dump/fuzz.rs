@@ -1,4 +1,5 @@
-//! Payloads as a target of [`crate::fuzz`]: what stands before the footer, whose checksum would hide it.
+//! Fuzz target for RESTORE payloads. It covers the bytes before the footer, since the checksum
+//! would reject mutated input before it is decoded.
 
 use super::{decode, encode};
 use crate::commands::keys::contents::Contents;

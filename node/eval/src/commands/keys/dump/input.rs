@@ -1,4 +1,4 @@
-//! Bytes of a payload that are not read yet. Nothing is taken that is not there.
+//! A bounds-checked reader over the remaining bytes of a payload.
 
 use crate::commands::shared::args::Stop;
 use bytes::Bytes;

@@ -1,8 +1,9 @@
-//! LZF, as Redis packs strings with it. Only unpacking: what is dumped here is not packed.
+//! LZF decompression, for strings that Redis has compressed. DUMP never compresses.
 //!
-//! Packed bytes are runs. A byte below 32 stands before so many bytes and one more, which are taken as they
-//! are. Any other says with its upper three bits how many bytes are taken again, and with the lower
-//! five and a byte more from how far back; seven in the upper bits is increased by a byte between.
+//! The input is a sequence of runs. A control byte n below 32 is followed by n + 1 literal bytes.
+//! Any other control byte is a back-reference: its upper three bits give the length, and its lower
+//! five bits with one more byte give the distance. If the upper bits are 7, an extra byte in
+//! between is added to the length.
 
 /// The longest run is 264 bytes in three.
 const RATIO_MAX: usize = 88;

@@ -1,18 +1,18 @@
-//! DUMP and RESTORE: a key's contents as one string of bytes, in the format of Redis' RDB files.
+//! DUMP and RESTORE: a key's contents as one byte string in Redis' RDB format.
 //!
-//! A payload is a type, what belongs to it, and a footer: two bytes of version and a CRC64 over all
-//! before. What is written has the plainest form of each type ([`encode`]), which Redis reads since 4.0;
-//! what is read are all forms that Redis has written up to 7.2 ([`decode`]), but for streams, modules'
-//! values and zipmaps.
+//! A payload consists of a type, a body and a footer: a two-byte version and a CRC64 of all
+//! preceding bytes. DUMP writes the simplest encoding of each type (`encode`), which Redis 4.0 and
+//! later can read. RESTORE reads every encoding that Redis has written up to 7.2 (`decode`), except
+//! streams, module values and zipmaps.
 //!
-//! A payload is not trusted, right checksum or not:
-//! * Every length is held against the bytes that are there before anything is reserved for it.
-//! * What it unpacks to is limited ([`decode::UNPACKED_BYTES_MAX`]), and so is what it would write, as of
-//!   every command.
-//! * Reading ends before the first write, so a bad payload changes nothing.
+//! A payload is untrusted, even if its checksum is valid:
+//! * Every length is checked against the remaining input before memory is allocated for it.
+//! * The decompressed size is limited (`decode::UNPACKED_BYTES_MAX`), and so is the write size, as
+//!   for every command.
+//! * Decoding finishes before the first write, so an invalid payload changes nothing.
 //!
-//! Between clusters RESTORE is an overwrite, as SET and COPY are: a floor at the command's stamp, and
-//! the elements under it.
+//! Between clusters RESTORE is an overwrite, like SET and COPY: a key tombstone and the elements,
+//! all with the command's timestamp.
 
 mod decode;
 mod encode;
@@ -141,6 +141,6 @@ pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 fn too_large() -> Stop {
     Stop::error(format!(
         "ERR this payload would write more than {WRITE_BYTES_MAX} bytes, or a value of more than \
-         {VALUE_BYTES_MAX}: make a smaller key of it before it is dumped"
+         {VALUE_BYTES_MAX} bytes: make the key smaller before dumping it"
     ))
 }

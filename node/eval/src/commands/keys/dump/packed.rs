@@ -1,5 +1,5 @@
-//! The forms in which Redis holds small collections in one string: listpack, ziplist and intset. They
-//! are read from front to end, and everything in them that says the same twice must agree.
+//! Decoders for Redis' compact encodings of small collections: listpack, ziplist and intset. They
+//! read front to back and check that all redundant fields agree.
 
 use super::input::{Input, bad};
 use crate::commands::shared::args::Stop;

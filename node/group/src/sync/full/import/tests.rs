@@ -1,4 +1,4 @@
-//! Two syncers that both hold themselves for the source group's own.
+//! Tests with two syncers that both believe they own the source group.
 
 use super::*;
 use crate::leader::tests::new_leader;
@@ -80,7 +80,7 @@ fn a_syncer_whose_tenure_has_ended_does_not_end_the_merge_of_the_next() {
     assert_eq!(led.step(second, open()), Answer::Done(StateVerdict::Done));
     assert_eq!(led.step(first, chunk()), Answer::Done(StateVerdict::NotOpen));
     let again = led.step(merge_id(7, 1), open());
-    assert!(matches!(&again, Answer::Refused { reason } if reason.contains("later tenure")));
+    assert!(matches!(&again, Answer::Refused { reason } if reason.contains("newer assignment")));
     assert_eq!(led.step(second, chunk()), Answer::Done(StateVerdict::Done));
     // Another attempt of the same, and one of a release that tells no tenure.
     assert_eq!(led.step(merge_id(8, 1), open()), Answer::Done(StateVerdict::Done));
