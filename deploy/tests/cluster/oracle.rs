@@ -154,13 +154,13 @@ fn every_command_has_its_steps() {
     println!("{} commands, {sections} sections, {} steps", own.len(), all.sum::<usize>());
 }
 
-const README: &str = "../node/README.md";
-const HEADING: &str = "## Where replies differ from Redis 7.0";
+const PAGE: &str = "../docs/redis-differences.md";
+const HEADING: &str = "## Replies that differ from Redis 7.0";
 
 #[test]
-fn every_difference_has_its_reason_in_the_readme() {
-    let text = std::fs::read_to_string(README).unwrap();
-    let (_, text) = text.split_once(HEADING).expect("node/README.md lists differences");
+fn every_difference_has_its_reason_in_the_docs() {
+    let text = std::fs::read_to_string(PAGE).unwrap();
+    let (_, text) = text.split_once(HEADING).expect("the page lists differences");
     let text = text.split("\n## ").next().unwrap_or_default();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
     let listed: BTreeSet<&str> = rows.map(|(key, _)| key).collect();
@@ -168,5 +168,5 @@ fn every_difference_has_its_reason_in_the_readme() {
     let steps = files.iter().flat_map(|file| &file.sections).flat_map(|section| &section.steps);
     let known = steps.filter_map(|step| step.differs.as_ref());
     let used: BTreeSet<&str> = known.map(|known| known.key.as_str()).collect();
-    assert_eq!(used, listed, "keys of steps, and keys that {README} lists");
+    assert_eq!(used, listed, "keys of steps, and keys that {PAGE} lists");
 }

@@ -1,4 +1,4 @@
-//! The tables of commands as the documentation shows them.
+//! Renders the command tables for the documentation.
 
 use super::refused::{BEYOND_REDIS, REDIS_COUNTED, REFUSED};
 use super::spec::{Family, Spec, Split};
@@ -79,12 +79,12 @@ mod tests {
 
     /// FLOTILLA_UPDATE_README=1 rewrites the table instead of comparing it.
     #[test]
-    fn the_readme_shows_this_table() {
+    fn the_manual_shows_this_table() {
         // Tests run in their crate's directory; a path of the build would be another clone's when
         // clones share a target directory.
-        let path = "../../README.md";
+        let path = "../../docs/commands.md";
         let text = std::fs::read_to_string(path).unwrap();
-        let begin = text.find(BEGIN).expect("README.md has a place for the table") + BEGIN.len();
+        let begin = text.find(BEGIN).expect("the page has a place for the table") + BEGIN.len();
         let end = begin + text[begin..].find(END).expect("and an end of it");
         if std::env::var_os("FLOTILLA_UPDATE_README").is_some() {
             let updated = format!("{}{}{}", &text[..begin], markdown(), &text[end..]);
@@ -92,6 +92,9 @@ mod tests {
             return;
         }
         let same = text[begin..end] == markdown();
-        assert!(same, "README.md is behind: run FLOTILLA_UPDATE_README=1 cargo test the_readme");
+        assert!(
+            same,
+            "docs/commands.md is stale: FLOTILLA_UPDATE_README=1 make quick T=the_manual"
+        );
     }
 }
