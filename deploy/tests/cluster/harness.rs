@@ -146,7 +146,6 @@ impl Drop for Process {
 
 /// A running demo.
 pub struct Demo {
-    /// It.
     pub process: Process,
     /// Its state file.
     pub state: String,
@@ -156,7 +155,11 @@ pub struct Demo {
 impl Demo {
     /// Starts one and waits until it is ready.
     pub fn start(args: &[&str]) -> Demo {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        Demo::start_in(tempfile::tempdir().expect("a temporary directory"), args)
+    }
+
+    /// Starts one on the data in the folder `demo` of `dir`.
+    pub fn start_in(dir: TempDir, args: &[&str]) -> Demo {
         let path = |name: &str| dir.path().join(name).display().to_string();
         let (demo_dir, state) = (path("demo"), path("state.json"));
         let port = free_ports(300).to_string();
@@ -324,8 +327,8 @@ impl Redis {
         Redis { runtime: runtime.expect("a runtime"), address: address.into(), client: None }
     }
 
-    /// The reply, or why there is none.
-    pub fn try_call(&mut self, args: &[&str]) -> Result<Value, String> {
+    /// The reply, which may be an error reply, or why there is none.
+    pub fn send(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value, String> {
         let call = async {
             let mut client = match self.client.take() {
                 Some(client) => client,
@@ -335,7 +338,12 @@ impl Redis {
             self.client = Some(client);
             Ok::<_, flotilla_chaos::resp::RespError>(reply)
         };
-        let reply = self.runtime.block_on(call).map_err(|error| error.to_string())?;
+        self.runtime.block_on(call).map_err(|error| error.to_string())
+    }
+
+    /// The reply, or the text of an error reply, or why there is none.
+    pub fn try_call(&mut self, args: &[&str]) -> Result<Value, String> {
+        let reply = self.send(args)?;
         match &reply {
             Value::Error(_) => Err(reply.text().unwrap_or_default()),
             _ => Ok(reply),
