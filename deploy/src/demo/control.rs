@@ -5,7 +5,7 @@
 //! `{"code":0,"text":"..."}`. Only the user who started the demo can access the socket.
 
 use anyhow::Context;
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use flotilla_chaos::wan::Path as Wan;
 use flotilla_topology::units::{parse_duration, parse_rate, parse_share};
 use serde::{Deserialize, Serialize};
@@ -66,11 +66,22 @@ pub enum Verb {
         /// Name of a process or a datacenter.
         name: String,
     },
+    /// Start or stop the clients that write in each datacenter.
+    Load {
+        /// Whether the clients run.
+        switch: Switch,
+    },
     /// Show processes, clusters, network and lag.
     Status,
     /// Stop all processes and exit the demo.
     #[command(visible_aliases = ["quit", "exit"])]
     Stop,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Switch {
+    On,
+    Off,
 }
 
 /// Network settings for both directions; omitted settings keep their value.

@@ -6,6 +6,7 @@ mod control;
 mod files;
 pub mod fleet;
 pub mod layout;
+mod load;
 mod roads;
 mod run;
 mod screen;
@@ -21,6 +22,7 @@ use fleet::Fleet;
 use flotilla_chaos::process::Death;
 use flotilla_topology::units::parse_duration;
 use layout::{Layout, Mode, Wish};
+use load::Load;
 use run::Demo;
 use screen::Screen;
 use std::io::BufRead;
@@ -67,6 +69,9 @@ pub struct DemoArgs {
     /// Do not read commands from standard input.
     #[arg(long)]
     no_prompt: bool,
+    /// Run a light client load in each datacenter, on keys `demo:*` with a TTL.
+    #[arg(long)]
+    load: bool,
 }
 
 /// Arguments of `flotilla demo-ctl`.
@@ -75,7 +80,7 @@ pub struct CtlArgs {
     /// State file of the demo.
     #[arg(long, value_name = "FILE")]
     state: PathBuf,
-    /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, pause, resume, status,
+    /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, pause, resume, load, status,
     /// stop, help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     words: Vec<String>,
@@ -180,6 +185,7 @@ async fn serve_demo(args: &DemoArgs, layout: Layout, place: &Place) -> anyhow::R
         }
     }
     let demo = Arc::new(Demo {
+        load: Load::start(&fleet.layout, args.load),
         fleet,
         screen,
         state: place.state.clone(),
@@ -191,8 +197,11 @@ async fn serve_demo(args: &DemoArgs, layout: Layout, place: &Place) -> anyhow::R
     let took = began.elapsed();
     let layout = &demo.fleet.layout;
     demo.screen.say(&show::welcome(layout, args.rtt, took, &place.state, &place.dir));
+    if args.load {
+        demo.screen.say(show::LOAD_NOTE);
+    }
     tokio::spawn(demo.clone().watch_deaths(deaths));
-    tokio::spawn(demo.clone().watch_lag());
+    tokio::spawn(demo.clone().update_live_line());
     tokio::spawn(demo.clone().take_orders(queue));
     if prompt {
         read_commands(demo.clone(), orders)?;

@@ -1,15 +1,16 @@
 //! A running demo: executes commands, reports process deaths and maintains the state file.
 
-use super::control::{self, Answer, Change, Order, Verb};
+use super::control::{self, Answer, Change, Order, Switch, Verb};
 use super::fleet::Fleet;
 use super::layout::Process;
+use super::load::Load;
 use super::screen::Screen;
 use super::show;
 use crate::exit;
 use flotilla_chaos::process::{Death, State};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify, mpsc};
 
 /// A restarted process says that it is ready within this, or the command says that it is not.
@@ -23,6 +24,8 @@ const LIVE_PERIOD: Duration = Duration::from_secs(1);
 pub struct Demo {
     /// Its processes and network.
     pub fleet: Fleet,
+    /// Its clients.
+    pub load: Load,
     /// Where it shows itself.
     pub screen: Screen,
     /// Where the state file goes.
@@ -50,16 +53,14 @@ impl Demo {
         }
     }
 
-    /// Keeps the live line, for ever.
-    pub async fn watch_lag(self: Arc<Self>) {
-        if self.fleet.layout.clusters.len() < 2 {
-            return;
-        }
-        let mut tick = tokio::time::interval(LIVE_PERIOD);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    /// Refreshes the line with throughput and lag until the demo exits.
+    pub async fn update_live_line(self: Arc<Self>) {
+        let mut last = Instant::now();
         loop {
-            tick.tick().await;
-            self.screen.live(show::live_line(&self.fleet.statuses().await));
+            tokio::time::sleep(LIVE_PERIOD).await;
+            let load = self.load.take_line(last.elapsed());
+            last = Instant::now();
+            self.screen.live(show::live_line(load, &self.fleet.statuses().await));
         }
     }
 
@@ -90,6 +91,11 @@ impl Demo {
             Verb::Restart { name } => self.restart(&name).await,
             Verb::Pause { name } => self.each(&name, "paused", Fleet::pause),
             Verb::Resume { name } => self.each(&name, "resumed", Fleet::resume),
+            Verb::Load { switch } => {
+                let on = switch == Switch::On;
+                self.load.set(on);
+                Ok(format!("the load is {}", if on { "on" } else { "off" }))
+            }
             Verb::Status => Ok(show::overview(&self.fleet, &self.fleet.statuses().await)),
             Verb::Stop => {
                 self.stop.notify_one();

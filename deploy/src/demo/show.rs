@@ -12,6 +12,10 @@ use std::time::Duration;
 /// Characters of the live line; terminals that are narrower cut it.
 const LIVE_MAX: usize = 160;
 
+/// Follows the welcome text while the load runs.
+pub const LOAD_NOTE: &str =
+    "A client in each datacenter writes keys demo:*. Type `load off` before you run `verify`.";
+
 /// Where to connect and what to try.
 pub fn welcome(layout: &Layout, rtt: Duration, took: Duration, state: &Path, dir: &Path) -> String {
     let mut out = String::new();
@@ -107,8 +111,8 @@ fn port(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(_, port)| port)
 }
 
-/// One line about lag; empty without links.
-pub fn live_line(statuses: &[ClusterStatus]) -> String {
+/// One line with the throughput of the load, if it runs, and the lag of each link.
+pub fn live_line(load: Option<String>, statuses: &[ClusterStatus]) -> String {
     let links = statuses.iter().flat_map(link_summary::outgoing);
     let parts: Vec<String> = links
         .map(|link| {
@@ -126,10 +130,9 @@ pub fn live_line(statuses: &[ClusterStatus]) -> String {
             }
         })
         .collect();
-    if parts.is_empty() {
-        return String::new();
-    }
-    format!("lag: {}", parts.join(" | ")).chars().take(LIVE_MAX).collect()
+    let lag = (!parts.is_empty()).then(|| format!("lag: {}", parts.join(" | ")));
+    let line = load.into_iter().chain(lag).collect::<Vec<_>>().join("; ");
+    line.chars().take(LIVE_MAX).collect()
 }
 
 /// Answer to `status`.

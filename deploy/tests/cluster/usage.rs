@@ -1,6 +1,6 @@
 //! What is asked wrongly ends at once, with its exit code and a line that says what to do.
 
-use crate::harness::{flotilla, free_ports, said};
+use crate::harness::{FLOTILLA, flotilla, free_ports, said};
 use flotilla_chaos::process::HeldPort;
 
 #[test]
@@ -80,4 +80,39 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         assert!(!output.stderr.is_empty() || *code == 1 || *code == 6, "{args:?} says nothing");
     }
     assert_eq!(flotilla(&["--help"]).status.code(), Some(0));
+}
+
+#[test]
+fn help_lists_each_subcommand_under_its_heading() {
+    let help = String::from_utf8(flotilla(&["--help"]).stdout).unwrap();
+    let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
+    let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    let expected = "Serving node pd syncer \
+        Operating status lag link member namespace verify census cert topology completions man \
+        Testing demo demo-ctl chaos simulate fuzz bench";
+    assert_eq!(words.join(" "), expected);
+}
+
+#[test]
+fn completions_and_man_pages_cover_the_subcommands() {
+    for shell in ["bash", "zsh", "fish"] {
+        let output = flotilla(&["completions", shell]);
+        assert!(output.status.success() && said(&output).contains("recover-from"), "{shell}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let out = dir.path().join("man1");
+    let output = flotilla(&["man", "--out", &out.display().to_string()]);
+    assert!(output.status.success(), "{}", said(&output));
+    let page = |name: &str| std::fs::read_to_string(out.join(name)).unwrap();
+    assert!(page("flotilla.1").contains("Exit codes"));
+    assert!(page("flotilla-link-fence.1").contains("PEER"));
+    let refused = flotilla(&["man", "--out", &out.join("flotilla.1").display().to_string()]);
+    assert_eq!(refused.status.code(), Some(2), "{}", said(&refused));
+}
+
+#[test]
+fn the_binary_carries_its_allocator_settings() {
+    let mut command = std::process::Command::new(FLOTILLA);
+    let output = command.arg("--version").env("MALLOC_CONF", "stats_print:true").output().unwrap();
+    assert!(said(&output).contains("opt.dirty_decay_ms: 1000 "), "{}", said(&output));
 }

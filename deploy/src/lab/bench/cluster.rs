@@ -22,10 +22,16 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Starts nodes and their placement driver, and waits until they are at rest and, if it comes
     /// to that in time, each node leads a group.
-    pub(super) async fn start(nodes: usize, make: Make, dir: &Path) -> anyhow::Result<Cluster> {
+    pub(super) async fn start(
+        program: &Path,
+        nodes: usize,
+        make: Make,
+        dir: &Path,
+    ) -> anyhow::Result<Cluster> {
         empty_dir(dir.to_owned())?; // as peers begin
         let datacenters = vec!["east".to_owned()];
-        let wish = Wish { datacenters, nodes: Some(nodes), make, ..Wish::default() };
+        let program = Some(program.to_owned());
+        let wish = Wish { datacenters, nodes: Some(nodes), make, program, ..Wish::default() };
         let world = DemoWorld::start(wish, Duration::ZERO, dir).await?;
         let cluster = Cluster { world, nodes, make };
         let deadline = Instant::now() + SPREAD_PATIENCE;

@@ -41,6 +41,9 @@ pub struct BenchArgs {
     /// Measure kvrocks too, with this executable.
     #[arg(long, value_name = "PATH")]
     kvrocks: Option<PathBuf>,
+    /// The flotilla executable to measure, such as a packaged one. Default: this one.
+    #[arg(long, value_name = "PATH")]
+    program: Option<PathBuf>,
     /// Memory per cluster node, in MiB. At 1024 its log files are the same size as those of a
     /// standalone node, which uses a quarter of the machine's memory.
     #[arg(long, value_name = "MIB", default_value_t = 1024,
@@ -127,7 +130,7 @@ async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<Ex
     std::fs::create_dir_all(dir)?;
     let config = Config {
         kvrocks: args.kvrocks.clone(),
-        flotilla: std::env::current_exe()?,
+        flotilla: args.program.clone().map_or_else(std::env::current_exe, Ok)?,
         rounds: args.rounds as usize,
         duration: Duration::from_secs(u64::from(args.seconds)),
         keys: args.keys,
@@ -161,7 +164,8 @@ impl Run<'_> {
         if self.plan.has_standing() {
             let cluster = if self.plan.standing_cluster() {
                 let make = self.plan.make;
-                let cluster = Cluster::start(3, make, &self.dir.join("nodes")).await?;
+                let cluster =
+                    Cluster::start(&self.config.flotilla, 3, make, &self.dir.join("nodes")).await?;
                 session.use_fleet(&cluster.fleet(), &self.plan.kinds()).await?;
                 report.cluster = cluster.describe().await;
                 Some(cluster)
@@ -238,7 +242,8 @@ impl Run<'_> {
         for (number, variation) in matrix.variations.iter().enumerate() {
             let (nodes, make) = matrix.makes[number];
             let name = format!("nodes-{}-{}", matrix.axis, variation.label);
-            let cluster = Cluster::start(nodes, make, &self.dir.join(name)).await?;
+            let cluster =
+                Cluster::start(&self.config.flotilla, nodes, make, &self.dir.join(name)).await?;
             session.use_fleet(&cluster.fleet(), &variation.kinds).await?;
             eprintln!("{}", cluster.describe().await);
             samples.add(session.closed(variation).await?);

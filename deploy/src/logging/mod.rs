@@ -1,4 +1,6 @@
-//! Logs: text or JSON, to standard error, with levels per module.
+//! Logging to standard error, as text or JSON, with levels per module.
+
+mod released;
 
 use crate::exit::Exit;
 use clap::{Args, ValueEnum};
@@ -12,50 +14,49 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
-/// Levels of servers unless told otherwise. The libraries named here tell in `info` what their
-/// callers tell anyway.
+/// Default levels of servers. At `info`, these libraries only repeat what their callers log.
 const SERVER_LEVELS: &str = "info,openraft=warn,raft_engine=warn,quinn=warn,rustls=warn";
-/// Levels of commands: their output is what they print.
+/// Default levels of commands, which print their results instead of logging them.
 const COMMAND_LEVELS: &str = "warn,openraft=error,quinn=error";
-/// Of each warning of the Raft library so many lines are written in so long a time, unless levels are given.
+/// Lines of each OpenRaft warning that are logged per period, unless `--log` is given.
 const REPEATS_MAX: u32 = 5;
 const REPEATS_PERIOD: Duration = Duration::from_secs(10);
 
 /// Arguments of every subcommand.
 #[derive(Debug, Clone, Args)]
 pub struct LogArgs {
-    /// Levels, also per module: `info`, `warn,flotilla_raft=debug`.
+    /// Log levels, optionally per crate or module: `info`, `warn,flotilla_raft=debug`.
     #[arg(long, global = true, value_name = "LEVELS")]
     log: Option<String>,
-    /// How lines look.
+    /// Format of log lines.
     #[arg(long, global = true, value_name = "FORMAT", default_value = "text")]
     log_format: Format,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// For people.
+    /// Plain text.
     Text,
-    /// For machines: an object a line.
+    /// One JSON object per line.
     Json,
 }
 
-/// Who writes the log.
+/// The kind of process, which selects the default levels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A process that serves.
     Server,
-    /// A command that answers and ends.
+    /// A command that prints a result and exits.
     Command,
 }
 
-/// Begins to log. To be called once.
+/// Installs the logger. Call it once.
 pub fn start(args: &LogArgs, kind: Kind) -> anyhow::Result<()> {
     let levels = args.log.as_deref().unwrap_or(match kind {
         Kind::Server => SERVER_LEVELS,
         Kind::Command => COMMAND_LEVELS,
     });
-    let filter = EnvFilter::try_new(levels)
+    let filter = EnvFilter::try_new(released::with_current_paths(levels))
         .map_err(|error| Exit::usage(format!("--log {levels}: {error}")))?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let repeats = args.log.is_none().then(Repeats::default);
@@ -68,8 +69,8 @@ pub fn start(args: &LogArgs, kind: Kind) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Limits the Raft library's warnings: while a node is away it has some for each heartbeat of each group.
-/// By the place in its code: when the period began, and how many came since.
+/// Rate-limits OpenRaft's warnings: while a node is down, there are some for each heartbeat of each
+/// group. Holds, per call site, the start of the period and the number of lines since.
 #[derive(Default)]
 struct Repeats(Mutex<HashMap<Identifier, (Instant, u32)>>);
 

@@ -1,0 +1,158 @@
+//! The command line: its subcommands, and the function that runs each.
+
+mod help;
+
+use crate::admin::{census, cert, lag, link, member, namespace, status, topology, verify};
+#[cfg(feature = "lab")]
+use crate::lab::{bench, chaos, fuzz, simulate};
+use crate::logging::{Kind, LogArgs};
+use crate::serve::{node, pd, syncer};
+use crate::{demo, exit};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use std::process::ExitCode;
+
+/// A Redis-protocol store that spans datacenters.
+#[derive(Debug, Parser)]
+#[command(name = "flotilla", version, max_term_width = 100, after_help = EXIT_CODES)]
+pub struct Cli {
+    #[command(flatten)]
+    pub log: LogArgs,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+const EXIT_CODES: &str = "\
+Exit codes: 0 success, or the answer is yes; 1 failure, or the answer is no; 2 usage error;
+3 cannot connect; 5 timeout; 6 still converging, or partly unreachable; 7 interrupted.";
+
+impl Cli {
+    /// Parses the arguments of this process. Prints help or a usage error and exits if need be.
+    pub fn from_arguments() -> Cli {
+        let matches = help::grouped(Cli::command()).get_matches();
+        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Run a storage node.
+    Node(node::NodeArgs),
+    /// Run a placement driver (PD).
+    Pd(pd::PdArgs),
+    /// Run a syncer, which replicates to and from other clusters.
+    Syncer(syncer::SyncerArgs),
+    /// Show the members, namespaces, links and problems of clusters.
+    Status(status::StatusArgs),
+    /// Show the replication lag of each link.
+    Lag(lag::LagArgs),
+    /// List, pause, rewind, fully sync, fence, add and remove links between clusters.
+    Link(link::LinkArgs),
+    /// List nodes and syncers, and replace or remove dead ones.
+    Member(member::MemberArgs),
+    /// List, create and drop namespaces, and turn on their replication.
+    Namespace(namespace::NamespaceArgs),
+    /// Check that clusters hold the same data.
+    Verify(verify::VerifyArgs),
+    /// Count live rows and rows that await garbage collection.
+    Census(census::CensusArgs),
+    /// Create and inspect certificates.
+    Cert(cert::CertArgs),
+    /// Check a topology file.
+    Topology(topology::TopologyArgs),
+    /// Print the completion script for a shell.
+    Completions(help::CompletionsArgs),
+    /// Write the man pages.
+    Man(help::ManArgs),
+    /// Run several datacenters on this machine.
+    Demo(demo::DemoArgs),
+    /// Send a command to a running demo, such as a fault to inject.
+    DemoCtl(demo::CtlArgs),
+    #[command(flatten)]
+    Lab(Lab),
+}
+
+#[cfg(feature = "lab")]
+#[derive(Debug, Subcommand)]
+pub enum Lab {
+    /// Inject faults into real clusters, and check what clients saw.
+    Chaos(Box<chaos::ChaosArgs>),
+    /// Run the deterministic replication simulator.
+    Simulate(simulate::SimulateArgs),
+    /// Feed corrupted input to every decoder.
+    Fuzz(fuzz::FuzzArgs),
+    /// Benchmark Flotilla against Redis, etcd and others.
+    Bench(bench::BenchArgs),
+}
+
+#[cfg(not(feature = "lab"))]
+#[derive(Debug, Subcommand)]
+pub enum Lab {
+    /// Not in this build: needs the Cargo feature `lab`.
+    Chaos(Ignored),
+    /// Not in this build: needs the Cargo feature `lab`.
+    Simulate(Ignored),
+    /// Not in this build: needs the Cargo feature `lab`.
+    Fuzz(Ignored),
+    /// Not in this build: needs the Cargo feature `lab`.
+    Bench(Ignored),
+}
+
+/// Accepts any arguments, so that the error names the missing feature and not an unknown flag.
+#[cfg(not(feature = "lab"))]
+#[derive(Debug, clap::Args)]
+pub struct Ignored {
+    #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    words: Vec<std::ffi::OsString>,
+}
+
+impl Command {
+    pub fn kind(&self) -> Kind {
+        match self {
+            Command::Node(_) | Command::Pd(_) | Command::Syncer(_) => Kind::Server,
+            _ => Kind::Command,
+        }
+    }
+
+    pub fn run(self) -> anyhow::Result<ExitCode> {
+        match self {
+            Command::Node(args) => node::run(args),
+            Command::Pd(args) => pd::run(args),
+            Command::Syncer(args) => syncer::run(args),
+            Command::Status(args) => status::run(args),
+            Command::Lag(args) => lag::run(args),
+            Command::Link(args) => link::run(args),
+            Command::Member(args) => member::run(args),
+            Command::Namespace(args) => namespace::run(args),
+            Command::Verify(args) => verify::run(args),
+            Command::Census(args) => census::run(args),
+            // Every error of `cert` comes from its arguments.
+            Command::Cert(args) => cert::run(args).map_err(exit::Exit::usage_chain),
+            Command::Topology(args) => topology::run(args),
+            Command::Completions(args) => help::completions(&args, Cli::command()),
+            Command::Man(args) => help::man(&args, Cli::command()),
+            Command::Demo(args) => demo::run(args),
+            Command::DemoCtl(args) => demo::control(args),
+            Command::Lab(lab) => lab.run(),
+        }
+    }
+}
+
+impl Lab {
+    #[cfg(feature = "lab")]
+    fn run(self) -> anyhow::Result<ExitCode> {
+        match self {
+            Lab::Chaos(args) => chaos::run(*args),
+            Lab::Simulate(args) => simulate::run(args),
+            Lab::Fuzz(args) => fuzz::run(args),
+            Lab::Bench(args) => bench::run(args),
+        }
+    }
+
+    #[cfg(not(feature = "lab"))]
+    fn run(self) -> anyhow::Result<ExitCode> {
+        Err(exit::Exit::usage(
+            "chaos, simulate, fuzz and bench need the Cargo feature `lab`, which this build lacks: \
+             build from source with `make build` or `cargo install`",
+        ))
+    }
+}

@@ -1,0 +1,5 @@
+//! Checks of the repository itself: the layering of the code, and the completeness of the manual.
+
+mod layers;
+mod manual;
+mod sources;

@@ -1,0 +1,191 @@
+//! The manual lists exactly the configuration keys and metrics of the code, and its links resolve.
+
+use crate::sources::{self, attributes};
+use proc_macro2::{TokenStream, TokenTree};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use syn::visit::Visit;
+
+/// Each file's name in its heading, and the crate and name of the type that it is read into.
+const FILES: &[(&str, &str, &str)] = &[
+    ("node.toml", "node", "Config"),
+    ("pd.toml", "pd", "Config"),
+    ("syncer.toml", "syncer", "Config"),
+    ("topology.toml", "topology", "RawFile"),
+    ("clusters.json", "deploy", "StateFile"),
+];
+
+/// Crates with types that occur in the files of other crates.
+const SHARED: [&str; 2] = ["topology", "node/net"];
+
+#[test]
+fn the_configuration_page_lists_every_key() {
+    let page = sources::read("docs/configuration.md");
+    for (file, folder, root) in FILES {
+        let mut sections = page.split("\n## ");
+        let section = sections.find(|text| text.lines().next().unwrap().contains(file)).unwrap();
+        // The page names the keys of a map, as in `advertise_to.<datacenter>.rpc`.
+        let wildcard = |key: &String| {
+            let parts = key.split('.').map(|part| if part.starts_with('<') { "*" } else { part });
+            parts.collect::<Vec<_>>().join(".")
+        };
+        let listed = first_column(section).iter().map(wildcard).collect();
+        let mut keys = BTreeSet::new();
+        Types::of(folder).keys(root, "", &mut keys);
+        assert_same(file, &keys, &listed);
+    }
+}
+
+#[test]
+fn the_metrics_page_lists_every_metric() {
+    let mut names = MetricNames::default();
+    for folder in
+        sources::crates().iter().filter(|folder| !["chaos", "deploy"].contains(&&***folder))
+    {
+        // The fields of INFO have the same prefix.
+        let info = ["server", "local", "info"];
+        for module in sources::modules(folder).iter().filter(|module| module.path != info) {
+            names.visit_file(&module.syntax);
+        }
+    }
+    let mut listed = first_column(&sources::read("docs/metrics.md"));
+    listed.retain(|name| name.starts_with("flotilla_"));
+    assert_same("metrics", &names.0, &listed);
+}
+
+#[test]
+fn links_between_pages_resolve_and_the_readme_lists_every_page() {
+    let readme = sources::read("README.md");
+    let mut pages = vec!["README.md".to_owned()];
+    for entry in std::fs::read_dir("../docs").unwrap() {
+        let page = format!("docs/{}", entry.unwrap().file_name().display());
+        assert!(readme.contains(&format!("]({page})")), "README.md does not list {page}");
+        pages.push(page);
+    }
+    for page in &pages {
+        let text = sources::read(page);
+        let links = text.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());
+        for link in links.filter(|link| !link.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let page = Path::new(page);
+            let target = if file.is_empty() { page.to_owned() } else { page.with_file_name(file) };
+            let found = Path::new("..").join(&target).exists()
+                && (anchor.is_empty() || anchors(&sources::read(&target)).contains(anchor));
+            assert!(found, "{}: the link {link} leads nowhere", page.display());
+        }
+    }
+}
+
+fn anchors(page: &str) -> BTreeSet<String> {
+    let headings = page.lines().filter(|line| line.starts_with('#'));
+    let anchor = |heading: &str| {
+        let text = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        text.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
+    };
+    headings.map(anchor).collect()
+}
+
+/// The names in code font that start a table row.
+fn first_column(text: &str) -> BTreeSet<String> {
+    let names = text.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    names.map(str::to_owned).collect()
+}
+
+fn assert_same(what: &str, code: &BTreeSet<String>, page: &BTreeSet<String>) {
+    let missing: Vec<_> = code.difference(page).collect();
+    let unknown: Vec<_> = page.difference(code).collect();
+    assert!(!code.is_empty(), "{what}: nothing was found in the code");
+    assert!(missing.is_empty(), "{what}: the manual lacks {missing:?}");
+    assert!(unknown.is_empty(), "{what}: the code lacks {unknown:?}");
+}
+
+/// The structs and enums that derive `Deserialize`, by name.
+struct Types(BTreeMap<String, syn::Item>);
+
+impl Types {
+    fn of(folder: &str) -> Types {
+        let modules = SHARED.into_iter().chain([folder]).flat_map(sources::modules);
+        let named = modules.flat_map(|module| module.syntax.items).filter_map(|item| {
+            let (name, attrs) = match &item {
+                syn::Item::Struct(one) => (one.ident.to_string(), &one.attrs),
+                syn::Item::Enum(one) => (one.ident.to_string(), &one.attrs),
+                _ => return None,
+            };
+            let derives = attributes(attrs, "derive").concat().contains("Deserialize");
+            derives.then_some((name, item))
+        });
+        Types(named.collect())
+    }
+
+    /// Adds the dotted keys of a value of the type `name` at `path`.
+    fn keys(&self, name: &str, path: &str, keys: &mut BTreeSet<String>) {
+        let below = |key: String| format!("{path}.{key}").trim_start_matches('.').to_owned();
+        match self.0.get(name) {
+            Some(syn::Item::Struct(one)) if matches!(one.fields, syn::Fields::Named(_)) => {
+                for field in &one.fields {
+                    let serde = attributes(&field.attrs, "serde").concat();
+                    let plain = !["rename", "alias", "flatten"].iter().any(|x| serde.contains(x));
+                    assert!(plain, "{name}: teach this test about #[serde({serde})]");
+                    self.keys_of(
+                        &field.ty,
+                        &below(field.ident.as_ref().unwrap().to_string()),
+                        keys,
+                    );
+                }
+            }
+            Some(syn::Item::Enum(one)) => {
+                keys.insert(path.to_owned());
+                for variant in &one.variants {
+                    let path = below(variant.ident.to_string().to_lowercase());
+                    variant.fields.iter().for_each(|field| self.keys_of(&field.ty, &path, keys));
+                }
+            }
+            _ => drop(keys.insert(path.to_owned())),
+        }
+    }
+
+    /// The same for any type: looks through wrappers such as `Option`, `Vec` and maps.
+    fn keys_of(&self, of: &syn::Type, path: &str, keys: &mut BTreeSet<String>) {
+        let syn::Type::Path(of) = of else { return self.keys("", path, keys) };
+        let last = of.path.segments.last().unwrap();
+        let syn::PathArguments::AngleBracketed(generic) = &last.arguments else {
+            return self.keys(&last.ident.to_string(), path, keys);
+        };
+        let Some(syn::GenericArgument::Type(inner)) = generic.args.last() else { unreachable!() };
+        let is_map = last.ident.to_string().ends_with("Map");
+        self.keys_of(inner, &format!("{path}{}", if is_map { ".*" } else { "" }), keys);
+    }
+}
+
+/// Collects the string literals that have the form of a metric name.
+#[derive(Default)]
+struct MetricNames(BTreeSet<String>);
+
+impl MetricNames {
+    fn note(&mut self, text: &str) {
+        let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        if text.starts_with("flotilla_") && is_name {
+            self.0.insert(text.to_owned());
+        }
+    }
+
+    fn tokens(&mut self, tokens: TokenStream) {
+        for token in tokens {
+            match token {
+                TokenTree::Group(group) => self.tokens(group.stream()),
+                TokenTree::Literal(literal) => self.note(literal.to_string().trim_matches('"')),
+                TokenTree::Ident(_) | TokenTree::Punct(_) => {}
+            }
+        }
+    }
+}
+
+impl Visit<'_> for MetricNames {
+    fn visit_lit_str(&mut self, literal: &syn::LitStr) {
+        self.note(&literal.value());
+    }
+
+    fn visit_macro(&mut self, call: &syn::Macro) {
+        self.tokens(call.tokens.clone());
+    }
+}
