@@ -1,6 +1,6 @@
-# Two commands do everything: `make demo` and `make test`. `make setup` installs what they need
-# and is a part of both. Everything is built with one profile, into a target directory in the
-# user's cache, so that a second checkout does not compile RocksDB again.
+# `make demo` runs the product and `make test` checks it; both install what they need. Everything is
+# built into a target directory in the user's cache, so that a second checkout does not compile
+# RocksDB again.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -8,7 +8,11 @@ SHELL := /bin/bash
 
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/flotilla/target
 # With the profile of `make profile`, if there is one for this compiler: 13 to 30 % more SETs and GETs.
-CARGO_FLAGS := --release --workspace --locked $(shell .ci/profile flags '$(CARGO_TARGET_DIR)')
+RELEASE := --release --locked $(shell .ci/profile flags '$(CARGO_TARGET_DIR)')
+CARGO_FLAGS := $(RELEASE) --workspace
+QUICK := $(RELEASE) --config .ci/quick.toml
+# Without the feature `lab`, which --workspace would turn on again.
+PACKAGED := $(RELEASE) -p flotilla --no-default-features
 BINARY := $(CARGO_TARGET_DIR)/release/flotilla
 export FLOTILLA_BIN := $(BINARY)
 # Most tests wait for timers and sockets more than they compute.
@@ -27,15 +31,15 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources build demo test bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz instructions profile fmt lint
+.PHONY: help setup setup-test sources build check quick package demo test test-extra bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
 
-help: ## what there is to make
+help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
 
-setup: ## installs missing system packages (apt; sudo where not root)
+setup: ## installs missing system packages (apt, with sudo if not root)
 	@./.ci/setup build
 
-setup-test: ## also the servers that are compared with (apt), and Redis client libraries (pip, npm)
+setup-test: ## also installs the servers (apt) and client libraries (pip, npm) that tests use
 	@./.ci/setup test
 	@./.ci/setup-clients
 
@@ -46,69 +50,80 @@ build: setup sources ## builds everything; the last line is the path of the flot
 	cargo build $(CARGO_FLAGS)
 	@echo $(BINARY)
 
-demo: build ## two datacenters on this machine, with clients, live lag and a dashboard
-	@$(BINARY) demo $(DEMO_ARGS)
+demo: build ## runs two datacenters on this machine, with clients, live lag and a dashboard
+	@$(BINARY) demo --load $(DEMO_ARGS)
 
-test: setup-test sources ## formats checked, lints, all tests
-	cargo fmt --all --check
-	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps
-	cargo build $(CARGO_FLAGS)
+check: setup sources ## edit loop: clippy, incrementally
+	cargo clippy $(QUICK) --workspace --all-targets -- -D warnings
+
+quick: setup-test sources ## edit loop: runs the tests whose names contain T; P=node/eval selects a crate
+	@.ci/quick '$(T)' '$(P)' $(QUICK)
+
+package: setup sources ## builds a tarball and a .deb in dist/
+	@command -v dpkg-shlibdeps >/dev/null || .ci/setup dpkg-dev
+	cargo build $(PACKAGED)
+	@rm -f dist/flotilla*.tar.gz dist/flotilla*.deb
+	@.ci/package $(BINARY) dist
+
+test: lint ## checks formatting and lints, and runs all tests
 	cargo test $(CARGO_FLAGS) --no-fail-fast
 
-bench: build ## three synced nodes against redis-server, as ratios; BENCH_ARGS=--gates: aims, and etcd
+test-extra: package ## slow checks: the demo runs from the tarball and from the .deb
+	.ci/test-package dist
+
+bench: build ## benchmarks three nodes against Redis; BENCH_ARGS=--gates adds etcd and the targets
 	@./.ci/setup test
 	@$(BINARY) bench $(BENCH_ARGS)
 
-chaos: build ## breaks real clusters for MINUTES, from SEED
+chaos: build ## injects faults into two clusters for MINUTES, from SEED
 	@$(BINARY) chaos --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
-hunt: build ## the same over three clusters with two syncers each: everything there is to break
+hunt: build ## does the same with three clusters of two syncers each
 	@$(BINARY) chaos --minutes $(MINUTES) --datacenters a,b,c --syncers 2 $(if $(SEED),--seed $(SEED))
 
-failover: build ## ROUNDS times a node is killed: how long its groups take no writes (1.5 s at most)
+failover: build ## kills a node ROUNDS times and measures the write outage (target: 1.5 s)
 	@$(BINARY) chaos --scenario failover --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
 
-drain: build ## ROUNDS times a node is told to leave: the same (50 ms at most)
+drain: build ## stops a node gracefully ROUNDS times and measures the write outage (target: 50 ms)
 	@$(BINARY) chaos --scenario drain --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
 
-steady: build ## MINUTES of mixed load at half of the maximum: p99.9 beside compaction and a node that comes back
+steady: build ## runs MINUTES of mixed load at half the maximum, with compactions and restarts; reports p99.9
 	@$(BINARY) chaos --scenario steady --minutes $(MINUTES) $(LARGE)
 
-disk-full: build ## small disks are filled up to their reserve and to the last block (root: mounts them)
+disk-full: build ## fills small disks to their reserve and to the last block (needs root)
 	@$(BINARY) chaos --scenario disk-full $(if $(SEED),--seed $(SEED))
 
-power-cut: build ## ROUNDS times the power of all nodes is cut at once: what was synced must be there (root: mounts disks)
+power-cut: build ## cuts the power of all nodes ROUNDS times; synced writes must survive (needs root)
 	@$(BINARY) chaos --scenario power-cut --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))
 
-flood: build ## clients that do not read, and send huge values, against a node with little memory
+flood: build ## floods a node that has little memory with huge values and clients that never read
 	@$(BINARY) chaos --scenario flood $(if $(SEED),--seed $(SEED))
 
-join: build ## a cluster joins two that hold KEYS keys, under load, with five kills
+join: build ## adds a cluster to two that hold KEYS keys, under load, with five kills
 	@$(BINARY) chaos --scenario join --keys $(or $(KEYS),5000000) $(LARGE)
 
-outage: build ## a cluster is cut off for CUT, within the backlog budget
+outage: build ## partitions a cluster for CUT, within the backlog budget
 	@$(BINARY) chaos --scenario outage --cut $(CUT) $(LARGE)
 
-overrun: build ## a cluster is cut off for CUT at least, beyond the backlog budget, and given up
+overrun: build ## partitions a cluster for at least CUT, beyond the backlog budget, and fences it
 	@$(BINARY) chaos --scenario overrun --cut $(CUT) --fence-after 20 $(LARGE)
 
-collect: build ## KEYS keys of three clusters end, and nothing may be left of them
+collect: build ## deletes or expires KEYS keys in three clusters, and checks that no row remains
 	@$(BINARY) chaos --scenario collect --keys $(or $(KEYS),1000000) $(LARGE)
 
-large: build ## a set, hash, sorted set and list of KEYS elements each: built, asked, deleted
+large: build ## builds, queries and deletes a set, hash, sorted set and list of KEYS elements each
 	@$(BINARY) chaos --scenario large --keys $(or $(KEYS),5000000) $(LARGE)
 
-simulate: build ## SEEDS histories of clusters without processes, on the real merge code
+simulate: build ## runs SEEDS histories in the deterministic simulator
 	@$(BINARY) simulate --seeds $(SEEDS) --first $(or $(SEED),1)
 
-calibrate: build ## puts one rule wrong at a time, and counts histories until that is found
+calibrate: build ## injects one bug at a time, and counts the histories needed to find it
 	@$(BINARY) simulate --calibrate --seeds $(SEEDS)
 
-fuzz: build ## gives damaged bytes to every decoder for FUZZ_SECONDS, from SEED
+fuzz: build ## feeds corrupted input to every decoder for FUZZ_SECONDS, from SEED
 	@$(BINARY) fuzz --seconds $(FUZZ_SECONDS) $(if $(SEED),--seed $(SEED))
 
-redis-py-suite: build ## the test suite of redis-py against a node, RESP2 and RESP3 (pip; SUITE_ARGS="-k NAME")
+redis-py-suite: build ## runs redis-py's own tests against a node (pip; SUITE_ARGS="-k NAME")
 	@./.ci/setup-redis-py-suite
 	@python3 deploy/tests/clients/redis_py_suite/run.py $(SUITE_ARGS)
 
@@ -116,12 +131,15 @@ instructions: build ## counts a node's instructions per SET and GET, by thread (
 	@command -v callgrind_control >/dev/null || .ci/setup valgrind
 	@.ci/instructions $(BINARY)
 
-profile: setup ## measures which code a node runs, for the compiler to optimise by; keep .ci/rustc-*.profdata.gz
+profile: setup ## records the PGO profile; commit .ci/rustc-*.profdata.gz
 	@.ci/profile measure '$(CARGO_TARGET_DIR)'
 
 fmt: ## formats the code
 	cargo fmt --all
 
-lint: setup sources ## clippy and rustdoc, warnings as errors
+lint: setup-test sources ## checks formatting, and runs shellcheck, clippy and rustdoc
+	cargo fmt --all --check
+	shellcheck .ci/package .ci/quick .ci/test-package
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
+	cargo clippy $(PACKAGED) -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps
