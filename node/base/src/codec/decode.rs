@@ -19,11 +19,13 @@ type Decoded<T> = Result<T, DecodeError>;
 
 impl<'a> Decoder<'a> {
     /// Over borrowed bytes: [`Decoder::bytes`] copies.
+    #[inline]
     pub fn new(all: &'a [u8]) -> Decoder<'a> {
         Decoder { all, shared: None, at: 0 }
     }
 
     /// Over shared bytes: [`Decoder::bytes`] shares them.
+    #[inline]
     pub fn shared(all: &'a Bytes) -> Decoder<'a> {
         Decoder { all, shared: Some(all), at: 0 }
     }
@@ -49,11 +51,13 @@ impl<'a> Decoder<'a> {
     }
 
     /// Nothing may be left: bytes that nobody reads mean that the format is not the one we know.
+    #[inline]
     pub fn finish(self) -> Decoded<()> {
         if self.is_empty() { Ok(()) } else { Err(self.error("the end of the input")) }
     }
 
     /// A version byte between 1 and `newest`.
+    #[inline]
     pub fn version(&mut self, newest: u8) -> Decoded<u8> {
         let offset = self.at;
         let expected = "a format version that this release knows";
@@ -64,6 +68,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Exactly `len` bytes that carry no length of their own.
+    #[inline]
     pub fn raw(&mut self, len: usize, expected: &'static str) -> Decoded<&'a [u8]> {
         let taken = self.all[self.at..].get(..len).ok_or(self.error(expected))?;
         self.at += len;
@@ -83,6 +88,7 @@ impl<'a> Decoder<'a> {
         self.share(rest)
     }
 
+    #[inline]
     fn share(&self, part: &'a [u8]) -> Bytes {
         match self.shared {
             Some(all) => all.slice_ref(part),
@@ -97,21 +103,25 @@ impl<'a> Decoder<'a> {
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn u8(&mut self) -> Decoded<u8> {
         Ok(self.array::<1>("a byte")?[0])
     }
 
     /// Two bytes, big-endian.
+    #[inline]
     pub fn u16(&mut self) -> Decoded<u16> {
         self.array("2 bytes").map(u16::from_be_bytes)
     }
 
     /// Four bytes, big-endian.
+    #[inline]
     pub fn u32(&mut self) -> Decoded<u32> {
         self.array("4 bytes").map(u32::from_be_bytes)
     }
 
     /// Eight bytes, big-endian.
+    #[inline]
     pub fn u64(&mut self) -> Decoded<u64> {
         self.array("8 bytes").map(u64::from_be_bytes)
     }
@@ -132,6 +142,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// A canonical varint of 64 bits.
+    #[inline]
     pub fn varint(&mut self) -> Decoded<u64> {
         let error = self.error("a varint of 64 bits");
         let wide = self.varint_of(10, error)?;
@@ -191,6 +202,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// At most `max` bytes behind their length, borrowed.
+    #[inline]
     pub fn slice(&mut self, max: usize) -> Decoded<&'a [u8]> {
         let error = self.error("length-prefixed bytes within the size limit");
         let len = usize::try_from(self.varint()?).map_err(|_| error)?;
@@ -201,6 +213,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// As [`Decoder::slice`], shared where possible.
+    #[inline]
     pub fn bytes(&mut self, max: usize) -> Decoded<Bytes> {
         let part = self.slice(max)?;
         Ok(self.share(part))
@@ -226,6 +239,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Reads an HLC timestamp with its cluster.
+    #[inline]
     pub fn stamp(&mut self) -> Decoded<Stamp> {
         Ok(Stamp { hlc: self.hlc()?, cluster: self.cluster()? })
     }

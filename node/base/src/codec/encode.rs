@@ -20,11 +20,13 @@ impl From<Vec<u8>> for Encoder {
 
 impl Encoder {
     /// An empty buffer.
+    #[inline]
     pub fn new() -> Encoder {
         Encoder::default()
     }
 
     /// An empty buffer with room for `bytes`.
+    #[inline]
     pub fn with_capacity(bytes: usize) -> Encoder {
         Encoder { bytes: Vec::with_capacity(bytes) }
     }
@@ -55,26 +57,31 @@ impl Encoder {
     }
 
     /// What was written, shareable, without a copy.
+    #[inline]
     pub fn into_bytes(self) -> Bytes {
         Bytes::from(self.bytes)
     }
 
     /// Writes one byte.
+    #[inline]
     pub fn put_u8(&mut self, value: u8) {
         self.bytes.push(value);
     }
 
     /// Two bytes, big-endian.
+    #[inline]
     pub fn put_u16(&mut self, value: u16) {
         self.put_raw(&value.to_be_bytes());
     }
 
     /// Four bytes, big-endian.
+    #[inline]
     pub fn put_u32(&mut self, value: u32) {
         self.put_raw(&value.to_be_bytes());
     }
 
     /// Eight bytes, big-endian.
+    #[inline]
     pub fn put_u64(&mut self, value: u64) {
         self.put_raw(&value.to_be_bytes());
     }
@@ -90,6 +97,7 @@ impl Encoder {
     }
 
     /// A number that is small most of the time.
+    #[inline]
     pub fn put_varint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.bytes.push(value as u8 | 0x80);
@@ -118,11 +126,13 @@ impl Encoder {
     }
 
     /// Bytes without a length; the reader must know where they end.
+    #[inline]
     pub fn put_raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
     /// Writes length-prefixed bytes.
+    #[inline]
     pub fn put_bytes(&mut self, bytes: &[u8]) {
         self.put_varint(bytes.len() as u64);
         self.put_raw(bytes);
@@ -147,6 +157,7 @@ impl Encoder {
     }
 
     /// Writes an HLC timestamp with its cluster.
+    #[inline]
     pub fn put_stamp(&mut self, stamp: Stamp) {
         self.put_hlc(stamp.hlc);
         self.put_cluster(stamp.cluster);

@@ -152,21 +152,25 @@ fn put_key(row: &mut Vec<u8>, slot: Slot, key: &[u8]) {
 }
 
 /// How many bytes a key takes in a row.
+#[inline]
 pub fn escaped_len(key: &[u8]) -> usize {
     key.len() + key.iter().filter(|byte| **byte == 0).count()
 }
 
 /// What stands right behind a row, or behind any bytes.
+#[inline]
 pub fn behind(row: &[u8]) -> Bytes {
     [row, &[0]].concat().into()
 }
 
 /// The head row of a key.
+#[inline]
 pub fn head(slot: Slot, key: &[u8]) -> Bytes {
     start(HEAD, slot, key, 0).into()
 }
 
 /// An element row of a key.
+#[inline]
 pub fn element(slot: Slot, key: &[u8], ty: Type, name: &[u8]) -> Bytes {
     let mut row = start(ELEMENT, slot, key, 1 + name.len());
     row.push(ty.number());
@@ -216,6 +220,7 @@ pub fn levelled(origin: Origin, group: GroupId) -> Bytes {
 }
 
 /// The one row of a kind that has only one.
+#[inline]
 pub fn single(kind: u8) -> Bytes {
     Bytes::copy_from_slice(&[kind])
 }
