@@ -25,7 +25,6 @@ pub enum Value {
     Simple(Bytes),
     /// An error, with its prefix.
     Error(Bytes),
-    /// A number.
     Int(i64),
     /// A string.
     Bulk(Bytes),

@@ -158,7 +158,7 @@ impl NodeService {
         let group = self.group(batch.target)?;
         let (answer, outcome) = oneshot::channel();
         if group.submit(Work::Remote { batch, answer }).is_err() {
-            return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: send it again"));
+            return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: try again"));
         }
         Ok(Box::pin(
             async move { Ok(outcome.await.unwrap_or_else(|_| group.not_leader()).encode()) },
@@ -217,7 +217,7 @@ impl NodeService {
         let group = self.group(request.target)?;
         let (answer, outcome) = oneshot::channel();
         if group.submit(Work::State { request, answer }).is_err() {
-            return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: send it again"));
+            return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: try again"));
         }
         Ok(Box::pin(
             async move { Ok(outcome.await.unwrap_or_else(|_| group.not_leader()).encode()) },

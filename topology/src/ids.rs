@@ -55,7 +55,7 @@ id!(
 pub struct Origin {
     /// The cluster that evaluated the client's command.
     pub cluster: ClusterId,
-    /// Its life at that time.
+    /// The cluster's incarnation at that time.
     pub incarnation: Incarnation,
 }
 

@@ -27,7 +27,7 @@ pub struct Times {
     pub p99: Duration,
     /// 99.9th percentile.
     pub p999: Duration,
-    /// Longest.
+    /// Maximum latency.
     pub max: Duration,
 }
 

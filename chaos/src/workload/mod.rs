@@ -122,7 +122,7 @@ pub struct Latency {
     pub p50: Duration,
     /// 99th percentile.
     pub p99: Duration,
-    /// Longest.
+    /// Maximum latency.
     pub max: Duration,
 }
 

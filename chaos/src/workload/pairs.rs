@@ -118,7 +118,7 @@ impl Pairs {
         self.shared.violations.lock().clone()
     }
 
-    /// Lets everybody finish.
+    /// Waits for all clients to finish.
     pub async fn stop(mut self) -> PairsRan {
         self.stop.cancel();
         while let Some(task) = self.tasks.join_next().await {

@@ -250,7 +250,7 @@ mod tests {
         let (ca, out) = (ca.to_str().unwrap(), out.to_str().unwrap());
         flotilla_cert(&["authority", "--out", ca]).unwrap();
         let again = flotilla_cert(&["authority", "--out", ca]).unwrap_err().to_string();
-        assert!(again.contains("exists already"), "{again}");
+        assert!(again.contains("already exists"), "{again}");
 
         let issue = |cluster: &str, name: &str| {
             flotilla_cert(&[
@@ -273,7 +273,7 @@ mod tests {
         };
         issue("1", "east-n1").unwrap();
         issue("1", "east-n2").unwrap();
-        assert!(issue("1", "east-n1").unwrap_err().to_string().contains("exists already"));
+        assert!(issue("1", "east-n1").unwrap_err().to_string().contains("already exists"));
         assert!(issue("0", "east-n3").is_err());
         assert!(issue("1", "../n3").unwrap_err().to_string().contains("cannot be used"));
 

@@ -168,7 +168,7 @@ pub struct Answer {
 pub struct Order {
     /// The command and its arguments.
     pub words: Vec<String>,
-    /// Takes the answer.
+    /// Receives the reply.
     pub answer: oneshot::Sender<Answer>,
 }
 

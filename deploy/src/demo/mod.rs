@@ -80,8 +80,8 @@ pub struct CtlArgs {
     /// State file of the demo.
     #[arg(long, value_name = "FILE")]
     state: PathBuf,
-    /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, pause, resume, load, status,
-    /// stop, help.
+    /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, pause, resume, load,
+    /// status, stop, help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     words: Vec<String>,
 }

@@ -14,7 +14,7 @@ const WRITES: u64 = 2_000;
 fn begun(log: &str) -> BTreeMap<String, usize> {
     let mut begun = BTreeMap::new();
     for line in log.lines() {
-        if let Some((_, of)) = line.split_once("leads and evaluates ") {
+        if let Some((_, of)) = line.split_once("serving as leader ") {
             *begun.entry(of.to_owned()).or_default() += 1;
         }
     }

@@ -137,7 +137,7 @@ fn switch_on(demo: &Demo) {
         link["state"] == "refused" && why.contains("flotilla namespace sync old")
     });
     sync(demo, "west", &[]);
-    assert!(sync(demo, "west", &[]).contains("synced already"));
+    assert!(sync(demo, "west", &[]).contains("already synced"));
     for from in ["east", "west"] {
         demo.link_becomes(from, "is live", |link| {
             link["state"] == "live" && link["groups"] == link["groups_wanted"]

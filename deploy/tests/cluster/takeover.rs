@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// What is promised.
+/// Maximum time for a takeover.
 const WITHIN: Duration = Duration::from_secs(3);
 /// Ports of one cluster.
 const PORTS: u16 = 20;

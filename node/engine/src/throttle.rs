@@ -28,7 +28,7 @@ pub enum Writes {
     Followed,
 }
 
-/// See the module. One for all groups of a node.
+/// The write throttle, shared by all groups of a node.
 #[derive(Debug)]
 pub struct Throttle {
     write_buffer_bytes: usize,

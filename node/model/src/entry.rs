@@ -100,7 +100,7 @@ pub enum RowOp {
         /// Which parts of the row this entry wrote anew: what the syncer ships. 0: none.
         parts: u16,
     },
-    /// The row goes.
+    /// Deletes the row.
     Delete {
         /// Row key without tablet.
         key: Bytes,

@@ -74,7 +74,7 @@ pub struct GroupKeeper {
 }
 
 impl GroupKeeper {
-    /// Carries nothing yet.
+    /// A keeper that hosts no groups yet.
     pub fn new(
         config: &Config,
         places: Arc<Places>,

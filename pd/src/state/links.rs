@@ -206,7 +206,7 @@ impl State {
     fn pause(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
         let PeerCluster { id, name, paused, .. } = self.find(peer)?.peer.clone();
         if paused {
-            return Ok(unchanged(&name, "is paused already"));
+            return Ok(unchanged(&name, "is already paused"));
         }
         self.peer_mut(id).paused = true;
         Ok(vec![
@@ -264,7 +264,7 @@ impl State {
     fn fence(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
         let PeerCluster { id, name, standing, .. } = self.find(peer)?.peer.clone();
         if standing == Standing::Fenced {
-            return Ok(unchanged(&name, "is fenced already"));
+            return Ok(unchanged(&name, "is already fenced"));
         }
         let others = self.give_up(id);
         let mut lines = vec![
@@ -305,7 +305,7 @@ impl State {
         let PeerCluster { id, name, standing, .. } = self.find(peer)?.peer.clone();
         match standing {
             Standing::Live => return Ok(unchanged(&name, "is live")),
-            Standing::Returning => return Ok(unchanged(&name, "is returning already")),
+            Standing::Returning => return Ok(unchanged(&name, "is already returning")),
             Standing::Fenced => {}
         }
         let record = self.peer_mut(id);
@@ -446,7 +446,7 @@ fn groups(count: usize) -> String {
     if count == 1 { "1 group".to_owned() } else { format!("{count} groups") }
 }
 
-/// Bytes for people.
+/// Formats a byte count for display.
 fn bytes(count: u64) -> String {
     const UNITS: [&str; 5] = ["bytes", "KiB", "MiB", "GiB", "TiB"];
     let mut unit = 0;

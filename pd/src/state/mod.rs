@@ -265,7 +265,7 @@ impl State {
         (leaderless, self.problems().len())
     }
 
-    /// Everything at once.
+    /// The full status of the cluster.
     pub fn status(&self) -> ClusterStatus {
         ClusterStatus {
             map: (*self.map).clone(),
@@ -377,7 +377,7 @@ impl State {
         }
         assert!(
             self.revision / REVISIONS_PER_LIFE == self.durable.counters.life,
-            "revisions must not run into those of the next life"
+            "revisions must not run into those of the next incarnation"
         );
         let mut map = build_map(&self.settings, &self.durable, &self.live, old.map.revision);
         if skeleton(&map) != skeleton(&old.map) {

@@ -174,7 +174,7 @@ impl State {
                 tenures: 0,
             };
             let twin = durable.groups.insert(id, group);
-            assert!(twin.is_none(), "a group number must not be given out twice");
+            assert!(twin.is_none(), "a group id must not be allocated twice");
         }
         durable.namespaces.insert(info.id, NamespaceRecord { info: info.clone(), first_group });
         info
@@ -189,7 +189,7 @@ impl State {
             refuse!("there is no namespace `{name:.80}`; known namespaces: {}", known.join(", "));
         };
         if info.spec.synced {
-            let lines = vec![format!("namespace `{name}` is synced already: nothing changes")];
+            let lines = vec![format!("namespace `{name}` is already synced: nothing changes")];
             return Ok(Done::Plan { lines, done: !dry_run });
         }
         let lines = self.what_sync_means(&info);

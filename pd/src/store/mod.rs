@@ -27,7 +27,7 @@ pub enum StoreError {
     Broken(String),
 }
 
-/// The right to write, see the module. Dropping it stops keeping it alive.
+/// PD leadership: the right to write to the store. Dropping it stops its renewal.
 #[derive(Debug)]
 pub struct Reign {
     /// Names this reign to the store.

@@ -24,7 +24,7 @@ const PDS_MAX: usize = 8;
 /// One question, all in all.
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// Between questions.
+/// Pause between two queries of a peer.
 const PAUSE: Duration = Duration::from_millis(900);
 
 /// Somebody who opens the page waits this long for what is not known yet: a connection takes four round

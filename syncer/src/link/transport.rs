@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Unread bytes per stream; see the module's text.
+/// Flow-control window: the limit on unread bytes per stream.
 pub const STREAM_WINDOW: u32 = 2 << 20;
 /// Unread and unacknowledged bytes per connection, at least.
 pub const CONNECTION_WINDOW_MIN: u32 = 64 << 20;

@@ -238,7 +238,7 @@ impl Shipper {
     }
 
     fn committed(&mut self, entries: Vec<Arc<Learned>>) {
-        assert!(self.base.id.index < u64::MAX, "entries behind a jump");
+        assert!(self.base.id.index < u64::MAX, "entries arrived after a skip in the log");
         for entry in entries {
             assert_eq!(entry.prev, self.committed_at(), "the learner skipped or repeated an entry");
             if self.shed {
@@ -264,7 +264,7 @@ impl Shipper {
     }
 
     fn shed(&mut self) {
-        assert!(!self.up, "a peer that is there is not shed");
+        assert!(!self.up, "a connected peer is never detached");
         self.missed_ms = self.oldest_ms();
         if let Some(last) = self.entries.back() {
             self.base = last.at.clone();

@@ -89,7 +89,7 @@ struct KeptTenure {
 }
 
 impl Syncer {
-    /// Starts it. It is of use once PD has registered it, and keeps trying until then.
+    /// Starts the syncer. It serves once PD has registered it, and retries until then.
     pub async fn start(config: Config) -> Result<Syncer, StartError> {
         let tls = Tls::load(&config.tls)?;
         check_identity(&config, tls.identity())?;

@@ -24,7 +24,7 @@ pub enum StartError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The certificate is of somebody else.
-    #[error("the certificate is {found}, the configuration says {expected}: use the right one")]
+    #[error("the certificate is for {found}, but the configuration is for {expected}: fix one")]
     Identity {
         /// What the certificate says.
         found: Identity,

@@ -24,7 +24,7 @@ impl Dice {
         self.roll(100) < percent
     }
 
-    /// One of these.
+    /// A random element of `of`.
     pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
         of[self.roll(of.len())]
     }

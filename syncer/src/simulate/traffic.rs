@@ -22,7 +22,7 @@ impl World {
         let rows = &self.clusters[at.0][at.1].state.rows;
         let rows = Rows::scan(rows, keys::of_kind(keys::LINK_FLOOR), false);
         let floor = |row: std::io::Result<(bytes::Bytes, bytes::Bytes)>| {
-            LinkFloor::decode(&row.expect("rows in memory").1).expect("floors are readable")
+            LinkFloor::decode(&row.expect("rows in memory").1).expect("a valid position")
         };
         rows.map(floor).collect()
     }
@@ -153,7 +153,7 @@ impl World {
 
     pub(super) fn place_of(&self, cluster: usize, target: GroupId) -> usize {
         let groups = &self.clusters[cluster];
-        groups.iter().position(|group| group.context.group == target).expect("a group of there")
+        groups.iter().position(|group| group.context.group == target).expect("a known group")
     }
 
     pub(super) fn carry_out(&mut self, route: Route, actions: Vec<receiver::Action>) {

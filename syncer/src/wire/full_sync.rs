@@ -35,7 +35,7 @@ pub enum MergeMessage {
     },
     /// A target has come further than the cut: cut a newer one.
     Older {
-        /// What it has.
+        /// The target's cursor.
         cursor: LogId,
     },
     /// States of stretches, in order. Answered by `Different`.

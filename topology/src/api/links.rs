@@ -70,7 +70,7 @@ pub struct PeerCluster {
     /// Round trip time to it in milliseconds, if the topology file says so. Sizes windows.
     #[serde(default)]
     pub rtt_ms: Option<f64>,
-    /// What it counts for here.
+    /// The peer's status in this cluster.
     #[serde(default)]
     pub standing: Standing,
     /// Nothing is shipped to it, by an operator's wish. It counts as before.
@@ -278,10 +278,10 @@ pub enum LinkOp {
     Remove,
     /// A new peer.
     Add {
-        /// It. What an operator cannot set (standing, epochs) is not taken from here.
+        /// The peer to add. Fields that an operator cannot set (`standing`, epochs) are ignored.
         peer: PeerCluster,
     },
-    /// Give the peer up: it holds nothing back any more, and its stream is not taken.
+    /// Fence the peer: nothing is retained for it any more, and its streams are refused.
     Fence,
     /// Let a fenced peer come back: it merges its state first.
     Return,

@@ -249,7 +249,7 @@ impl Floor {
     }
 
     fn take(&mut self, datacenter: &str, index: usize) -> String {
-        let nodes = self.rooms.get_mut(datacenter).expect("next_for names a room that exists");
+        let nodes = self.rooms.get_mut(datacenter).expect("next_for names a known datacenter");
         nodes[index].0 += 1;
         nodes[index].1.clone()
     }

@@ -46,7 +46,7 @@ impl Loss {
         losses
     }
 
-    /// What it breaks.
+    /// The damage that this loss does to the topology in `file`.
     pub(super) fn damage<'a>(&'a self, file: &'a TopologyFile) -> Damage<'a> {
         let mut damage = Damage::default();
         match self {

@@ -68,7 +68,7 @@ pub struct VerifyArgs {
     json: bool,
 }
 
-/// What was found.
+/// The result of a verification.
 #[derive(Debug, Clone, Serialize)]
 pub struct Report {
     /// The worst verdict of any pair.
@@ -90,7 +90,6 @@ pub struct Pair {
     pub b: String,
     /// Name of the namespace.
     pub namespace: String,
-    /// Equal or not.
     pub verdict: Verdict,
     /// One-line description for the user.
     pub detail: String,

@@ -71,7 +71,6 @@ impl Cluster {
         )
     }
 
-    /// Stops it.
     pub(super) async fn stop(self) {
         self.world.fleet.stop().await;
     }

@@ -14,7 +14,7 @@ const FRESH_MAX: usize = 1000;
 pub(super) enum Verdict {
     /// All promises were kept.
     Passed,
-    /// One was broken.
+    /// An invariant was violated.
     Failed,
     /// It was told to end before there was a verdict, and nothing had been found broken.
     Interrupted,

@@ -23,7 +23,7 @@ pub struct DueOutcome {
 /// # Panics
 /// In a synced namespace.
 pub fn expire_due(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
-    assert!(!txn.is_synced(), "a synced key that has ended is collected, not deleted");
+    assert!(!txn.is_synced(), "an expired synced key is collected, not deleted");
     let range = keys::expiries_until(txn.context.now_ms);
     let (due, left) = step(txn.view.scan_part(keys::of_kind(keys::EXPIRY), range, false), limit)?;
     let (mut deleted, mut more) = (0, left.is_some());

@@ -45,7 +45,7 @@ pub fn cover(
     coverage: &Coverage<'_>,
     budget: &mut usize,
 ) -> io::Result<Option<CoverFrom>> {
-    assert!(txn.is_synced(), "only synced namespaces come back from a fence");
+    assert!(txn.is_synced(), "only synced namespaces rejoin after a fence");
     let theirs: BTreeMap<Bytes, &Element> = coverage.effects.iter().map(place).collect();
     let (heads, left) = rows(txn, &coverage.heads, budget)?;
     for (row, _) in heads {

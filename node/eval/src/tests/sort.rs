@@ -168,7 +168,7 @@ fn a_list_that_is_too_large_is_not_sorted() {
     assert!(reply.contains("ERR 'sort' may read at most 33554432 bytes"), "{}", &reply[..100]);
     assert_eq!(world.cmd("SORT l BY nosort GET nothing LIMIT 0 2"), "[nil nil]");
     let reply = world.cmd("SORT l BY nosort LIMIT 0 2 STORE m");
-    assert!(reply.contains("ERR a command may write 20971520 bytes"), "{}", &reply[..100]);
+    assert!(reply.contains("ERR a command may write at most 20971520 bytes"), "{}", &reply[..100]);
     assert_eq!(world.cmd("EXISTS m"), "0");
 }
 

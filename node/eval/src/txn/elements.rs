@@ -208,7 +208,7 @@ impl Txn<'_> {
 
     /// The type of a key that was claimed, or found visible, before.
     fn type_of(key: &Key) -> Type {
-        key.ty.filter(|ty| ty.has_elements()).expect("it was claimed for elements, or holds some")
+        key.ty.filter(|ty| ty.has_elements()).expect("the key has a collection type")
     }
 
     /// Sets a field, or adds a member; whether it is new. Claim the key before.

@@ -328,7 +328,7 @@ impl<'a> Txn<'a> {
 
     /// Physically: only where nothing is synced.
     fn erase(&mut self, key: &mut Key) {
-        debug_assert!(!self.is_synced(), "a synced key is deleted by a floor");
+        debug_assert!(!self.is_synced(), "a synced key is deleted by a key tombstone");
         if let Some(ty) = key.head.ty().filter(|ty| ty.has_elements()) {
             let few = key.head.count.is_some_and(|count| count.live <= FEW_ELEMENTS);
             self.erase_rows(keys::elements(key.slot, &key.name), few);
@@ -382,7 +382,7 @@ impl<'a> Txn<'a> {
 
     /// Claims a key for a value write of type `ty`; the key is of that type or does not exist.
     pub(crate) fn claim(&mut self, key: &mut Key, ty: Type) {
-        debug_assert!(key.ty.is_none_or(|is| is == ty), "a type is checked before it is claimed");
+        debug_assert!(key.ty.is_none_or(|is| is == ty), "a type is checked before it is set");
         let creates = key.ty.is_none();
         if creates && !self.is_synced() && key.stored {
             self.erase(key); // it has lapsed

@@ -180,7 +180,7 @@ pub struct DigestAnswer {
     pub at: LogId,
     /// Highest stamp of this cluster's own effects in it; ticks do not count.
     pub own: Stamp,
-    /// Its closed vector.
+    /// Its version vector.
     pub vector: Vector,
     /// Digests of the slots that hold anything visible.
     pub slots: Vec<SlotDigest>,

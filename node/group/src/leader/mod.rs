@@ -55,7 +55,7 @@ pub enum Work {
     Ask {
         /// The watch or transaction request.
         ask: Ask,
-        /// One outcome.
+        /// Receives exactly one outcome.
         answer: oneshot::Sender<Vec<Outcome>>,
     },
     /// Tell when one of some keys is there.
@@ -144,7 +144,7 @@ pub struct LeaderClock {
 /// The sans-I/O state of a group's leader.
 pub struct Leader {
     context: Arc<GroupContext>,
-    /// Its present run.
+    /// The current proposer.
     pub run: Run,
     proposals: Vec<Proposal>,
     pub(crate) upkeep: Upkeep,

@@ -86,7 +86,7 @@ impl Draft {
 }
 
 fn too_much() -> String {
-    format!("ERR not executed: a transaction may write {WRITE_BYTES_MAX} bytes: split it")
+    format!("ERR not executed: a transaction may write at most {WRITE_BYTES_MAX} bytes: split it")
 }
 
 impl Run {

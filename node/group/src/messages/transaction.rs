@@ -29,7 +29,7 @@ const WORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX;
 pub struct Since {
     /// The term that the leader evaluated in.
     pub term: u64,
-    /// Its run.
+    /// The leader's proposer number.
     pub run: u64,
     /// The changes of watched keys that the run had seen.
     pub change: u64,
@@ -77,7 +77,7 @@ pub enum Ask {
 pub struct AskRequest {
     /// The group that owns the slots of all keys.
     pub group: GroupId,
-    /// What is asked.
+    /// The watch or transaction request.
     pub ask: Ask,
 }
 
@@ -99,7 +99,7 @@ pub fn too_large(commands: usize, bytes: usize) -> Option<Reply> {
     let fits = commands <= TRANSACTION_COMMANDS_MAX && bytes <= TRANSACTION_BYTES_MAX;
     (!fits).then(|| {
         let line = format!(
-            "ERR a transaction may hold {TRANSACTION_COMMANDS_MAX} commands and \
+            "ERR a transaction may hold at most {TRANSACTION_COMMANDS_MAX} commands and \
              {TRANSACTION_BYTES_MAX} bytes: use several"
         );
         Reply::error(line)
@@ -107,7 +107,7 @@ pub fn too_large(commands: usize, bytes: usize) -> Option<Reply> {
 }
 
 impl Transaction {
-    /// Both lists.
+    /// The commands of both branches.
     pub fn commands(&self) -> impl Iterator<Item = &Command> {
         self.then.iter().chain(&self.otherwise)
     }
@@ -381,7 +381,7 @@ mod tests {
         }
         let many = "2 GET a ".repeat(TRANSACTION_COMMANDS_MAX);
         assert!(parse(&format!("TXN IF a EXISTS THEN {}", many.trim_end())).is_ok());
-        assert!(error(&format!("{many}2 GET a")).contains("may hold 8192 commands"));
+        assert!(error(&format!("{many}2 GET a")).contains("may hold at most 8192 commands"));
     }
 
     #[test]

@@ -74,7 +74,7 @@ pub struct AnswerJob<T> {
 }
 
 impl<T> AnswerJob<T> {
-    /// Will give `told`.
+    /// A job that replies with `told`.
     pub fn new(told: Answer<T>, answer: oneshot::Sender<Answer<T>>) -> AnswerJob<T> {
         AnswerJob { told, verdict: Verdict::NotApplied, answer }
     }

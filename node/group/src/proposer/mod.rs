@@ -133,7 +133,7 @@ pub struct Run {
 impl Run {
     /// Starts from applied state, of which nothing is in flight any more.
     pub fn start(term: u64, fence: Fence, clock: Hlc, home: Origin) -> Run {
-        assert_eq!(fence.term, term, "a run starts when its term's blank entry is applied");
+        assert_eq!(fence.term, term, "a proposer starts after its term's blank entry");
         let mut overlay = Overlay::new();
         overlay.begin(fence.next_seq);
         Run {

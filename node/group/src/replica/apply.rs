@@ -155,7 +155,7 @@ impl StateMachine for Machine {
                 .take(self.home, committed)
                 .map_err(|error| io::Error::other(format!("group {}: {error}", self.group)))?;
             if let Some(since) = synced::switched_by(&ops)? {
-                tracing::info!(group = %self.group, stamp = %since, "sync is switched on");
+                tracing::info!(group = %self.group, stamp = %since, "sync is enabled");
                 self.since = Some(since);
             }
             all.extend(ops);

@@ -155,9 +155,7 @@ pub fn refusal(
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
     if !context.synced(&view)?.is_on() {
-        return Ok(Some(
-            "this replica has not applied the entry that switches sync on yet".to_owned(),
-        ));
+        return Ok(Some("this replica has not applied the entry that enables sync yet".to_owned()));
     }
     let set = LiveSet::read(&view)?.unwrap_or_default();
     if set.version < mesh {

@@ -1,9 +1,9 @@
-//! Clock skew limit: a leader issues no HLC timestamp more than `max_skew` ahead of the median wall
-//! clock of the group's voters.
+//! Clock skew limit: a leader issues no HLC timestamp more than `max_skew_ms` ahead of the median
+//! wall clock of the group's voters.
 //!
 //! A fast clock would let this group's writes win against later writes from other clusters, expire
 //! keys early, and make every other cluster park its stream; and timestamps never go back. So a
-//! leader whose clock is too far ahead uses the median plus `max_skew`. Its timestamps still
+//! leader whose clock is too far ahead uses the median plus `max_skew_ms`. Its timestamps still
 //! increase, keys expire when they should, and all requests are served. Sans-I/O: the caller
 //! supplies clocks and time.
 //!

@@ -132,7 +132,7 @@ pub(crate) fn refusal(
 ) -> Option<String> {
     if !synced.is_on() {
         return Some(format!(
-            "group {} is not synced here: switch sync on with `flotilla namespace sync`; if you \
+            "group {} is not synced here: enable sync with `flotilla namespace sync`; if you \
              already have, the group's leader will apply it shortly",
             context.group
         ));

@@ -167,7 +167,7 @@ pub fn refusal(
 ) -> io::Result<Option<String>> {
     let set = LiveSet::read(view)?.unwrap_or_default();
     if set.fenced.contains(&origin.cluster) {
-        let line = "this cluster has fenced yours: it must return (flotilla link return)";
+        let line = "this cluster has fenced yours: yours must rejoin (flotilla link return)";
         return Ok(Some(line.to_owned()));
     }
     if set.barred.get(&origin.cluster).is_some_and(|life| origin.incarnation <= *life) {

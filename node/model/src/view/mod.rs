@@ -188,7 +188,7 @@ impl Overlay {
     /// # Panics
     /// If `seq` does not rise, or the entry before was not finished.
     pub fn begin(&mut self, seq: u64) {
-        assert!(seq > self.seq, "entries of a run must rise: {seq} after {}", self.seq);
+        assert!(seq > self.seq, "entry numbers must increase: {seq} after {}", self.seq);
         assert!(self.entry.rows.is_empty(), "entry {} was not finished", self.seq);
         assert!(self.entry.range_deletes.is_empty(), "entry {} was not finished", self.seq);
         self.seq = seq;

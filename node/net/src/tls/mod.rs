@@ -68,13 +68,13 @@ pub enum TlsError {
         source: std::io::Error,
     },
     /// The file stands where a new one should be written.
-    #[error("{path} exists already: remove it first, or give another --out")]
+    #[error("{path} already exists: remove it first, or pass another --out")]
     Exists {
         /// Path of the file.
         path: String,
     },
     /// The text is not the PEM that is needed.
-    #[error("{what} has no {wanted} in PEM form: make one with `flotilla cert`")]
+    #[error("{what} has no {wanted} in PEM format: create one with `flotilla cert`")]
     Pem {
         /// Which file or argument.
         what: String,
@@ -88,7 +88,7 @@ pub enum TlsError {
     #[error("unusable certificate: {0}; issue a new one with `flotilla cert issue`")]
     Unusable(String),
     /// A certificate could not be made.
-    #[error("cannot make the certificate: {0}")]
+    #[error("cannot create the certificate: {0}")]
     Making(String),
 }
 

@@ -58,9 +58,9 @@ fn what_does_not_fit_together_is_refused() {
     let text = refusal(Tls::from_pem(other.cert_pem(), &one.cert_pem, &one.key_pem));
     assert!(text.contains("UnknownIssuer"), "{text}");
     let text = refusal(Tls::from_pem(ca, &one.key_pem, &one.key_pem));
-    assert!(text.contains("no certificate in PEM form"), "{text}");
+    assert!(text.contains("no certificate in PEM format"), "{text}");
     let text = refusal(Tls::from_pem(ca, &one.cert_pem, &one.cert_pem));
-    assert!(text.contains("no private key in PEM form"), "{text}");
+    assert!(text.contains("no private key in PEM format"), "{text}");
     refusal(Tls::from_pem("", &one.cert_pem, &one.key_pem));
     refusal(Tls::from_pem(ca, ca, &one.key_pem)); // an authority is nobody
 

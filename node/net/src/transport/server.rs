@@ -303,7 +303,7 @@ impl Conn {
                 state.moved
             };
             if before == Some(moved) {
-                return Err(io::Error::new(io::ErrorKind::TimedOut, "its requests are stuck"));
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "its requests stalled"));
             }
             let waited = tokio::time::timeout(patience, self.room.notified()).await;
             before = waited.is_err().then_some(moved);

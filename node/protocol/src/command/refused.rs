@@ -27,30 +27,30 @@ macro_rules! refused {
 }
 
 refused! {
-    "streams", "there is no type for streams":
+    "streams", "streams are not supported":
         "xack" "xadd" "xautoclaim" "xclaim" "xdel" "xgroup" "xgroup|create" "xgroup|createconsumer"
         "xgroup|delconsumer" "xgroup|destroy" "xgroup|help" "xgroup|setid" "xinfo" "xinfo|consumers"
         "xinfo|groups" "xinfo|help" "xinfo|stream" "xlen" "xpending" "xrange" "xread" "xreadgroup"
         "xrevrange" "xsetid" "xtrim";
-    "scripts and functions", "nothing is run in the server: use MULTI, WATCH or TXN":
+    "scripts and functions", "there is no server-side scripting: use MULTI, WATCH or TXN":
         "eval" "eval_ro" "evalsha" "evalsha_ro" "fcall" "fcall_ro" "function" "function|delete"
         "function|dump" "function|flush" "function|help" "function|kill" "function|list"
         "function|load" "function|restore" "function|stats" "script" "script|debug" "script|exists"
         "script|flush" "script|help" "script|kill" "script|load";
-    "publish and subscribe", "messages are not passed on":
+    "publish and subscribe", "pub/sub is not supported":
         "psubscribe" "publish" "pubsub" "pubsub|channels" "pubsub|help" "pubsub|numpat"
         "pubsub|numsub" "pubsub|shardchannels" "pubsub|shardnumsub" "punsubscribe" "spublish"
         "ssubscribe" "subscribe" "sunsubscribe" "unsubscribe";
     "access control lists", "there is one user, whose password is set in the node's config file":
         "acl" "acl|cat" "acl|deluser" "acl|dryrun" "acl|genpass" "acl|getuser" "acl|help" "acl|list"
         "acl|load" "acl|log" "acl|save" "acl|setuser" "acl|users" "acl|whoami";
-    "modules", "none can be loaded":
+    "modules", "modules cannot be loaded":
         "module" "module|help" "module|list" "module|load" "module|loadex" "module|unload";
     "replication", "Raft replicates within a cluster and the syncer between clusters; an acknowledged write is on a majority, so there is nothing to WAIT for":
         "failover" "psync" "replconf" "replicaof" "role" "slaveof" "sync" "wait";
     "saving", "the log has every acknowledged write; nothing is saved on demand":
         "bgrewriteaof" "bgsave" "lastsave" "save";
-    "changing Redis Cluster", "the placement driver decides where slots lie":
+    "changing Redis Cluster", "the placement driver assigns the slots":
         "asking" "cluster|addslots" "cluster|addslotsrange" "cluster|bumpepoch"
         "cluster|count-failure-reports" "cluster|delslots" "cluster|delslotsrange" "cluster|failover"
         "cluster|flushslots" "cluster|forget" "cluster|meet" "cluster|replicate" "cluster|reset"
@@ -74,7 +74,7 @@ refused! {
         "slowlog|len" "slowlog|reset";
     "access times", "no access times are kept":
         "object|idletime";
-    "Redis' own tests", "they look into its implementation":
+    "Redis' own tests", "they inspect Redis' internals":
         "command|getkeysandflags" "pfdebug" "pfselftest";
 }
 

@@ -60,7 +60,7 @@ impl Subcommand {
 const ANY_TIME: Flags = Flags::LOADING.and(Flags::STALE);
 const SESSION: Flags = ANY_TIME.and(Flags::NOSCRIPT);
 const ADMIN: Flags = SESSION.and(Flags::ADMIN);
-const LIST_NAMES: &str = "The subcommands that there are.";
+const LIST_NAMES: &str = "Lists the subcommands.";
 
 macro_rules! subcommands {
     ($($container:ident $full_name:literal $arity:literal $flags:expr, $summary:expr;)*) => {
@@ -84,14 +84,14 @@ subcommands! {
     Client "client|getname" 2 SESSION, "The connection's name.";
     Client "client|getredir" 2 SESSION, "-1: there is no tracking whose messages could be redirected.";
     Client "client|help" 2 ANY_TIME, LIST_NAMES;
-    Client "client|id" 2 SESSION, "The connection's number, which no other one of this process has had.";
+    Client "client|id" 2 SESSION, "The connection's id, never reused within this process.";
     Client "client|info" 2 SESSION, "The connection's line of CLIENT LIST.";
     Client "client|list" -2 ADMIN, "A line for each connection of this node, by TYPE or by ID.";
     Client "client|no-evict" 3 ADMIN, "ON or OFF: no connection is ever evicted, so there is nothing to change.";
     Client "client|reply" 3 SESSION, "ON, OFF or SKIP: which replies are sent.";
     Client "client|setinfo" 4 SESSION, "LIB-NAME or LIB-VER: what CLIENT LIST says of the client's library.";
     Client "client|setname" 3 SESSION, "Names the connection, for CLIENT LIST.";
-    Client "client|trackinginfo" 2 SESSION, "That tracking is off: there is none.";
+    Client "client|trackinginfo" 2 SESSION, "Reports that tracking is off; it is not supported.";
     Client "client|unblock" -3 ADMIN, "Ends the wait of another connection of this node in a command such as BLPOP, as if its time were up (TIMEOUT) or with an error (ERROR): 1 if it waited, else 0.";
 
     Command "command|count" 2 ANY_TIME, "How many commands there are, without subcommands.";
@@ -101,7 +101,7 @@ subcommands! {
     Command "command|info" -2 ANY_TIME, "Arity, flags and keys of commands, by name or all.";
     Command "command|list" -2 ANY_TIME, "Names of commands and subcommands, with FILTERBY MODULE, ACLCAT or PATTERN.";
 
-    Config "config|get" -3 ADMIN, "Settings of this node that match a pattern, in Redis' words where it has one.";
+    Config "config|get" -3 ADMIN, "Settings of this node that match a pattern, under Redis' names where they exist.";
     Config "config|help" 2 ANY_TIME, LIST_NAMES;
     Config "config|resetstat" 2 ADMIN, "Sets the counters of INFO to zero.";
     Config "config|set" -4 ADMIN, "Refused, unless a setting has the value already: settings live in the node's config file.";
@@ -113,7 +113,7 @@ subcommands! {
     Cluster "cluster|info" 2 Flags::STALE, "Whether all slots are served, and by how many nodes.";
     Cluster "cluster|keyslot" 3 Flags::STALE, "The slot of a key.";
     Cluster "cluster|links" 2 Flags::STALE, "None: nodes have no connections of Redis Cluster's kind.";
-    Cluster "cluster|myid" 2 Flags::STALE, "This node's id in the other answers.";
+    Cluster "cluster|myid" 2 Flags::STALE, "This node's id, as in the other CLUSTER replies.";
     Cluster "cluster|nodes" 2 Flags::STALE, "The nodes and their slots, as lines.";
     Cluster "cluster|shards" 2 Flags::STALE, "The groups of the namespace with their slots and nodes.";
     Cluster "cluster|slots" 2 Flags::STALE, "Ranges of slots with their nodes, the leader first.";

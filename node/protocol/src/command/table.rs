@@ -42,14 +42,15 @@ const LATER_SCORE: &str = "member by member: the later score or removal wins, an
 const WHOLE_SCORE: &str =
     "the later score wins as a whole, so one of two increments at once is lost";
 const RANK: &str =
-    "O(log(N)) of N members; O(N) while members that were deleted elsewhere are not swept yet";
+    "O(log(N)) of N members; O(N) while members that were deleted elsewhere are not collected";
 const RANGE: &str = "O(log(N)+M) of N members, M of them in the range";
 const SORT: &str = "O(N+M*log(M)) of N elements returned, M in the key";
 const PUSHES: &str =
     "all elements stay; those that two clusters put at one place are ordered by their timestamps";
-const PUSHES_IF: &str = "whether the list exists is asked in this cluster only; all elements stay";
-const POPS_ELEMENT: &str = "two clusters may pop the same element: work a queue off in one cluster only; what was pushed elsewhere meanwhile stays";
-const MOVES_ELEMENT: &str = "a removal and a push: two clusters that move the same element make two of it: work a queue off in one cluster only";
+const PUSHES_IF: &str =
+    "whether the list exists is checked in this cluster only; all elements stay";
+const POPS_ELEMENT: &str = "two clusters may pop the same element: consume a queue in one cluster only; what was pushed elsewhere meanwhile stays";
+const MOVES_ELEMENT: &str = "a removal and a push: two clusters that move the same element duplicate it: consume a queue in one cluster only";
 const REMOVES_ELEMENT: &str =
     "removes the elements that this cluster has; what was pushed elsewhere meanwhile stays";
 const WHOLE: &str = "the later result wins as a whole";
@@ -106,9 +107,9 @@ commands! {
     Append "append" 3 GROW_FAST, ONE, String, Group, No, "O(1)", WHOLE, "Appends to a value.";
     StrLen "strlen" 2 READ_FAST, ONE, String, Group, No, "O(1)", LOCAL, "The length of a value.";
     Incr "incr" 2 GROW_FAST, ONE, String, Group, No, "O(1)", ADDS, "Adds one to an integer.";
-    Decr "decr" 2 GROW_FAST, ONE, String, Group, No, "O(1)", ADDS, "Takes one from an integer.";
+    Decr "decr" 2 GROW_FAST, ONE, String, Group, No, "O(1)", ADDS, "Subtracts one from an integer.";
     IncrBy "incrby" 3 GROW_FAST, ONE, String, Group, No, "O(1)", ADDS, "Adds to an integer.";
-    DecrBy "decrby" 3 GROW_FAST, ONE, String, Group, No, "O(1)", ADDS, "Takes from an integer.";
+    DecrBy "decrby" 3 GROW_FAST, ONE, String, Group, No, "O(1)", ADDS, "Subtracts from an integer.";
     IncrByFloat "incrbyfloat" 3 GROW_FAST, ONE, String, Group, No, "O(1)", WHOLE, "Adds to a float; the sum is written as a value.";
     GetRange "getrange" 4 READ, ONE, String, Group, No, "O(N) of N bytes", LOCAL, "Part of a value.";
     Substr "substr" 4 READ, ONE, String, Group, No, "O(N) of N bytes", LOCAL, "Part of a value; the old name of GETRANGE.";
@@ -125,18 +126,18 @@ commands! {
     Exists "exists" -2 READ_FAST, ALL, Keyspace, Group, Count, "O(N) of N keys", LOCAL, "How many of the keys exist.";
     Touch "touch" -2 READ_FAST, ALL, Keyspace, Group, Count, "O(N) of N keys", LOCAL, "How many of the keys exist; no access times are kept.";
     Type "type" 2 READ_FAST, ONE, Keyspace, Group, No, "O(1)", LOCAL, "The type of a key.";
-    Expire "expire" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Lets a key expire after so many seconds, with NX, XX, GT, LT.";
-    Pexpire "pexpire" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Lets a key expire after so many milliseconds, with NX, XX, GT, LT.";
-    ExpireAt "expireat" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Lets a key expire at a Unix time in seconds, with NX, XX, GT, LT.";
-    PexpireAt "pexpireat" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Lets a key expire at a Unix time in milliseconds, with NX, XX, GT, LT.";
+    Expire "expire" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Sets a key to expire after so many seconds, with NX, XX, GT, LT.";
+    Pexpire "pexpire" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Sets a key to expire after so many milliseconds, with NX, XX, GT, LT.";
+    ExpireAt "expireat" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Sets a key to expire at a Unix time in seconds, with NX, XX, GT, LT.";
+    PexpireAt "pexpireat" -3 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Sets a key to expire at a Unix time in milliseconds, with NX, XX, GT, LT.";
     ExpireTime "expiretime" 2 READ_FAST, ONE, Keyspace, Group, No, "O(1)", LOCAL, "When a key expires, as a Unix time in seconds.";
     PexpireTime "pexpiretime" 2 READ_FAST, ONE, Keyspace, Group, No, "O(1)", LOCAL, "When a key expires, as a Unix time in milliseconds.";
     Ttl "ttl" 2 READ_FAST, ONE, Keyspace, Group, No, "O(1)", LOCAL, "Seconds until a key expires.";
     Pttl "pttl" 2 READ_FAST, ONE, Keyspace, Group, No, "O(1)", LOCAL, "Milliseconds until a key expires.";
-    Persist "persist" 2 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Takes the expiry from a key.";
-    Scan "scan" -2 READ, NONE, Keyspace, EveryGroup, No, "O(1) per call, O(N) in all", LOCAL, "Goes through all keys of the namespace, with MATCH, COUNT and TYPE.";
+    Persist "persist" 2 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Removes the expiry of a key.";
+    Scan "scan" -2 READ, NONE, Keyspace, EveryGroup, No, "O(1) per call, O(N) in all", LOCAL, "Iterates over all keys of the namespace, with MATCH, COUNT and TYPE.";
     DbSize "dbsize" 1 READ_FAST, NONE, Keyspace, EveryGroup, No, "O(groups)", LOCAL, "How many keys the namespace has.";
-    Keys "keys" 2 READ, NONE, Keyspace, EveryGroup, No, "O(N) of N keys", LOCAL, "All keys that match a pattern, up to 48 MiB of them; each group answers for its own moment.";
+    Keys "keys" 2 READ, NONE, Keyspace, EveryGroup, No, "O(N) of N keys", LOCAL, "All keys that match a pattern, up to 48 MiB of them; each group is read at a different moment.";
     RandomKey "randomkey" 1 READ, NONE, Keyspace, EveryGroup, No, "O(1); O(N) where N keys have expired", LOCAL, "A random key; groups are chosen round-robin.";
     Sort "sort" -2 GROW_MOVABLE, SORTED, Keyspace, Group, No, SORT, STORES_LIST, "The elements of a list, set or sorted set in order, with BY, LIMIT, GET, ASC, DESC, ALPHA and STORE; at most 32 MiB. A pattern of BY or GET needs the key's hash tag before its `*`.";
     SortRo "sort_ro" -2 READ_MOVABLE, ONE, Keyspace, Group, No, SORT, LOCAL, "SORT without STORE.";
@@ -144,7 +145,7 @@ commands! {
     Rename "rename" 3 WRITE, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "Gives a key another name within its slot; at most 20 MiB, since its rows are rewritten.";
     RenameNx "renamenx" 3 WRITE_FAST, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "RENAME, if the new name is not taken in this cluster.";
     Dump "dump" 2 READ, ONE, Keyspace, Group, No, "O(N) of N elements", LOCAL, "The value of a key as bytes that RESTORE takes, here or in Redis 4 and newer; 16 MiB at most.";
-    Restore "restore" -4 GROW, ONE, Keyspace, Group, No, "O(N*log(N)) of N elements", "the key is overwritten: the later write wins; counters arrive as numbers", "Makes a key of what DUMP gave, here or in Redis up to 7.2, with REPLACE and ABSTTL; at most 20 MiB, no streams and no modules. IDLETIME and FREQ are checked and change nothing, since nothing is evicted.";
+    Restore "restore" -4 GROW, ONE, Keyspace, Group, No, "O(N*log(N)) of N elements", "the key is overwritten: the later write wins; counters arrive as numbers", "Creates a key from a payload of DUMP, made here or in Redis up to 7.2, with REPLACE and ABSTTL; at most 20 MiB, no streams and no modules. IDLETIME and FREQ are checked and change nothing, since nothing is evicted.";
     Object "object" -2 READ, SECOND, Keyspace, Group, No, "O(1); ENCODING of a collection O(N) of N elements, 512 at most", LOCAL, "Metadata of a key's value.";
 
     Hset "hset" -4 GROW_FAST, ONE, Hash, Group, No, "O(N) of N fields", LATER_FIELD, "Sets fields of a hash.";
@@ -161,7 +162,7 @@ commands! {
     Hvals "hvals" 2 READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "All values.";
     HstrLen "hstrlen" 3 READ_FAST, ONE, Hash, Group, No, "O(1)", LOCAL, "The length of a field's value.";
     HrandField "hrandfield" -2 READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "Random fields, with a count and WITHVALUES.";
-    Hscan "hscan" -3 READ, ONE, Hash, Group, No, "O(N) of N fields per call, in at most about 64 calls", LOCAL, "Goes through all fields and values, with MATCH and COUNT; up to 1024 fields come at once.";
+    Hscan "hscan" -3 READ, ONE, Hash, Group, No, "O(N) of N fields per call, in at most about 64 calls", LOCAL, "Iterates over all fields and values, with MATCH and COUNT; up to 1024 fields come at once.";
     HincrByFloat "hincrbyfloat" 4 GROW_FAST, ONE, Hash, Group, No, "O(1)", WHOLE, "Adds to a float in a field; the sum is written as a value.";
 
     SetBit "setbit" 4 GROW, ONE, Bitmap, Group, No, "O(N) of the value's N bytes", WHOLE, "Sets or clears a bit; returns what it was.";
@@ -173,11 +174,11 @@ commands! {
     BitFieldRo "bitfield_ro" -2 READ_FAST, ONE, Bitmap, Group, No, "O(1)", LOCAL, "GET of integers of 1 to 64 bits anywhere in a value.";
 
     PfAdd "pfadd" -2 GROW_FAST, ONE, HyperLogLog, Group, No, "O(1)", WHOLE, "Adds elements to a HyperLogLog; one that changes nothing writes nothing.";
-    PfCount "pfcount" -2 READ, ALL, HyperLogLog, Group, No, "O(N) of N keys, 256 MiB at most", LOCAL, "How many different elements were added, about, to keys of one slot.";
+    PfCount "pfcount" -2 READ, ALL, HyperLogLog, Group, No, "O(N) of N keys, 256 MiB at most", LOCAL, "The approximate number of distinct elements added to keys of one slot.";
     PfMerge "pfmerge" -2 GROW, ALL, HyperLogLog, Group, No, "O(N) of N keys, 256 MiB at most", WHOLE, "Adds HyperLogLogs to another one of their slot.";
 
     GeoAdd "geoadd" -5 GROW, ONE, Geo, Group, No, "O(N*log(M)) of N members given, M in the set", LATER_SCORE, "Adds members with longitudes and latitudes to a sorted set, with NX, XX and CH.";
-    GeoPos "geopos" -2 READ, ONE, Geo, Group, No, "O(N) of N members given", LOCAL, "Where members are.";
+    GeoPos "geopos" -2 READ, ONE, Geo, Group, No, "O(N) of N members given", LOCAL, "The coordinates of members.";
     GeoHash "geohash" -2 READ, ONE, Geo, Group, No, "O(N) of N members given", LOCAL, "Geohashes of members, as other systems know them.";
     GeoDist "geodist" -4 READ, ONE, Geo, Group, No, "O(1)", LOCAL, "How far two members are from each other.";
     GeoSearch "geosearch" -7 READ, ONE, Geo, Group, No, "O(N+log(M)) of N members in cells that cover what is asked for, M in the set", LOCAL, "Members within a circle or a box, with COUNT, ANY, ASC, DESC, WITHCOORD, WITHDIST and WITHHASH.";
@@ -219,7 +220,7 @@ commands! {
     Smove "smove" 4 WRITE_FAST, TWO, Set, Group, No, "O(1)", "a removal and an add: the later write wins in each set, so a member may end in both or in none if two clusters move it", "Moves a member from one set to another.";
     Spop "spop" -2 WRITE_FAST, ONE, Set, Group, No, "O(N) of N popped", POPS, "Removes random members and returns them.";
     SrandMember "srandmember" -2 READ, ONE, Set, Group, No, "O(N) of N returned", LOCAL, "Random members.";
-    Sscan "sscan" -3 READ, ONE, Set, Group, No, "O(N) of N members per call, in at most about 64 calls", LOCAL, "Goes through all members, with MATCH and COUNT; up to 1024 members come at once.";
+    Sscan "sscan" -3 READ, ONE, Set, Group, No, "O(N) of N members per call, in at most about 64 calls", LOCAL, "Iterates over all members, with MATCH and COUNT; up to 1024 members come at once.";
     Sinter "sinter" -2 READ, ALL, Set, Group, No, "O(N) of N members in all sets", LOCAL, "Members that are in all sets.";
     SinterCard "sintercard" -3 READ_MOVABLE, COUNTED, Set, Group, No, "O(N) of N members in all sets", LOCAL, "How many members are in all sets, up to a LIMIT.";
     SinterStore "sinterstore" -3 GROW, ALL, Set, Group, No, "O(N) of N members in all sets", STORES, "Stores what SINTER returns.";
@@ -255,7 +256,7 @@ commands! {
     BzPopMax "bzpopmax" -3 WAIT_FAST, BUT_LAST, SortedSet, Group, No, "O(K+log(N)) of K keys and N members", POPS, "Removes the member with the highest score of the first of the keys that is not empty; waits for one, for so many seconds, 0 for no timeout.";
     BzmPop "bzmpop" -5 WAIT_MOVABLE, COUNTED_SECOND, SortedSet, Group, No, "O(K) of K keys and O(N*log(M)) of N popped, M in the set", POPS, "ZMPOP; waits for a member, for so many seconds, 0 for no timeout.";
     ZrandMember "zrandmember" -2 READ, ONE, SortedSet, Group, No, "O(N) of N returned", LOCAL, "Random members, with their scores if WITHSCORES.";
-    Zscan "zscan" -3 READ, ONE, SortedSet, Group, No, "O(N) of N members per call, in at most about 64 calls", LOCAL, "Goes through all members and scores, with MATCH and COUNT; up to 1024 members come at once.";
+    Zscan "zscan" -3 READ, ONE, SortedSet, Group, No, "O(N) of N members per call, in at most about 64 calls", LOCAL, "Iterates over all members and scores, with MATCH and COUNT; up to 1024 members come at once.";
     Zunion "zunion" -3 READ_MOVABLE, COUNTED, SortedSet, Group, No, "O(N*log(N)) of N members in all keys", LOCAL, "Members that are in any of the keys, sorted sets or sets, with WEIGHTS, AGGREGATE and WITHSCORES.";
     ZunionStore "zunionstore" -4 GROW_MOVABLE, ONE_AND_COUNTED, SortedSet, Group, No, "O(N*log(N)) of N members in all keys", STORES, "Stores what ZUNION returns.";
     Zinter "zinter" -3 READ_MOVABLE, COUNTED, SortedSet, Group, No, "O(N*log(N)) of N members in all keys", LOCAL, "Members that are in all of the keys, with WEIGHTS, AGGREGATE and WITHSCORES.";
@@ -267,7 +268,7 @@ commands! {
     Multi "multi" 1 SESSION, NONE, Transaction, Transaction, No, "O(1)", ONE_UNIT, "Begins a transaction: commands are queued until EXEC.";
     Exec "exec" 1 ALWAYS.and(Flags::NOSCRIPT).and(Flags::SKIP_SLOWLOG), NONE, Transaction, Transaction, No, "that of the queued commands", ONE_UNIT, "Executes the queued commands, all or nothing, if no watched key was changed. All keys must be in one group, or in one slot if the namespace is synced.";
     Discard "discard" 1 SESSION, NONE, Transaction, Transaction, No, "O(N) of N queued commands", NOTHING, "Discards the queued commands and unwatches all keys.";
-    Watch "watch" -2 SESSION, ALL, Transaction, Transaction, No, "O(1) for each key", "notices what this cluster merges, not what is still on its way", "Lets EXEC answer nil if one of the keys is changed until then.";
+    Watch "watch" -2 SESSION, ALL, Transaction, Transaction, No, "O(1) for each key", "notices what this cluster merges, not writes still in flight", "Makes EXEC return nil if one of the keys changes before it.";
     Unwatch "unwatch" 1 SESSION, NONE, Transaction, Transaction, No, "O(1)", NOTHING, "Unwatches all keys.";
     Txn "txn" -5 WRITE, SECOND, Transaction, Transaction, No, "that of the commands", ONE_UNIT, "TXN IF key EXISTS, NOTEXISTS, or EQ, NE, GT, GE, LT or LE value [IF ...] THEN [n command ...] [ELSE [n command ...]]: executes one list of commands or the other, all or nothing. n is the number of words of the command after it.";
 
@@ -278,16 +279,16 @@ commands! {
     Select "select" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Chooses a namespace by name; 0 is `default`.";
     Client "client" -2 Flags::NONE, NONE, Connection, Connection, No, "O(1); LIST O(N) of N connections", NOTHING, "The connections of this node.";
     Readonly "readonly" 1 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Allows reads of replicas that do not lead, and may be 5 seconds behind, or 28 times `raft.rtt_ms` if that is longer (cluster port).";
-    Readwrite "readwrite" 1 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Takes READONLY back (cluster port).";
+    Readwrite "readwrite" 1 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Reverts READONLY (cluster port).";
     Quit "quit" -1 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Closes the connection.";
-    Reset "reset" 1 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Makes the connection as it was when it began.";
+    Reset "reset" 1 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Resets the connection to its initial state.";
 
-    Command "command" -1 ALWAYS, NONE, Server, Connection, No, "O(N) of N commands", SERVER, "The commands that there are: the same as COMMAND INFO.";
+    Command "command" -1 ALWAYS, NONE, Server, Connection, No, "O(N) of N commands", SERVER, "Lists the commands: the same as COMMAND INFO.";
     Time "time" 1 ALWAYS_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "This node's clock, in seconds and microseconds; it is read to a millisecond.";
     Info "info" -1 ALWAYS, NONE, Server, Connection, No, "O(1)", SERVER, "Facts and counters of this node, by section.";
     Config "config" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N settings", SERVER, "Settings of this node.";
-    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "lists the writes that lost when this cluster merged; another cluster may know of others", "What is not of Redis.";
-    Cluster "cluster" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N nodes", SERVER, "Where the slots of the namespace lie (cluster port).";
+    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "lists the writes that lost when this cluster merged; another cluster may know of others", "Flotilla's own subcommands.";
+    Cluster "cluster" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N nodes", SERVER, "Which nodes serve the slots of the namespace (cluster port).";
 }
 
 static BY_NAME: LazyLock<HashMap<&'static [u8], &'static Spec, DefaultHashBuilder>> =

@@ -40,7 +40,7 @@ fn errors_have_the_words_of_redis() {
     assert_eq!(error(&["foo", "bar", "baz"]), {
         "ERR unknown command 'foo', with args beginning with: 'bar' 'baz' "
     });
-    assert_eq!(error(&["XADD", "s"]), "ERR unknown command 'XADD': there is no type for streams");
+    assert_eq!(error(&["XADD", "s"]), "ERR unknown command 'XADD': streams are not supported");
     assert_eq!(error(&["foo", &"b".repeat(300), "x"]), {
         format!("ERR unknown command 'foo', with args beginning with: '{}' ", "b".repeat(128))
     });

@@ -230,7 +230,7 @@ async fn flotilla_is_a_container_that_groups_and_the_connection_share() {
         let first = "+FLOTILLA <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n";
         let conflicts = "+CONFLICTS\r\n+    [KEY key] [COUNT n]: writes that lost against another \
              cluster's, the newest first.\r\n";
-        let rows = "+HELP\r\n+    The subcommands that there are.\r\n";
+        let rows = "+HELP\r\n+    Lists the subcommands.\r\n";
         assert_eq!(help, format!("*5\r\n{first}{conflicts}{rows}"));
         let wrong = talk(door, b"FLOTILLA FOO\r\nFLOTILLA\r\n").await;
         let unknown = "-ERR unknown subcommand 'FOO'. Try FLOTILLA HELP.\r\n";

@@ -330,7 +330,8 @@ async fn what_is_queued_has_a_limit_and_counts_as_memory() {
     let (_server, plain, _) = start(Real::new(true), config).await;
     let many = "GET k\r\n".repeat(TRANSACTION_COMMANDS_MAX);
     let text = talk(plain, format!("MULTI\r\n{many}GET k\r\nEXEC\r\n").as_bytes()).await;
-    let end = "-ERR a transaction may hold 8192 commands and 16777216 bytes: use several\r\n\
+    let end = "-ERR a transaction may hold at most 8192 commands and 16777216 bytes: \
+        use several\r\n\
         -EXECABORT Transaction discarded because of previous errors.\r\n";
     assert!(text.ends_with(end), "{}", &text[text.len() - 300..]);
     let text = talk(plain, format!("MULTI\r\n{many}EXEC\r\n").as_bytes()).await;

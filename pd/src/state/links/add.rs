@@ -26,7 +26,7 @@ impl State {
         let known = self.durable.peers.get(&id).map(|record| (record.gone, record.peer.clone()));
         let mut lines = match known {
             Some((None, peer)) if (&peer.syncers, peer.rtt_ms) == (&syncers, rtt_ms) => {
-                return Ok(unchanged(&name, "is a peer already"));
+                return Ok(unchanged(&name, "is already a peer"));
             }
             Some((_, peer)) if listed && (&peer.syncers, peer.rtt_ms) != (&syncers, rtt_ms) => {
                 refuse!(

@@ -132,7 +132,7 @@ impl State {
         let durable = self.durable_mut();
         let life = durable.syncers.get(syncer).map_or(0, |record| record.life);
         let learner = ReplicaId(durable.counters.replica);
-        let record = durable.groups.get_mut(&group).expect("only groups of the map are given out");
+        let record = durable.groups.get_mut(&group).expect("only groups of the map are assigned");
         durable.counters.replica += 1;
         record.tenures += 1;
         record.tenure = Some(Tenure { syncer: syncer.to_owned(), life, learner, ready: false });

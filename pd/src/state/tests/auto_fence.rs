@@ -46,7 +46,6 @@ impl Three {
         three
     }
 
-    /// All is well.
     fn of(world: World) -> Three {
         Three {
             world,

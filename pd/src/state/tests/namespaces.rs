@@ -56,7 +56,7 @@ fn sync_is_switched_on_once_and_for_good() {
     assert_eq!(world.held("s1").len(), held + 4, "each of its groups has a tenure");
     let epoch = world.state.map().epoch;
     let PdResponse::LinkPlan { lines, done: true } = world.ask(ask(false)) else { panic!() };
-    assert!(lines.concat().contains("synced already"), "{lines:?}");
+    assert!(lines.concat().contains("already synced"), "{lines:?}");
     assert_eq!(world.state.map().epoch, epoch, "repeating changes nothing");
 
     world.restart();

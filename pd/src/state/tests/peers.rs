@@ -51,7 +51,7 @@ fn pauses_and_epochs_survive_restarts_and_bear_repeating() {
     assert!(said.contains("8 groups") && said.contains("1.0 GiB"), "{said}");
     assert!(world.state.map().epoch > epoch, "nodes and syncers are told");
     let before = world.state.map().clone();
-    assert!(world.does("2", LinkOp::Pause).contains("paused already"), "by id, and again");
+    assert!(world.does("2", LinkOp::Pause).contains("already paused"), "by id, and again");
     assert_eq!(before.epoch, world.state.map().epoch);
     let problems = world.state.status().problems;
     assert!(problems.iter().any(|line| line.contains("link resume west")), "{problems:?}");
@@ -129,7 +129,7 @@ fn a_fenced_peer_returns_before_it_is_live() {
     world.restart();
     assert_eq!((world.standing("west"), world.mesh()), (Standing::Fenced, 2));
     world.does("west", LinkOp::Return);
-    assert!(world.does("west", LinkOp::Return).contains("returning already"));
+    assert!(world.does("west", LinkOp::Return).contains("already returning"));
     assert_eq!((world.standing("west"), world.mesh()), (Standing::Returning, 3));
     assert_eq!(world.ask(live()), PdResponse::Done);
     assert_eq!((world.standing("west"), world.mesh()), (Standing::Live, 4));

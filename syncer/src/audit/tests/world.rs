@@ -130,7 +130,7 @@ impl World {
         (0..self.clusters.len()).filter(move |other| *other != me)
     }
 
-    /// Something happens somewhere.
+    /// Takes one random step.
     pub fn step(&mut self, random: &mut StdRng) {
         self.now_ms += random.random_range(0..4);
         if self.still {

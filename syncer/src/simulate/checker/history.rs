@@ -30,7 +30,6 @@ pub struct Told {
     pub key: Text,
     /// Its slot.
     pub slot: u16,
-    /// What was said.
     pub written: Written,
 }
 
@@ -52,7 +51,7 @@ pub struct Entry {
     pub index: u64,
     /// The lowest stamp that it names.
     pub first: Stamp,
-    /// The highest.
+    /// The highest timestamp.
     pub last: Stamp,
     /// The group's clock from then on.
     pub clock: u64,

@@ -19,7 +19,7 @@ pub struct Place<'a> {
     pub stamp: Stamp,
     /// The group's clock, in milliseconds.
     pub now: u64,
-    /// Who counts here.
+    /// This place's counter id.
     pub counter: Counter,
     /// Positions of a list that its entry names and nobody named before, in order.
     pub fresh: &'a [Text],
@@ -28,11 +28,8 @@ pub struct Place<'a> {
 /// What a client is told.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// Done.
     Ok,
-    /// Nothing.
     Null,
-    /// A number.
     Int(i64),
     /// A value.
     Bulk(Text),

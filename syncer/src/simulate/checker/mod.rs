@@ -129,7 +129,6 @@ fn broken(what: &str) -> Step {
 }
 
 impl Checker {
-    /// For these clusters.
     pub fn new(clusters: &[Vec<SimGroup>]) -> Checker {
         let mut checker = Checker::default();
         for (cluster, groups) in clusters.iter().enumerate() {

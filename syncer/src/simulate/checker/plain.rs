@@ -120,7 +120,7 @@ pub const NOBODY: Counter = (0, 0);
 pub struct Sum {
     /// Its first increment.
     pub start: Stamp,
-    /// Its last.
+    /// Its last increment.
     pub stamp: Stamp,
     /// The total of the increments.
     pub sum: i128,

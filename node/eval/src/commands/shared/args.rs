@@ -139,7 +139,8 @@ pub(crate) fn is(option: &[u8], word: &str) -> bool {
 
 pub(crate) fn write_too_large() -> Stop {
     Stop::error(format!(
-        "ERR a command may write {WRITE_BYTES_MAX} bytes, and a value may have {VALUE_BYTES_MAX}: split it"
+        "ERR a command may write at most {WRITE_BYTES_MAX} bytes, and a value may have at most \
+         {VALUE_BYTES_MAX}: split it"
     ))
 }
 

@@ -351,7 +351,7 @@ impl Large {
             *word = less;
             borrow = first || second;
         }
-        debug_assert!(!borrow, "only what is no larger is taken away");
+        debug_assert!(!borrow, "the subtraction must not underflow");
         self.trim();
     }
 

@@ -124,7 +124,7 @@ pub struct Look {
     pub clock: Hlc,
     /// The other clusters that the group goes by.
     pub live: BTreeSet<ClusterId>,
-    /// Its closed vector.
+    /// Its version vector.
     pub vector: Vector,
     /// Why the group may lack writes although its vector covers them; none if it may not.
     pub unsettled: Option<String>,

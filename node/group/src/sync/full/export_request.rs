@@ -71,14 +71,14 @@ pub enum SourceRequest {
     },
     /// At a target: which of these stretches are another state here.
     CompareStates {
-        /// The target.
+        /// The receiving group.
         group: GroupId,
         /// Their states at the source.
         states: Vec<StretchState>,
     },
     /// At a target: which of these keys are another state here.
     CompareKeys {
-        /// The target.
+        /// The receiving group.
         group: GroupId,
         /// Their states at the source.
         keys: Vec<StretchKeys>,
@@ -102,9 +102,9 @@ pub enum SourceAnswer {
     /// Rows of the first stretches that were asked for, of one at least; what is left of the last of
     /// them begins where it ends here.
     Rows(Vec<StretchRows>),
-    /// Stretches that differ.
+    /// Row ranges that differ.
     Different(Vec<Different>),
-    /// What must travel.
+    /// The rows that must be sent.
     Wanted(Vec<Wanted>),
     /// The sync snapshot was released.
     Dropped,
