@@ -124,6 +124,9 @@ impl Types {
             Some(syn::Item::Struct(one)) if matches!(one.fields, syn::Fields::Named(_)) => {
                 for field in &one.fields {
                     let serde = attributes(&field.attrs, "serde").concat();
+                    if serde.split(',').any(|word| word.trim() == "skip") {
+                        continue;
+                    }
                     let plain = !["rename", "alias", "flatten"].iter().any(|x| serde.contains(x));
                     assert!(plain, "{name}: teach this test about #[serde({serde})]");
                     self.keys_of(
