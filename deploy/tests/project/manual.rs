@@ -123,17 +123,9 @@ impl Types {
         match self.0.get(name) {
             Some(syn::Item::Struct(one)) if matches!(one.fields, syn::Fields::Named(_)) => {
                 for field in &one.fields {
-                    let serde = attributes(&field.attrs, "serde").concat();
-                    if serde.split(',').any(|word| word.trim() == "skip") {
-                        continue;
+                    if let Some(key) = key_of(field) {
+                        self.keys_of(&field.ty, &below(key), keys);
                     }
-                    let plain = !["rename", "alias", "flatten"].iter().any(|x| serde.contains(x));
-                    assert!(plain, "{name}: teach this test about #[serde({serde})]");
-                    self.keys_of(
-                        &field.ty,
-                        &below(field.ident.as_ref().unwrap().to_string()),
-                        keys,
-                    );
                 }
             }
             Some(syn::Item::Enum(one)) => {
@@ -158,6 +150,21 @@ impl Types {
         let is_map = last.ident.to_string().ends_with("Map");
         self.keys_of(inner, &format!("{path}{}", if is_map { ".*" } else { "" }), keys);
     }
+}
+
+/// The name of a field in the file; `None` if it is not read from there.
+fn key_of(field: &syn::Field) -> Option<String> {
+    let mut key = field.ident.as_ref()?.to_string();
+    for option in attributes(&field.attrs, "serde").join(",").split(',') {
+        let (name, value) = option.split_once('=').unwrap_or((option, ""));
+        match name.trim() {
+            "skip" => return None,
+            "rename" => key = value.trim().trim_matches('"').to_owned(),
+            "" | "default" | "deserialize_with" | "skip_serializing_if" => {}
+            other => panic!("{key}: this test does not know #[serde({other})]"),
+        }
+    }
+    Some(key)
 }
 
 /// Collects the string literals that have the form of a metric name.
