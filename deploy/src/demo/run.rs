@@ -55,12 +55,14 @@ impl Demo {
 
     /// Refreshes the line with throughput and lag until the demo exits.
     pub async fn update_live_line(self: Arc<Self>) {
+        let has_links = self.fleet.layout.clusters.len() > 1;
         let mut last = Instant::now();
         loop {
             tokio::time::sleep(LIVE_PERIOD).await;
             let load = self.load.take_line(last.elapsed());
             last = Instant::now();
-            self.screen.live(show::live_line(load, &self.fleet.statuses().await));
+            let statuses = if has_links { self.fleet.statuses().await } else { Vec::new() };
+            self.screen.live(show::live_line(load, &statuses));
         }
     }
 
