@@ -42,8 +42,9 @@ pub struct Peer {
     pub turns: Turns,
 }
 
-/// Merges into one peer that a syncer has under way at once, of all its groups. Each has its cut kept by a
-/// node, which keeps few, and four of them fill a path. Who waits is served by the log meanwhile, if it can be.
+/// Concurrent full syncs from one syncer to one peer, over all groups. Each pins a sync snapshot on
+/// a node, which keeps only a few, and four saturate a path. A waiting group is served from the log
+/// meanwhile, if possible.
 pub const MERGES_MAX: usize = 4;
 
 /// Permits for full syncs, shared by all groups that ship to one peer.

@@ -9,8 +9,9 @@ use std::time::Duration;
 /// What begins or ends with a longer row is not remembered: names of elements may have megabytes.
 pub const ROW_BYTES_MAX: usize = 512;
 
-/// A scan that takes so long to find its first row has stepped over many that were deleted, or waited for the disk: from
-/// then on it is remembered where that range has none. In tests always.
+/// A scan that takes this long to find its first row has skipped many tombstones or waited for the
+/// disk, so the empty parts of its range are tracked from then on. Zero in this crate's tests; the
+/// tests of other crates use `Overlay::tracking_every_scan`.
 pub(crate) const SLOW: Duration =
     if cfg!(test) { Duration::ZERO } else { Duration::from_micros(50) };
 
