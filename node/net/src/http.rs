@@ -1,8 +1,9 @@
 //! The HTTP port of every process: `/metrics`, `/health`, and any routes that the process adds.
 //!
 //! It is unauthenticated, so it should bind to loopback unless the operator decides otherwise, and
-//! all its routes are read-only. `/health` returns 200 or 503 with the same JSON body: load
-//! balancers use the status code, and people read the reasons.
+//! all its routes are read-only. `/health` reports liveness, and [`ready_route`] adds `/ready` for
+//! readiness. Both return 200 or 503 with the same JSON body: supervisors and load balancers use
+//! the status code, and people read the reasons.
 //!
 //! [`install_metrics`] must run before the first metric is used, because handles created earlier
 //! record nothing.
@@ -93,6 +94,13 @@ impl Health {
 }
 
 type HealthOf = Arc<dyn Fn() -> Health + Send + Sync>;
+
+/// The route `/ready`, for the `extra` routes of [`Http::bind`]. `ready` says whether the process
+/// can do its job now, and must not block.
+pub fn ready_route(ready: impl Fn() -> Health + Send + Sync + 'static) -> Router {
+    let ready: HealthOf = Arc::new(ready);
+    Router::new().route("/ready", get(health_json).with_state(ready))
+}
 
 /// The HTTP port of a process. Dropping it closes it.
 pub struct Http {
