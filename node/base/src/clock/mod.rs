@@ -1,10 +1,18 @@
 //! The only reader of the wall clock, so that tests can skew the clock per process.
 //!
 //! Wall time is used for the HLC timestamps of writes and for expiry. Leases and timeouts use
-//! monotonic time (`std::time::Instant`) and never go through this module.
+//! monotonic time (`std::time::Instant`) and never go through this module. A sudden jump ahead is
+//! ignored for some minutes; see `jump`.
 //!
 //! Both environment variables are test hooks: no configuration sets them.
 
+mod jump;
+
+pub use jump::{JUMP_FOLLOWED_MAX_MS, JUMP_HOLD_MS};
+
+use jump::JumpFilter;
+use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -19,6 +27,13 @@ pub const OFFSET_FILE_VARIABLE: &str = "FLOTILLA_CLOCK_OFFSET_FILE";
 /// How often that file is read.
 const OFFSET_FILE_PERIOD: Duration = Duration::from_millis(200);
 
+/// Readings up to this long after one that passed the jump filter skip it, which keeps the
+/// monotonic clock and the lock off the path of commands.
+const UNFILTERED_MS: i64 = 1_000;
+
+static FILTER: Mutex<Option<JumpFilter>> = Mutex::new(None);
+/// The last reading that passed the filter; `i64::MAX` if the last one did not.
+static PASSED_MS: AtomicI64 = AtomicI64::new(i64::MAX);
 static SHIFT_MS: OnceLock<AtomicI64> = OnceLock::new();
 /// What the file said last. It stays 0 without the variable.
 static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
@@ -68,13 +83,56 @@ fn parse_shift(text: &str) -> i64 {
     })
 }
 
-/// Milliseconds since 1970, shifted. Never negative.
+/// Milliseconds since 1970, shifted, and without a jump ahead that is being ignored. Never negative.
 pub fn wall_ms() -> u64 {
+    // First, because the first call reads the offset file.
+    let shift_ms = shift().load(Ordering::Relaxed);
+    let (system_ms, passed_ms) = (system_ms(), PASSED_MS.load(Ordering::Relaxed));
+    let recent = (0..UNFILTERED_MS).contains(&system_ms.saturating_sub(passed_ms));
+    shifted(if recent { system_ms } else { filtered().0 }, shift_ms)
+}
+
+/// How far the system's clock has jumped ahead of [`wall_ms`]; 0 unless a jump is being ignored.
+pub fn ignored_jump_ms() -> u64 {
+    shift();
+    filtered().1.unsigned_abs()
+}
+
+/// The system's wall clock, with the jumps that a test asks for.
+fn system_ms() -> i64 {
     let real = match SystemTime::now().duration_since(UNIX_EPOCH) {
         Ok(since) => i64::try_from(since.as_millis()).unwrap_or(i64::MAX),
         Err(_) => 0, // a machine that believes in a time before 1970
     };
-    shifted(real, shift_ms())
+    real.saturating_add(OFFSET_MS.load(Ordering::Relaxed))
+}
+
+/// The time to use, and how far the system's clock is ahead of it.
+#[cold]
+fn filtered() -> (i64, i64) {
+    let mut guard = FILTER.lock();
+    // In this order, a pause between the two readings cannot look like a jump ahead. `Boottime`
+    // keeps running while the machine is suspended, so waking up is no jump either.
+    let system_ms = system_ms();
+    let boot = clock_gettime(ClockId::Boottime);
+    let monotonic_ms = boot.tv_sec * 1_000 + boot.tv_nsec / 1_000_000;
+    let filter = guard.get_or_insert_with(|| JumpFilter::new(system_ms, monotonic_ms));
+    let was_ignoring = filter.is_ignoring();
+    let now_ms = filter.read(system_ms, monotonic_ms);
+    let (ignoring, ahead_ms) = (filter.is_ignoring(), system_ms.saturating_sub(now_ms));
+    PASSED_MS.store(if ignoring { i64::MAX } else { system_ms }, Ordering::Relaxed);
+    drop(guard);
+    match (was_ignoring, ignoring) {
+        (false, true) => tracing::warn!(
+            "the system clock jumped {} s ahead, which is ignored for {} s: correct the clock, or \
+             restart this process if the new time is right",
+            ahead_ms / 1_000,
+            JUMP_HOLD_MS / 1_000
+        ),
+        (true, false) => tracing::info!("following the system clock again"),
+        _ => {}
+    }
+    (now_ms, ahead_ms)
 }
 
 fn shifted(real_ms: i64, shift_ms: i64) -> u64 {
