@@ -6,14 +6,14 @@
 //! replica's vote. No other leader can be elected without one of the last three, because the rest
 //! of a majority has acknowledged a longer leader lease (see `leader_lease`).
 
-use crate::leader_lease::{Moment, PROMISE};
+use crate::leader_lease::{LEASE, Moment, with_drift};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest read lease.
 pub const READ_LEASE_MAX: Duration = Duration::from_millis(100);
-const _: () = assert!(READ_LEASE_MAX.as_millis() < PROMISE.as_millis());
+const _: () = assert!(2 * READ_LEASE_MAX.as_millis() < LEASE.as_millis());
 /// For so many leases before one is granted its group must have been read and not written, and nothing of any group of
 /// this process may have waited for one. So writes are held here for about a twentieth of the time at most, and those
 /// of a group that is often written never.
@@ -66,7 +66,7 @@ impl Grants {
         let quiet = state.waits.0.lock().map_or(first, |waited| waited.max(first));
         let granted = now.since(quiet) >= length * QUIET_LEASES && leads();
         if granted {
-            state.until = state.until.max(Some(now.after(length)));
+            state.until = state.until.max(Some(now.after(with_drift(length))));
         }
         granted
     }

@@ -20,6 +20,16 @@ use std::time::Duration;
 /// is left that gives the shorter one.
 pub(crate) const PROMISE: Duration = Duration::from_millis(Timing::NEAR.election_max_ms);
 
+/// How long a leader relies on a promise, by its own clock: less than [`PROMISE`] by the margin of
+/// [`with_drift`].
+pub(crate) const LEASE: Duration = Duration::from_millis(Timing::NEAR.election_max_ms * 5 / 6);
+
+/// The longest that `length` on another machine's clock can take on ours. chrony slews a clock by
+/// up to 8.3 %, so two that are slewed in opposite directions differ by 18 %.
+pub(crate) fn with_drift(length: Duration) -> Duration {
+    length.saturating_add(length / 5)
+}
+
 /// Time since the machine was started, with that in which it slept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(Duration);
@@ -62,9 +72,14 @@ impl Promises {
         Asked { of: self.clone(), member, left: (term, Moment::now()) }
     }
 
-    /// Whether a majority of each of these sets of voters has answered the leader of `term`, which is `me`, what left
-    /// after `since`.
+    /// Whether the leader `me` is a voter, and a majority of each set of voters has acknowledged a
+    /// message of `term` that was sent after `since`.
     pub(crate) fn hold(&self, voters: &[BTreeSet<u64>], me: u64, term: u64, since: Moment) -> bool {
+        // OpenRaft transfers the leadership of a leader that has removed itself, without telling
+        // us, and a transfer overrides the voters' promises.
+        if !voters.iter().any(|set| set.contains(&me)) {
+            return false;
+        }
         let answered = self.0.read();
         let promised = |voter: &&u64| {
             **voter == me
@@ -113,6 +128,23 @@ mod tests {
         promises.ask(2, 8).promised();
         promises.ask(3, 7).promised();
         assert!(hold(&three, 8) && hold(&three, 7));
+    }
+
+    #[test]
+    fn a_leader_that_has_removed_itself_has_no_lease() {
+        let (promises, start) = (Promises::default(), Moment::now());
+        for voter in [2, 3, 4] {
+            promises.ask(voter, 7).promised();
+        }
+        assert!(promises.hold(&sets([&[1, 2, 3], &[2, 3, 4]]), 1, 7, start), "it still votes");
+        assert!(!promises.hold(&sets([&[2, 3, 4]]), 1, 7, start));
+    }
+
+    #[test]
+    fn a_lease_on_the_slowest_clock_ends_before_the_promise_on_the_fastest() {
+        let slew = 1.0 / 12.0;
+        assert!(LEASE.div_f64(1.0 - slew) < PROMISE.div_f64(1.0 + slew));
+        assert!(with_drift(LEASE).div_f64(1.0 + slew) > LEASE.div_f64(1.0 - slew));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use crate::commit_notify::Told;
 use crate::completions::Completions;
 use crate::config::{Answer, AnswerSender, C, Payload};
 use crate::follower_lease::Grants;
-use crate::leader_lease::{Moment, PROMISE};
+use crate::leader_lease::{LEASE, Moment, with_drift};
 use crate::log::Log;
 use crate::machine::StateMachine;
 use crate::parking::Parking;
@@ -165,7 +165,7 @@ impl RaftGroup {
         *self.inner.progress.applied.borrow()
     }
 
-    /// If this replica leads and no other can as yet, since a majority has promised so less than `PROMISE`
+    /// If this replica leads and no other can as yet, since a majority has promised so less than `LEASE`
     /// ago: the index that must be applied here before a read is answered. Everything that anybody may
     /// have read or been told is at or below it, or applied here: this leader's answers leave behind
     /// that, and other replicas know no more of what is committed than it has told them.
@@ -183,11 +183,11 @@ impl RaftGroup {
     /// nothing more will be for `length` from now on, [`READ_LEASE_MAX`](crate::follower_lease::READ_LEASE_MAX) at most.
     pub fn grant_read_lease(&self, length: Duration) -> bool {
         let now = Moment::now();
-        self.inner.grants.grant(length, now, || self.leads_until(now.after(length)))
+        self.inner.grants.grant(length, now, || self.leads_until(now.after(with_drift(length))))
     }
 
     fn leads_until(&self, end: Moment) -> bool {
-        let term = self.inner.reader.leads_since(end.before(PROMISE));
+        let term = self.inner.reader.leads_since(end.before(LEASE));
         term.is_some_and(|term| self.inner.reader.has_begun(term) && !self.has_handed_over(term))
     }
 
@@ -209,13 +209,11 @@ impl RaftGroup {
 
     async fn confirmed_index(&self) -> Result<LogId, NotLeader> {
         let (asked, lease) = (Moment::now(), self.inner.settings.lease());
-        let mut ack_age = PROMISE;
+        let mut ack_age = LEASE;
         loop {
             let option = LinearizerOption::new(Some(ack_age), true).with_wait_timeout(lease);
             match self.inner.raft.get_read_linearizer(option).await {
-                Ok(linearizer)
-                    if self.inner.reader.leads_since(asked.before(PROMISE)).is_some() =>
-                {
+                Ok(linearizer) if self.inner.reader.leads_since(asked.before(LEASE)).is_some() => {
                     self.inner.parking.woken();
                     return Ok(convert::log_id(Some(linearizer.read_log_id().log_id())));
                 }
