@@ -7,6 +7,7 @@
 
 use crate::state::durable::{Change, Records};
 use futures::future::BoxFuture;
+use std::sync::atomic::AtomicI64;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub mod embedded;
@@ -34,6 +35,8 @@ pub struct Reign {
     token: i64,
     /// The store's handle on what keeps the reign alive.
     lease: i64,
+    /// The number of commits in this reign, for a store that repeats them.
+    commits: AtomicI64,
     /// Cancelled when the reign has ended or may have.
     pub ended: CancellationToken,
     _guard: DropGuard,
@@ -42,7 +45,13 @@ pub struct Reign {
 impl Reign {
     fn new(token: i64, lease: i64) -> Reign {
         let ended = CancellationToken::new();
-        Reign { token, lease, _guard: ended.clone().drop_guard(), ended }
+        Reign {
+            token,
+            lease,
+            commits: AtomicI64::new(0),
+            _guard: ended.clone().drop_guard(),
+            ended,
+        }
     }
 }
 

@@ -31,21 +31,31 @@ fn free_ports() -> [u16; 2] {
 }
 
 fn etcd() -> Etcd {
-    let dir = tempfile::tempdir().unwrap();
-    let [client, peer] = free_ports();
-    let (endpoint, peer) =
-        (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
-    let process = Command::new("etcd")
-        .arg("--data-dir")
-        .arg(dir.path().join("data"))
-        .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--initial-cluster", &format!("default={peer}")])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("etcd is needed for this test: `make setup` installs it");
-    Etcd { process, endpoint, _dir: dir }
+    etcd_cluster(1).remove(0)
+}
+
+fn etcd_cluster(members: usize) -> Vec<Etcd> {
+    let held: Vec<_> =
+        (0..2 * members).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    let url = |held: TcpListener| format!("http://{}", held.local_addr().unwrap());
+    let urls: Vec<String> = held.into_iter().map(url).collect();
+    let (endpoints, peers) = urls.split_at(members);
+    let all: Vec<_> = peers.iter().enumerate().map(|(n, peer)| format!("m{n}={peer}")).collect();
+    let start = |n: usize| {
+        let (dir, endpoint, peer) = (tempfile::tempdir().unwrap(), endpoints[n].clone(), &peers[n]);
+        let process = Command::new("etcd")
+            .args(["--name", &format!("m{n}"), "--data-dir"])
+            .arg(dir.path().join("data"))
+            .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
+            .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
+            .args(["--initial-cluster", &all.join(",")])
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("etcd is needed for this test: `make setup` installs it");
+        Etcd { process, endpoint, _dir: dir }
+    };
+    (0..members).map(start).collect()
 }
 
 fn config(world: &World, etcd: &Etcd, name: &str) -> Config {
@@ -167,5 +177,45 @@ async fn it_waits_for_an_etcd_that_comes_back() {
     .await;
     let after = status(&admin).await.map;
     assert_eq!(after.groups.len(), before.groups.len() + 2);
+    pd.shutdown().await;
+}
+
+/// The member that PD uses is frozen, and after it has returned another one is killed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_loss_of_one_etcd_member_costs_neither_the_lead_nor_a_call() {
+    let (world, mut members) = (World::new(), etcd_cluster(3));
+    let endpoints: Vec<String> = members.iter().map(|member| member.endpoint.clone()).collect();
+    // Long enough for an election in etcd on a busy machine, and shorter than this test.
+    let store = StoreConfig::Etcd(EtcdConfig { endpoints: endpoints.clone(), lease_seconds: 8 });
+    let pd = start(Config { store, ..world.config("pd-1") }).await;
+    let admin = world.admin(&[&pd]);
+    until("it leads", &mut admin.watch_map(), |_| true).await;
+    let mut keys = etcd_client::Client::connect([&endpoints[2]], None).await.unwrap();
+    let mut term = async || {
+        let held = keys.get(format!("/flotilla/{EAST}/leader"), None).await.unwrap();
+        held.kvs().first().map(etcd_client::KeyValue::create_revision)
+    };
+    let first = term().await.expect("a leader key");
+    let mut created = 0;
+    let mut create_six = async || {
+        for _ in 0..6 {
+            // Registering counts as a heartbeat, and namespaces need live nodes.
+            world.three_nodes(&[&pd]).await;
+            created += 1;
+            let spec = spec(&format!("ns{created}"));
+            admin.call(PdRequest::CreateNamespace { spec }).await.unwrap();
+            tokio::time::sleep(std::time::Duration::from_millis(800)).await;
+        }
+    };
+    let pid = members[0].process.id().to_string();
+    let signal =
+        |name: &str| assert!(Command::new("kill").args([name, &pid]).status().unwrap().success());
+    signal("-STOP");
+    create_six().await;
+    signal("-CONT");
+    members[1].process.kill().unwrap();
+    create_six().await;
+    assert_eq!(term().await, Some(first), "PD lost its lead");
+    assert_eq!(status(&admin).await.map.namespaces.len(), 13);
     pd.shutdown().await;
 }
