@@ -187,9 +187,9 @@ async fn by_certificate(pds: &[String], files: &ClientFiles) -> Result<ClusterSt
 
 async fn ask(pd: &str) -> Result<ClusterStatus, NoStatus> {
     let unreachable = |why: String| NoStatus::Unreachable(format!("PD at http://{pd}: {why}"));
-    let answer = http_client::get(pd, "/api/v1/status", PATIENCE)
-        .await
-        .map_err(|error| unreachable(format!("{error}; is it running?")))?;
+    let answer = http_client::get(pd, "/api/v1/status", PATIENCE).await.map_err(|error| {
+        unreachable(format!("{error}; is it running, and is this its `listen.http` port?"))
+    })?;
     if answer.status == 503 {
         return Err(follows(pd, &answer.body));
     }

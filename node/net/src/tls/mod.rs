@@ -14,6 +14,7 @@
 //! `issue::Authority` issues certificates for `flotilla cert` and the demo.
 
 pub(crate) mod expiry;
+pub mod explain;
 pub mod issue;
 #[cfg(test)]
 mod tests;
@@ -135,7 +136,9 @@ impl Tls {
         // Fail at start, not at the first connection, when our own certificate is not of the
         // authority that we believe: then no peer would believe us either.
         let verifier = Arc::new(LinkedToAuthority { roots: roots.clone(), provider });
-        verifier.check(&chain[0], &chain[1..], now()).map_err(unusable)?;
+        verifier
+            .check(&chain[0], &chain[1..], now())
+            .map_err(|error| unusable(explain::own_certificate(&error)))?;
         let server = server_config(&verifier.provider, roots, chain.clone(), key.clone_key())?;
         let client = client_config(verifier, chain, key)?;
         Ok(Tls { identity, server: Arc::new(server), client: Arc::new(client) })

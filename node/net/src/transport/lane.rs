@@ -373,7 +373,8 @@ async fn connect(target: &Target, class: Class) -> io::Result<(TlsStream<TcpStre
     let tcp = tcp.await.map_err(|_| timed_out("the connection attempt timed out"))??;
     tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(target, class, tcp))
         .await
-        .map_err(|_| timed_out("the handshake timed out"))?
+        .map_err(|_| timed_out("the handshake timed out: is this an `rpc` port?"))?
+        .map_err(crate::tls::explain::handshake_error)
 }
 
 async fn greet(

@@ -160,6 +160,7 @@ async fn connection(shared: &Shared, tcp: TcpStream, from: SocketAddr) {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) => {
             count_rejected("handshake");
+            let error = crate::tls::explain::handshake_error(error);
             return tracing::warn!("connection from {from} refused: {error}");
         }
         Err(_) => {

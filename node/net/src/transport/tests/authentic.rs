@@ -43,7 +43,27 @@ async fn strangers_and_the_wrong_roles_are_refused() {
     stage.refuses(&issue(1, Role::Syncer), any_node(), told).await;
     // Another authority: the client does not believe the server, whatever names they use.
     let other = Authority::create("test", 1).unwrap();
-    stage.refuses(&node(&other, "b"), any_node(), "invalid peer certificate").await;
+    stage.refuses(&node(&other, "b"), any_node(), "not from the same CA").await;
+    let other = Authority::create("another name", 1).unwrap();
+    stage.refuses(&node(&other, "b"), any_node(), "not from the same CA").await;
+}
+
+#[tokio::test]
+async fn an_http_port_is_recognised_as_the_wrong_port() {
+    use crate::http::{Health, Http};
+    let health = || Health::new(true, serde_json::json!({}));
+    let http = Http::bind("127.0.0.1:0", health, axum::Router::new()).await.unwrap();
+    let client = Client::new(http.local_addr().to_string(), &node(&authority(), "b"), any_node());
+    let error = echo(&client, Class::Data, "hello").await.unwrap_err().to_string();
+    assert!(error.contains("use the address of an `rpc` port"), "{error}");
+}
+
+#[test]
+fn a_certificate_of_another_ca_is_refused_at_start() {
+    let issued = authority().issue(&Request::of(identity(1, Role::Node, "a"))).unwrap();
+    let error = Tls::from_pem(authority().cert_pem(), &issued.cert_pem, &issued.key_pem);
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains("not issued by the CA in the `ca` file"), "{error}");
 }
 
 #[tokio::test]
