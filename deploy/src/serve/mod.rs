@@ -30,7 +30,8 @@ pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Res
 pub struct Stop {
     terminate: Signal,
     interrupt: Signal,
-    hangup: Signal,
+    /// None under `nohup`.
+    hangup: Option<Signal>,
 }
 
 impl Stop {
@@ -40,16 +41,17 @@ impl Stop {
         Ok(Stop {
             terminate: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
-            hangup: listen(SignalKind::hangup())?,
+            hangup: (!hangup_is_ignored()).then(|| listen(SignalKind::hangup())).transpose()?,
         })
     }
 
     /// Waits for the next of them.
     pub async fn asked(&mut self) -> &'static str {
+        let hangup = async { self.hangup.as_mut()?.recv().await };
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
             _ = self.interrupt.recv() => "SIGINT",
-            _ = self.hangup.recv() => "SIGHUP",
+            Some(()) = hangup => "SIGHUP",
         }
     }
 
@@ -60,4 +62,12 @@ impl Stop {
             signal = self.asked() => tracing::warn!(signal, "second signal: exiting now"),
         }
     }
+}
+
+/// Whether the parent process, such as `nohup`, has set SIGHUP to be ignored.
+fn hangup_is_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (SignalKind::hangup().as_raw_value() - 1)) != 0)
 }
