@@ -57,6 +57,11 @@ impl FakeRedis {
         self.data.lock().len() as u64
     }
 
+    /// The names of all keys.
+    pub(crate) fn key_names(&self) -> String {
+        self.data.lock().keys().map(String::as_str).collect()
+    }
+
     /// Brings back everything that was ever deleted.
     pub(crate) fn revive(&self) {
         self.data.lock().extend(self.removed.lock().drain());

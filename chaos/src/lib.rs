@@ -4,6 +4,7 @@
 //!
 //! The modules are listed in the order in which a scenario uses them.
 
+pub mod damage;
 pub mod disk;
 pub mod process;
 pub mod wan;

@@ -8,6 +8,7 @@ pub mod linearizable;
 pub mod no_resurrection;
 pub mod origin_order;
 pub mod replicas_equal;
+pub mod status_is_true;
 
 use std::collections::BTreeMap;
 use std::fmt;

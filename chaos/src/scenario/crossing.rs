@@ -40,6 +40,23 @@ pub(super) async fn out_of(
     last(futures::future::join_all(out).await)
 }
 
+/// Waits until every group has taken a write through each of the nodes, given by name and address.
+pub(super) async fn through_each(
+    nodes: &[(String, String)],
+    prefix: &str,
+    timeout: Duration,
+) -> Result<(), String> {
+    let keys = spread(prefix);
+    let sets: &Vec<Vec<&str>> = &keys.iter().map(|key| vec!["SET", key, "1"]).collect();
+    let writes = nodes.iter().map(|(node, address)| async move {
+        let acknowledged = |reply: &Value| !matches!(reply, Value::Error(_));
+        let written = until(std::slice::from_ref(address), sets, acknowledged);
+        let in_time = tokio::time::timeout(timeout, written).await;
+        in_time.map_err(|_| format!("a group took no write through {node} within {timeout:?}"))
+    });
+    futures::future::try_join_all(writes).await.map(drop)
+}
+
 fn last(seen: Vec<Result<Instant, String>>) -> Result<Instant, String> {
     let seen: Result<Vec<Instant>, String> = seen.into_iter().collect();
     seen?.into_iter().max().ok_or_else(|| "there is no other cluster".to_owned())

@@ -16,6 +16,11 @@ impl Trial<'_> {
     /// Stops the load and checks everything.
     pub async fn finish(mut self) -> Report {
         self.let_probes_see().await;
+        self.check_status().await;
+        if !self.is_sound() {
+            // The verdict is known, and broken clusters would use up every timeout below.
+            self.settings.settle = self.settings.settle.min(self.settings.patience);
+        }
         self.tell("stop the load");
         let mut ran: Vec<(String, Ran, Ran)> = Vec::new();
         for (cluster, (own, shared)) in std::mem::take(&mut self.loads) {

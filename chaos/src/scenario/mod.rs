@@ -5,6 +5,7 @@
 //! client operations; timing and the network determine the rest, so a replay is likely, but not
 //! certain, to reproduce a failure.
 
+mod accident;
 mod collect;
 mod crossing;
 mod disk_full;
@@ -16,12 +17,14 @@ mod large;
 mod leave;
 mod local_never_waits;
 mod meters;
+mod mix;
 mod operator;
 mod outage;
 mod overrun;
 mod power_cut;
 mod probes;
 mod report;
+mod status;
 mod steady;
 mod strike;
 mod takeover;
@@ -32,6 +35,7 @@ mod yardstick;
 #[cfg(test)]
 mod tests;
 
+pub use accident::Accident;
 pub use collect::{Collect, collect};
 pub use disk_full::disk_full;
 pub use flood::{Flood, flood};
@@ -39,6 +43,7 @@ pub use join::{Join, join};
 pub use large::{Large, large};
 pub use leave::{Leave, leave};
 pub use local_never_waits::{Cuts, local_never_waits};
+pub use mix::mix_names;
 pub use outage::outage;
 pub use overrun::{Overrun, overrun};
 pub use power_cut::power_cut;
@@ -46,13 +51,13 @@ pub use report::{Report, SERVES};
 pub use steady::{Steady, steady};
 pub use takeover::syncer_takeover;
 pub use trial::{Broken, Settings, Trial};
-pub use world::{Backlog, GroupView, LinkView, Member, Rows, World};
+pub use world::{Backlog, GroupView, LinkView, Machines, Member, Rows, Separable, World};
 
 use flotilla_topology::ids::Role;
+use mix::Mix;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -258,8 +263,8 @@ pub async fn storm(
     trial.finish().await
 }
 
-/// Runs scenarios, one after the other, until the time is over or a promise is broken. Each report
-/// is handed to `tell` as it comes. Returns the last report that failed.
+/// Runs scenarios and accidents in random order until the time is over or one fails. Each report is
+/// passed to `tell` as it comes. Returns the report that failed.
 pub async fn hunt(
     world: &dyn World,
     time: Duration,
@@ -267,20 +272,9 @@ pub async fn hunt(
     settings: &Settings,
     mut tell: impl FnMut(&Report),
 ) -> Option<Report> {
-    let mut dice = SmallRng::seed_from_u64(seed);
-    let fitting: Vec<Scenario> =
-        Scenario::ALL.into_iter().filter(|scenario| scenario.applies(world)).collect();
     let until = Instant::now() + time;
-    // All of them in random order, again and again, so that a short hunt is not one-sided.
-    let mut left: BTreeSet<Scenario> = BTreeSet::new();
-    while Instant::now() < until {
-        if left.is_empty() {
-            left.extend(&fitting);
-        }
-        let choice: Vec<Scenario> = left.iter().copied().collect();
-        let scenario = *choice.choose(&mut dice)?;
-        left.remove(&scenario);
-        let report = run(world, scenario, dice.random(), settings).await;
+    for (fault, seed) in Mix::new(world, seed).take_while(|_| Instant::now() < until) {
+        let report = fault.run(world, seed, settings).await;
         tell(&report);
         if !report.passed() {
             return Some(report);

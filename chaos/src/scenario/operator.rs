@@ -147,7 +147,7 @@ impl Trial<'_> {
     }
 
     /// Waits until what a cluster has written is in all others.
-    async fn drain(&mut self, cluster: &str, prefix: &str) {
+    pub(super) async fn drain(&mut self, cluster: &str, prefix: &str) {
         let patience = self.settings.patience;
         let crossed =
             crossing::out_of(&self.addresses, cluster, &format!("{prefix}:drain"), patience).await;

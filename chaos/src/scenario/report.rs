@@ -2,12 +2,16 @@
 
 use crate::checkers::Violation;
 use crate::workload::Counts;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 /// The availability invariant, in addition to those of the checkers: a cluster that has a quorum
 /// acknowledges writes, and no process exits unexpectedly.
 pub const SERVES: &str = "serves";
+
+/// Violations of one invariant that are printed: one loss can affect thousands of keys.
+const SHOWN_MAX: usize = 10;
 
 /// The result of a trial.
 #[derive(Debug, Clone)]
@@ -57,8 +61,16 @@ impl fmt::Display for Report {
         for (cluster, counts, silence) in &self.counts {
             writeln!(f, "  {cluster}: {counts:?}, longest write gap {silence:.1?}")?;
         }
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for violation in &self.violations {
-            writeln!(f, "  {violation}")?;
+            let count = counts.entry(violation.invariant).or_default();
+            *count += 1;
+            if *count <= SHOWN_MAX {
+                writeln!(f, "  {violation}")?;
+            }
+        }
+        for (invariant, count) in counts.into_iter().filter(|(_, count)| *count > SHOWN_MAX) {
+            writeln!(f, "  {} more violations of {invariant} are not shown", count - SHOWN_MAX)?;
         }
         for key in &self.undecided {
             writeln!(

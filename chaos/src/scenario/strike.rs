@@ -229,13 +229,17 @@ impl Trial<'_> {
         let victims = if dice.random_bool(0.5) { nodes } else { one.into_iter().collect() };
         let ms = if dice.random_bool(0.5) { JUMP_MS } else { -JUMP_MS };
         for ms in [ms, 0] {
-            self.tell(format!("set the clock offset to {ms:+} ms on {}", victims.join(" ")));
-            for name in &victims {
-                self.done(self.world.shift_clock(name, ms));
-            }
+            self.set_clock_offset(&victims, ms);
             self.hold(&self.clusters()).await;
         }
         self.settle_and_tell().await;
+    }
+
+    pub(super) fn set_clock_offset(&mut self, names: &[String], ms: i64) {
+        self.tell(format!("set the clock offset to {ms:+} ms on {}", names.join(" ")));
+        for name in names {
+            self.done(self.world.shift_clock(name, ms));
+        }
     }
 
     /// The cluster of a syncer, if it has another one.
@@ -325,7 +329,7 @@ impl Trial<'_> {
         self.hold_for(serving, self.settings.fault).await;
     }
 
-    async fn hold_for(&mut self, serving: &[String], duration: Duration) {
+    pub(super) async fn hold_for(&mut self, serving: &[String], duration: Duration) {
         let until = Instant::now() + duration;
         self.more_writes(serving, self.settings.writes).await;
         tokio::time::sleep(until.saturating_duration_since(Instant::now())).await;

@@ -1,29 +1,39 @@
 //! Over a world of fakes: two clusters that share one fake Redis, and so are always equal.
 
+use super::accident::tests::write_node_files;
 use super::*;
 use crate::checkers::Violation;
 use crate::checkers::converge::Verified;
+use crate::checkers::status_is_true::Health;
 use crate::fake::FakeRedis;
 use crate::wan::Path;
+use crate::workload::StatusSource;
 use anyhow::Result;
 use flotilla_topology::api::{LinkOp, LinkState, PeerCluster};
 use flotilla_topology::slot::{Slot, SlotRange};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 pub(super) struct FakeWorld {
     redis: BTreeMap<String, FakeRedis>,
     members: Vec<Member>,
-    log: Mutex<Vec<String>>,
+    pub(super) log: Mutex<Vec<String>>,
     paths: Mutex<BTreeMap<(String, String), Path>>,
-    states: Mutex<BTreeMap<(String, String), LinkState>>,
+    pub(super) states: Mutex<BTreeMap<(String, String), LinkState>>,
     garbage: AtomicU64,
     /// What wrongly happens while the WAN is cut.
     cut_stops_writes: AtomicBool,
     cut_merges: AtomicBool,
+    /// Holds the nodes' directories. Only a world with it has machines and a status.
+    pub(super) dir: Option<tempfile::TempDir>,
+    pub(super) health: Arc<Mutex<Health>>,
+    pub(super) deaths: Mutex<Vec<String>>,
+    pub(super) restart_crashes: AtomicBool,
+    pub(super) ignores_wipe: AtomicBool,
 }
 
 impl FakeWorld {
@@ -59,10 +69,22 @@ impl FakeWorld {
             garbage: AtomicU64::new(0),
             cut_stops_writes: AtomicBool::new(false),
             cut_merges: AtomicBool::new(false),
+            dir: None,
+            health: Arc::new(Mutex::new(Health::Healthy)),
+            deaths: Mutex::default(),
+            restart_crashes: AtomicBool::new(false),
+            ignores_wipe: AtomicBool::new(false),
         }
     }
 
-    fn note(&self, what: String) -> Result<()> {
+    fn stop(&self, how: &str, name: &str) -> Result<()> {
+        if self.dir.is_some() {
+            write_node_files(&self.data_dir(name), &self.redis["east"].key_names());
+        }
+        self.note(format!("{how} {name}"))
+    }
+
+    pub(super) fn note(&self, what: String) -> Result<()> {
         self.log.lock().push(what);
         Ok(())
     }
@@ -92,12 +114,15 @@ impl World for FakeWorld {
         done(Ok(()))
     }
     fn kill(&self, name: &str) -> BoxFuture<'_, Result<()>> {
-        done(self.note(format!("kill {name}")))
+        done(self.stop("kill", name))
     }
     fn terminate(&self, name: &str) -> BoxFuture<'_, Result<()>> {
-        done(self.note(format!("terminate {name}")))
+        done(self.stop("terminate", name))
     }
     fn restart(&self, name: &str) -> BoxFuture<'_, Result<()>> {
+        if self.restart_crashes.load(Relaxed) {
+            self.deaths.lock().push(format!("{name} (pid 7) died"));
+        }
         done(self.note(format!("restart {name}")))
     }
     fn pause(&self, name: &str) -> Result<()> {
@@ -117,7 +142,7 @@ impl World for FakeWorld {
     }
     fn heal(&self) -> Result<()> {
         self.redis.values().for_each(|redis| redis.refuse_writes.store(false, Relaxed));
-        self.states.lock().clear();
+        self.states.lock().retain(|_, state| *state == LinkState::Refused);
         self.note("heal".into())
     }
     fn path(&self, from: &str, to: &str) -> Path {
@@ -178,7 +203,14 @@ impl World for FakeWorld {
         done(Ok(Verified::Equal))
     }
     fn unexpected_deaths(&self) -> Vec<String> {
-        vec![]
+        std::mem::take(&mut *self.deaths.lock())
+    }
+    fn status_source(&self) -> Option<StatusSource> {
+        let health = self.health.clone();
+        self.dir.as_ref().map(|_| Arc::new(move |_: &str| done(health.lock().clone())) as _)
+    }
+    fn machines(&self) -> Option<&dyn Machines> {
+        self.dir.as_ref().map(|_| self as _)
     }
 }
 

@@ -11,9 +11,9 @@ use super::overrun::Overrun;
 use super::probes::Probes;
 use super::report::{Report, SERVES};
 use super::world::{self, World};
-use crate::checkers::Violation;
 use crate::checkers::bounded::Limits;
-use crate::workload::{Bulk, Config, Doorway, Family, Gate, Latency, Load};
+use crate::checkers::{Violation, status_is_true};
+use crate::workload::{Bulk, Config, Doorway, Family, Gate, Latency, Load, StatusProbe};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -84,6 +84,7 @@ pub struct Trial<'a> {
     /// Per cluster: the load on its own keys and the one on shared keys.
     pub(super) loads: BTreeMap<String, (Load, Load)>,
     pub(super) probes: Option<Probes>,
+    pub(super) status_probe: Option<StatusProbe>,
     pub(super) addresses: BTreeMap<String, Vec<String>>,
     /// What holds back all clients of a cluster.
     pub(super) gates: BTreeMap<String, Gate>,
@@ -107,7 +108,10 @@ impl Broken {
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
         let Report { scenario, seed, violations, undecided, .. } = &self.report;
-        let seen = self.probes.as_ref().map(Probes::violations).unwrap_or_default();
+        let mut seen = self.probes.as_ref().map(Probes::violations).unwrap_or_default();
+        if let Some(probe) = &self.status_probe {
+            seen.extend(status_is_true::check(&probe.timelines()).violations);
+        }
         let broken = violations.iter().chain(&seen).map(ToString::to_string);
         let undecided = undecided.iter().map(|key| format!("linearizable is undecided for {key}"));
         let lines = broken.chain(undecided).map(|what| format!("{scenario} seed {seed}: {what}"));
@@ -155,6 +159,7 @@ impl<'a> Trial<'a> {
             mark: format!("{now:x}"),
             loads: BTreeMap::new(),
             probes: None,
+            status_probe: None,
             crossed: 0,
             fenced: false,
             gates: addresses.keys().map(|name| (name.clone(), Gate::default())).collect(),
@@ -193,7 +198,24 @@ impl<'a> Trial<'a> {
             self.loads.insert(cluster.clone(), (Load::start(own), Load::start(shared)));
         }
         self.probes = Some(Probes::start(self.world, &doors, mark, seed));
+        let gate = |cluster: &str| doors[cluster].gate.clone();
+        self.status_probe = self.start_status_probe("status", gate).await;
         self.more_writes(&self.clusters(), self.settings.writes).await;
+    }
+
+    /// Ends the recorded clients without checking their histories, after a failure that would make
+    /// every key a violation of its own.
+    pub(super) fn abandon_load(&mut self, why: &str) {
+        self.tell(format!("client histories are not checked, because {why}"));
+        self.loads.clear();
+        let seen = self.probes.take().map(|probes| probes.violations());
+        self.report.violations.extend(seen.unwrap_or_default());
+    }
+
+    /// The name and client address of each node of a cluster.
+    pub(super) fn nodes_of(&self, cluster: &str) -> Vec<(String, String)> {
+        let members = self.world.members().into_iter().filter(|one| one.cluster == cluster);
+        members.filter_map(|one| Some((one.name, one.resp?))).collect()
     }
 
     /// For many commands to a cluster.

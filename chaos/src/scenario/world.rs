@@ -4,12 +4,14 @@ use crate::checkers::converge::Verified;
 use crate::checkers::replicas_equal::ReplicaDigest;
 use crate::vitals::Census;
 use crate::wan::Path;
+use crate::workload::StatusSource;
 use anyhow::{Result, bail};
 use flotilla_topology::api::{LinkOp, LinkState, PeerCluster};
 use flotilla_topology::ids::Role;
 use flotilla_topology::slot::SlotRange;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// A process of the world.
@@ -217,6 +219,48 @@ pub trait World: Send + Sync {
 
     /// Processes that died without being told to, since this was last asked.
     fn unexpected_deaths(&self) -> Vec<String>;
+
+    /// Where each cluster's status comes from. Without it, `status_is_true` is not checked.
+    fn status_source(&self) -> Option<StatusSource> {
+        None
+    }
+
+    /// Access to the machines. Without it, no accident applies.
+    fn machines(&self) -> Option<&dyn Machines> {
+        None
+    }
+}
+
+/// Two places of a cluster that [`World::cut`] can separate while both reach the rest and PD.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Separable {
+    /// The cluster.
+    pub cluster: String,
+    /// One place.
+    pub a: String,
+    /// The other.
+    pub b: String,
+}
+
+/// What accidents need beyond [`World`]: files, and the operator's command line.
+pub trait Machines: Send + Sync {
+    /// The data directory of a process.
+    fn data_dir(&self, name: &str) -> PathBuf;
+
+    /// The last line that a process has logged.
+    fn last_log_line(&self, name: &str) -> String;
+
+    /// What [`World::settled`] would wait for now.
+    fn missing(&self) -> BoxFuture<'_, Vec<String>>;
+
+    /// The candidates for a partial partition.
+    fn separable(&self) -> Vec<Separable>;
+
+    /// Deletes the directories of a cluster whose processes are dead, but not its configuration.
+    fn wipe(&self, cluster: &str) -> Result<()>;
+
+    /// Runs `flotilla link rejoin` for a cluster. Dropping the future kills the command.
+    fn rejoin<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<()>>;
 }
 
 /// Whose death this is, of these processes.

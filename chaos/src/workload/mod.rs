@@ -19,6 +19,7 @@ mod gate;
 mod graves;
 mod pairs;
 mod pulse;
+mod status_probe;
 
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ pub use gate::{Gate, Pass, Shut};
 pub use graves::{Graves, GravesRan};
 pub use pairs::{Pairs, PairsRan};
 pub use pulse::{Beats, Pulses};
+pub use status_probe::{ProbedCluster, StatusProbe, StatusSource};
 
 use crate::checkers::Finals;
 use crate::history::{History, Recorder};

@@ -84,7 +84,7 @@ impl Beats {
 }
 
 /// A hash tag whose keys lie in these slots.
-fn tag_in(slots: &SlotRange, prefix: &str) -> String {
+pub(super) fn tag_in(slots: &SlotRange, prefix: &str) -> String {
     let tags = (0u64..).map(|number| format!("{prefix}-{number}"));
     let mut fitting = tags.filter(|tag| slots.contains(Slot::of(tag.as_bytes())));
     fitting.next().expect("hashing reaches every slot")

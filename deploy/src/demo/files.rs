@@ -32,6 +32,8 @@ const SYNCER_MEMORY: u64 = 256 << 20;
 /// The same where groups keep little of their logs: what a syncer has read and holds for a peer needs
 /// no log, so it must be less than what a test writes to exceed that.
 const SYNCER_MEMORY_SMALL: u64 = 64 << 20;
+/// The round trip between the zones of one datacenter, as the topology file states it.
+const ZONE_RTT: Duration = Duration::from_micros(100);
 /// The demo's certificates outlive any demo.
 const CERTIFICATE_DAYS: u32 = 365;
 /// Names the demo that a directory belongs to.
@@ -139,7 +141,13 @@ pub fn take_data(dir: &Path, cluster: &Cluster) -> anyhow::Result<()> {
 pub fn begin_life(dir: &Path, cluster: &Cluster) -> anyhow::Result<()> {
     let path = config(dir, &cluster.pd.name);
     let mut table: toml::Table = std::fs::read_to_string(&path)?.parse()?;
-    let before = table.get("incarnation").and_then(toml::Value::as_integer).unwrap_or(1);
+    let configured = table.get("incarnation").and_then(toml::Value::as_integer).unwrap_or(1);
+    // `link rejoin` raises the incarnation without editing the file; the nodes' maps have it.
+    let cached = cluster.nodes.iter().filter_map(|node| {
+        let map = std::fs::read(data(dir, &node.name).join("map.json")).ok()?;
+        serde_json::from_slice::<Value>(&map).ok()?["incarnation"].as_i64()
+    });
+    let before = cached.fold(configured, i64::max);
     table.insert("incarnation".to_owned(), toml::Value::Integer(before + 1));
     Ok(std::fs::write(&path, toml::to_string(&table)?)?)
 }
@@ -210,12 +218,19 @@ impl Writer<'_> {
 
     fn node(&self, cluster: &Cluster, node: &Node) -> anyhow::Result<Value> {
         let others = cluster.datacenters.iter().filter(|other| **other != node.datacenter);
+        let zones = self.layout.zones(cluster);
+        let (datacenter, other_zone) = match &zones {
+            Some([(a, own), (_, other)]) if *a == node => (own, Some(other)),
+            Some([(_, other), (b, own)]) if *b == node => (own, Some(other)),
+            _ => (&node.datacenter, None),
+        };
+        let others = others.chain(other_zone);
         let seen: BTreeMap<&String, Value> =
             others.map(|from| (from, json!(self.roads.node_seen_from(from, &node.at)))).collect();
         let mut config = json!({
             "name": node.name,
             "cluster": cluster.id,
-            "datacenter": node.datacenter,
+            "datacenter": datacenter,
             "dir": self.data(&node.name),
             "pd": [self.roads.seen_from(&node.datacenter, &cluster.pd.rpc)],
             "memory": self.layout.make.memory.unwrap_or(NODE_MEMORY),
@@ -283,14 +298,26 @@ impl Writer<'_> {
         let known = self.layout.clusters.iter().filter(|other| self.layout.knows(viewer, other));
         let known: Vec<&Cluster> = known.collect();
         let stands = |name: &&String| known.iter().any(|one| one.datacenters.contains(name));
-        let names: Vec<&String> = self.layout.datacenters.iter().filter(stands).collect();
-        let pairs = names.iter().enumerate();
-        let pairs = pairs.flat_map(|(n, a)| names[n + 1..].iter().map(move |b| (*a, *b)));
-        let rtt = Ms::new(self.rtt.as_secs_f64() * 1e3).unwrap_or_default();
+        let zones = |cluster: &Cluster| {
+            let zones = self.layout.zones(cluster).into_iter().flatten();
+            zones.map(|(node, zone)| (zone, node.datacenter.clone())).collect::<Vec<_>>()
+        };
+        // Each name, with the real datacenter that it is in.
+        let real = self.layout.datacenters.iter().filter(stands).map(|dc| (dc.clone(), dc.clone()));
+        let places: Vec<_> = real.chain(known.iter().flat_map(|one| zones(one))).collect();
+        let pairs = places.iter().enumerate();
+        let pairs = pairs.flat_map(|(n, a)| places[n + 1..].iter().map(move |b| (a, b)));
+        let rtts = pairs.map(|((a, a_real), (b, b_real))| {
+            let rtt = if a_real == b_real { ZONE_RTT } else { self.rtt };
+            let rtt = Ms::new(rtt.as_secs_f64() * 1e3).unwrap_or_default();
+            Rtt { between: [a.clone(), b.clone()], rtt }
+        });
         let cluster = |cluster: &Cluster| file::Cluster {
             id: cluster.id,
             name: cluster.name.clone(),
-            datacenters: cluster.datacenters.clone(),
+            datacenters: (cluster.datacenters.iter().cloned())
+                .chain(zones(cluster).into_iter().map(|(zone, _)| zone))
+                .collect(),
             pd: vec![self.roads.seen_from(here, &cluster.pd.rpc)],
             syncers: cluster
                 .syncers
@@ -301,15 +328,17 @@ impl Writer<'_> {
         };
         TopologyFile {
             mode: match self.layout.mode {
+                // With zones, the mode that the file implies is another one.
+                _ if self.layout.make.zones => None,
                 "async" => Some(Mode::Async),
                 "stretched" => Some(Mode::Stretched),
                 _ => None,
             },
-            datacenters: names
+            datacenters: places
                 .iter()
-                .map(|name| Datacenter { name: (*name).clone(), region: None })
+                .map(|(name, _)| Datacenter { name: name.clone(), region: None })
                 .collect(),
-            rtts: pairs.map(|(a, b)| Rtt { between: [a.clone(), b.clone()], rtt }).collect(),
+            rtts: rtts.collect(),
             clusters: known.iter().map(|one| cluster(one)).collect(),
             ..TopologyFile::default()
         }
@@ -344,7 +373,11 @@ mod tests {
             layout(Stretched, &["a", "b"]),
             layout(Async, &["east"]),
         ];
-        for layout in layouts {
+        let with_zones = layouts.clone().map(|mut layout| {
+            layout.make.zones = true;
+            layout
+        });
+        for layout in layouts.into_iter().chain(with_zones) {
             let dir = tempfile::tempdir().unwrap();
             prepare(dir.path(), &layout).unwrap();
             let rtt = Duration::from_millis(60);
@@ -403,6 +436,9 @@ mod tests {
             assert_eq!(settings("c-pd").incarnation.0, incarnation);
             begin_life(dir, &layout.clusters[2]).unwrap();
         }
+        std::fs::write(data(dir, "c-n1").join("map.json"), r#"{"incarnation": 7}"#).unwrap();
+        begin_life(dir, &layout.clusters[2]).unwrap();
+        assert_eq!(settings("c-pd").incarnation.0, 8);
         assert!(data(dir, "c-n1").exists());
         take_data(dir, &layout.clusters[2]).unwrap();
         assert!(!data(dir, "c-n1").exists());

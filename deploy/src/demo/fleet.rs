@@ -2,7 +2,7 @@
 //! `flotilla bench`.
 
 use super::files;
-use super::layout::{Layout, Process};
+use super::layout::{Cluster, Layout, Process};
 use super::roads::Roads;
 use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
@@ -58,10 +58,7 @@ impl Fleet {
                 Exit::usage(format!("{taken}: --port 8000, or make demo DEMO_ARGS=\"--port 8000\""))
             })?);
         }
-        let program = match &layout.program {
-            Some(program) => program.clone(),
-            None => std::env::current_exe()?,
-        };
+        let program = program(&layout)?;
         files::prepare(dir, &layout)?;
         let disks = files::mount_disks(dir, &layout)?;
         let relay = Relay::new(0)?;
@@ -215,6 +212,17 @@ impl Fleet {
     /// Gives a cluster whose processes are dead a higher incarnation, and takes all data from it if it is
     /// to be empty.
     pub fn begin_life(&self, cluster: &str, empty: bool) -> anyhow::Result<()> {
+        files::begin_life(&self.dir, self.stopped(cluster)?)?;
+        if empty { self.wipe(cluster) } else { Ok(()) }
+    }
+
+    /// Deletes the data of a cluster whose processes are dead.
+    pub fn wipe(&self, cluster: &str) -> anyhow::Result<()> {
+        files::take_data(&self.dir, self.stopped(cluster)?)
+    }
+
+    /// The cluster of this name, or an error if one of its processes is running.
+    fn stopped(&self, cluster: &str) -> anyhow::Result<&Cluster> {
         let cluster = self.layout.cluster(cluster)?;
         let states = self.runner.states();
         for process in self.layout.processes().iter().filter(|one| one.cluster == cluster.id) {
@@ -222,10 +230,17 @@ impl Fleet {
                 anyhow::bail!("{} is still running (pid {pid}): kill it first", process.name);
             }
         }
-        if empty {
-            files::take_data(&self.dir, cluster)?;
-        }
-        files::begin_life(&self.dir, cluster)
+        Ok(cluster)
+    }
+
+    /// The data directory of a process.
+    pub fn data_dir(&self, name: &str) -> PathBuf {
+        files::data(&self.dir, name)
+    }
+
+    /// The log file of a process.
+    pub fn log_file(&self, name: &str) -> PathBuf {
+        files::log(&self.dir, name)
     }
 
     /// Where each process can be looked at, now and later.
@@ -336,6 +351,11 @@ impl Fleet {
             log: files::log(&self.dir, &syncer.name),
         }
     }
+}
+
+/// The executable that the processes of a layout run.
+pub fn program(layout: &Layout) -> std::io::Result<PathBuf> {
+    layout.program.clone().map_or_else(std::env::current_exe, Ok)
 }
 
 fn plan(process: &Process, dir: &Path, program: &Path) -> Plan {

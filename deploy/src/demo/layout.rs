@@ -82,6 +82,8 @@ pub struct Make {
     pub disk: Option<u64>,
     /// Free bytes of the disk below which a node refuses writes.
     pub disk_reserve: Option<u64>,
+    /// Whether two nodes of each cluster reach each other through the relay; see `Layout::zones`.
+    pub zones: bool,
 }
 
 impl Make {
@@ -262,6 +264,17 @@ impl Layout {
     /// Whether a cluster is told of another one from the beginning.
     pub fn knows(&self, viewer: &Cluster, other: &Cluster) -> bool {
         viewer.id == other.id || !self.apart.contains(&other.name)
+    }
+
+    /// The two nodes of a single-datacenter cluster whose connection can be cut, each with its
+    /// zone. A node's address can differ only by the datacenter of the process that dials it, so
+    /// each of the two is configured with a datacenter of its own, which is its zone.
+    pub fn zones<'a>(&self, cluster: &'a Cluster) -> Option<[(&'a Node, String); 2]> {
+        let ([datacenter], [a, b, _, ..]) = (&cluster.datacenters[..], &cluster.nodes[..]) else {
+            return None;
+        };
+        // The name of a real datacenter has no dot.
+        self.make.zones.then(|| [(a, format!("{datacenter}.n1")), (b, format!("{datacenter}.n2"))])
     }
 
     /// All processes, cluster by cluster.

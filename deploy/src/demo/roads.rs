@@ -23,6 +23,10 @@ impl Roads {
             for from in &layout.datacenters {
                 roads.open_cluster(relay, cluster, from).await?;
             }
+            if let Some([(a, a_zone), (b, b_zone)]) = layout.zones(cluster) {
+                roads.open_tcp(relay, &a_zone, &b_zone, &b.at.rpc).await?;
+                roads.open_tcp(relay, &b_zone, &a_zone, &a.at.rpc).await?;
+            }
         }
         Ok(roads)
     }

@@ -3,6 +3,7 @@
 pub mod bench;
 pub mod chaos;
 pub mod fuzz;
+pub mod machines;
 pub mod replicas;
 pub mod simulate;
 pub mod world;

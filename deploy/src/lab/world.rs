@@ -11,9 +11,10 @@ use anyhow::{Context, Result};
 use flotilla_chaos::checkers::converge::Verified;
 use flotilla_chaos::checkers::replicas_equal::ReplicaDigest;
 use flotilla_chaos::process::{Death, HeldPort};
-use flotilla_chaos::scenario::{Backlog, GroupView, LinkView, Member, Rows, World};
+use flotilla_chaos::scenario::{Backlog, GroupView, LinkView, Machines, Member, Rows, World};
 use flotilla_chaos::vitals::Census;
 use flotilla_chaos::wan;
+use flotilla_chaos::workload::StatusSource;
 use flotilla_topology::api::{
     BacklogBudget, ClusterStatus, LinkOp, LinkState, PdRequest, PeerCluster,
 };
@@ -323,6 +324,14 @@ impl World for DemoWorld {
     fn unexpected_deaths(&self) -> Vec<String> {
         let mut deaths = self.deaths.lock();
         std::iter::from_fn(|| deaths.try_recv().ok()).map(|death| death.to_string()).collect()
+    }
+
+    fn status_source(&self) -> Option<StatusSource> {
+        Some(super::machines::status_source(&self.fleet.layout))
+    }
+
+    fn machines(&self) -> Option<&dyn Machines> {
+        Some(&self.fleet)
     }
 }
 

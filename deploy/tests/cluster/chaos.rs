@@ -13,6 +13,26 @@ fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
     assert!(output.status.success(), "{}", said(&output));
 }
 
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn linked_clusters_recover_from_every_accident() {
+    let _alone = alone();
+    let output = flotilla(&["chaos", "--scenario", "accidents", "--seed", "1", "--load", "100"]);
+    let told = said(&output);
+    assert!(output.status.success(), "{told}");
+    assert_eq!(told.matches(": passed, ").count(), 9, "{told}");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_stretched_cluster_serves_while_two_datacenters_cannot_reach_each_other() {
+    let _alone = alone();
+    let mut args = vec!["chaos", "--mode", "stretched", "--scenario", "partial-partition"];
+    args.extend(["--seed", "1", "--load", "100"]);
+    let output = flotilla(&args);
+    assert!(output.status.success(), "{}", said(&output));
+}
+
 /// Small and large nodes lay their threads out differently, and all other tests have only what fits this machine.
 /// These ask for read leases, too, which no other scenario's do.
 #[test]
@@ -64,11 +84,16 @@ fn a_syncer_that_sleeps_through_its_tenures_does_no_harm_when_it_wakes_up() {
     let output = flotilla(&args);
     assert!(output.status.success(), "{}", said(&output));
     assert!(said(&output).contains("reach the other clusters after"), "{}", said(&output));
+    assert!(said(&output).contains("status of east: healthy"), "{}", said(&output));
 }
 
 #[test]
 fn a_scenario_that_would_break_nothing_is_refused_before_anything_starts() {
-    for args in [&["kill-datacenter"][..], &["kill-syncer", "--mode", "stretched"]] {
+    for args in [
+        &["kill-datacenter"][..],
+        &["kill-syncer", "--mode", "stretched"],
+        &["wipe-cluster", "--datacenters", "east"],
+    ] {
         let output = flotilla(&[&["chaos", "--scenario"], args].concat());
         let told = said(&output);
         assert_eq!(output.status.code(), Some(2), "{told}");

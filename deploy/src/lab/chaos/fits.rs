@@ -4,7 +4,7 @@
 use super::{ChaosArgs, JOIN, LOCAL_NEVER_WAITS, OUTAGE, SYNCER_TAKEOVER};
 use crate::demo::layout::Layout;
 use crate::exit::Exit;
-use crate::lab::world;
+use crate::lab::{machines, world};
 use flotilla_chaos::scenario::Scenario;
 
 /// Exit code 2 with what it needs. Nothing is started for that.
@@ -22,7 +22,10 @@ pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Resul
         (None, Some(LOCAL_NEVER_WAITS | OUTAGE | SYNCER_TAKEOVER)) => {
             (layout.clusters.len() < 2).then_some("at least two linked clusters")
         }
-        _ => None,
+        _ => args.accident().and_then(|accident| {
+            let separable = !machines::separable(&layout).is_empty();
+            (!accident.fits(&world::members_of(&layout), separable)).then_some(accident.needs())
+        }),
     };
     let Some(needs) = needs else { return Ok(()) };
     Err(Exit::usage(format!(
@@ -36,6 +39,7 @@ pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Resul
 mod tests {
     use super::*;
     use crate::{exit, parsed};
+    use flotilla_chaos::scenario::Accident;
 
     fn said(line: &str) -> Result<(), String> {
         let args: ChaosArgs = parsed(&format!("--scenario {line}")).unwrap();
@@ -57,6 +61,9 @@ mod tests {
             "outage --datacenters east",
             "join --datacenters east,west",
             "local-never-waits --mode stretched",
+            "wipe-cluster --mode stretched",
+            "thin-link --datacenters east",
+            "partial-partition --mode stretched --datacenters a,b",
         ] {
             let told = said(line).unwrap_err();
             assert!(told.contains("does not apply to this topology: it needs "), "{line}: {told}");
@@ -64,8 +71,12 @@ mod tests {
         for one in Scenario::ALL.into_iter().filter(|one| *one != Scenario::KillDatacenter) {
             assert_eq!(said(one.name()), Ok(()));
         }
+        for accident in Accident::ALL {
+            assert_eq!(said(accident.name()), Ok(()));
+        }
         for line in [
             "kill-datacenter --mode stretched",
+            "partial-partition --mode stretched",
             "outage",
             "join",
             "storm",

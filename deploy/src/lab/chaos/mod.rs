@@ -5,7 +5,7 @@ mod ending;
 mod fits;
 mod one;
 
-use crate::demo::layout::{Mode, Wish};
+use crate::demo::layout::{Make, Mode, Wish};
 use crate::exit::Exit;
 use crate::lab::world::DemoWorld;
 use crate::serve::{self, Stop};
@@ -13,7 +13,7 @@ use clap::Args;
 use ending::Verdict;
 use flotilla_chaos::checkers::bounded::Limits;
 use flotilla_chaos::scenario::{
-    self, Collect, Cuts, Join, Large, Overrun, Report, Scenario, Settings,
+    self, Accident, Collect, Cuts, Join, Large, Overrun, Report, Scenario, Settings,
 };
 use flotilla_topology::api::BacklogBudget;
 use flotilla_topology::units::{parse_duration, parse_rate};
@@ -24,6 +24,7 @@ use std::time::Duration;
 
 /// What is run by name besides the scenarios.
 const EACH: &str = "each";
+const ACCIDENTS: &str = "accidents";
 const STORM: &str = "storm";
 const LOCAL_NEVER_WAITS: &str = "local-never-waits";
 const SYNCER_TAKEOVER: &str = "syncer-takeover";
@@ -31,8 +32,8 @@ const JOIN: &str = "join";
 const OUTAGE: &str = "outage";
 const COLLECT: &str = "collect";
 const LARGE: &str = "large";
-const ALONE: [&str; 8] =
-    [EACH, STORM, LOCAL_NEVER_WAITS, SYNCER_TAKEOVER, JOIN, OUTAGE, COLLECT, LARGE];
+const ALONE: [&str; 9] =
+    [EACH, ACCIDENTS, STORM, LOCAL_NEVER_WAITS, SYNCER_TAKEOVER, JOIN, OUTAGE, COLLECT, LARGE];
 /// The scenario that can be made larger than a hunt's.
 const OVERRUN: &str = "overrun";
 /// Keys of each scenario unless told otherwise.
@@ -69,9 +70,10 @@ pub struct ChaosArgs {
     /// Run one scenario once instead of random ones: kill-leader, kill-follower, kill-syncer,
     /// kill-pd, kill-cluster, kill-datacenter, pause-leader, pause-syncer, cut-one-way, long-cut,
     /// bad-wan, clock-jump, link-ops, overrun, fence-return, storm, local-never-waits,
-    /// syncer-takeover, join, outage, collect, large. On a single three-node cluster: failover,
-    /// drain, steady, disk-full, power-cut, flood. `each` runs those from kill-leader to
-    /// fence-return that apply, in turn.
+    /// syncer-takeover, join, outage, collect, large. Accidents: log-flip, log-truncate, sst-flip,
+    /// sst-truncate, restore-node, wipe-cluster, thin-link, partial-partition, clock-spike. On a
+    /// single three-node cluster: failover, drain, steady, disk-full, power-cut, flood. `each` runs
+    /// those from kill-leader to fence-return that apply, in turn, and `accidents` the accidents.
     #[arg(long)]
     scenario: Option<String>,
     /// Number of process kills in storm (default 100) or join (default 5).
@@ -90,7 +92,7 @@ pub struct ChaosArgs {
     /// Minimum duration of a fault.
     #[arg(long, default_value = "2s", value_parser = parse_duration)]
     fault: Duration,
-    /// How long long-cut isolates a datacenter.
+    /// How long long-cut isolates a datacenter, and how long partial-partition lasts.
     #[arg(long, default_value = "20s", value_parser = parse_duration)]
     long_cut: Duration,
     /// Number of rounds: syncer kills in syncer-takeover, node kills in failover, graceful node
@@ -119,8 +121,8 @@ pub struct ChaosArgs {
     #[arg(long, default_value = "3s", value_parser = parse_duration)]
     silence_max: Duration,
     /// Timeout in seconds for links to become live, clusters to converge and rows to be
-    /// garbage-collected. Default: 30; 300 for random scenarios, whose data accumulates; 3600 for
-    /// join, outage, overrun, collect and large.
+    /// garbage-collected. Default: 30; 120 for accidents; 300 for random scenarios, whose data
+    /// accumulates; 3600 for join, outage, overrun, collect and large.
     #[arg(long)]
     settle: Option<u64>,
     /// Log that each group retains for a lagging peer, in MiB. Default: 64 for random scenarios and
@@ -190,6 +192,7 @@ impl ChaosArgs {
             backlog: self.backlog(),
             fence_after: self.fence_after,
             program: self.program.clone(),
+            make: Make { zones: self.may_partition_nodes(), ..Make::default() },
             datacenters,
             ..Wish::default()
         }
@@ -198,6 +201,16 @@ impl ChaosArgs {
     /// The scenario, if it is one in a single cluster.
     fn one(&self) -> Option<One> {
         self.scenario.as_deref().and_then(One::of)
+    }
+
+    fn accident(&self) -> Option<Accident> {
+        self.scenario.as_deref().and_then(Accident::named)
+    }
+
+    fn may_partition_nodes(&self) -> bool {
+        self.scenario.is_none()
+            || self.is(ACCIDENTS)
+            || self.accident() == Some(Accident::PartialPartition)
     }
 
     fn is(&self, scenario: &str) -> bool {
@@ -225,6 +238,7 @@ impl ChaosArgs {
             Some(seconds) => Duration::from_secs(seconds),
             None if self.is_long() => Duration::from_secs(3600),
             None if self.scenario.is_none() => Duration::from_secs(300),
+            None if self.is(ACCIDENTS) || self.accident().is_some() => Duration::from_secs(120),
             None => Settings::default().settle,
         }
     }
@@ -295,9 +309,11 @@ fn parse_bits(text: &str) -> Result<u64, String> {
 pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
     let wanted = match args.scenario.as_deref() {
         None => None,
+        Some(_) if args.accident().is_some() => None,
         Some(name) if ALONE.contains(&name) || One::of(name).is_some() => None,
         Some(name) => Some(name.parse::<Scenario>().map_err(|error| {
-            let others = ALONE.into_iter().chain(One::ALL.map(One::name)).collect::<Vec<_>>();
+            let accidents = Accident::ALL.iter().map(|accident| accident.name());
+            let others = accidents.chain(ALONE).chain(One::ALL.map(One::name)).collect::<Vec<_>>();
             Exit::usage(format!("{error}, {}", others.join(", ")))
         })?),
     };
@@ -357,6 +373,11 @@ async fn work(
         println!("{report}");
         return report.passed();
     }
+    if let Some(accident) = args.accident() {
+        let report = accident.run(world, seed, settings).await;
+        println!("{report}");
+        return report.passed();
+    }
     let report = match (wanted, args.scenario.as_deref()) {
         (Some(one), _) => scenario::run(world, one, seed, settings).await,
         (_, Some(EACH)) => {
@@ -367,6 +388,17 @@ async fn work(
                 passed &= report.passed();
             }
             return passed;
+        }
+        (_, Some(ACCIDENTS)) => {
+            for accident in Accident::ALL.iter().filter(|accident| accident.applies(world)) {
+                let report = accident.run(world, seed, settings).await;
+                println!("{report}");
+                // The next one would start in a cluster that has not recovered.
+                if !report.passed() {
+                    return false;
+                }
+            }
+            return true;
         }
         (_, Some(STORM)) => {
             let kills = args.kills.unwrap_or(STORM_KILLS);
@@ -388,8 +420,33 @@ async fn work(
         (_, Some(SYNCER_TAKEOVER)) => {
             scenario::syncer_takeover(world, seed, args.rounds, settings).await
         }
-        _ => return scenario::hunt(world, time, seed, settings, tell).await.is_none(),
+        _ => return random_mix(world, time, seed, settings, tell).await,
     };
     println!("{report}");
     report.passed()
+}
+
+/// Runs the random mix, and prints how often each fault occurred.
+async fn random_mix(
+    world: &DemoWorld,
+    time: Duration,
+    seed: u64,
+    settings: &Settings,
+    print: impl Fn(&Report),
+) -> bool {
+    let mut ran = Vec::new();
+    let record = |report: &Report| {
+        ran.push(report.scenario.clone());
+        print(report);
+    };
+    let passed = scenario::hunt(world, time, seed, settings, record).await.is_none();
+    let count = |name: &str| ran.iter().filter(|scenario| *scenario == name).count();
+    let (done, missed): (Vec<&str>, Vec<&str>) =
+        scenario::mix_names(world).into_iter().partition(|name| count(name) > 0);
+    let done: Vec<String> = done.iter().map(|name| format!("{name} {}", count(name))).collect();
+    println!("{} trials: {}", ran.len(), done.join(", "));
+    if !missed.is_empty() {
+        println!("not reached: {}", missed.join(", "));
+    }
+    passed
 }
