@@ -28,4 +28,4 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{Config, ConfigError};
-pub use process::{Node, StartError};
+pub use process::{Node, Repair, StartError, repair};

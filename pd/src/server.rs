@@ -197,6 +197,7 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         PdRequest::NodeHeartbeat { name, .. } | PdRequest::NodeLeaves { name } => {
             (Role::Node, name)
         }
+        PdRequest::NodeStorage { name, .. } => (Role::Node, name),
         PdRequest::RegisterSyncer { syncer } => (Role::Syncer, &syncer.name),
         PdRequest::SyncerHeartbeat { name, .. }
         | PdRequest::WatchAssignments { name, .. }
@@ -237,6 +238,7 @@ fn method(request: &PdRequest) -> &'static str {
         PdRequest::RegisterSyncer { .. } => "register_syncer",
         PdRequest::NodeHeartbeat { .. } => "node_heartbeat",
         PdRequest::NodeLeaves { .. } => "node_leaves",
+        PdRequest::NodeStorage { .. } => "node_storage",
         PdRequest::SyncerHeartbeat { .. } => "syncer_heartbeat",
         PdRequest::WatchMap { .. } => "watch_map",
         PdRequest::WatchAssignments { .. } => "watch_assignments",

@@ -6,9 +6,11 @@
 
 mod calls;
 mod links;
+mod storage;
 
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
 pub use links::{LinkAudit, LinkOp, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View};
+pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, LogId, NamespaceId, ReplicaId};
 use crate::slot::SlotRange;

@@ -1,5 +1,7 @@
 //! `flotilla node`: runs a storage node, as a cluster member or standalone.
 
+mod repair;
+
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
 use clap::Args;
@@ -7,12 +9,16 @@ use flotilla_base::threads;
 use flotilla_net::http;
 use flotilla_node::config::{Config, Scheduling};
 use flotilla_node::{Node, StartError};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// What `flotilla node` takes.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct NodeArgs {
+    #[command(subcommand)]
+    command: Option<repair::Command>,
     /// Path of the TOML configuration file.
     #[arg(long, required_unless_present = "standalone", conflicts_with = "standalone")]
     config: Option<PathBuf>,
@@ -35,6 +41,9 @@ pub struct NodeArgs {
 
 /// Serves until it is told to end.
 pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
+    if let Some(command) = args.command {
+        return repair::run(command);
+    }
     let (config, standalone) = match (args.config, args.dir) {
         (Some(file), _) => (Config::load(&file).map_err(Exit::usage)?, false),
         (None, Some(dir)) => {
@@ -68,11 +77,32 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
                 dir.display()
             );
         }
-        let signal = stop.asked().await;
-        tracing::info!(signal, "stopping");
-        stop.leave(node.shutdown()).await;
-        Ok(ExitCode::SUCCESS)
+        let damage = tokio::select! {
+            signal = stop.asked() => {
+                tracing::info!(signal, "stopping");
+                stop.leave(node.shutdown()).await;
+                return Ok(ExitCode::SUCCESS);
+            }
+            damage = node.damaged() => damage,
+        };
+        tokio::select! {
+            () = node.shutdown() => Err(if standalone { damage.into() } else { start_again() }),
+            _ = stop.asked() => Ok(ExitCode::SUCCESS),
+        }
     })
+}
+
+/// Executes this program again in the same process, which then sets the damaged stores aside and
+/// rebuilds its replicas. That needs no supervisor. Returns only if it fails.
+fn start_again() -> anyhow::Error {
+    tracing::warn!("restarting to rebuild the replicas of this node");
+    let error = match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    anyhow::anyhow!(
+        "cannot restart to rebuild the damaged replicas ({error}): start the node again"
+    )
 }
 
 fn explain(error: StartError) -> anyhow::Error {

@@ -7,6 +7,7 @@ mod chaos;
 mod clients;
 mod clock_jump;
 mod conflicts;
+mod damage;
 mod demo_load;
 mod full_state;
 mod handover;

@@ -145,6 +145,7 @@ impl Rows for FrozenRows {
         let key = self.live.tablet.key(key);
         self.snapshot
             .with_dependent(|engine, snapshot| snapshot.get_pinned_cf(engine.data(), key))
+            .inspect_err(|error| self.live.engine.note_error(error))
             .map(|value| value.map(|value| Bytes::copy_from_slice(&value)))
             .map_err(io::Error::other)
     }

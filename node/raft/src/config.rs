@@ -127,6 +127,9 @@ pub(crate) fn library_config(
         // Otherwise a leader that restarts goes on in its old term without a new blank entry, and
         // (term, seq) numbers would be given twice.
         enable_leader_restore: Some(false),
+        // A follower whose log went back is sent the entries again. Such a replica is normally
+        // rebuilt under a new id, but that needs PD; without this it would never catch up.
+        allow_log_reversion: Some(true),
         // Without an upper bound a follower that was away gets its entries a second late.
         backoff: "50ms 100ms ...300ms".to_owned(),
         ..openraft::Config::default()

@@ -27,6 +27,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(snapshots());
     all.extend(answers());
     all.extend(listings());
+    all.extend(crate::log::fuzz_targets());
     all
 }
 

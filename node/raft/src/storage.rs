@@ -170,7 +170,12 @@ impl<L: Log> RaftLogStorage<C> for Storage<L> {
     }
 
     async fn truncate_after(&mut self, last: Option<RaftLogId>) -> Result<(), io::Error> {
-        self.log.truncate_after(convert::log_id(last.as_ref()).index);
+        let (index, state) = (convert::log_id(last.as_ref()).index, self.log.state());
+        if (state.first..state.last.index).contains(&index) {
+            // The truncation needs this entry too, and could only panic if it is damaged.
+            self.log.read(index, index + 1, 1).await?;
+        }
+        self.log.truncate_after(index);
         Ok(())
     }
 

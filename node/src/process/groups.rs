@@ -4,6 +4,7 @@
 //!
 //! The loop always works from the latest map, so any step may fail and be retried.
 
+mod damaged;
 mod dropped;
 mod join;
 mod members;
@@ -12,6 +13,7 @@ mod members;
 mod tests;
 
 use crate::config::Config;
+use crate::process::integrity::Integrity;
 use crate::router::Places;
 use flotilla_engine::rocks::Engine;
 use flotilla_group::context::GroupContext;
@@ -26,7 +28,7 @@ use flotilla_topology::api::{ClusterMap, GroupInfo, ReplicaInfo, ReplicaStatus};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Origin, ReplicaId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -61,6 +63,8 @@ pub struct GroupKeeper {
     pub engine: Arc<Engine>,
     /// The Raft log store.
     pub logs: Arc<LogStore>,
+    /// Decides which replicas may run on the stores. Without it all may.
+    pub integrity: OnceLock<Arc<Integrity>>,
     raft: RaftGroups,
     raft_runtime: Handle,
     settings: Settings,
@@ -92,6 +96,7 @@ impl GroupKeeper {
             places,
             engine,
             logs,
+            integrity: OnceLock::new(),
             raft,
             raft_runtime,
             settings,
@@ -111,6 +116,9 @@ impl GroupKeeper {
             tokio::select! {
                 () = stop.cancelled() => return,
                 _ = tick.tick() => {}
+            }
+            if self.stop_if_damaged().await {
+                return;
             }
             let Some(map) = self.places.map() else { continue };
             if round == 0 || last.as_ptr() != Arc::as_ptr(&map) {
@@ -150,7 +158,7 @@ impl GroupKeeper {
                 continue;
             }
             match (mine, running) {
-                (Some(replica), None) => {
+                (Some(replica), None) if self.admits(replica.id) => {
                     if let Err(error) = self.start_group(map, info, replica).await {
                         tracing::error!(group = %info.id, %error, "cannot start the group");
                         not_started.insert(info.id);
@@ -187,6 +195,10 @@ impl GroupKeeper {
             // Numbers only rise: what is here was replaced, and its successor begins with nothing.
             self.drop_stored(info.id).await?;
         }
+        let integrity = self.integrity.get();
+        if !integrity.map_or(Ok(true), |integrity| integrity.verify(info.id))? {
+            return Ok(());
+        }
         let (machine, applied) = Machine::open(&self.engine, info.id, replica.id, origin)?;
         let start = Start {
             group: info.id,
@@ -208,7 +220,11 @@ impl GroupKeeper {
         let (engine, clocks) = (self.engine.clone(), self.places.clone());
         let (raft, workers) = ((raft, completions), &self.places.workers);
         let group = Group::start(context, engine, replica.id, raft, applied, clocks, workers);
-        if group.is_unborn() && info.birth.iter().any(|born| born.id == replica.id) {
+        let may_initialize = integrity.is_none_or(|it| it.may_initialize(info, replica.id));
+        if may_initialize
+            && group.is_unborn()
+            && info.birth.iter().any(|born| born.id == replica.id)
+        {
             group.raft.initialize(&birth(info)).await?;
         }
         self.places.add_group(group);
@@ -233,7 +249,7 @@ impl GroupKeeper {
     /// A group stops itself when it cannot write its log or apply an entry. Going on without it would
     /// hide that; a supervisor that starts the process again makes it try again.
     fn give_up(&self, group: &Group) {
-        if !self.stopping.load(Ordering::SeqCst) {
+        if !self.stopping.load(Ordering::SeqCst) && self.damage().is_none() {
             let id = group.context.group;
             tracing::error!(
                 group = %id,

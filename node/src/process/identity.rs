@@ -2,8 +2,11 @@
 //!
 //! A directory that belongs to another node or cluster, or has a newer format, is rejected: a
 //! replica started on another replica's log would vote twice.
+//!
+//! A second file holds the same with a checksum. Each of the two is restored from the other.
 
-use flotilla_base::files;
+use crate::process::integrity::state::parse;
+use flotilla_base::{checked_json, files};
 use flotilla_topology::ids::ClusterId;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -14,6 +17,9 @@ pub const FORMAT: u32 = 1;
 /// small.
 pub const PARTITIONS_DEFAULT: u32 = 4;
 const FILE: &str = "identity.json";
+const COPY: &str = "identity.copy.json";
+/// What `mkfs` leaves in the root of an ext4 volume.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// What a data directory says of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +78,8 @@ pub fn open(
     let foreign = |problem| IdentityError::Foreign { dir: name(), problem };
     std::fs::create_dir_all(dir).map_err(io)?;
     let path = dir.join(FILE);
-    let text = match std::fs::read_to_string(&path) {
+    let copy = restore_from_copy(dir).map_err(io)?;
+    let text = match std::fs::read(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             if holds_anything(dir, &files::beside(&path)).map_err(io)? {
@@ -88,11 +95,12 @@ pub fn open(
             };
             let text = serde_json::to_vec_pretty(&identity).map_err(|error| io(error.into()))?;
             files::replace(&path, &text).map_err(io)?;
+            write_copy(dir, &identity).map_err(io)?;
             return Ok(identity);
         }
         Err(error) => return Err(io(error)),
     };
-    let found: DirectoryIdentity = serde_json::from_str(&text)
+    let found: DirectoryIdentity = serde_json::from_slice(&text)
         .map_err(|error| foreign(format!("has an identity.json that cannot be read: {error}")))?;
     if found.format > FORMAT {
         return Err(foreign(format!(
@@ -114,13 +122,56 @@ pub fn open(
              empty directory"
         )));
     }
+    if copy.as_ref() != Some(&found) {
+        write_copy(dir, &found).map_err(io)?;
+    }
     Ok(found)
 }
 
-/// Whether there is anything in a directory but `leftover`, of a start that was cut off.
+/// Opens a directory that a node has used before.
+pub fn open_existing(
+    dir: &Path,
+    cluster: ClusterId,
+    node: &str,
+) -> Result<DirectoryIdentity, IdentityError> {
+    if !dir.join(FILE).exists() && !dir.join(COPY).exists() {
+        let problem = "is not the data directory of a node: it has no identity.json".to_owned();
+        return Err(IdentityError::Foreign { dir: dir.display().to_string(), problem });
+    }
+    open(dir, cluster, node, None)
+}
+
+/// Returns the copy if it is intact, after restoring the identity file from it if that is missing,
+/// unreadable or off by one bit. A file that differs in another way was edited on purpose.
+fn restore_from_copy(dir: &Path) -> std::io::Result<Option<DirectoryIdentity>> {
+    let copy = std::fs::read(dir.join(COPY)).ok();
+    let Some(copy) = copy.and_then(|bytes| parse::<DirectoryIdentity>(&bytes).ok()) else {
+        return Ok(None);
+    };
+    let (path, wanted) = (dir.join(FILE), serde_json::to_vec_pretty(&copy)?);
+    let found = match std::fs::read(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+        found => found?,
+    };
+    let flipped: u32 = found.iter().zip(&wanted).map(|(a, b)| (a ^ b).count_ones()).sum();
+    let is_damaged = (flipped == 1 && found.len() == wanted.len())
+        || serde_json::from_slice::<DirectoryIdentity>(&found).is_err();
+    if is_damaged && copy.format <= FORMAT {
+        tracing::warn!("{} is damaged or missing: restoring it from {COPY}", path.display());
+        files::replace(&path, &wanted)?;
+    }
+    Ok(Some(copy))
+}
+
+fn write_copy(dir: &Path, identity: &DirectoryIdentity) -> std::io::Result<()> {
+    files::replace(&dir.join(COPY), &checked_json::add(&serde_json::to_vec_pretty(identity)?))
+}
+
+/// Whether a directory holds anything but `lost+found` and the `leftover` of an interrupted start.
 fn holds_anything(dir: &Path, leftover: &Path) -> std::io::Result<bool> {
     for entry in std::fs::read_dir(dir)? {
-        if entry?.path() != leftover {
+        let entry = entry?;
+        if entry.path() != leftover && entry.file_name() != LOST_AND_FOUND {
             return Ok(true);
         }
     }
@@ -160,6 +211,30 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(files::beside(&dir.path().join(FILE)), "{").unwrap();
         open(dir.path(), ClusterId(1), "n1", None).unwrap();
+    }
+
+    #[test]
+    fn the_root_of_a_fresh_ext4_volume_is_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("lost+found")).unwrap();
+        let made = open(dir.path(), ClusterId(1), "n1", None).unwrap();
+        assert_eq!(open(dir.path(), ClusterId(1), "n1", None).unwrap(), made);
+    }
+
+    #[test]
+    fn a_flipped_bit_in_either_file_is_restored_from_the_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let made = open(dir.path(), ClusterId(1), "n1", Some(2)).unwrap();
+        for path in [FILE, COPY].map(|name| dir.path().join(name)) {
+            let bytes = std::fs::read(&path).unwrap();
+            for at in 0..bytes.len() {
+                let mut flipped = bytes.clone();
+                flipped[at] ^= 1 << (at % 3);
+                std::fs::write(&path, flipped).unwrap();
+                assert_eq!(open(dir.path(), ClusterId(1), "n1", None).unwrap(), made);
+                assert_eq!(std::fs::read(&path).unwrap(), bytes);
+            }
+        }
     }
 
     #[test]

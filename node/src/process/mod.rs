@@ -6,23 +6,27 @@ mod disk;
 mod groups;
 mod host;
 mod identity;
+mod integrity;
 mod standalone;
 mod upkeep;
+
+pub use integrity::repair::{Repair, repair};
 
 use crate::config::Config;
 use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
+use crate::process::integrity::Integrity;
 use crate::router::{FORWARD_DEADLINE, Places, Router};
 use crate::rpc::{self, NodeService};
 use crate::server::{Door, Server, ServerConfig, ServerConfigError};
 use flotilla_base::config::ConfigError;
 use flotilla_base::threads::NodeThreads;
-use flotilla_engine::rocks::{Engine, EngineError};
+use flotilla_engine::rocks::EngineError;
 use flotilla_net::http::Http;
 use flotilla_net::pd_client::PdClient;
 use flotilla_net::tls::{Tls, TlsError};
 use flotilla_net::transport;
-use flotilla_raft::log::{LogError, LogStore};
+use flotilla_raft::log::LogError;
 use flotilla_raft::{Pace, RaftGroups};
 use flotilla_topology::api::{NodeAddresses, NodeInfo};
 use flotilla_topology::ids::Role;
@@ -68,6 +72,25 @@ pub enum StartError {
     /// The log cannot be opened.
     #[error(transparent)]
     Log(#[from] LogError),
+    /// The stores may have lost acknowledged writes, and this process cannot rebuild them.
+    #[error(
+        "{cause}. Acknowledged writes may be lost: `flotilla node repair {arguments}` shows what a \
+         repair would drop"
+    )]
+    Damaged {
+        /// The file and what is wrong with it.
+        cause: String,
+        /// The arguments that name this node's data directory.
+        arguments: String,
+    },
+    /// A file beside the stores cannot be read or written.
+    #[error("cannot use {dir}: {source}")]
+    Directory {
+        /// Path of the data directory.
+        dir: String,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
     /// An address cannot be listened on.
     #[error("cannot listen on {address} ({what}): {source}")]
     Listen {
@@ -90,6 +113,7 @@ pub enum StartError {
 pub struct Node {
     addresses: NodeAddresses,
     keeper: Arc<GroupKeeper>,
+    integrity: Arc<Integrity>,
     server: Server,
     rpc: Option<transport::Server>,
     http: Option<Http>,
@@ -108,7 +132,8 @@ impl Node {
         let identity =
             identity::open(&config.dir, config.cluster, &config.name, config.partitions)?;
         let tls = load_tls(&config, standalone)?;
-        let (engine, logs) = open_stores(&config).await?;
+        let integrity = open_checked(&config, standalone).await?;
+        let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
         let threads = NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?;
         let raft_handle = threads.raft();
         logs.call_back_on(&raft_handle);
@@ -139,6 +164,8 @@ impl Node {
         let stop = CancellationToken::new();
         raft.park_idle(&raft_handle, stop.clone());
         let keeper = GroupKeeper::new(&config, places.clone(), raft, engine, logs, raft_handle);
+        keeper.integrity.get_or_init(|| integrity.clone());
+        integrity.clone().scrub(places.clone(), stop.clone());
         let health = keeper.clone();
         let http =
             Http::bind(&listen.http, move || health.health(), axum::Router::new()).await.map_err(
@@ -164,12 +191,18 @@ impl Node {
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"
         );
-        Ok(Node { addresses, keeper, server, rpc, http: Some(http), stop, threads })
+        Ok(Node { addresses, keeper, integrity, server, rpc, http: Some(http), stop, threads })
     }
 
     /// The addresses that the node listens on.
     pub fn addresses(&self) -> &NodeAddresses {
         &self.addresses
+    }
+
+    /// Returns once the node has found its stores damaged and has stopped all its replicas. It
+    /// still forwards commands. A cluster member rebuilds the replicas after its next start.
+    pub async fn damaged(&self) -> StartError {
+        self.integrity.halted(&self.keeper.places).await
     }
 
     /// Leaves in good order: takes no more commands, hands its leaderships over, makes what it
@@ -190,6 +223,7 @@ impl Node {
         self.threads.stop().await;
         let engine = self.keeper.engine.clone();
         let _ = tokio::task::spawn_blocking(move || engine.finish()).await; // a panic has been reported
+        self.integrity.close();
         tracing::info!("node stopped");
     }
 }
@@ -215,18 +249,9 @@ fn load_tls(config: &Config, standalone: bool) -> Result<Option<Tls>, StartError
     Ok(Some(tls))
 }
 
-async fn open_stores(config: &Config) -> Result<(Arc<Engine>, Arc<LogStore>), StartError> {
-    let memory = config.memory_bytes();
-    let dir = config.dir.clone();
-    let (data, mut log) = (config.storage.engine(memory), config.storage.log(memory));
-    if Disk::of(config).is_scarce() {
-        log.prefill_bytes = 0;
-    }
-    let opened = tokio::task::spawn_blocking(move || {
-        let engine = Engine::open(&dir.join("data"), &data)?;
-        let logs = LogStore::open(&dir.join("log"), &log)?;
-        Ok::<_, StartError>((engine, logs))
-    });
+async fn open_checked(config: &Config, standalone: bool) -> Result<Arc<Integrity>, StartError> {
+    let config = config.clone();
+    let opened = tokio::task::spawn_blocking(move || Integrity::open(&config, standalone));
     opened.await.map_err(|error| StartError::Threads(io::Error::other(error)))?
 }
 

@@ -41,6 +41,9 @@ const LAG_MAX: BacklogBudget = BacklogBudget { bytes: 128 << 20, age_seconds: 36
 /// Purging is worth its flush only from so many entries on, or so many bytes.
 const PURGE_STEP: u64 = 10_000;
 const PURGE_STEP_BYTES: u64 = 16 << 20;
+/// How often a scarce disk makes all groups purge what no replica or peer lacks. Each time costs a
+/// flush.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 /// What the logs of a node may take in any case, whatever the budgets are and however scarce its disk is.
 const LOGS_BYTES_MIN: u64 = 8 << 30;
 
@@ -51,6 +54,7 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
         let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut backlogs: BTreeMap<GroupId, Backlog> = BTreeMap::new();
+        let mut shrunk = Instant::now();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -62,7 +66,11 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             let sharers = groups.iter().filter(|group| group.synced().is_on()).count() as u64;
             let budget = keeper.places.map().map(|map| map.backlog).unwrap_or_default();
             let logs_bytes = keeper.logs.disk_bytes() as u64;
-            let share = share(logs_bytes, budget.bytes, sharers, || disk.is_scarce());
+            let scarce = disk.is_scarce();
+            let share = share(logs_bytes, budget.bytes, sharers, || scarce);
+            keeper.logs.set_disk_scarce(scarce);
+            let shrink = scarce && keeper.logs.can_shrink() && shrunk.elapsed() >= SHRINK_INTERVAL;
+            shrunk = if shrink { Instant::now() } else { shrunk };
             let in_the_way = keeper.logs.take_in_the_way();
             let (mut purges, mut kept) = (Vec::new(), Kept::default());
             for group in groups {
@@ -72,7 +80,7 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
                 let applied = group.applied();
                 backlog.note(Instant::now(), applied.log_id.index, applied.bytes);
                 let old = in_the_way.contains(&group.context.group);
-                let pressure = Pressure { budget, share, old };
+                let pressure = Pressure { budget, share, old, shrink };
                 let upto = purge_upto(&keeper, &group, pressure, backlog, &mut kept);
                 // Nothing is flushed for a purge that waits for somebody.
                 let upto = upto.filter(|_| !group.raft.purge_waits());
@@ -212,6 +220,8 @@ struct Pressure {
     share: Option<u64>,
     /// This group's entries alone keep old files.
     old: bool,
+    /// The disk is scarce and the log can give files back: nothing is kept as a precaution.
+    shrink: bool,
 }
 
 impl Pressure {
@@ -226,6 +236,7 @@ impl Pressure {
     /// Up to where the log may go if nobody is known to lack it: the rest is for who was away for a moment.
     fn spares(self, last: u64, backlog: &Backlog, (now, bytes): (Instant, u64)) -> u64 {
         match self.old {
+            _ if self.shrink => last,
             false => last.saturating_sub(KEPT_ENTRIES),
             true => {
                 let beyond = backlog.beyond(now, bytes, KEPT_OLD);
@@ -275,7 +286,7 @@ fn purge_upto(
     kept.add(lacked.max(purged), applied.bytes, backlog);
     let upto = lacked.min(spared.max(beyond));
     let bytes = |index| backlog.bytes_behind(index, applied.bytes);
-    let many = (pressure.old && upto > purged)
+    let many = ((pressure.old || pressure.shrink) && upto > purged)
         || upto >= purged + PURGE_STEP
         || bytes(purged).saturating_sub(bytes(upto)) >= PURGE_STEP_BYTES;
     many.then_some(upto)
@@ -337,7 +348,7 @@ mod tests {
 
     fn pressure(share: Option<u64>, old: bool) -> Pressure {
         let budget = BacklogBudget { bytes: 10 * GIB, age_seconds: 9000 };
-        Pressure { budget, share, old }
+        Pressure { budget, share, old, shrink: false }
     }
 
     #[test]
@@ -377,6 +388,8 @@ mod tests {
         assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_000));
         backlog.note(now, 19_900, 6 << 20); // large entries: two MiB of them stand behind this one
         assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_900));
+        let shrink = Pressure { shrink: true, ..pressure(None, false) };
+        assert_eq!(shrink.spares(20_000, &backlog, (now, 8 << 20)), 20_000);
     }
 
     #[test]

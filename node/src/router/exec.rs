@@ -242,6 +242,10 @@ fn done(replies: Vec<Reply>) -> Tried {
 
 fn failed(commands: &[Command], error: ReadError) -> Tried {
     match error {
+        // The node is about to stop its replicas, and the retry then goes to another node.
+        ReadError::Io(error) if flotilla_engine::rocks::is_damage(&error.to_string()) => {
+            Tried::Elsewhere(None)
+        }
         ReadError::Io(error) => {
             tracing::error!(%error, "a read failed");
             let reply = Reply::error(format!("ERR this node cannot read its data: {error}"));

@@ -153,6 +153,18 @@ pub struct NodeRecord {
     pub info: NodeInfo,
     /// The number of its data directory.
     pub directory: u64,
+    /// The latest generation of that directory, if the node has reported one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub witnessed: Option<Witnessed>,
+}
+
+/// A generation of a node's data directory. A directory with a lower one is an older copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Witnessed {
+    /// The cluster's incarnation when the node reported it.
+    pub incarnation: Incarnation,
+    /// The generation.
+    pub generation: u64,
 }
 
 /// A syncer that registered.

@@ -97,6 +97,8 @@ pub(super) struct Live {
     pub nodes: BTreeMap<String, NodeLive>,
     /// By name.
     pub syncers: BTreeMap<String, SyncerLive>,
+    /// The last storage report of each node, by name.
+    pub storage: BTreeMap<String, super::schedule::rebuild::Reported>,
     /// Groups whose syncers do not follow them yet.
     pub waits: Waits,
     /// Since when peers are away beyond their backlog budget.

@@ -85,11 +85,17 @@ impl State {
             }
         }
         let name = node.name.clone();
-        let record = NodeRecord { info: NodeInfo { alive: false, ..node }, directory };
+        let witnessed = durable.nodes.get(&name).and_then(|known| known.witnessed);
+        let record = NodeRecord { info: NodeInfo { alive: false, ..node }, directory, witnessed };
         if self.durable.nodes.get(&name) != Some(&record) {
             self.durable_mut().nodes.insert(name.clone(), record);
         }
-        self.live.hear_node(&name).speaker.registers(process);
+        let live = self.live.hear_node(&name);
+        live.speaker.registers(process);
+        if process != 0 {
+            // What the previous process ran says nothing about this one.
+            live.replicas = Arc::default();
+        }
         Ok(Done::Registered)
     }
 
@@ -165,6 +171,7 @@ impl State {
         }
         self.durable_mut().nodes.remove(name);
         self.live.nodes.remove(name);
+        self.live.storage.remove(name);
         Ok(Done::Plain)
     }
 

@@ -167,6 +167,10 @@ enum Done {
         may_pass: bool,
     },
     Behind(String),
+    Storage {
+        verdict: flotilla_topology::api::StorageVerdict,
+        generation: u64,
+    },
     /// Try again in a moment.
     NotYet,
 }
@@ -317,6 +321,7 @@ impl State {
                 self.register_node(process, node, directory)
             }
             PdRequest::RegisterSyncer { syncer } => self.register_syncer(process, syncer),
+            PdRequest::NodeStorage { name, report } => self.node_storage(&name, report),
             PdRequest::NodeLeaves { name } => {
                 self.live.node_leaves(&name);
                 Ok(Done::Plain)
@@ -357,6 +362,7 @@ impl State {
         }
         self.tend_tenures();
         self.forget_former();
+        self.rebuild_lost();
         self.notice_returned();
         self.notice_overdue();
         self.fence_together();
@@ -404,6 +410,10 @@ impl State {
             Done::Status => PdResponse::Status { status: Box::new(self.status()) },
             Done::Taken { reason, may_pass } => PdResponse::Taken { reason, may_pass },
             Done::Behind(reason) => PdResponse::Behind { reason },
+            Done::Storage { verdict, generation } => {
+                let next_replica = flotilla_topology::ids::ReplicaId(self.durable.counters.replica);
+                PdResponse::Storage { verdict, generation, next_replica }
+            }
             Done::NotYet => PdResponse::NotLeader { leader: None },
         }
     }

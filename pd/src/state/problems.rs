@@ -29,6 +29,7 @@ impl State {
         self.bootstrap_problems(&mut lines);
         self.silence_problems(&mut lines);
         self.foreign_problems(&mut lines);
+        self.storage_problems(&mut lines);
         self.leader_problems(&mut lines);
         self.replacement_problems(&mut lines);
         self.placement_problems(&mut lines);

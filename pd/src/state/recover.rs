@@ -100,7 +100,8 @@ fn next_epoch(map: &ClusterMap) -> Epoch {
 /// With its directory: one that has lost it must not vote in the name of its replicas.
 fn node(info: &NodeInfo, map: &ClusterMap) -> (String, NodeRecord) {
     let directory = map.directories.get(&info.name).copied().unwrap_or_default();
-    (info.name.clone(), NodeRecord { info: NodeInfo { alive: false, ..info.clone() }, directory })
+    let info = NodeInfo { alive: false, ..info.clone() };
+    (info.name.clone(), NodeRecord { info, directory, witnessed: None })
 }
 
 fn syncer(info: &SyncerInfo) -> (String, SyncerRecord) {

@@ -50,6 +50,9 @@ impl State {
             PdRequest::NodeHeartbeat { name, .. } | PdRequest::NodeLeaves { name } => {
                 (name, self.live.nodes.get_mut(name).map(|node| &mut node.speaker))
             }
+            PdRequest::NodeStorage { name, .. } => {
+                (name, self.live.nodes.get_mut(name).map(|node| &mut node.speaker))
+            }
             PdRequest::SyncerHeartbeat { name, .. }
             | PdRequest::LearnerReady { name, .. }
             | PdRequest::RenewTenure { name, .. } => {

@@ -21,6 +21,8 @@ mod namespaces;
 
 mod peers;
 
+mod rebuild;
+
 mod replace;
 
 mod speakers;

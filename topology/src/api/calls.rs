@@ -1,5 +1,6 @@
 //! PD's requests and responses.
 
+use super::storage::{StorageReport, StorageVerdict};
 use super::{
     ClusterMap, ClusterStatus, LinkOp, LinkStatus, NamespaceInfo, NamespaceSpec, NodeInfo,
     PeerView, ReplicaStatus, SyncerInfo,
@@ -51,6 +52,14 @@ pub enum PdRequest {
     NodeLeaves {
         /// Node name.
         name: String,
+    },
+    /// The state of a node's data directory, before it starts its replicas and then periodically.
+    /// Answered by [`PdResponse::Storage`].
+    NodeStorage {
+        /// Node name.
+        name: String,
+        /// The directory's version, and any damage.
+        report: StorageReport,
     },
     /// Liveness, four times a second, and the state of links, about once a second.
     SyncerHeartbeat {
@@ -174,6 +183,15 @@ pub enum PdResponse {
     Map {
         /// The current map.
         map: Box<ClusterMap>,
+    },
+    /// PD's judgement of a node's data directory.
+    Storage {
+        /// Whether the node may run the replicas in it.
+        verdict: StorageVerdict,
+        /// The highest generation of the directory that PD has seen.
+        generation: u64,
+        /// The id that the next replica gets: every replica that exists has a lower one.
+        next_replica: ReplicaId,
     },
     /// Assignments of a syncer.
     Assignments {

@@ -11,7 +11,11 @@
 //! * Every iterator has an upper bound inside its tablet.
 
 mod applied;
+mod damage;
 mod pressure;
+pub mod salvage;
+
+pub use damage::is_damage;
 
 use crate::compaction_pacing::Rests;
 use crate::meta::GroupMeta;
@@ -73,6 +77,8 @@ pub struct Engine {
     rows: RowCache,
     stage: Stage,
     throttle: Throttle,
+    /// See [`Engine::damage`].
+    damage: std::sync::OnceLock<String>,
     rests: Rests,
     /// What the stage may hold goes by it.
     write_buffer_bytes: usize,
@@ -108,6 +114,7 @@ impl Engine {
             db,
             rows,
             stage: Stage::default(),
+            damage: std::sync::OnceLock::new(),
             rests,
             throttle: Throttle::new(config.write_buffer_bytes),
             write_buffer_bytes: config.write_buffer_bytes,
@@ -286,7 +293,10 @@ impl Engine {
         let note = self.rows.note(key);
         let row = match self.stage.get(key) {
             Some(row) => row,
-            None => self.db.get_pinned_cf(self.data(), key)?.map(|v| Bytes::copy_from_slice(&v)),
+            None => {
+                let row = self.db.get_pinned_cf(self.data(), key);
+                row.inspect_err(|error| self.note_error(error))?.map(|v| Bytes::copy_from_slice(&v))
+            }
         };
         self.rows.fill(key, row.as_ref(), note);
         Ok(row)
@@ -308,7 +318,8 @@ impl Engine {
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
         let mode = if reverse { IteratorMode::End } else { IteratorMode::Start };
-        source.iterate(self.data(), options, mode)
+        let rows = source.iterate(self.data(), options, mode);
+        rows.inspect(|row| row.as_ref().err().into_iter().for_each(|error| self.note_error(error)))
     }
 
     /// A property of the store as a number, by RocksDB's name; 0 if it has none.

@@ -13,7 +13,7 @@ pub mod testing;
 use crate::tls::Tls;
 use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
-use flotilla_base::files;
+use flotilla_base::{checked_json, files};
 use flotilla_topology::api::{ClusterMap, PdCall, PdRequest, PdResponse};
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use parking_lot::Mutex;
@@ -46,6 +46,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// PDs that are known beside the configured ones, since others pointed to them: the one that leads and the one
 /// before. Where PDs change their addresses with each start, older ones are tried in vain.
 const POINTED_MAX: usize = 2;
+
+/// How the reason of [`PdError::Refused`] begins if PD is older than the request.
+pub const UNKNOWN_REQUEST: &str = "PD cannot read the request";
+
+/// The code with which every release of PD refuses a request that it cannot read.
+const MALFORMED: u16 = crate::transport::RpcRefused::FIRST_FREE + 1;
 
 /// Largest map file that is read.
 const MAP_FILE_BYTES_MAX: u64 = 64 << 20;
@@ -268,6 +274,10 @@ impl Core {
                     ),
                 ),
             },
+            Err(RpcError::Refused(refused)) if refused.code == MALFORMED => {
+                let reason = format!("{UNKNOWN_REQUEST}: {}", refused.message);
+                Try::Answer(PdResponse::Refused { reason })
+            }
             Err(RpcError::Refused(refused)) => Try::Elsewhere(None, format!("{addr}: {refused}")),
             Err(error) => Try::Elsewhere(None, format!("{addr}: {error}")),
         }
@@ -412,9 +422,11 @@ pub fn read_map(file: &Path) -> io::Result<ClusterMap> {
     if std::fs::metadata(file)?.len() > MAP_FILE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is too large"));
     }
-    serde_json::from_slice(&std::fs::read(file)?).map_err(io::Error::from)
+    let bytes = std::fs::read(file)?;
+    checked_json::verify(&bytes).map_err(io::Error::other)?;
+    serde_json::from_slice(&bytes).map_err(io::Error::from)
 }
 
 fn write_map(file: &Path, map: &ClusterMap) -> io::Result<()> {
-    files::replace(file, &serde_json::to_vec_pretty(map)?)
+    files::replace(file, &checked_json::add(&serde_json::to_vec_pretty(map)?))
 }

@@ -7,20 +7,25 @@
 //! * A direct write covers whole blocks. It rewrites the existing contents of its first block and
 //!   pads the last with zeros, which is safe because the engine only appends. It never extends the
 //!   file.
+//! * Each sync advances the high-water mark (`mark`) before it returns.
 //!
 //! Reads use the page cache for its read-ahead; the kernel invalidates the pages that a direct
 //! write replaces. Large writes also use the page cache, as do all writes on a file system without
 //! direct I/O.
 
+use super::format::{FILE_HEADER_BYTES, FileId, Queue};
+use super::mark::Mark;
+use super::spares::Spares;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// What memory, place and length of a direct write are multiples of: enough for disks with sectors of 4 KiB.
@@ -43,9 +48,37 @@ pub(super) type Engine = raft_engine::Engine<Files>;
 #[derive(Default)]
 pub(super) struct Files {
     pauses: AtomicU32,
+    pub(super) spares: Spares,
+    pub(super) mark: Option<Arc<Mark>>,
+}
+
+thread_local! {
+    /// The file that this thread read last. The engine's errors do not name the file.
+    pub(super) static LAST_READ: Cell<Option<FileId>> = const { Cell::new(None) };
+}
+
+fn is_of_append_queue(path: &Path) -> bool {
+    FileId::of(path).is_some_and(|file| file.queue == Queue::Append)
 }
 
 impl Files {
+    pub(super) fn new(mark: Option<Mark>) -> Files {
+        Files { mark: mark.map(Arc::new), ..Files::default() }
+    }
+
+    fn handle(&self, file: File, path: &Path) -> io::Result<LogFile> {
+        Ok(LogFile {
+            len: AtomicUsize::new(file.metadata()?.len() as usize),
+            file,
+            path: path.to_owned(),
+            id: FileId::of(path),
+            // A process that was killed may have left writes in the page cache.
+            unsynced: AtomicBool::new(true),
+            written: AtomicUsize::new(0),
+            mark: self.mark.clone(),
+        })
+    }
+
     /// The next so many deletions pause first; 0 ends that.
     pub(super) fn pace_deletions(&self, count: u32) {
         self.pauses.store(count, Ordering::Relaxed);
@@ -56,16 +89,17 @@ impl Files {
 pub(super) struct LogFile {
     file: File,
     path: PathBuf,
+    id: Option<FileId>,
+    /// Where the last write through this handle ended.
+    written: AtomicUsize,
+    /// The file is at least this long, unless something else has truncated it.
+    len: AtomicUsize,
+    mark: Option<Arc<Mark>>,
     /// Something may have been done to it that is not durable yet.
     unsynced: AtomicBool,
 }
 
 impl LogFile {
-    fn new(file: File, path: &Path) -> LogFile {
-        // A process that was killed may have left writes in the page cache.
-        LogFile { file, path: path.to_owned(), unsynced: AtomicBool::new(true) }
-    }
-
     /// Does what the next sync must make durable.
     fn change<T>(&self, change: impl FnOnce(&File) -> T) -> T {
         let changed = change(&self.file);
@@ -76,6 +110,7 @@ impl LogFile {
 
 impl Handle for LogFile {
     fn truncate(&self, len: usize) -> io::Result<()> {
+        self.len.store(len, Ordering::Relaxed);
         self.change(|file| file.set_len(len as u64))
     }
 
@@ -89,6 +124,11 @@ impl Handle for LogFile {
             self.file.sync_data()?;
             self.unsynced.store(false, Ordering::SeqCst);
         }
+        // A new file's header is synced before its directory is, so a power cut may still take it.
+        let written = self.written.load(Ordering::Relaxed);
+        if let (Some(mark), Some(id), true) = (&self.mark, self.id, written > FILE_HEADER_BYTES) {
+            mark.advance(id, written as u64);
+        }
         Ok(())
     }
 }
@@ -99,17 +139,23 @@ impl FileSystem for Files {
     type Writer = Appender;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFile> {
+        if is_of_append_queue(path.as_ref()) {
+            self.spares.reuse(path.as_ref());
+        }
         let mut options = File::options();
         options.read(true).write(true).create(true).truncate(false).mode(0o644);
-        Ok(LogFile::new(options.open(&path)?, path.as_ref()))
+        self.handle(options.open(&path)?, path.as_ref())
     }
 
     fn open<P: AsRef<Path>>(&self, path: P, may: Permission) -> io::Result<LogFile> {
         let file = File::options().read(true).write(may == Permission::ReadWrite).open(&path)?;
-        Ok(LogFile::new(file, path.as_ref()))
+        self.handle(file, path.as_ref())
     }
 
     fn delete<P: AsRef<Path>>(&self, path: P) -> io::Result<()> {
+        if is_of_append_queue(path.as_ref()) && self.spares.keep(path.as_ref()) {
+            return Ok(());
+        }
         let fewer = |left: u32| left.checked_sub(1);
         if self.pauses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok() {
             std::thread::sleep(DELETE_PAUSE);
@@ -140,9 +186,14 @@ pub(super) struct Cursor {
 impl Read for Cursor {
     /// Gives less than is asked for only at the end of the file: the engine counts on that.
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        LAST_READ.set(self.of.id);
         let mut read = 0;
         while read < out.len() {
             match self.of.file.read_at(&mut out[read..], (self.at + read) as u64) {
+                // The engine would panic on the short read.
+                Ok(0) if self.at + read < self.of.len.load(Ordering::Relaxed) => {
+                    return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "it was truncated"));
+                }
                 Ok(0) => break,
                 Ok(bytes) => read += bytes,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -250,6 +301,8 @@ impl Write for Appender {
             of.change(|file| file.write_all_at(bytes, *at as u64)).map_err(in_engines_words)?;
         }
         self.cursor.at += bytes.len();
+        self.cursor.of.written.store(self.cursor.at, Ordering::Relaxed);
+        self.cursor.of.len.fetch_max(self.cursor.at, Ordering::Relaxed);
         self.len = self.len.max(self.cursor.at);
         Ok(bytes.len())
     }

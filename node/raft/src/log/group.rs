@@ -9,6 +9,7 @@ use super::record::{Record, StoredIndex};
 use super::tail::Tail;
 use super::writer::{Job, KEY_CUT, KEY_PURGED, KEY_VOTE, NO_CUT, Shared, Work};
 use super::{Flushed, Log, LogError, LogState};
+use crate::convert::decode_vote;
 use bytes::Bytes;
 use flotilla_base::codec::{Decoder, Encoder};
 use flotilla_topology::ids::{GroupId, LogId};
@@ -98,6 +99,7 @@ impl GroupInner {
             if end > purged.index {
                 let last = engine
                     .get_entry::<StoredIndex>(id, end)
+                    .inspect_err(|error| shared.note_error(error))
                     .map_err(|e| damaged(e.to_string()))?
                     .ok_or_else(|| damaged(format!("entry {end} is missing")))?
                     .record
@@ -183,6 +185,7 @@ impl GroupInner {
                 Ok(_) => return Ok(stored.into_iter().map(|stored| stored.record).collect()),
                 Err(_) if fetches < FETCHES_MAX => {}
                 Err(error) => {
+                    self.shared.note_error(&error);
                     let group = self.group;
                     let line = format!("log of group {group}, entry {from}: {error}");
                     return Err(io::Error::other(line));
@@ -218,6 +221,55 @@ impl GroupLog {
     /// The group.
     pub fn group(&self) -> GroupId {
         self.inner.group
+    }
+
+    /// Checks that this log and a durable state that has applied `applied` belong together.
+    ///
+    /// The state may be ahead of the log's entries, since entries are applied before they are
+    /// synced here, unless this replica `is_sole` voter. It cannot be ahead of the vote, or behind
+    /// what was purged.
+    pub fn check_against(&self, applied: LogId, is_sole: bool) -> Result<(), String> {
+        let (group, LogState { purged, first, last }) = (self.group(), self.state());
+        let vote = self.vote().map(|vote| decode_vote(&vote)).transpose();
+        let vote =
+            vote.map_err(|error| format!("the vote of group {group} is damaged: {error}"))?;
+        let voted = vote.map_or(0, |vote| vote.leader_id.term);
+        if voted < applied.term {
+            return Err(format!(
+                "the log of group {group} has reached term {voted}, but its rows are of term {}: \
+                 the log is missing or an older copy",
+                applied.term
+            ));
+        }
+        if is_sole && last.index < applied.index {
+            return Err(format!(
+                "the log of group {group} ends at entry {}, but its rows have applied entry {}: \
+                 the log is truncated or an older copy",
+                last.index, applied.index
+            ));
+        }
+        let needed = if last.index > purged.index { first - 1 } else { purged.index };
+        if applied.index < needed {
+            return Err(format!(
+                "the rows of group {group} end at entry {}, but its log starts after entry \
+                 {needed}: files are missing or older copies",
+                applied.index
+            ));
+        }
+        Ok(())
+    }
+
+    /// Reads about `bytes` of entries from index `from` on out of the files, which verifies their
+    /// checksums. Returns the index to continue at, or `None` at the end or after an error. Blocks.
+    pub fn scrub(&self, from: u64, bytes: usize) -> Option<u64> {
+        let (from, to) = {
+            let state = self.inner.state.lock();
+            // Entries that are still in memory may not have been written yet.
+            (from.max(state.log.first), state.tail.first().unwrap_or(state.log.last.index + 1))
+        };
+        let records =
+            if from < to { self.inner.fetch(from, to, bytes).ok()? } else { return None };
+        records.last().map(|record| record.id.index + 1)
     }
 
     fn enqueue(&self, work: Work, flushed: Option<Flushed>, room: u32) {

@@ -7,16 +7,23 @@
 //!   unknown after a failed sync.
 //! * Entries are readable as soon as `append` returns: from memory until they are written, and from
 //!   the files afterwards.
+//! * A log that has lost synced writes does not open (`check`), and an unreadable entry is reported
+//!   by [`LogStore::damage`].
 //! * Every queue and buffer has a byte limit: see [`LogConfig`].
 //!
 //! `MemoryLog` implements the same interface for a learner whose log need not survive a restart.
 //!
 //! What an entry means and when to purge are decided by the Raft and group layers.
 
+mod check;
 mod files;
+mod format;
 mod group;
+mod mark;
 mod memory;
 mod record;
+pub mod salvage;
+mod spares;
 mod store;
 mod tail;
 mod writer;
@@ -25,6 +32,7 @@ mod writer;
 pub(crate) mod tests;
 
 pub use group::GroupLog;
+pub use mark::FilePosition;
 pub use memory::{MEMORY_LOG_BYTES_MAX, MemoryLog};
 pub use record::{Record, RecordError, RecordKind};
 pub use store::LogStore;
@@ -210,4 +218,24 @@ pub enum LogError {
         /// What is wrong with it.
         reason: String,
     },
+    /// A file has lost synced writes.
+    #[error("{file} is damaged: {reason}")]
+    Corrupt {
+        /// The file, or the log's directory if no single file is at fault.
+        file: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+}
+
+impl LogError {
+    /// Whether the log may have lost acknowledged entries or a vote.
+    pub fn is_damage(&self) -> bool {
+        matches!(self, LogError::Damaged { .. } | LogError::Corrupt { .. })
+    }
+}
+
+#[cfg(feature = "lab")]
+pub(crate) fn fuzz_targets() -> Vec<flotilla_base::fuzz::Target> {
+    format::fuzz_targets().into_iter().chain([mark::fuzz_target()]).collect()
 }

@@ -1,9 +1,12 @@
 //! The node's log store: the log engine, its writer thread and its maintenance thread.
 
 use super::files::{Engine, Files};
+use super::format::{FileId, Queue};
 use super::group::GroupLog;
+use super::mark::{Durable, FilePosition, Mark};
+use super::spares::{SPARE, files_named};
 use super::writer::{self, Shared};
-use super::{LogConfig, LogError};
+use super::{LogConfig, LogError, check};
 use flotilla_topology::ids::GroupId;
 use parking_lot::{Condvar, Mutex};
 use raft_engine::{ReadableSize, RecoveryMode};
@@ -12,7 +15,7 @@ use std::collections::HashMap;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -35,9 +38,6 @@ const LOCK: &str = "LOCK";
 /// How long the directory may still be another's when it is opened, and how often that is looked at.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
 const LOCKED_LOOK: Duration = Duration::from_millis(2);
-/// How the engine ends the names of files that hold entries, and of those that it has not begun to use.
-const USED: &str = "raftlog";
-const UNUSED: &str = "raftlog.reserved";
 
 /// The logs of all groups of this process. Dropping it writes and syncs what waits.
 pub struct LogStore {
@@ -50,27 +50,39 @@ pub struct LogStore {
     stop: Arc<(Mutex<bool>, Condvar)>,
     /// Bytes of files when it was opened.
     opened_bytes: u64,
+    opened_end: FilePosition,
 }
 
 impl LogStore {
     /// Opens the store in `dir`, creating it if needed, and recovers it. Blocks.
     pub fn open(dir: &Path, config: &LogConfig) -> Result<Arc<LogStore>, LogError> {
+        LogStore::open_with(dir, None, config)
+    }
+
+    /// The same with a high-water mark in the file `mark`, by which the loss of any synced write is
+    /// detected. The file belongs outside `dir`, so that it outlasts the loss of that directory.
+    pub fn open_marked(
+        dir: &Path,
+        mark: &Path,
+        config: &LogConfig,
+    ) -> Result<Arc<LogStore>, LogError> {
+        LogStore::open_with(dir, Some(mark), config)
+    }
+
+    fn open_with(
+        dir: &Path,
+        mark: Option<&Path>,
+        config: &LogConfig,
+    ) -> Result<Arc<LogStore>, LogError> {
         config.validate().map_err(LogError::Config)?;
         let io_error = |source| LogError::Io { dir: dir.display().to_string(), source };
         std::fs::create_dir_all(dir).map_err(io_error)?;
         wait_until_free(&dir.join(LOCK), LOCKED_MAX).map_err(io_error)?;
-        let is_new = files_named(dir, USED).map_err(io_error)?.is_empty();
-        let prefill_bytes = match is_new || config.prefill_bytes == 0 {
-            true => config.prefill_bytes,
-            false => prefill_as_it_is(dir, config).map_err(io_error)?,
-        };
-        let config = &LogConfig { prefill_bytes, ..config.clone() };
-        let files = Arc::<Files>::default();
-        let engine = Engine::open_with_file_system(engine_config(dir, config), files.clone())
-            .map_err(|error| io_error(io::Error::other(error)))?;
-        let engine = Arc::new(engine);
+        let (engine, files, opened_end) = open_engine(dir, mark, config)?;
+        let is_new = opened_end == FilePosition::default();
+        prepare_spares(dir, &files, is_new, config).map_err(io_error)?;
         let opened_bytes = engine.get_used_size() as u64;
-        let shared = Arc::new(Shared::new(config.clone()));
+        let shared = Arc::new(Shared::new(dir, config.clone()));
         let groups: Arc<Mutex<HashMap<GroupId, GroupLog>>> = Arc::default();
         let stop = Arc::new((Mutex::new(false), Condvar::new()));
         let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
@@ -93,7 +105,60 @@ impl LogStore {
             spawn("flotilla-upkeep", Box::new(body))?
         };
         let (writer, upkeep) = (Some(writer), Some(upkeep));
-        Ok(Arc::new(LogStore { engine, files, shared, groups, writer, upkeep, stop, opened_bytes }))
+        Ok(Arc::new(LogStore {
+            engine,
+            files,
+            shared,
+            groups,
+            writer,
+            upkeep,
+            stop,
+            opened_bytes,
+            opened_end,
+        }))
+    }
+
+    /// Deletes the files before a gap in the numbering, which the engine ignores. Earlier releases
+    /// left them behind when they were killed. A missing file makes a gap too, so call this only
+    /// after each group's log has passed [`GroupLog::check_against`].
+    pub fn delete_orphans(&self) -> io::Result<()> {
+        for queue in Queue::BOTH {
+            let files = queue.files(&self.shared.dir)?;
+            let is_gap = |pair: &[FileId]| pair[0].number + 1 != pair[1].number;
+            let orphans = files.windows(2).rposition(is_gap).map_or(0, |gap| gap + 1);
+            for path in files[..orphans].iter().map(|file| file.path(&self.shared.dir)) {
+                tracing::info!(file = %path.display(), "deleting an obsolete log file");
+                std::fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Where the log ended when it was opened.
+    pub fn opened_end(&self) -> FilePosition {
+        self.opened_end
+    }
+
+    /// How far the log is known to be durable. It stays at its start without a high-water mark.
+    pub fn durable_end(&self) -> FilePosition {
+        let mark = self.files.mark.as_ref();
+        mark.map(|mark| mark.durable().of(Queue::Append)).unwrap_or_default()
+    }
+
+    /// The first damage that a read of the files has met.
+    pub fn damage(&self) -> Option<&str> {
+        self.shared.damage.get().map(String::as_str)
+    }
+
+    /// While the disk is scarce, files are reclaimed as early as possible and none is kept for
+    /// reuse.
+    pub fn set_disk_scarce(&self, scarce: bool) {
+        self.shared.disk_scarce.store(scarce, Ordering::Relaxed);
+    }
+
+    /// Whether the log has more files than the two that are being written.
+    pub fn can_shrink(&self) -> bool {
+        self.engine.get_used_size() as u64 > 2 * self.shared.config.file_bytes
     }
 
     /// Has callbacks run on a runtime from now on, in their order, and not on the writer's thread: to be said before
@@ -201,32 +266,72 @@ fn wait_until_free(lock: &Path, patience: Duration) -> io::Result<()> {
     }
 }
 
-fn files_named(dir: &Path, ending: &str) -> io::Result<Vec<PathBuf>> {
-    let paths = std::fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
-    let mut paths = paths.collect::<io::Result<Vec<_>>>()?;
-    paths.retain(|path| path.to_string_lossy().ends_with(ending));
-    Ok(paths)
+/// Checks the newest files, and lets the engine recover. Also returns where the log ended.
+fn open_engine(
+    dir: &Path,
+    mark: Option<&Path>,
+    config: &LogConfig,
+) -> Result<(Arc<Engine>, Arc<Files>, FilePosition), LogError> {
+    let io_error = |source| LogError::Io { dir: dir.display().to_string(), source };
+    let marked = mark.map(Durable::read).transpose().map_err(io_error)?.flatten();
+    let durable = marked.unwrap_or_default();
+    let end = check::newest(dir, Queue::Append, durable)?;
+    let copied = check::newest(dir, Queue::Rewrite, durable)?;
+    if marked.is_some() && copied.offset > 0 {
+        // Several batches may be torn here, and the engine verifies the entries of the last only.
+        let path = FileId { queue: Queue::Rewrite, number: copied.file }.path(dir);
+        let file = File::options().write(true).open(path).map_err(io_error)?;
+        file.set_len(copied.offset).map_err(io_error)?;
+    }
+    let resumed = durable.resumed(end, config.file_bytes);
+    let mark = mark.map(|path| Mark::open(path, resumed)).transpose().map_err(io_error)?;
+    let files = Arc::new(Files::new(mark));
+    // The engine would delete the files that it kept for reuse in earlier releases.
+    files.spares.adopt(dir).map_err(io_error)?;
+    if end == FilePosition::default() {
+        // Numbering starts again, so the batches in a spare file could be valid a second time.
+        files.spares.limit(0).map_err(io_error)?;
+    }
+    let opened = Engine::open_with_file_system(engine_config(dir, config), files.clone());
+    let engine = opened.map_err(|error| match (check::all(dir, durable), error) {
+        (Err(found), _) => found,
+        (_, raft_engine::Error::Corruption(reason)) => check::corrupt(dir, reason),
+        (_, error) => io_error(io::Error::other(error)),
+    })?;
+    // The mark may name the first files as soon as they are written to.
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error)?;
+    Ok((Arc::new(engine), files, end))
 }
 
-/// The prefill with which the engine makes no unused file, and deletes one at most. A node that starts again has
-/// its groups waiting, and either holds up syncs on its disk: 25 to 50 ms a file where it was measured.
-fn prefill_as_it_is(dir: &Path, config: &LogConfig) -> io::Result<u64> {
-    let unused = files_named(dir, UNUSED)?.len() as u64;
-    // It keeps half as many again as it is told, rounded down.
-    Ok((2 * unused + 1) / 3 * config.file_bytes)
+/// Only a new store fills files with zeros. A restarted node has its groups waiting, and writing or
+/// deleting a file holds up syncs on its disk: 25 to 50 ms each where it was measured.
+fn prepare_spares(dir: &Path, files: &Files, is_new: bool, config: &LogConfig) -> io::Result<()> {
+    if config.prefill_bytes == 0 {
+        files.spares.limit(0)?;
+    } else if is_new {
+        let count = config.prefill_bytes / config.file_bytes * 3 / 2;
+        files.spares.prefill(dir, count.min(spares_max(config) as u64), config.file_bytes);
+    }
+    files.spares.limit(spares_max(config))
+}
+
+/// Enough for the log to grow back to the size at which it is reclaimed.
+fn spares_max(config: &LogConfig) -> usize {
+    usize::try_from(config.reclaim_bytes / config.file_bytes).unwrap_or(usize::MAX)
 }
 
 fn engine_config(dir: &Path, config: &LogConfig) -> raft_engine::Config {
+    let rewrite_bytes = (config.reclaim_bytes / 10).max(config.file_bytes);
     raft_engine::Config {
         dir: dir.display().to_string(),
-        // A write that was cut off by a crash is dropped; damage before the end is an error.
+        // `check` has made sure that what this drops is a write that a crash cut off.
         recovery_mode: RecoveryMode::TolerateTailCorruption,
         batch_compression_threshold: ReadableSize(0), // measured: costs more than it saves
         target_file_size: ReadableSize(config.file_bytes),
-        purge_threshold: ReadableSize(config.reclaim_bytes),
-        enable_log_recycle: true,
-        prefill_for_recycle: config.prefill_bytes > 0,
-        prefill_limit: (config.prefill_bytes > 0).then_some(ReadableSize(config.prefill_bytes)),
+        // The engine reclaims whenever it is asked to: `is_worth_reclaiming` decides.
+        purge_threshold: ReadableSize(config.file_bytes),
+        purge_rewrite_threshold: Some(ReadableSize(rewrite_bytes)),
+        enable_log_recycle: false, // see `spares`
         recovery_threads: 2,
         ..raft_engine::Config::default()
     }
@@ -243,7 +348,7 @@ fn stopped(stop: &(Mutex<bool>, Condvar), within: Duration) -> bool {
 
 /// Has the kernel write the zeros of files that are not in use yet.
 fn write_zeros_back(dir: &Path, stop: &(Mutex<bool>, Condvar)) -> io::Result<()> {
-    for path in files_named(dir, UNUSED)? {
+    for path in files_named(dir, SPARE)? {
         let file = File::open(&path)?;
         for piece in 0..file.metadata()?.len().div_ceil(ZEROS_PIECE) {
             // Begins to write what is dirty, and waits for nothing.
@@ -266,8 +371,15 @@ fn upkeep(
 ) {
     let mut reclaimed = Instant::now();
     loop {
-        if stopped(stop, SWEEP_EVERY) {
+        let is_last = stopped(stop, SWEEP_EVERY);
+        files.mark.iter().for_each(|mark| mark.sync());
+        if is_last {
             return;
+        }
+        let scarce = shared.disk_scarce.load(Ordering::Relaxed);
+        if let Err(error) = files.spares.limit(if scarce { 0 } else { spares_max(&shared.config) })
+        {
+            tracing::warn!(%error, "cannot delete a spare log file");
         }
         let logs: Vec<GroupLog> = groups.lock().values().cloned().collect();
         for log in &logs {
@@ -284,11 +396,15 @@ fn upkeep(
     }
 }
 
-/// Whether files hold half of what they may beside what is kept on purpose. The engine itself does nothing before they
-/// hold all of that, whatever it is.
+/// Whether the files exceed their limit, and hold half of it beside what is kept on purpose. On a
+/// scarce disk any file is worth it, unless what is kept, and might be copied, takes as much.
 fn is_worth_reclaiming(engine: &Engine, shared: &Shared) -> bool {
-    let kept = shared.kept_bytes.load(Ordering::Relaxed);
-    engine.get_used_size() as u64 > kept + shared.config.reclaim_bytes / 2
+    let LogConfig { file_bytes, reclaim_bytes, .. } = shared.config;
+    let (used, kept) = (engine.get_used_size() as u64, shared.kept_bytes.load(Ordering::Relaxed));
+    let scarce = shared.disk_scarce.load(Ordering::Relaxed);
+    // Each of the engine's two queues has at least one file.
+    used > (kept + reclaim_bytes / 2).max(reclaim_bytes + file_bytes)
+        || (scarce && used > 2 * (kept + file_bytes))
 }
 
 fn group_id(id: u64) -> Option<GroupId> {
@@ -303,9 +419,14 @@ fn reclaim(engine: &Engine, shared: &Shared) {
             }
             *shared.in_the_way.lock() = groups.into_iter().filter_map(group_id).collect();
         }
-        Err(error) => tracing::warn!(%error, "log files could not be reclaimed"),
+        Err(error) => {
+            shared.note_error(&error);
+            tracing::warn!(%error, "log files could not be reclaimed");
+        }
     }
 }
 
+#[cfg(test)]
+mod damage_tests;
 #[cfg(test)]
 mod tests;

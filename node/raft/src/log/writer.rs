@@ -8,7 +8,8 @@
 //! Any failure here exits the process, because callers rely on ordering and durability guarantees
 //! that could not be restored.
 
-use super::files::Engine;
+use super::check::corrupt;
+use super::files::{Engine, LAST_READ};
 use super::group::GroupInner;
 use super::record::{Record, Stored, StoredIndex};
 use super::{Flushed, LogConfig};
@@ -18,8 +19,9 @@ use flotilla_topology::ids::{GroupId, LogId};
 use parking_lot::{Condvar, Mutex};
 use raft_engine::{Command, LogBatch};
 use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -72,6 +74,11 @@ impl Job {
 /// What the writer shares with those who feed it.
 pub(super) struct Shared {
     pub(super) config: LogConfig,
+    pub(super) dir: PathBuf,
+    /// See `LogStore::damage`.
+    pub(super) damage: OnceLock<String>,
+    /// See `LogStore::set_disk_scarce`.
+    pub(super) disk_scarce: AtomicBool,
     /// Bytes in the tails of all groups.
     pub(super) tail_bytes: AtomicUsize,
     /// Syncs so far.
@@ -104,10 +111,13 @@ struct Queue {
 }
 
 impl Shared {
-    pub(super) fn new(config: LogConfig) -> Shared {
+    pub(super) fn new(dir: &Path, config: LogConfig) -> Shared {
         let room_total = u32::try_from(config.queue_bytes / ROOM_BYTES).unwrap_or(u32::MAX).max(1);
         Shared {
             config,
+            dir: dir.to_owned(),
+            damage: OnceLock::new(),
+            disk_scarce: AtomicBool::new(false),
             tail_bytes: AtomicUsize::new(0),
             syncs: AtomicU64::new(0),
             kept_bytes: AtomicU64::new(0),
@@ -117,6 +127,25 @@ impl Shared {
             wake: Condvar::new(),
             room: Semaphore::new(room_total as usize),
             room_total,
+        }
+    }
+
+    /// Records an error of the engine on this thread, if it shows damage.
+    pub(super) fn note_error(&self, error: &raft_engine::Error) {
+        let is_damage = match error {
+            // A file that was reclaimed during the read is reported as corruption too.
+            raft_engine::Error::Corruption(reason) => !reason.contains("out of range"),
+            raft_engine::Error::Protobuf(_) => true,
+            raft_engine::Error::Io(error) => {
+                error.raw_os_error() == Some(libc::EIO)
+                    || error.kind() == std::io::ErrorKind::UnexpectedEof
+            }
+            _ => false,
+        };
+        if is_damage {
+            let file =
+                LAST_READ.get().map_or_else(|| self.dir.clone(), |file| file.path(&self.dir));
+            let _ = self.damage.set(corrupt(&file, error.to_string()).to_string());
         }
     }
 
@@ -235,7 +264,9 @@ fn write(engine: &Engine, shared: &Shared, mut jobs: Vec<Job>) {
         written.push(add(&mut batch, job, &mut entries));
     }
     let start = Instant::now();
-    let bytes = match engine.write(&mut batch, must_sync) {
+    // Also a batch that nothing waits for is synced, which is free with direct I/O. Only the last
+    // batch can then be torn, so a broken batch before a valid one is known to be damage.
+    let bytes = match engine.write(&mut batch, true) {
         Ok(bytes) => bytes,
         Err(error) => stop_process(&format!("writing the log failed: {error}")),
     };

@@ -41,7 +41,8 @@ pub async fn join(
         keeper.places.set_map(map);
     }
     let request = PdRequest::RegisterNode { node: info, directory };
-    if let Err(error) = register(&pd, &request).await? {
+    let registered = register(&pd, &request).await?;
+    if let Err(error) = &registered {
         let goes_on = match keeper.places.map() {
             Some(_) => "continuing with the last known map",
             None => "there is no map yet, so no client is served until PD responds",
@@ -66,6 +67,10 @@ pub async fn join(
             }
         }
     });
+    if let Some(integrity) = keeper.integrity.get() {
+        let pd = (pd.clone(), registered.is_ok());
+        integrity.clone().report_to(pd, keeper.places.clone(), stop.clone()).await;
+    }
     tokio::spawn(keeper.clone().keep(stop.clone()));
     tokio::spawn(async move {
         if let Some(reason) = speak(&keeper, &pd, request, &stop).await {

@@ -2,7 +2,8 @@
 
 use super::join::speak;
 use super::*;
-use crate::process::{StartError, open_stores, standalone};
+use crate::process::integrity::open_stores;
+use crate::process::{StartError, standalone};
 use flotilla_base::threads::Workers;
 use flotilla_engine::throttle::Writes;
 use flotilla_group::messages::exec::Outcome;
@@ -30,7 +31,7 @@ impl Home {
         let dir = tempfile::tempdir().unwrap();
         let config = Config::standalone(dir.path().to_owned(), 0);
         let config = Config { memory: Some(256 << 20), ..config };
-        let (engine, logs) = open_stores(&config).await.unwrap();
+        let (engine, logs) = open_stores(&config).unwrap();
         Home { config, engine, logs, _dir: dir }
     }
 

@@ -19,13 +19,13 @@ use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::placement::{CannotPlace, Host, add_voter};
 use std::collections::BTreeMap;
 
-/// Replacements per step. Each may be in a different record, and as many again if former replicas
-/// are dropped in the same step; the counters need one more.
-const REPLACED_PER_STEP: usize = 24;
-const _: () = assert!(2 * REPLACED_PER_STEP + 72 <= CHANGES_MAX);
+/// Replacements per step. Each may be in a different record. The same step may drop as many former
+/// replicas and rebuild as many lost ones; the counters need one more record.
+pub(super) const REPLACED_PER_STEP: usize = 16;
+const _: () = assert!(3 * REPLACED_PER_STEP + 72 <= CHANGES_MAX);
 
 /// Who votes in each group, as its leader says: the one of the highest term, if several claim to lead.
-type Voters<'a> = BTreeMap<GroupId, (u64, &'a [ReplicaId])>;
+pub(super) type Voters<'a> = BTreeMap<GroupId, (u64, &'a [ReplicaId])>;
 
 /// One replica, and what takes its place.
 struct Replacement {
@@ -205,7 +205,7 @@ impl State {
         }
     }
 
-    fn voters(&self) -> Voters<'_> {
+    pub(super) fn voters(&self) -> Voters<'_> {
         let alive = |name: &&String| self.live.shown.nodes.contains(*name);
         let nodes = self.live.nodes.iter().filter(|(name, _)| alive(name));
         let led = nodes.flat_map(|(_, node)| node.replicas.iter()).filter(|replica| replica.leads);
@@ -219,11 +219,13 @@ impl State {
         all
     }
 
-    /// Whether more than half of those who vote in a group are on nodes that are alive.
+    /// Whether more than half of a group's voters are intact and on nodes that are alive.
     fn has_majority(&self, group: &GroupRecord, voters: &Voters<'_>) -> bool {
         let Some((_, voters)) = voters.get(&group.id) else { return false };
         let alive = group.replicas.iter().chain(&group.former).filter(|replica| {
-            voters.contains(&replica.id) && self.live.shown.nodes.contains(&replica.node)
+            voters.contains(&replica.id)
+                && self.live.shown.nodes.contains(&replica.node)
+                && self.is_intact(replica)
         });
         alive.count() * 2 > voters.len()
     }

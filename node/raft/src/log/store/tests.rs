@@ -191,7 +191,7 @@ fn only_a_new_store_fills_files_with_zeros_and_later_starts_keep_them() {
     let unused_behind = |prefill_bytes| {
         let config = LogConfig { prefill_bytes, reclaim_bytes: 32 << 20, ..small() };
         drop(LogStore::open(dir.path(), &config).unwrap());
-        files_named(dir.path(), UNUSED).unwrap().len()
+        files_named(dir.path(), SPARE).unwrap().len()
     };
     assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [7; 3]);
     assert_eq!(unused_behind(0), 0, "the disk has little room");
