@@ -1,6 +1,8 @@
 //! The node's internal RPC service: Raft messages, forwarded commands, read barriers, batches from
 //! other clusters, and digests. Requests on one connection are accepted in arrival order.
 
+mod replies;
+
 use crate::router::Places;
 use bytes::Bytes;
 use flotilla_group::inspect::census;
@@ -44,6 +46,7 @@ pub struct NodeService {
     raft: RaftGroups,
     /// Full states that syncers read.
     cuts: Arc<Cuts>,
+    windows: replies::Windows,
     /// Everything but Raft, commands, and what is answered where it is read, runs here, so that it never delays a
     /// heartbeat.
     runtime: Handle,
@@ -52,7 +55,13 @@ pub struct NodeService {
 impl NodeService {
     /// Serves the groups of this node.
     pub fn new(places: Arc<Places>, raft: RaftGroups, runtime: Handle) -> Arc<NodeService> {
-        Arc::new(NodeService { places, raft, cuts: Arc::default(), runtime })
+        Arc::new(NodeService {
+            places,
+            raft,
+            cuts: Arc::default(),
+            windows: Default::default(),
+            runtime,
+        })
     }
 
     fn group(&self, group: GroupId) -> Result<Arc<Group>, RpcRefused> {
@@ -62,7 +71,12 @@ impl NodeService {
     }
 
     /// Queues forwarded commands at once, in the order of arrival.
-    fn exec(&self, payload: &Bytes, reply: ReplyTo) -> Result<(), (ReplyTo, RpcRefused)> {
+    fn exec(
+        &self,
+        peer: &str,
+        payload: &Bytes,
+        reply: ReplyTo,
+    ) -> Result<(), (ReplyTo, RpcRefused)> {
         let request = match ExecRequest::decode(payload) {
             Ok(request) => request,
             Err(error) => return Err((reply, bad_payload(&error))),
@@ -71,14 +85,16 @@ impl NodeService {
             Ok(group) => group,
             Err(refused) => return Err((reply, refused)),
         };
-        let commands = request.commands;
+        let (commands, places) = (request.commands, self.places.clone());
         if commands.iter().all(|command| !command.spec.is_write()) {
+            let windows = self.windows.of(peer);
             self.places.workers.spawn(async move {
-                reply.send(Ok(encode_outcomes(&read_here(&group, &commands).await)));
+                reply.send(Ok(windows.answer(&places, || read_here(&group, &commands)).await));
             });
             return Ok(());
         }
         let count = commands.len();
+        let reads: Vec<usize> = (0..count).filter(|at| !commands[*at].spec.is_write()).collect();
         let (answer, outcomes) = oneshot::channel();
         if group.submit(Work::Exec { commands, answer }).is_err() {
             let refused = vec![Outcome::NotApplied { leader: None }; count];
@@ -87,7 +103,7 @@ impl NodeService {
         }
         self.places.workers.spawn(async move {
             let outcomes = outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown; count]);
-            reply.send(Ok(encode_outcomes(&outcomes)));
+            reply.send(Ok(replies::answer_writes(&places, outcomes, &reads)));
         });
         Ok(())
     }
@@ -97,13 +113,14 @@ impl NodeService {
         let AskRequest { group, ask } = AskRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;
         let (answer, outcomes) = oneshot::channel();
+        let (places, reads) = (self.places.clone(), if ask.writes() { &[][..] } else { &[0] });
         let queued = group.submit(Work::Ask { ask, answer });
         Ok(Box::pin(async move {
             let outcomes = match queued {
                 Ok(()) => outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown]),
                 Err(_) => vec![Outcome::NotApplied { leader: None }],
             };
-            Ok(encode_outcomes(&outcomes))
+            Ok(replies::answer_writes(&places, outcomes, reads))
         }))
     }
 
@@ -300,7 +317,7 @@ fn unreadable(error: &std::io::Error) -> RpcRefused {
     RpcRefused::new(REFUSED_NOW, format!("this node cannot read its data: {error}"))
 }
 
-/// Reads at this replica, if it leads.
+/// Reads at this replica, if it leads. Reads that do not fit into one answer are not applied.
 async fn read_here(
     group: &Group,
     commands: &[flotilla_protocol::command::Command],
@@ -312,7 +329,11 @@ async fn read_here(
     };
     loop {
         match group.read(commands, barrier).await {
-            Ok(replies) => return replies.into_iter().map(Outcome::Done).collect(),
+            Ok(replies) => {
+                let mut outcomes: Vec<_> = replies.into_iter().map(Outcome::Done).collect();
+                outcomes.resize(commands.len(), Outcome::NotApplied { leader: None });
+                return outcomes;
+            }
             Err(ReadError::NeedsTick(at_ms)) => match group.tick(at_ms).await {
                 Ok(behind) => barrier = behind,
                 Err(leader) => return not_applied(leader),
@@ -357,7 +378,7 @@ impl Service for NodeService {
                 return self.raft.handle(kind, &payload, reply);
             }
             EXEC => {
-                if let Err((reply, refused)) = self.exec(&payload, reply) {
+                if let Err((reply, refused)) = self.exec(&peer.name, &payload, reply) {
                     reply.send(Err(refused));
                 }
                 return;

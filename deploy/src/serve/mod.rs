@@ -1,6 +1,7 @@
 //! Shared by the server subcommands: the Tokio runtime and shutdown signal handling.
 
 pub(crate) mod node;
+mod open_files;
 pub(crate) mod pd;
 pub(crate) mod syncer;
 
@@ -10,6 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// A runtime with so many threads, or one for each core.
 pub fn runtime(threads: Option<usize>) -> anyhow::Result<Runtime> {
+    open_files::raise_limit();
     let mut builder = Builder::new_multi_thread();
     if let Some(threads) = threads {
         builder.worker_threads(threads.max(1));

@@ -14,6 +14,7 @@ mod handover;
 mod hangup;
 mod harness;
 mod internal_ports;
+mod limits;
 mod link_ops;
 mod lone_reads;
 mod oracle;

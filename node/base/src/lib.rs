@@ -3,6 +3,7 @@
 //! turns on the injected bugs of [`flaws`].
 
 pub mod checked_json;
+pub mod cgroup;
 pub mod clock;
 pub mod codec;
 pub mod config;

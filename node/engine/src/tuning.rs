@@ -79,6 +79,8 @@ pub struct EngineConfig {
     /// Bytes that flushes and compactions write a second at most. RocksDB goes slower by itself, down to
     /// a twentieth, as long as they keep up.
     pub background_bytes_per_second: u64,
+    /// Data files that RocksDB keeps open.
+    pub open_files_max: usize,
 }
 
 impl EngineConfig {
@@ -91,6 +93,7 @@ impl EngineConfig {
             row_cache_bytes: percent(15),
             write_buffer_bytes: (bytes / 64).clamp(2 << 20, 8 << 20) as usize,
             background_bytes_per_second: BACKGROUND_BYTES_PER_SECOND,
+            open_files_max: 4096,
         }
     }
 
@@ -118,7 +121,7 @@ impl EngineConfig {
         options.set_atomic_flush(true);
         options.set_max_background_jobs(2);
         options.set_allow_concurrent_memtable_write(false);
-        options.set_max_open_files(4096);
+        options.set_max_open_files(i32::try_from(self.open_files_max).unwrap_or(i32::MAX));
         options.set_bytes_per_sync(WRITEBACK_BYTES);
         options.set_writable_file_max_buffer_size(FILE_BUFFER_BYTES);
         options.set_keep_log_file_num(4);

@@ -6,6 +6,7 @@
 //!   The time and the HLC timestamp come from [`EvalContext`], and random choices are hashed from
 //!   them.
 //! * A command that returns an error has written nothing.
+//! * No reply exceeds the reply limit, and [`MeteredRows`] bounds what a command holds meanwhile.
 //! * In a synced namespace, every write is a CRDT join with the row's state, and marks the parts
 //!   that other clusters need. In an unsynced one, rows have no timestamps and deletes are
 //!   physical.
@@ -19,6 +20,7 @@ mod commands;
 mod gc;
 mod limits;
 mod merge;
+mod metered;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -37,6 +39,7 @@ pub use limits::{COMMAND_BYTES_MAX, STEP_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES
 pub use merge::digest::{KeyDigest, SlotDigest, digest, key_digests, visible_keys};
 pub use merge::rejoin::{CoverFrom, Coverage, cover};
 pub use merge::{CONFLICT_WINDOW_MS, Loser, LoserKind, Losers, remote, remote_state};
+pub use metered::{HELD_BYTES_MAX, MeteredRows};
 pub use txn::mix::Mix;
 pub use txn::scan_cursors::ScanMarks;
 pub use txn::{EvalContext, Txn};

@@ -17,6 +17,7 @@ use flotilla_topology::ids::ClusterId;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 /// Longest key, in bytes. Redis allows 512 MiB; a key is in every row of its collection here.
@@ -50,7 +51,8 @@ pub struct Config {
     /// Certificates of the internal port. Needed unless standalone.
     #[serde(default)]
     pub tls: Option<TlsFiles>,
-    /// Bytes for block cache, write buffers and log tails. Default: a quarter of the machine.
+    /// Bytes for block cache, write buffers and log tails. Default: a quarter of
+    /// [`available_memory_bytes`].
     #[serde(default)]
     pub memory: Option<u64>,
     /// What store and log are given of that, and of the disk.
@@ -78,6 +80,10 @@ pub struct Config {
     /// clocks were paused with its machine, however briefly, would answer old values until its lease ends.
     #[serde(default)]
     pub read_lease_ms: u64,
+    /// Milliseconds after which a client gets `-TRYAGAIN` or `-UNKNOWN` in place of a reply that is
+    /// not ready. Set it below the clients' timeout. The default, 0, sets no deadline.
+    #[serde(default)]
+    pub reply_deadline_ms: u64,
     /// How the kernel treats the process's threads.
     #[serde(default)]
     pub scheduling: Scheduling,
@@ -100,11 +106,12 @@ pub enum Scheduling {
     Normal,
 }
 
-/// Limits for clients, each with a metric of the same name.
+/// Limits for clients: the `[limits]` table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Open client connections on both RESP ports together.
+    /// Open client connections on both RESP ports together. A node lowers it at start if the limit
+    /// on open files does not allow that many.
     pub connections_max: usize,
     /// Maximum size of a key, in bytes.
     pub key_bytes_max: usize,
@@ -112,10 +119,10 @@ pub struct Limits {
     pub value_bytes_max: usize,
     /// Maximum number of arguments of a command.
     pub arguments_max: usize,
-    /// Bytes of replies that wait for a client that does not read; it is closed above this.
+    /// Bytes of replies that one connection may have waiting. Reads beyond it are refused.
     pub output_bytes_max: usize,
-    /// Bytes that all clients of the node together may hold, beyond 64 KiB each: requests that have not
-    /// arrived whole, commands and replies under way. Who wants more is told so and closed.
+    /// Bytes that all clients of the node together may hold in requests and replies, beyond 64 KiB
+    /// each. Default: a quarter of [`available_memory_bytes`], from 32 MiB to 1 GiB.
     pub clients_memory_max: usize,
     /// Free bytes on the data directory's disk below which client writes are refused; those that only
     /// take away are refused below half of it.
@@ -130,7 +137,7 @@ impl Default for Limits {
             value_bytes_max: VALUE_BYTES_MAX,
             arguments_max: 1_048_576,
             output_bytes_max: 256 * 1024 * 1024,
-            clients_memory_max: CLIENTS_MEMORY_MAX,
+            clients_memory_max: default_clients_memory(available_memory_bytes()),
             disk_reserve: 512 * 1024 * 1024,
         }
     }
@@ -144,6 +151,14 @@ const WAVE_WAIT_MS_MAX: u64 = 100;
 /// Write buffers that `disk_reserve` has room for, at least. A node that was killed and started again while writes
 /// were refused took 35 at most (`flotilla chaos --scenario disk-full`).
 const RESERVE_BUFFERS: u64 = 60;
+
+/// The smallest `memory`: write buffers and caches are fractions of it.
+const MEMORY_MIN: u64 = 64 << 20;
+
+/// A shorter reply deadline would fail healthy writes whenever a disk sync is slow.
+const REPLY_DEADLINE_MS_MIN: u64 = 100;
+/// No leader is waited for longer anyway.
+const REPLY_DEADLINE_MS_MAX: u64 = 60_000;
 
 /// A group parks within a day or never.
 const PARK_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1000;
@@ -224,6 +239,7 @@ impl Config {
             threads: None,
             wave_wait_ms: None,
             read_lease_ms: 0,
+            reply_deadline_ms: 0,
             scheduling: Scheduling::default(),
             partitions: None,
         }
@@ -283,7 +299,7 @@ impl Config {
         );
         check(l.connections_max > 0, "limits.connections_max must be above 0");
         check(
-            self.memory.is_none_or(|m| m >= 64 << 20),
+            self.memory.is_none_or(|m| m >= MEMORY_MIN),
             "memory must be at least 67108864 (64 MiB): write buffers and caches are fractions of it",
         );
         check(
@@ -313,6 +329,10 @@ impl Config {
             self.read_lease() <= flotilla_raft::READ_LEASE_MAX,
             "read_lease_ms must be 0 (none) to 100",
         );
+        check(
+            matches!(self.reply_deadline_ms, 0 | REPLY_DEADLINE_MS_MIN..=REPLY_DEADLINE_MS_MAX),
+            "reply_deadline_ms must be 0 (none) or 100 to 60000",
+        );
         problems.extend(self.storage.problems(self.memory_bytes()));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
     }
@@ -339,6 +359,7 @@ impl Config {
             ("threads", self.command_threads() as u64),
             ("wave-wait-ms", self.wave_wait_ms()),
             ("read-lease-ms", self.read_lease_ms),
+            ("reply-deadline-ms", self.reply_deadline_ms),
         ];
         all.extend(self.storage.settings(memory));
         let scheduling = match self.scheduling {
@@ -367,10 +388,32 @@ impl Config {
         Duration::from_millis(self.read_lease_ms)
     }
 
+    /// `reply_deadline_ms`, if it is set.
+    pub fn reply_deadline(&self) -> Option<Duration> {
+        (self.reply_deadline_ms > 0).then(|| Duration::from_millis(self.reply_deadline_ms))
+    }
+
     /// The memory budget in bytes.
     pub fn memory_bytes(&self) -> u64 {
-        self.memory.unwrap_or_else(|| machine_memory_bytes() / 4)
+        self.memory.unwrap_or_else(|| default_memory(available_memory_bytes()))
     }
+}
+
+fn default_memory(available: u64) -> u64 {
+    (available / 4).max(MEMORY_MIN)
+}
+
+fn default_clients_memory(available: u64) -> usize {
+    (available / 4).clamp(REQUEST_BYTES_MAX as u64, CLIENTS_MEMORY_MAX as u64) as usize
+}
+
+/// Memory that this process may use, in bytes: the machine's, or its cgroup's limit if that is
+/// lower. It is read once, so that all sizes derive from the same value.
+pub fn available_memory_bytes() -> u64 {
+    static BYTES: LazyLock<u64> = LazyLock::new(|| {
+        machine_memory_bytes().min(flotilla_base::cgroup::memory_limit().unwrap_or(u64::MAX))
+    });
+    *BYTES
 }
 
 /// Memory of the machine in bytes, from /proc/meminfo; 4 GiB when that cannot be read.
@@ -463,6 +506,30 @@ mod tests {
             assert!(config.settings().contains(&("scheduling".to_owned(), word.to_owned())));
         }
         assert!(toml::Value::from("fifo").try_into::<Scheduling>().is_err());
+    }
+
+    #[test]
+    fn memory_defaults_are_valid_and_take_at_most_half_of_a_small_container() {
+        for (available_mib, memory_mib, clients_mib) in
+            [(100, 64, 32), (256, 64, 64), (1024, 256, 256), (65_536, 16_384, 1024)]
+        {
+            let mut config = Config::standalone("/tmp/x".into(), 7000);
+            config.memory = Some(default_memory(available_mib << 20));
+            config.limits.clients_memory_max = default_clients_memory(available_mib << 20);
+            config.validate(true).unwrap();
+            assert_eq!(config.memory_bytes() >> 20, memory_mib);
+            assert_eq!(config.limits.clients_memory_max >> 20, clients_mib);
+        }
+    }
+
+    #[test]
+    fn the_reply_deadline_is_off_or_within_its_range() {
+        let mut config = Config::standalone("/tmp/x".into(), 7000);
+        assert_eq!(config.reply_deadline(), None);
+        for (ms, holds) in [(99, false), (100, true), (60_000, true), (60_001, false)] {
+            config.reply_deadline_ms = ms;
+            assert_eq!(config.validate(true).is_ok(), holds, "{ms}");
+        }
     }
 
     #[test]

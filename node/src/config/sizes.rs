@@ -24,6 +24,9 @@ pub struct Storage {
     pub log_reclaim_bytes: Option<u64>,
     /// Recent entries that are kept in memory. Default: 1/16 of `memory`, from 4 to 32 MiB.
     pub log_tail_bytes: Option<u64>,
+    /// The data store's share of the limit on open files. The node sets it at start.
+    #[serde(skip)]
+    pub open_files_max: Option<usize>,
 }
 
 /// The smallest write buffer: below it flushes are all that the disk does.
@@ -48,6 +51,7 @@ impl Storage {
             background_bytes_per_second: self
                 .background_bytes_per_second
                 .unwrap_or(usual.background_bytes_per_second),
+            open_files_max: self.open_files_max.unwrap_or(usual.open_files_max),
         }
     }
 

@@ -129,6 +129,7 @@ impl Node {
         // Before anything counts: handles of metrics that are taken earlier count nowhere.
         flotilla_net::http::install_metrics();
         host::warn_about_the_machine();
+        let (config, open_files) = host::fit(config);
         let identity =
             identity::open(&config.dir, config.cluster, &config.name, config.partitions)?;
         let tls = load_tls(&config, standalone)?;
@@ -156,6 +157,7 @@ impl Node {
             Some(tls) => {
                 let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
                 let server = bind_rpc(&config, tls, service, &raft_handle).await?;
+                server.limit_connections(open_files.incoming);
                 let address = server.local_addr().to_string();
                 (Some(server), address)
             }

@@ -2,8 +2,9 @@
 //! that were definitely not applied.
 
 use crate::router::barrier::BARRIER_DEADLINE;
+use crate::router::split::Part;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{Door, SessionView};
+use crate::server::{Deadline, Door, RunLimits, SessionView, unknown_outcome};
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::replica::{Group, ReadError};
 use flotilla_protocol::command::{Command, Flags};
@@ -12,7 +13,6 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use tokio::time::timeout;
 
@@ -37,72 +37,67 @@ enum Tried {
 }
 
 impl Router {
-    /// Executes commands of one group in order, with one reply for each.
-    pub(super) async fn execute_in_group(
+    /// Executes commands of one group in order, with one reply for each. Other groups may execute
+    /// other commands within the same `limits` meanwhile.
+    pub(super) fn execute_in_group(
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         group: GroupId,
-        commands: Vec<Command>,
-    ) -> Vec<Reply> {
-        self.execute_beside(session, map, group, commands, &AtomicUsize::new(0)).await
+        commands: &[Command],
+        limits: &RunLimits,
+    ) -> impl Future<Output = Vec<Reply>> {
+        self.execute_parts(session, map, group, (commands, &[]), limits)
     }
 
-    /// The same, while other groups execute other commands of the run: `told` counts the bytes of all replies.
-    pub(super) async fn execute_beside(
+    /// The same for commands that may be parts of split ones. `parts` has one entry for each
+    /// command, or is empty.
+    pub(super) async fn execute_parts(
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         group: GroupId,
-        commands: Vec<Command>,
-        told: &AtomicUsize,
+        (commands, parts): (&[Command], &[Part<()>]),
+        limits: &RunLimits,
     ) -> Vec<Reply> {
         let mut deadline = Instant::now() + RETRY_DEADLINE;
         let mut pause = RETRY_PAUSE_MIN;
         let mut next = Try::First;
         let mut replies = Vec::with_capacity(commands.len());
-        let mut left = commands;
         loop {
-            if told.load(Ordering::Relaxed) > session.reply_bytes_max {
-                replies.extend(left.iter().map(|_| too_large()));
+            let left = &commands[replies.len()..];
+            if let Some(refusal) = limits.refusal() {
+                replies.resize(commands.len(), refusal);
                 return replies;
             }
-            let tried = self.try_in_group(session, map, group, &left, next).await;
-            let mut hint = None;
-            match tried {
-                Tried::Moved(to) => {
-                    let moved = left.iter().map(|command| moved(command, &to));
-                    replies.extend(moved);
+            let tried = match limits.deadline() {
+                None => Some(self.try_in_group(session, map, group, left, next).await),
+                Some(deadline) => {
+                    let attempt = self.try_in_group(session, map, group, left, next);
+                    Box::pin(deadline.limit(attempt)).await
+                }
+            };
+            let hint = match tried {
+                None => {
+                    replies.extend(left.iter().map(|one| Deadline::missed(one.spec.is_write())));
                     return replies;
                 }
-                Tried::Elsewhere(leader) => hint = leader,
-                Tried::Outcomes(outcomes) => {
-                    let done = outcomes.len().min(left.len());
-                    let mut refused_at = None;
-                    for (index, outcome) in outcomes.into_iter().take(done).enumerate() {
-                        match outcome {
-                            Outcome::Done(reply) => {
-                                told.fetch_add(reply.size(), Ordering::Relaxed);
-                                replies.push(reply);
-                            }
-                            Outcome::Unknown => replies.push(lost(&left[index])),
-                            Outcome::NotApplied { leader } => {
-                                hint = leader;
-                                refused_at = Some(index);
-                                break;
-                            }
-                        }
-                    }
-                    let taken = refused_at.unwrap_or(done);
-                    left.drain(..taken);
-                    if taken > 0 {
-                        // It moves: a group takes only as many as its replies' limit allows.
-                        (pause, deadline) = (RETRY_PAUSE_MIN, Instant::now() + RETRY_DEADLINE);
-                    }
+                Some(Tried::Moved(to)) => {
+                    replies.extend(left.iter().map(|command| moved(command, &to)));
+                    return replies;
                 }
-            }
+                Some(Tried::Elsewhere(leader)) => leader,
+                Some(Tried::Outcomes(outcomes)) => {
+                    take(outcomes, left, parts, limits, &mut replies)
+                }
+            };
+            let (asked, left) = (left.len(), &commands[replies.len()..]);
             if left.is_empty() {
                 return replies;
+            }
+            if left.len() < asked {
+                // This is progress: a group takes only as many as its replies' limit allows.
+                (pause, deadline) = (RETRY_PAUSE_MIN, Instant::now() + RETRY_DEADLINE);
             }
             // Who may wait is watched while it waits, and not here.
             let waits = hint.is_none() && left.iter().any(|command| command.spec.is_blocking());
@@ -230,6 +225,30 @@ impl Router {
     }
 }
 
+/// Appends the replies up to the first command that was not applied, and returns the leader that
+/// its outcome names.
+fn take(
+    outcomes: Vec<Outcome>,
+    commands: &[Command],
+    parts: &[Part<()>],
+    limits: &RunLimits,
+    replies: &mut Vec<Reply>,
+) -> Option<String> {
+    for (outcome, command) in outcomes.into_iter().zip(commands) {
+        replies.push(match outcome {
+            Outcome::Done(mut reply) => {
+                if let Some(part) = parts.get(replies.len()) {
+                    reply = part.within_reply_limit(reply);
+                }
+                limits.admit(reply, command.spec.is_write())
+            }
+            Outcome::Unknown => lost(command),
+            Outcome::NotApplied { leader } => return leader,
+        });
+    }
+    None
+}
+
 /// Where a client on the cluster port in this datacenter finds a node.
 pub(super) fn moved_to(map: &ClusterMap, node: &str, datacenter: &str) -> Option<String> {
     let info = map.nodes.iter().find(|info| info.name == node)?;
@@ -260,13 +279,6 @@ fn moved(command: &Command, to: &str) -> Reply {
     Reply::error(format!("MOVED {slot} {to}"))
 }
 
-fn too_large() -> Reply {
-    Reply::error(
-        "ERR not executed: the earlier replies in this pipeline are too large \
-         (limits.output_bytes_max); send fewer commands at once",
-    )
-}
-
 /// The answer to a command whose leader went silent.
 pub(super) fn lost(command: &Command) -> Reply {
     match command.spec.is_write() {
@@ -277,16 +289,10 @@ pub(super) fn lost(command: &Command) -> Reply {
 }
 
 pub(super) fn unknown() -> Reply {
-    unknown_as(
+    unknown_outcome(
         "UNKNOWN outcome: the leader stopped responding; this command may have been applied or \
          may yet be: read before you retry it",
     )
-}
-
-/// An unknown outcome in these words.
-pub(super) fn unknown_as(line: &'static str) -> Reply {
-    metrics::counter!("flotilla_unknown_outcomes_total").increment(1);
-    Reply::error(line)
 }
 
 pub(super) fn try_again() -> Reply {

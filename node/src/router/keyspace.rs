@@ -4,7 +4,7 @@
 
 use crate::router::Router;
 use crate::router::split::group_of;
-use crate::server::{Door, SessionView};
+use crate::server::{Door, RunLimits, SessionView};
 use flotilla_eval::{ConflictOptions, ScanOptions, newest_conflicts, too_many_keys};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
@@ -12,25 +12,27 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
 use futures::future::join_all;
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Router {
     /// Executes one command over the session's namespace.
     pub(super) async fn over_keyspace(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
-        command: Command,
+        command: &Command,
+        limits: &RunLimits,
     ) -> Reply {
         // These name no key, so there is nothing to move to: the cluster door forwards them too.
         let session = SessionView { door: Door::Plain, ..session };
         match command.spec.id {
-            Id::Scan => self.scan(session, map, command).await,
-            Id::DbSize => self.db_size(session, map, command).await,
-            Id::Flotilla => self.conflicts(session, map, command).await,
-            Id::Keys => self.keys(session, map, command).await,
-            Id::RandomKey => self.random_key(session, map, command).await,
+            Id::Scan => self.scan(session, map, command, limits).await,
+            Id::DbSize => self.db_size(session, map, command, limits).await,
+            Id::Flotilla => self.conflicts(session, map, command, limits).await,
+            Id::Keys => self.keys(session, map, command, limits).await,
+            Id::RandomKey => self.random_key(session, map, command, limits).await,
             _ => Reply::error(format!("ERR '{}' cannot be executed here", command.spec.name)),
         }
     }
@@ -39,7 +41,8 @@ impl Router {
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
-        command: Command,
+        command: &Command,
+        limits: &RunLimits,
     ) -> Reply {
         let options = match ScanOptions::parse(&command.args) {
             Ok(options) => options,
@@ -49,7 +52,8 @@ impl Router {
             Ok(group) => group,
             Err(reply) => return reply,
         };
-        let mut replies = self.execute_in_group(session, map, group, vec![command]).await;
+        let mut replies =
+            self.execute_in_group(session, map, group, from_ref(command), limits).await;
         replies.pop().unwrap_or_else(|| Reply::error("ERR SCAN was not answered"))
     }
 
@@ -57,11 +61,12 @@ impl Router {
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
-        command: Command,
+        command: &Command,
+        limits: &RunLimits,
     ) -> Reply {
         let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
         let counts = groups
-            .map(|group| self.execute_in_group(session, map, group.id, vec![command.clone()]));
+            .map(|group| self.execute_in_group(session, map, group.id, from_ref(command), limits));
         let mut sum = 0;
         for reply in join_all(counts).await.into_iter().flatten() {
             match reply {
@@ -76,7 +81,8 @@ impl Router {
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
-        command: Command,
+        command: &Command,
+        limits: &RunLimits,
     ) -> Reply {
         let options = match ConflictOptions::parse(&command.args) {
             Ok(options) => options,
@@ -88,7 +94,7 @@ impl Router {
                 && slot.is_none_or(|slot| group.slots.contains(slot))
         });
         let answers = groups
-            .map(|group| self.execute_in_group(session, map, group.id, vec![command.clone()]));
+            .map(|group| self.execute_in_group(session, map, group.id, from_ref(command), limits));
         let mut all = Vec::new();
         for reply in join_all(answers).await.into_iter().flatten() {
             match reply {
@@ -104,12 +110,17 @@ impl Router {
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
-        command: Command,
+        command: &Command,
+        limits: &RunLimits,
     ) -> Reply {
         let (mut all, mut bytes) = (Vec::new(), 0);
         for group in groups_of(map, session) {
-            let replies = self.execute_in_group(session, map, group, vec![command.clone()]).await;
+            let replies =
+                self.execute_in_group(session, map, group, from_ref(command), limits).await;
             for reply in replies {
+                if reply == Reply::too_large() {
+                    return too_many_keys();
+                }
                 let Reply::Array(some) = reply else { return reply };
                 bytes += some.iter().map(Reply::size).sum::<usize>();
                 if bytes > COMMAND_REPLY_BYTES_MAX {
@@ -125,7 +136,8 @@ impl Router {
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
-        command: Command,
+        command: &Command,
+        limits: &RunLimits,
     ) -> Reply {
         let mut groups = groups_of(map, session);
         if !groups.is_empty() {
@@ -133,7 +145,8 @@ impl Router {
             groups.rotate_left(turn);
         }
         for group in groups {
-            let replies = self.execute_in_group(session, map, group, vec![command.clone()]).await;
+            let replies =
+                self.execute_in_group(session, map, group, from_ref(command), limits).await;
             if let Some(found) = replies.into_iter().find(|reply| *reply != Reply::Null) {
                 return found;
             }

@@ -3,7 +3,7 @@
 use crate::router::write_batching::Carrier;
 use crate::router::{Places, Target};
 use flotilla_group::messages::exec::{ExecRequest, Outcome, decode_outcomes};
-use flotilla_group::replica::WRITE_WAIT_MAX;
+use flotilla_group::replica::{WORKING_WAIT_MAX, WRITE_WAIT_MAX};
 use flotilla_net::transport::{Class, RpcError, kinds};
 use flotilla_protocol::command::Command;
 use flotilla_topology::ids::{GroupId, Role};
@@ -16,6 +16,18 @@ pub const FORWARD_DEADLINE: Duration = Duration::from_secs(8);
 
 // A leader answers a forwarded write before the forwarding node stops waiting for it.
 const _: () = assert!(WRITE_WAIT_MAX.as_millis() < FORWARD_DEADLINE.as_millis());
+
+/// A request of this size can keep a healthy leader busy for longer than [`FORWARD_DEADLINE`].
+const LARGE_REQUEST_BYTES: usize = 256 << 10;
+
+/// How long a leader on another node may take to answer a request of this size. Waiting longer does
+/// not hide a dead node: the transport drops a connection that has been silent for 5 s.
+pub(super) fn forward_deadline(request_bytes: usize) -> Duration {
+    match request_bytes {
+        ..LARGE_REQUEST_BYTES => FORWARD_DEADLINE,
+        _ => FORWARD_DEADLINE + WORKING_WAIT_MAX,
+    }
+}
 
 /// The way to groups' leaders.
 #[derive(Clone)]
@@ -38,14 +50,21 @@ impl Leaders {
         };
         let payload = ExecRequest::encode_of(group, commands);
         self.forwarded.increment(commands.len() as u64);
-        match client.call(Class::Forward, kinds::EXEC, payload, FORWARD_DEADLINE).await {
+        let deadline = forward_deadline(payload.len());
+        let only_reads = || commands.iter().all(|one| !one.spec.is_write());
+        match client.call(Class::Forward, kinds::EXEC, payload, deadline).await {
             Ok(answer) => match decode_outcomes(&answer) {
                 Ok(outcomes) if outcomes.len() == commands.len() => outcomes,
+                // An older leader omits the reads that did not fit into its answer.
+                Ok(mut outcomes) if only_reads() => {
+                    outcomes.resize(commands.len(), Outcome::NotApplied { leader: None });
+                    outcomes
+                }
                 _ => vec![Outcome::Unknown; commands.len()],
             },
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => not_applied(commands),
             // A read that got lost did no harm: ask again.
-            Err(_) if commands.iter().all(|one| !one.spec.is_write()) => not_applied(commands),
+            Err(_) if only_reads() => not_applied(commands),
             Err(_) => vec![Outcome::Unknown; commands.len()],
         }
     }

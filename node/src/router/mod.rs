@@ -7,6 +7,7 @@
 //! Invariants:
 //! * Commands of one batch and one group are evaluated in order. Commands after a rejected one are
 //!   also rejected, and retried after it.
+//! * Every reply from a group passes `RunLimits::admit` before anything else is awaited.
 //! * A blocked client that a batch wakes sees the batch's earlier writes to other groups
 //!   (`split::Plan`).
 //! * Only commands that were definitely not applied are retried, for up to [`RETRY_DEADLINE`].
@@ -39,7 +40,7 @@ use crate::router::count::KeyCount;
 use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
 use crate::router::write_batching::Waves;
-use crate::server::{Backend, Door, Patience, SessionView};
+use crate::server::{Backend, Budget, Deadline, Door, Executed, Patience, RunLimits, SessionView};
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::{Command, Flags, Place};
@@ -50,7 +51,7 @@ use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Commands that were not applied are tried again for so long before the client hears of it.
 pub const RETRY_DEADLINE: Duration = Duration::from_secs(5);
@@ -83,6 +84,7 @@ impl Room {
 pub struct Router {
     places: Arc<Places>,
     limits: Limits,
+    reply_deadline: Option<Duration>,
     /// What CONFIG GET and INFO show of the node's configuration.
     settings: Vec<(String, String)>,
     barriers: Barriers,
@@ -103,6 +105,7 @@ impl Router {
     /// A router over the groups and nodes of `places`.
     pub fn new(places: Arc<Places>, config: &Config) -> Arc<Router> {
         let (limits, settings) = (config.limits.clone(), config.settings());
+        places.set_clients_memory(Budget::new(limits.clients_memory_max));
         let barriers = Barriers::new(places.clone(), config.read_lease());
         let leaders = Leaders::new(places.clone());
         let wave_wait = Duration::from_millis(config.wave_wait_ms());
@@ -112,6 +115,7 @@ impl Router {
         Arc::new(Router {
             places,
             limits,
+            reply_deadline: config.reply_deadline(),
             settings,
             barriers,
             waves,
@@ -184,18 +188,39 @@ impl Router {
         split::place(map, session, command.keys()).ok().map(|(group, _)| group)
     }
 
-    async fn run(self: Arc<Self>, session: SessionView, commands: Vec<Command>) -> Vec<Reply> {
+    /// The reply deadline of a command that starts now.
+    fn deadline(&self) -> Option<Deadline> {
+        self.reply_deadline.map(|length| Deadline::after(Instant::now(), length))
+    }
+
+    /// Executes commands whose replies the caller accounts for itself.
+    async fn run_uncharged(
+        self: Arc<Self>,
+        session: SessionView,
+        commands: Vec<Command>,
+    ) -> Vec<Reply> {
+        let limits = RunLimits::new(&commands, session.reply_bytes_max, None, self.deadline());
+        self.run(session, commands, limits).await.replies
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        session: SessionView,
+        commands: Vec<Command>,
+        limits: RunLimits,
+    ) -> Executed {
         let Some(map) = self.places.map() else {
             let reply =
                 Reply::error("TRYAGAIN this node has no partition map yet: is PD reachable?");
-            return vec![reply; commands.len()];
+            return limits.finish(vec![reply; commands.len()], || commands);
         };
         if let [command] = &commands[..]
             && let Some(group) = self.sole_group(&map, session, command)
         {
-            return self.execute_in_group(session, &map, group, commands).await;
+            let replies = self.execute_in_group(session, &map, group, &commands, &limits).await;
+            return limits.finish(replies, || commands);
         }
-        Box::pin(self.run_planned(session, map, commands)).await
+        Box::pin(self.run_planned(session, map, commands, &limits)).await
     }
 
     /// Boxed by its caller, whose future is allocated and copied for each run: this one is several times as large.
@@ -204,12 +229,14 @@ impl Router {
         session: SessionView,
         map: Arc<ClusterMap>,
         commands: Vec<Command>,
-    ) -> Vec<Reply> {
+        limits: &RunLimits,
+    ) -> Executed {
         let mut plan = Plan::new(commands.len());
         let mut whole = Vec::new();
         for (index, command) in commands.into_iter().enumerate() {
             if let Err(reply) = self.admit(&command) {
                 plan.answer(index, reply);
+                plan.keep(index, command);
             } else if command.spec.place == Place::EveryGroup {
                 whole.push((index, command));
             } else if let Err(reply) = plan.add(&map, session, index, command) {
@@ -218,36 +245,36 @@ impl Router {
         }
         // A run with a command over the whole keyspace executes what stands before it first: the
         // server hands such commands over alone, so that there is nothing behind them either.
-        let told = AtomicUsize::new(0);
         loop {
             let stage = plan.next_stage();
             if stage.is_empty() {
                 break;
             }
-            let answers = self.run_stage(session, &map, stage, &told).await;
+            let answers = self.run_stage(session, &map, stage, limits).await;
             plan.collect(answers);
         }
         for (index, command) in whole {
-            plan.answer(index, Box::pin(self.clone().over_keyspace(session, &map, command)).await);
+            plan.answer(index, Box::pin(self.over_keyspace(session, &map, &command, limits)).await);
+            plan.keep(index, command);
         }
-        plan.replies()
+        limits.finish(plan.replies(), || plan.into_commands())
     }
 
-    /// What groups do at the same time. `told` counts the bytes of the run's replies.
+    /// What groups do at the same time.
     async fn run_stage(
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         mut stage: BTreeMap<(usize, GroupId), Work>,
-        told: &AtomicUsize,
-    ) -> Vec<(Part<()>, Reply)> {
+        limits: &RunLimits,
+    ) -> Vec<(Part, Reply)> {
         if stage.len() == 1 {
             let Some(((_, group), work)) = stage.pop_first() else { return Vec::new() };
-            return self.run_group(session, map, group, work.parts, told).await;
+            return self.run_group(session, map, group, work.parts, limits).await;
         }
         let runs = stage
             .into_iter()
-            .map(|((_, group), work)| self.run_group(session, map, group, work.parts, told));
+            .map(|((_, group), work)| self.run_group(session, map, group, work.parts, limits));
         join_all(runs).await.into_iter().flatten().collect()
     }
 
@@ -257,17 +284,11 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         parts: Vec<Part>,
-        told: &AtomicUsize,
-    ) -> Vec<(Part<()>, Reply)> {
-        let mut commands = Vec::with_capacity(parts.len());
-        let mut kept = Vec::with_capacity(parts.len());
-        for part in parts {
-            let (part, command) = part.split();
-            commands.push(command);
-            kept.push(part);
-        }
-        let replies = self.execute_beside(session, map, group, commands, told).await;
-        kept.into_iter().zip(replies).collect()
+        limits: &RunLimits,
+    ) -> Vec<(Part, Reply)> {
+        let (parts, commands): (Vec<_>, Vec<_>) = parts.into_iter().map(Part::split).unzip();
+        let replies = self.execute_parts(session, map, group, (&commands, &parts), limits).await;
+        parts.into_iter().zip(commands).map(|(part, one)| part.join(one)).zip(replies).collect()
     }
 }
 
@@ -277,7 +298,24 @@ impl Backend for Router {
         session: SessionView,
         commands: Vec<Command>,
     ) -> BoxFuture<'static, Vec<Reply>> {
-        Box::pin(self.run(session, commands))
+        Box::pin(self.run_uncharged(session, commands))
+    }
+
+    fn execute_within(
+        self: Arc<Self>,
+        session: SessionView,
+        commands: Vec<Command>,
+        limits: RunLimits,
+    ) -> BoxFuture<'static, Executed> {
+        Box::pin(self.run(session, commands, limits))
+    }
+
+    fn clients_memory(&self) -> Option<Arc<Budget>> {
+        self.places.clients_memory()
+    }
+
+    fn reply_deadline(&self) -> Option<Duration> {
+        self.reply_deadline
     }
 
     fn wait(

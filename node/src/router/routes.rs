@@ -1,5 +1,6 @@
 //! Routing state: the partition map, the local groups, and connections to the other nodes.
 
+use crate::server::{Budget, ReplyMemory};
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;
 use flotilla_base::threads::Workers;
@@ -13,7 +14,7 @@ use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId, Role};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::DefaultHashBuilder;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
 /// Where a group's leader is, as far as this node knows.
@@ -45,6 +46,7 @@ pub struct Places {
     map: ArcSwapOption<ClusterMap>,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
+    clients_memory: OnceLock<Arc<Budget>>,
 }
 
 impl Places {
@@ -72,7 +74,23 @@ impl Places {
             map: ArcSwapOption::empty(),
             groups: RwLock::default(),
             clients: Mutex::default(),
+            clients_memory: OnceLock::new(),
         })
+    }
+
+    /// Sets the budget of this node's clients. Only the first call counts.
+    pub(crate) fn set_clients_memory(&self, budget: Arc<Budget>) {
+        self.clients_memory.get_or_init(|| budget);
+    }
+
+    /// The budget of this node's clients, which replies to forwarded commands share.
+    pub(crate) fn clients_memory(&self) -> Option<Arc<Budget>> {
+        self.clients_memory.get().cloned()
+    }
+
+    /// An empty charge on that budget.
+    pub(crate) fn reply_memory(&self) -> Option<Arc<ReplyMemory>> {
+        self.clients_memory().map(ReplyMemory::new)
     }
 
     /// The newest map.

@@ -1,16 +1,17 @@
 //! Scatter-gather: splits a batch of commands by group and reassembles the replies.
 
 use crate::router::cross_slot;
-use crate::router::exec::unknown_as;
-use crate::server::{Door, SessionView};
+use crate::server::{Door, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_protocol::command::{Command, Split};
-use flotilla_protocol::resp::Reply;
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::slot::Slot;
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// What one group does for one command.
 pub struct Part<C = Command> {
@@ -19,18 +20,36 @@ pub struct Part<C = Command> {
     /// Of a split command: which of its keys, by position.
     pub keys: Vec<usize>,
     writes: bool,
+    /// Of a split command whose parts return values: the bytes of all its parts' replies so far.
+    reply_bytes: Option<Arc<AtomicUsize>>,
     command: C,
 }
 
 impl Part {
     /// Takes the command out.
     pub fn split(self) -> (Part<()>, Command) {
-        let Part { index, keys, writes, command } = self;
-        (Part { index, keys, writes, command: () }, command)
+        let Part { index, keys, writes, reply_bytes, command } = self;
+        (Part { index, keys, writes, reply_bytes, command: () }, command)
     }
 
     fn new(index: usize, keys: Vec<usize>, command: Command) -> Part {
-        Part { index, keys, writes: command.spec.is_write(), command }
+        Part { index, keys, writes: command.spec.is_write(), reply_bytes: None, command }
+    }
+}
+
+impl Part<()> {
+    /// Puts the command back.
+    pub fn join(self, command: Command) -> Part {
+        let Part { index, keys, writes, reply_bytes, command: () } = self;
+        Part { index, keys, writes, reply_bytes, command }
+    }
+
+    /// Returns this part's reply, or an error if the parts together exceed the reply limit.
+    pub fn within_reply_limit(&self, reply: Reply) -> Reply {
+        let Some(bytes) = &self.reply_bytes else { return reply };
+        let size = reply.size();
+        let total = bytes.fetch_add(size, Ordering::Relaxed) + size;
+        if total <= COMMAND_REPLY_BYTES_MAX { reply } else { Reply::too_large() }
     }
 }
 
@@ -61,6 +80,8 @@ struct Asked {
     reply: Option<Reply>,
     /// A part of it may have written something.
     wrote: bool,
+    /// The command, whenever no group has it: a postponed read is executed again.
+    command: Option<Command>,
 }
 
 /// A batch of commands, split by group.
@@ -74,7 +95,7 @@ pub struct Plan {
 impl Plan {
     /// For a run of this many commands.
     pub fn new(commands: usize) -> Plan {
-        let asked = |_| Asked { merge: Merge::Whole, reply: None, wrote: false };
+        let asked = |_| Asked { merge: Merge::Whole, reply: None, wrote: false, command: None };
         let commands = (0..commands).map(asked).collect();
         Plan { work: BTreeMap::new(), last_stage: 0, commands }
     }
@@ -92,25 +113,42 @@ impl Plan {
         index: usize,
         command: Command,
     ) -> Result<(), Reply> {
+        let sole_group = self.split(map, session, index, &command);
+        match sole_group {
+            Ok(Some(group)) => self.push(group, Part::new(index, Vec::new(), command)),
+            Ok(None) | Err(_) => self.keep(index, command),
+        }
+        sole_group.map(drop)
+    }
+
+    /// Keeps a command that no group takes whole, for [`Plan::into_commands`].
+    pub fn keep(&mut self, index: usize, command: Command) {
+        self.commands[index].command = Some(command);
+    }
+
+    /// Gives each group its part of a command, or returns the group that takes all of it.
+    fn split(
+        &mut self,
+        map: &ClusterMap,
+        session: SessionView,
+        index: usize,
+        command: &Command,
+    ) -> Result<Option<GroupId>, Reply> {
         let slots: Vec<Slot> = command.keys().map(|key| Slot::of(key)).collect();
         let Some(&first) = slots.first() else {
             return Err(Reply::error("ERR this command names no key"));
         };
         if slots.iter().all(|slot| *slot == first) {
-            let group = group_of(map, session.namespace, first)?;
-            self.push(group, Part::new(index, Vec::new(), command));
-            return Ok(());
+            return group_of(map, session.namespace, first).map(Some);
         }
         if command.spec.split == Split::No {
-            let (group, _) = place(map, session, command.keys())?;
-            self.push(group, Part::new(index, Vec::new(), command));
-            return Ok(());
+            return place(map, session, command.keys()).map(|(group, _)| Some(group));
         }
         if session.door == Door::Cluster {
             return Err(cross_slot(session.door));
         }
         // A part may fit where the whole does not, and then others would be written and this one refused.
-        if let Some(refused) = flotilla_eval::too_large(&command) {
+        if let Some(refused) = flotilla_eval::too_large(command) {
             return Err(refused);
         }
         let mut keys: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
@@ -122,11 +160,13 @@ impl Plan {
             Split::Count => Merge::Count(0),
             Split::Pairs | Split::No => Merge::Ok,
         };
+        let reply_bytes = (command.spec.split == Split::Values).then(Arc::default);
         for (group, keys) in keys {
-            let command = part_of(&command, &keys);
-            self.push(group, Part::new(index, keys, command));
+            let command = part_of(command, &keys);
+            let part = Part::new(index, keys, command);
+            self.push(group, Part { reply_bytes: reply_bytes.clone(), ..part });
         }
-        Ok(())
+        Ok(None)
     }
 
     fn push(&mut self, group: GroupId, part: Part) {
@@ -162,9 +202,10 @@ impl Plan {
     }
 
     /// Takes the replies of all parts.
-    pub fn collect(&mut self, answers: Vec<(Part<()>, Reply)>) {
+    pub fn collect(&mut self, answers: Vec<(Part, Reply)>) {
         for (part, reply) in answers {
-            let Asked { merge, reply: told, wrote } = &mut self.commands[part.index];
+            let Asked { merge, reply: told, wrote, command } = &mut self.commands[part.index];
+            command.get_or_insert(part.command);
             *wrote |= part.writes && reply.may_have_written();
             // Of several errors the first one is told; a part that did its work stays done.
             if told.as_ref().is_some_and(Reply::is_error) {
@@ -188,16 +229,21 @@ impl Plan {
     }
 
     /// One reply for each command.
-    pub fn replies(self) -> Vec<Reply> {
-        self.commands.into_iter().map(Asked::reply).collect()
+    pub fn replies(&mut self) -> Vec<Reply> {
+        self.commands.iter_mut().map(Asked::reply).collect()
+    }
+
+    /// All commands in their order, once every part has been collected.
+    pub fn into_commands(self) -> Vec<Command> {
+        self.commands.into_iter().filter_map(|asked| asked.command).collect()
     }
 }
 
 impl Asked {
-    fn reply(self) -> Reply {
-        match (self.reply, self.merge) {
+    fn reply(&mut self) -> Reply {
+        match (self.reply.take(), std::mem::replace(&mut self.merge, Merge::Whole)) {
             // An error says that nothing was done, and this was done in part.
-            (Some(reply), _) if self.wrote && !reply.may_have_written() => unknown_as(
+            (Some(reply), _) if self.wrote && !reply.may_have_written() => unknown_outcome(
                 "UNKNOWN outcome: some keys were written, or may have been, and those of another \
                  group were not: read before you retry it",
             ),
@@ -427,6 +473,20 @@ mod tests {
     }
 
     #[test]
+    fn whole_split_and_refused_commands_are_all_given_back_in_order() {
+        let commands =
+            ["GET a", "MGET a b", "LCS a b", "GET b"].map(flotilla_group::testing::command);
+        let mut plan = Plan::new(commands.len());
+        for (index, command) in commands.iter().enumerate() {
+            let added = plan.add(&map(), session(2, Door::Plain), index, command.clone());
+            assert_eq!(added.is_err(), index == 2);
+        }
+        let parts = plan.next_stage().into_values().flat_map(|work| work.parts);
+        plan.collect(parts.map(|part| (part, Reply::too_large())).collect());
+        assert_eq!(plan.into_commands(), commands);
+    }
+
+    #[test]
     fn a_write_that_was_carried_out_in_part_may_not_be_sent_again() {
         let [one, another] = ["a", "b"];
         let told = |line: &str, replies: [&str; 2]| {
@@ -439,7 +499,7 @@ mod tests {
                 "OK" => Reply::Ok,
                 line => Reply::error(line.to_owned()),
             });
-            let answers = parts.map(|part| part.split().0).zip(replies).collect();
+            let answers = parts.zip(replies).collect();
             plan.collect(answers);
             match plan.replies().pop() {
                 Some(Reply::Error(line)) => String::from_utf8_lossy(&line).into_owned(),

@@ -2,10 +2,10 @@
 //! was definitely not applied.
 
 use crate::router::exec::{moved_to, try_again, unknown};
-use crate::router::leaders::FORWARD_DEADLINE;
+use crate::router::leaders::forward_deadline;
 use crate::router::split::place;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{Door, SessionView};
+use crate::server::{Deadline, Door, SessionView};
 use bytes::Bytes;
 use flotilla_group::messages::exec::{Outcome, decode_outcomes};
 use flotilla_group::messages::transaction::{Ask, AskRequest, Transaction, Watch, watched};
@@ -81,6 +81,7 @@ impl Router {
         ask: Ask,
     ) -> Reply {
         let deadline = Instant::now() + RETRY_DEADLINE;
+        let reply_deadline = self.deadline();
         let mut pause = RETRY_PAUSE_MIN;
         let mut hint: Option<String> = None;
         loop {
@@ -97,13 +98,16 @@ impl Router {
             };
             match outcome {
                 Outcome::Done(reply) => return reply,
-                // A key that may be watched does no harm.
-                Outcome::Unknown if matches!(ask, Ask::Watch(_)) => {}
+                // Watching or reading twice does no harm.
+                Outcome::Unknown if !ask.writes() => {}
                 Outcome::Unknown => return unknown(),
                 Outcome::NotApplied { leader } => hint = leader,
             }
             if Instant::now() >= deadline {
                 return try_again();
+            }
+            if let Some(refusal) = reply_deadline.and_then(Deadline::refusal) {
+                return refusal;
             }
             // A wrong hint must not make two nodes send it to and fro at full speed.
             tokio::time::sleep(if hint.is_some() { RETRY_PAUSE_MIN } else { pause }).await;
@@ -118,7 +122,8 @@ impl Router {
         let Some(client) = self.places.client(Role::Node, node) else { return not_applied };
         let payload = AskRequest { group, ask }.encode();
         metrics::counter!("flotilla_forwarded_total").increment(1);
-        match client.call(Class::Forward, kinds::ASK, payload, FORWARD_DEADLINE).await {
+        let deadline = forward_deadline(payload.len());
+        match client.call(Class::Forward, kinds::ASK, payload, deadline).await {
             Ok(answer) => match decode_outcomes(&answer).as_deref() {
                 Ok([outcome]) => outcome.clone(),
                 _ => Outcome::Unknown,

@@ -1,6 +1,8 @@
 //! The interface between client connections and the rest of the node.
 
 use super::blocked::Patience;
+use super::memory::Budget;
+use super::run_limits::{Executed, RunLimits};
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::Command;
@@ -9,6 +11,7 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// By which port a client came.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,9 +45,8 @@ pub struct SessionView {
     pub readonly: bool,
     /// The version of the protocol, where a reply depends on it.
     pub protocol: Protocol,
-    /// Replies of the run should not take more bytes than this in all: a run of many reads of large
-    /// values is answered by an error in place of what would pass it. The connection is closed when
-    /// they take more than twice as much.
+    /// Once the replies of a run that includes a write take more bytes than this, its remaining
+    /// commands are refused.
     pub reply_bytes_max: usize,
 }
 
@@ -60,6 +62,33 @@ pub trait Backend: Send + Sync + 'static {
         session: SessionView,
         commands: Vec<Command>,
     ) -> BoxFuture<'static, Vec<Reply>>;
+
+    /// As [`Backend::execute`], passing every reply through `limits`. This default does so only at
+    /// the end; a backend whose replies can be large should do it as each one is built.
+    fn execute_within(
+        self: Arc<Self>,
+        session: SessionView,
+        commands: Vec<Command>,
+        limits: RunLimits,
+    ) -> BoxFuture<'static, Executed> {
+        let replies = self.execute(session, commands.clone());
+        Box::pin(async move {
+            let replies = replies.await.into_iter().zip(&commands);
+            let replies = replies.map(|(reply, one)| limits.admit(reply, one.spec.is_write()));
+            let replies = replies.collect();
+            limits.finish(replies, || commands)
+        })
+    }
+
+    /// The clients' memory budget, if the backend has one that the server is to share.
+    fn clients_memory(&self) -> Option<Arc<Budget>> {
+        None
+    }
+
+    /// How long a client may wait for a reply, if that is limited.
+    fn reply_deadline(&self) -> Option<Duration> {
+        None
+    }
 
     /// Waits for what a blocking command has not found, and carries it out once that is there: its
     /// answer, also when its time is up or the wait is ended otherwise. None if the client is gone:

@@ -8,7 +8,10 @@
 
 use super::backend::SessionView;
 use super::blocked::{Ended, Patience};
+use super::deadline::Deadline;
 use super::local;
+use super::memory::FREE_BYTES;
+use super::run_limits::{Executed, RunLimits, out_of_memory};
 use super::session::{Session, Silence};
 use super::socket::{End, Line};
 use bytes::Bytes;
@@ -16,8 +19,9 @@ use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::command::{
     Command, CommandError, Flags, Id, Place, Spec, is_container, subcommand,
 };
-use flotilla_protocol::resp::{Protocol, Reply};
-use std::time::Instant;
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
@@ -31,6 +35,8 @@ const GATHERED_BYTES: usize = 1024 * 1024;
 const RUN_FIRST: usize = 8;
 /// Bytes of commands of a connection that are under way at a time; one command may be larger.
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// How long a read waits for memory before it is refused.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A reply, and how it is to be written.
 pub(super) struct Answer {
@@ -64,41 +70,12 @@ pub(super) struct Batch<'s, S> {
     stop: &'s CancellationToken,
     end: Option<End>,
     started: Instant,
+    /// Since when the client has had no reply: the reply deadline counts from here.
+    unanswered_since: Instant,
     slots: Vec<Slot>,
     run: Vec<Command>,
     answers: Vec<Answer>,
     reply_bytes: usize,
-}
-
-/// Why replies are not sent although their commands were carried out, or may have been.
-#[derive(Debug)]
-pub(super) enum Lost {
-    /// Those that were not written yet take more than the limit.
-    Output,
-    /// There is no memory for them.
-    Memory,
-}
-
-impl Lost {
-    /// What the client reads in place of the first of them.
-    pub(super) fn reply(&self) -> Reply {
-        let why = match self {
-            Lost::Output => "their replies exceed output_bytes_max",
-            Lost::Memory => "this node's clients together have reached clients_memory_max",
-        };
-        Reply::error(format!(
-            "UNKNOWN outcome: this command and those after it may have been applied; closing the \
-             connection because {why}"
-        ))
-    }
-
-    /// As metrics and logs show it.
-    pub(super) fn reason(&self) -> &'static str {
-        match self {
-            Lost::Output => "output_limit",
-            Lost::Memory => "memory",
-        }
-    }
 }
 
 /// How many commands of a connection are executed at a time: fewer as their replies are larger.
@@ -128,12 +105,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         line: &'s mut Line<S>,
         stop: &'s CancellationToken,
     ) -> Batch<'s, S> {
+        let started = Instant::now();
         Batch {
             session,
             line,
             stop,
             end: None,
-            started: Instant::now(),
+            started,
+            unanswered_since: started,
             slots: Vec::new(),
             run: Vec::new(),
             answers: Vec::new(),
@@ -142,25 +121,33 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     /// Executes requests until one of them closes the connection, or the client goes while one waits.
-    pub(super) async fn execute(mut self, requests: Vec<Vec<Bytes>>) -> Result<Done, Lost> {
+    pub(super) async fn execute(mut self, requests: Vec<Vec<Bytes>>) -> Done {
         for request in requests {
-            self.request(request).await?;
+            self.request(request).await;
             if self.session.closing || self.end.is_some() {
                 break; // what stands behind QUIT is not executed
             }
+            // Transactions and local commands can have large replies too.
+            if !self.may_gather(GATHERED_BYTES.max(self.line.batch_bytes)) {
+                self.flush().await;
+                self.write_answered().await;
+                if self.end.is_some() {
+                    break;
+                }
+            }
         }
-        self.flush().await?;
+        self.flush().await;
         self.line.batch_bytes = 0;
-        self.hold()?;
-        Ok(Done { answers: self.answers, reply_bytes: self.reply_bytes, end: self.end })
+        self.hold();
+        Done { answers: self.answers, reply_bytes: self.reply_bytes, end: self.end }
     }
 
-    async fn request(&mut self, request: Vec<Bytes>) -> Result<(), Lost> {
+    async fn request(&mut self, request: Vec<Bytes>) {
         if is_http(&request) {
             // A web page that makes its visitor's browser talk to us: say nothing.
             tracing::warn!(client = self.session.record.id, "closed a client that speaks HTTP");
             self.session.closing = true;
-            return Ok(());
+            return;
         }
         let exec = request.first().is_some_and(|name| name.eq_ignore_ascii_case(b"exec"));
         let command = match self.check(request) {
@@ -186,15 +173,17 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         // What looks at all keys sees every write before it and none behind it: a run of its own.
         let alone = command.spec.place == Place::EveryGroup;
         if alone {
-            self.flush().await?;
+            self.flush().await;
             if self.end.is_some() {
-                return Ok(());
+                return;
             }
         }
         let silent = self.silent();
         self.slots.push(Slot::Run { spec: command.spec, silent });
         self.run.push(command);
-        if alone { self.flush().await } else { Ok(()) }
+        if alone {
+            self.flush().await;
+        }
     }
 
     fn check(&self, request: Vec<Bytes>) -> Result<Command, Reply> {
@@ -207,15 +196,16 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         Ok(command)
     }
 
-    async fn local(&mut self, command: Command) -> Result<(), Lost> {
+    async fn local(&mut self, command: Command) {
         let spec = command.spec;
         if changes_view(spec.id) {
-            self.flush().await?;
+            self.flush().await;
         }
         if self.session.silence == Silence::Next {
             self.session.silence = Silence::This;
         }
         let reply = local::execute(self.session, &command);
+        let reply = self.admit(reply, false);
         self.session.shared.stats.answered(spec, &reply, self.started.elapsed());
         // As it is now: CLIENT REPLY OFF and SKIP are not answered themselves, ON always is.
         let silent = self.session.silence != Silence::Off;
@@ -226,37 +216,37 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     /// A command that may wait, outside of MULTI.
-    async fn blocking(&mut self, command: Command) -> Result<(), Lost> {
-        self.flush().await?;
+    async fn blocking(&mut self, command: Command) {
+        self.flush().await;
         if self.end.is_some() {
-            return Ok(());
+            return;
         }
         let (spec, silent) = (command.spec, self.silent());
-        let mut reply = self.execute_run(vec![command.clone()]).await.pop();
+        let mut reply = self.execute_run(vec![command.clone()]).await.replies.pop();
         let took = self.started.elapsed();
         if reply.as_ref().is_some_and(is_nothing_yet) {
-            reply = self.wait(command).await?;
-            self.started = Instant::now(); // waiting is nobody's work
+            reply = self.wait(command).await.map(|reply| self.admit(reply, true));
+            self.started = Instant::now(); // time spent blocked is not latency
+            self.unanswered_since = self.started;
         }
-        let Some(reply) = reply else { return Ok(()) };
+        let Some(reply) = reply else { return };
         self.session.shared.stats.answered(spec, &reply, took);
         // Nothing stands before it. The connection may have to end by now, and what was popped is still told.
-        self.count(&reply)?;
+        self.reply_bytes += reply.size();
         let protocol = self.session.protocol;
         self.answers.push(Answer { reply: (!silent).then_some(reply), protocol });
-        Ok(())
     }
 
     /// Waits for what a command did not find. Nothing is answered if the connection ends.
-    async fn wait(&mut self, command: Command) -> Result<Option<Reply>, Lost> {
-        self.write_answered().await?;
+    async fn wait(&mut self, command: Command) -> Option<Reply> {
+        self.write_answered().await;
         if self.end.is_some() {
-            return Ok(None);
+            return None;
         }
         let queued = self.session.transaction.bytes();
         let view = match self.session.view() {
             Ok(view) => view,
-            Err(reply) => return Ok(Some(reply)),
+            Err(reply) => return Some(reply),
         };
         let (shared, record) = (self.session.shared.clone(), self.session.record.clone());
         record.update(|state| state.command = command.spec.name);
@@ -265,15 +255,15 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         tokio::select! {
             biased; // who is gone is noticed before anything is begun for it
             end = self.line.watch(queued, self.stop) => self.end = Some(end),
-            reply = &mut served => return Ok(reply),
+            reply = &mut served => return reply,
         }
         // What it has begun to pop by now it pops, and that is still answered.
         record.end_wait(Ended::Gone);
-        Ok(served.await)
+        served.await
     }
 
     /// A command behind MULTI.
-    fn queue(&mut self, command: Command) -> Result<(), Lost> {
+    fn queue(&mut self, command: Command) {
         let container = command.args.len() > 1 && is_container(command.spec.id);
         let known = subcommand(command.spec.id, &command.args);
         let reply = match known.err().filter(|_| container) {
@@ -290,14 +280,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     /// MULTI and what belongs to it, and TXN.
-    async fn transaction(&mut self, command: Command) -> Result<(), Lost> {
+    async fn transaction(&mut self, command: Command) {
         let open = self.session.transaction.is_open();
         // What is carried out by groups is behind everything that came before it.
         let queued = open && matches!(command.spec.id, Id::Unwatch | Id::Txn | Id::Watch);
         if !queued && matches!(command.spec.id, Id::Watch | Id::Exec | Id::Txn) {
-            self.flush().await?;
+            self.flush().await;
             if self.end.is_some() {
-                return Ok(());
+                return;
             }
         }
         let reply = match command.spec.id {
@@ -324,7 +314,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Ok(keys) => keys,
             Err(reply) => return reply,
         };
-        let watched = self.session.shared.backend.clone().watch(view, keys).await;
+        let watch = self.session.shared.backend.clone().watch(view, keys);
+        let watched = within_deadline(self.deadline(), watch, false).await.and_then(|done| done);
         self.session.transaction.watched(view.namespace, watched)
     }
 
@@ -356,7 +347,15 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     async fn transact(&self, view: SessionView, transaction: Transaction) -> Reply {
         self.owe();
-        self.session.shared.backend.clone().transact(view, transaction).await
+        let writes = transaction.commands().any(|command| command.spec.is_write());
+        let transact = self.session.shared.backend.clone().transact(view, transaction);
+        let (Ok(reply) | Err(reply)) = within_deadline(self.deadline(), transact, writes).await;
+        self.admit(reply, writes)
+    }
+
+    fn deadline(&self) -> Option<Deadline> {
+        let length = self.session.shared.reply_deadline?;
+        Some(Deadline::after(self.unanswered_since, length))
     }
 
     /// A node that stops does not end before the client has its answers.
@@ -373,40 +372,94 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         silence != Silence::Off
     }
 
-    fn answer(&mut self, reply: Reply) -> Result<(), Lost> {
+    fn answer(&mut self, reply: Reply) {
         let silent = self.silent();
         self.done(reply, silent)
     }
 
-    fn done(&mut self, reply: Reply, silent: bool) -> Result<(), Lost> {
+    fn done(&mut self, reply: Reply, silent: bool) {
         let protocol = self.session.protocol;
-        self.count(&reply)?;
+        self.reply_bytes += reply.size();
         self.slots.push(Slot::Done(Answer { reply: (!silent).then_some(reply), protocol }));
-        Ok(())
     }
 
-    fn count(&mut self, reply: &Reply) -> Result<(), Lost> {
-        self.reply_bytes += reply.size();
-        let max = self.session.shared.config.output_bytes_max;
-        if self.reply_bytes > max { Err(Lost::Output) } else { Ok(()) }
+    /// Applies the limits to a reply that is not part of a run.
+    fn admit(&self, reply: Reply, writes: bool) -> Reply {
+        match reply.size() {
+            ..=FREE_BYTES => reply,
+            bytes => self.oversized(bytes, writes).unwrap_or_else(|| {
+                RunLimits::of_memory(self.line.replies.clone()).admit(reply, writes)
+            }),
+        }
+    }
+
+    /// The error in place of a whole reply of this size, if it is too large. The reply to a write
+    /// is always delivered, since the write has been applied.
+    fn oversized(&self, bytes: usize, writes: bool) -> Option<Reply> {
+        if writes {
+            None
+        } else if bytes > COMMAND_REPLY_BYTES_MAX {
+            Some(Reply::too_large())
+        } else if bytes - size_of::<Reply>() > self.session.shared.config.output_bytes_max {
+            Some(Reply::error(
+                "ERR the reply is larger than limits.output_bytes_max: ask for fewer keys or \
+                 fields at once",
+            ))
+        } else {
+            None
+        }
     }
 
     /// Executes the run and puts all replies so far in order. Nothing more is executed once the
     /// connection ends.
-    async fn flush(&mut self) -> Result<(), Lost> {
-        let mut run = std::mem::take(&mut self.run).into_iter();
+    async fn flush(&mut self) {
+        let mut run = VecDeque::from(std::mem::take(&mut self.run));
         let mut slots = std::mem::take(&mut self.slots).into_iter();
         while slots.len() > 0 && self.end.is_none() {
-            let part: Vec<Command> = run.by_ref().take(self.session.pace.0).collect();
-            let (commands, last) = (part.len(), run.len() == 0);
-            let replies = self.execute_run(part).await;
-            let bytes = self.put_in_order(&mut slots, replies, last)?;
+            let part: Vec<Command> = run.drain(..self.session.pace.0.min(run.len())).collect();
+            let Executed { mut replies, postponed } = self.execute_run(part).await;
+            if !postponed.is_empty() {
+                self.session.pace = Pace(replies.len().max(1));
+                let mut postponed = postponed.into_iter();
+                if replies.is_empty()
+                    && let Some(first) = postponed.next()
+                {
+                    replies.push(Box::pin(self.read_alone(first)).await);
+                }
+                postponed.rev().for_each(|command| run.push_front(command));
+                self.line.replies.take_wanted();
+            }
+            let (commands, last) = (replies.len(), run.is_empty());
+            let bytes = self.put_in_order(&mut slots, replies, last);
             self.session.pace.note(commands, bytes);
-            if self.reply_bytes > GATHERED_BYTES && !last {
-                self.write_answered().await?;
+            if !self.may_gather(GATHERED_BYTES) && !last {
+                self.write_answered().await;
             }
         }
-        Ok(())
+    }
+
+    /// Repeats a postponed read once there is memory for its reply. The connection holds no reply
+    /// while it waits, so waiting connections cannot block each other.
+    async fn read_alone(&mut self, mut command: Command) -> Reply {
+        self.write_answered().await;
+        let until = Instant::now() + MEMORY_WAIT_MAX;
+        let until = self.deadline().map_or(until, |deadline| until.min(deadline.last_attempt));
+        let memory = self.line.replies.clone();
+        while self.end.is_none() {
+            memory.release();
+            let reserved =
+                self.stop.run_until_cancelled(memory.reserve(memory.take_wanted(), until));
+            if reserved.await == Some(false) {
+                break;
+            }
+            let Executed { mut replies, mut postponed } = self.execute_run(vec![command]).await;
+            match (replies.pop(), postponed.pop()) {
+                (Some(reply), _) => return reply,
+                (None, Some(again)) if !self.stop.is_cancelled() => command = again,
+                (None, _) => break,
+            }
+        }
+        out_of_memory()
     }
 
     /// Moves answers up to those of a part of the run, or all if it is the `last`; bytes of these replies.
@@ -415,7 +468,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         slots: &mut std::vec::IntoIter<Slot>,
         replies: Vec<Reply>,
         last: bool,
-    ) -> Result<usize, Lost> {
+    ) -> usize {
         let (protocol, took) = (self.session.protocol, self.started.elapsed());
         let (mut replies, mut bytes) = (replies.into_iter(), 0);
         while last || replies.len() > 0 {
@@ -423,48 +476,84 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 None => break,
                 Some(Slot::Done(answer)) => answer,
                 Some(Slot::Run { spec, silent }) => {
-                    let reply = replies.next().expect("as many replies as commands");
+                    let mut reply = replies.next().expect("as many replies as commands");
+                    let mut size = reply.size();
+                    if let Some(error) = self.oversized(size, spec.is_write()) {
+                        (size, reply) = (error.size(), error);
+                    }
                     self.session.shared.stats.answered(spec, &reply, took);
-                    bytes += reply.size();
-                    self.count(&reply)?;
+                    bytes += size;
                     Answer { reply: (!silent).then_some(reply), protocol }
                 }
             };
             self.answers.push(answer);
         }
-        Ok(bytes)
+        self.reply_bytes += bytes;
+        bytes
     }
 
     /// Writes what was answered so far. The connection may end by that.
-    async fn write_answered(&mut self) -> Result<(), Lost> {
-        self.hold()?;
-        self.reply_bytes = 0;
-        let answers = std::mem::take(&mut self.answers);
-        self.end = self.line.write(answers, 0).await.err();
-        Ok(())
-    }
-
-    /// Asks the budget for what the batch holds.
-    fn hold(&mut self) -> Result<(), Lost> {
-        let held = self.session.transaction.bytes() + self.line.batch_bytes + self.reply_bytes;
-        if self.line.holds(held) { Ok(()) } else { Err(Lost::Memory) }
-    }
-
-    async fn execute_run(&self, run: Vec<Command>) -> Vec<Reply> {
-        if run.is_empty() {
-            return Vec::new();
+    async fn write_answered(&mut self) {
+        if self.end.is_some() {
+            return;
         }
+        self.hold();
+        let answers = std::mem::take(&mut self.answers);
+        let has_answers = !answers.is_empty();
+        self.end = self.line.write(answers, 0).await.err();
+        self.reply_bytes = 0;
+        self.hold();
+        if has_answers {
+            self.unanswered_since = Instant::now();
+        }
+    }
+
+    /// Charges the replies so far. False if they must be written before more are gathered.
+    fn may_gather(&mut self, bytes_max: usize) -> bool {
+        if self.reply_bytes <= FREE_BYTES {
+            self.line.replies.release();
+            return true;
+        }
+        self.hold() && self.reply_bytes <= bytes_max
+    }
+
+    /// Charges what the batch holds. False if the budget is exceeded.
+    fn hold(&mut self) -> bool {
+        self.line.keep(self.session.transaction.bytes() + self.line.batch_bytes + self.reply_bytes)
+    }
+
+    async fn execute_run(&self, run: Vec<Command>) -> Executed {
         let commands = run.len();
+        let answered = |replies| Executed { replies, postponed: Vec::new() };
+        if run.is_empty() {
+            return answered(Vec::new());
+        }
         let view = match self.session.view() {
             Ok(view) => view,
-            Err(reply) => return vec![reply; commands],
+            Err(reply) => return answered(vec![reply; commands]),
         };
         if run.iter().any(|command| command.spec.is_write()) {
             self.owe();
         }
-        let replies = self.session.shared.backend.clone().execute(view, run).await;
-        assert_eq!(replies.len(), commands, "the backend answers each command once");
-        replies
+        let memory = Some(self.line.replies.clone());
+        let limits = RunLimits::new(&run, view.reply_bytes_max, memory, self.deadline());
+        let executed = self.session.shared.backend.clone().execute_within(view, run, limits).await;
+        let handled = executed.replies.len() + executed.postponed.len();
+        assert_eq!(handled, commands, "the backend answers or postpones each command once");
+        executed
+    }
+}
+
+/// Does `work` unless the deadline forbids or ends it; then the error is the reply.
+async fn within_deadline<T>(
+    deadline: Option<Deadline>,
+    work: impl Future<Output = T>,
+    writes: bool,
+) -> Result<T, Reply> {
+    let Some(deadline) = deadline else { return Ok(work.await) };
+    match deadline.refusal() {
+        Some(refusal) => Err(refusal),
+        None => deadline.limit(work).await.ok_or_else(|| Deadline::missed(writes)),
     }
 }
 

@@ -10,10 +10,10 @@ pub struct ServerConfig {
     pub clients_max: usize,
     /// What a request may be.
     pub limits: Limits,
-    /// Bytes that all connections together hold beyond 64 KiB each. When they are used up, the
-    /// connection that wants more is told so and closed.
+    /// Bytes that all connections together hold beyond 64 KiB each. When they are used up, reads
+    /// wait, and a connection that needs more for its requests gets an error and is closed.
     pub clients_memory_max: usize,
-    /// Bytes that the replies of one batch may take; a connection that passes it is closed.
+    /// Bytes that the replies of one batch may take; a read with a larger reply is refused.
     pub output_bytes_max: usize,
     /// How long a client may take nothing of a reply before it is closed.
     pub output_stall_max: Duration,
@@ -28,7 +28,7 @@ pub struct ServerConfig {
 const MIB: usize = 1024 * 1024;
 /// A batch that is nearly full and one more request fit a frame between nodes.
 pub const REQUEST_BYTES_MAX: usize = 32 * MIB;
-/// What all clients of a node may hold, unless the configuration says otherwise.
+/// What all clients of a node may hold by default, on a machine with enough memory.
 pub const CLIENTS_MEMORY_MAX: usize = 1024 * MIB;
 /// How long a client may keep one of the places if it does not tell the password.
 const STRANGER_MAX: Duration = Duration::from_secs(60);

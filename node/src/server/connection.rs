@@ -71,14 +71,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         self.note();
         let asked = self.line.batch_bytes;
-        let done = match Batch::new(&mut self.session, &mut self.line, stop).execute(requests).await
-        {
-            Ok(done) => done,
-            Err(lost) => {
-                self.say(&lost.reply());
-                return Err(End::Because(lost.reason()));
-            }
-        };
+        let done = Batch::new(&mut self.session, &mut self.line, stop).execute(requests).await;
         self.know();
         // Of a client that does not read what takes less is kept: replies, or requests that wait for it. Nothing of a
         // stranger's.

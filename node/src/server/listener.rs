@@ -25,8 +25,8 @@ use tokio_util::task::TaskTracker;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A peer that vanished without a word is noticed by probes after this much silence.
 const KEEPALIVE: Duration = Duration::from_secs(300);
-/// Refused clients that are being told so at a time; more are closed without a word.
-const REFUSALS_MAX: usize = 64;
+/// Refused clients whose connections linger, so that a reset cannot overtake the error.
+pub(crate) const REFUSALS_MAX: usize = 64;
 
 /// Pause between two looks whether somebody must still be told something before the server ends.
 const OWED_PAUSE: Duration = Duration::from_millis(20);
@@ -35,6 +35,7 @@ const OWED_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct Shared {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) config: ServerConfig,
+    pub(super) reply_deadline: Option<Duration>,
     pub(super) stats: Stats,
     pub(super) clients: Arc<Clients>,
     pub(super) budget: Arc<Budget>,
@@ -52,10 +53,12 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(backend: Arc<dyn Backend>, config: ServerConfig) -> Shared {
-        let budget = Budget::new(config.clients_memory_max);
+        let budget = backend.clients_memory();
+        let budget = budget.unwrap_or_else(|| Budget::new(config.clients_memory_max));
         let promised = Budget::new(config.clients_memory_max.saturating_mul(PROMISED_TIMES));
         let digits = || format!("{:032x}", rand::random::<u128>());
         Shared {
+            reply_deadline: backend.reply_deadline(),
             backend,
             config,
             stats: Stats::new(),
@@ -220,14 +223,17 @@ impl Drop for Place {
 
 /// Tells a client that there are too many, without waiting for it.
 fn refuse(mut stream: TcpStream, shared: &Arc<Shared>, tasks: &TaskTracker) {
+    const ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
     shared.stats.reject();
     if shared.refusals.fetch_add(1, Ordering::Relaxed) >= REFUSALS_MAX {
         shared.refusals.fetch_sub(1, Ordering::Relaxed);
+        // A new socket has room for one line, so this does not block.
+        let _ = stream.into_std().and_then(|mut stream| io::Write::write(&mut stream, ERROR));
         return;
     }
     let shared = shared.clone();
     tasks.spawn(async move {
-        if stream.write_all(b"-ERR max number of clients reached\r\n").await.is_ok() {
+        if stream.write_all(ERROR).await.is_ok() {
             linger(&mut stream).await;
         }
         shared.refusals.fetch_sub(1, Ordering::Relaxed);

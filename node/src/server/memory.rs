@@ -3,27 +3,164 @@
 //! Each connection may hold [`FREE_BYTES`] without accounting, which the connection limit bounds.
 //! Anything beyond that is charged to one shared budget, so that ten thousand clients that each
 //! send half of a large value cannot exhaust the machine's memory.
+//!
+//! When the budget runs short, reads wait for memory, and clients that have stopped taking their
+//! replies are evicted to make room.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 /// What a connection holds without asking.
 pub(super) const FREE_BYTES: usize = 64 * 1024;
+/// Replies of one run up to this size may use more of the budget than larger ones.
+const MEDIUM_BYTES: usize = 2 << 20;
+/// How often the first read in line for memory tries again.
+const RESERVE_INTERVAL: Duration = Duration::from_millis(5);
+/// A client that has taken nothing for this long is evicted when a reply needs its memory.
+const EVICTABLE_AFTER: Duration = Duration::from_secs(1);
+/// How often such a client's connection checks for that.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What all connections share.
+/// How much of the budget a charge may fill.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Share {
+    /// All of it: for what cannot wait, that is, requests and the replies to writes.
+    All,
+    /// Most of it: replies to reads can wait, and must not crowd out the rest.
+    Reads,
+}
+
+/// The memory that all clients of a node share.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub struct Budget {
     used: AtomicUsize,
     max: usize,
+    /// Bytes that a reply was last refused; 0 once a client has been evicted for it.
+    demand: AtomicUsize,
+    /// Orders the reads that wait for memory.
+    line: tokio::sync::Mutex<()>,
 }
 
 impl Budget {
-    pub(super) fn new(max: usize) -> Arc<Budget> {
-        Arc::new(Budget { used: AtomicUsize::new(0), max })
+    /// A budget of `max` bytes.
+    pub fn new(max: usize) -> Arc<Budget> {
+        Arc::new(Budget { used: 0.into(), max, demand: 0.into(), line: Default::default() })
     }
 
-    pub(super) fn used(&self) -> usize {
+    /// Bytes that are charged.
+    pub fn used(&self) -> usize {
         self.used.load(Ordering::Relaxed)
+    }
+
+    /// How full the budget may be after a charge that makes its owner hold `held` bytes.
+    fn ceiling(&self, share: Share, held: usize) -> usize {
+        match share {
+            Share::All => self.max,
+            Share::Reads if held <= MEDIUM_BYTES => (self.max - self.max / 16).max(held),
+            Share::Reads => (self.max - self.max / 8).max(held),
+        }
+        .min(self.max)
+    }
+
+    fn take(&self, bytes: usize, ceiling: usize) -> bool {
+        let add = |used: usize| Some(used + bytes).filter(|used| *used <= ceiling);
+        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+    }
+
+    /// Completes when the caller, whose client has just stopped taking replies, is to disconnect
+    /// it. Each refused reply evicts one client.
+    pub(super) async fn eviction(&self) {
+        tokio::time::sleep(EVICTABLE_AFTER).await;
+        loop {
+            let demand = self.demand.swap(0, Ordering::Relaxed);
+            if demand > 0 && self.used() + demand > self.ceiling(Share::Reads, demand) {
+                return;
+            }
+            tokio::time::sleep(EVICTION_INTERVAL).await;
+        }
+    }
+}
+
+/// The charge for replies that are being gathered, until their connection's [`Charge`] covers them.
+/// One task uses it at a time.
+#[derive(Debug)]
+pub struct ReplyMemory {
+    budget: Arc<Budget>,
+    charged: AtomicUsize,
+    /// Bytes that a postponed read needs.
+    wanted: AtomicUsize,
+}
+
+impl ReplyMemory {
+    /// Starts with nothing charged.
+    pub fn new(budget: Arc<Budget>) -> Arc<ReplyMemory> {
+        Arc::new(ReplyMemory { budget, charged: 0.into(), wanted: 0.into() })
+    }
+
+    /// Charges replies of `bytes` in all, if they fit.
+    pub(super) fn cover(&self, bytes: usize, share: Share) -> bool {
+        let needed = bytes.saturating_sub(FREE_BYTES);
+        let more = needed.saturating_sub(self.charged.load(Ordering::Relaxed));
+        if more == 0 {
+            return true;
+        }
+        let fits = self.budget.take(more, self.budget.ceiling(share, needed));
+        match fits {
+            true => self.charged.store(needed, Ordering::Relaxed),
+            false => self.budget.demand.store(needed, Ordering::Relaxed),
+        }
+        fits
+    }
+
+    /// Charges `bytes` more, even beyond the budget: for replies that another limit bounds.
+    pub fn force(&self, bytes: usize) {
+        self.budget.used.fetch_add(bytes, Ordering::Relaxed);
+        self.charged.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether an otherwise empty budget has room for replies of this size.
+    pub(super) fn could_hold(&self, bytes: usize) -> bool {
+        bytes.saturating_sub(FREE_BYTES) <= self.budget.max
+    }
+
+    /// Records that a postponed read needs this many bytes.
+    pub(super) fn want(&self, bytes: usize) {
+        self.wanted.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns and forgets what [`ReplyMemory::want`] recorded.
+    pub(super) fn take_wanted(&self) -> usize {
+        self.wanted.swap(0, Ordering::Relaxed)
+    }
+
+    /// Waits in line until replies of `bytes` are charged; false if that is not before `until`.
+    pub(super) async fn reserve(&self, bytes: usize, until: Instant) -> bool {
+        if bytes <= FREE_BYTES {
+            return true;
+        }
+        let reserved = async {
+            let _first = self.budget.line.lock().await;
+            while !self.cover(bytes, Share::Reads) {
+                tokio::time::sleep(RESERVE_INTERVAL).await;
+            }
+        };
+        Instant::now() < until && tokio::time::timeout_at(until.into(), reserved).await.is_ok()
+    }
+
+    /// Gives back all that is charged.
+    pub(super) fn release(&self) {
+        let charged = self.charged.load(Ordering::Relaxed);
+        if charged > 0 {
+            self.charged.store(0, Ordering::Relaxed);
+            self.budget.used.fetch_sub(charged, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for ReplyMemory {
+    fn drop(&mut self) {
+        self.release();
     }
 }
 
@@ -42,19 +179,34 @@ impl Charge {
     /// Says how much the connection holds now. `false`: the budget does not allow it.
     #[must_use]
     pub(super) fn set(&mut self, bytes: usize) -> bool {
+        self.set_below(bytes, self.budget.max)
+    }
+
+    /// The same for input that is read ahead, which can wait as large replies do.
+    #[must_use]
+    pub(super) fn set_ahead(&mut self, bytes: usize) -> bool {
+        self.set_below(bytes, self.budget.ceiling(Share::Reads, MEDIUM_BYTES + 1))
+    }
+
+    /// The same for memory that is already in use, even beyond the budget.
+    pub(super) fn force(&mut self, bytes: usize) {
+        self.set_below(bytes, usize::MAX);
+    }
+
+    /// False if this connection is charged and the budget is exceeded.
+    pub(super) fn is_within_budget(&self) -> bool {
+        self.held == 0 || self.budget.used() <= self.budget.max
+    }
+
+    fn set_below(&mut self, bytes: usize, ceiling: usize) -> bool {
         let wanted = bytes.saturating_sub(FREE_BYTES);
         if wanted == self.held {
             return true; // nearly always, and all connections share the budget
         }
         if wanted < self.held {
             self.budget.used.fetch_sub(self.held - wanted, Ordering::Relaxed);
-        } else {
-            let more = wanted - self.held;
-            let before = self.budget.used.fetch_add(more, Ordering::Relaxed);
-            if before + more > self.budget.max {
-                self.budget.used.fetch_sub(more, Ordering::Relaxed);
-                return false;
-            }
+        } else if !self.budget.take(wanted - self.held, ceiling) {
+            return false;
         }
         self.held = wanted;
         true

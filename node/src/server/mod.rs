@@ -15,7 +15,8 @@
 //! * Replies are sent in request order, with one write per batch unless they are large.
 //! * Input from a client that is not reading its replies is buffered up to a limit, because many
 //!   clients read nothing until they have sent a whole pipeline (`socket`).
-//! * Every resource that clients can grow has a named limit (`ServerConfig`).
+//! * Every resource that clients can grow has a named limit (`ServerConfig`). Replies are charged
+//!   to the clients' memory as they are built (`run_limits`).
 //!
 //! Data command semantics, group locations and redirections belong to the `Backend`.
 
@@ -25,10 +26,12 @@ mod blocked;
 mod clients;
 mod config;
 mod connection;
+mod deadline;
 mod input;
 mod listener;
 mod local;
 mod memory;
+mod run_limits;
 mod session;
 mod socket;
 mod stats;
@@ -40,6 +43,16 @@ pub use backend::{Backend, Door, SessionView};
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};
 pub use blocked::{Ended, Patience};
 pub use config::{CLIENTS_MEMORY_MAX, REQUEST_BYTES_MAX, ServerConfig, ServerConfigError};
+pub use deadline::Deadline;
 pub use flotilla_group::messages::transaction::TRANSACTION_COMMANDS_MAX;
+pub(crate) use listener::REFUSALS_MAX;
 pub use listener::Server;
 pub use local::cluster::{leader_address, node_id};
+pub use memory::{Budget, ReplyMemory};
+pub use run_limits::{Executed, RunLimits};
+
+/// Counts an unknown outcome, and returns the error line that reports it.
+pub(crate) fn unknown_outcome(line: &'static str) -> flotilla_protocol::resp::Reply {
+    metrics::counter!("flotilla_unknown_outcomes_total").increment(1);
+    flotilla_protocol::resp::Reply::error(line)
+}

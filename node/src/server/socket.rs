@@ -4,7 +4,7 @@ use super::batch::{Answer, BATCH_BYTES_MAX};
 use super::clients::ClientRecord;
 use super::input::{Input, READ_BYTES_MAX, READ_BYTES_MIN};
 use super::listener::Shared;
-use super::memory::{Charge, FREE_BYTES};
+use super::memory::{Charge, FREE_BYTES, ReplyMemory};
 use bytes::{Buf, BufMut, BytesMut};
 use flotilla_protocol::resp::{Protocol, Reply};
 use std::future::poll_fn;
@@ -69,6 +69,8 @@ pub(super) struct Line<S> {
     shared: Arc<Shared>,
     record: Arc<ClientRecord>,
     charge: Charge,
+    /// Covers replies until [`Line::keep`] does.
+    pub(super) replies: Arc<ReplyMemory>,
     pub(super) input: Input,
     /// The client has ended its side; it may still read.
     ended: bool,
@@ -96,6 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     ) -> Line<S> {
         let (input, output) = (Input::new(shared.promised.clone()), BytesMut::new());
         Line {
+            replies: ReplyMemory::new(shared.budget.clone()),
             stream,
             shared,
             record,
@@ -241,6 +244,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         self.charge.set(self.input.held() + self.beside)
     }
 
+    /// As [`Line::holds`] for replies that were admitted already, whose charge it takes over.
+    /// `false`: the budget is exceeded, so no more should be gathered.
+    pub(super) fn keep(&mut self, more: usize) -> bool {
+        self.beside = self.output.len() + more;
+        self.charge.force(self.input.held() + self.beside);
+        self.replies.release();
+        self.charge.is_within_budget()
+    }
+
     /// Writes replies, but for `left` bytes at most that the client does not take yet.
     pub(super) async fn write(&mut self, answers: Vec<Answer>, left: usize) -> Result<(), End> {
         let mut full = self.output.len() + WRITE_BYTES;
@@ -312,10 +324,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         self.show_unread();
         // The limit is on a time in which nothing moves: a slow client is no dead one.
         let (stall, reason) = self.patience(self.shared.config.output_stall_max, "output_stall")?;
-        let Some(moved) = within(stall, self.next_move()).await else {
-            self.output.clear(); // nobody waits for it once more
-            return Err(End::Because(reason));
+        let (budget, holds_memory) = (self.shared.budget.clone(), self.beside > FREE_BYTES);
+        let moved = tokio::select! {
+            biased;
+            moved = within(stall, self.next_move()) => moved.ok_or(reason),
+            () = budget.eviction(), if holds_memory => Err("memory"),
         };
+        let moved = moved.map_err(|reason| {
+            self.output = BytesMut::new(); // `linger` must not wait for this client again
+            End::Because(reason)
+        })?;
         match moved? {
             Moved::Out(bytes) => self.written(bytes)?,
             Moved::In(0) => self.ended = true,
@@ -360,7 +378,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         }
         self.input.make_room(0);
         let next = most.min(READ_BYTES_MAX);
-        self.charge.set(self.input.held() + next + self.beside).then_some(next)
+        self.charge.set_ahead(self.input.held() + next + self.beside).then_some(next)
     }
 
     /// Has one last line written when the connection ends, behind all that was answered.

@@ -1,7 +1,7 @@
 //! Hash commands.
 
 use super::shared::args::{Outcome, Stop, integer};
-use super::shared::collection;
+use super::shared::collection::{self, Budget};
 use crate::commands::keys::element_scan;
 use crate::commands::shared::args::no_handler;
 use crate::commands::shared::randfield;
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_model::Type;
 use flotilla_protocol::command::{Command, Id};
-use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
+use flotilla_protocol::resp::Reply;
 
 /// Executes a hash command.
 pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
@@ -78,43 +78,29 @@ pub(crate) fn hget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 pub(crate) fn hmget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = load(txn, &args[1])?;
-    let mut values = Vec::with_capacity(args.len() - 2);
-    for name in &args[2..] {
-        values.push(Reply::bulk_or_null(txn.field(&key, name)?));
-    }
-    Ok(Reply::Array(values))
-}
-
-/// Fields of a hash in order; none if the key does not exist.
-fn fields(txn: &mut Txn<'_>, name: &Bytes) -> Result<Vec<(Bytes, Bytes)>, Stop> {
-    let key = load(txn, name)?;
-    let mut all = Vec::new();
-    if key.ty.is_none() {
-        return Ok(all);
-    }
-    let mut bytes = 0;
-    for field in txn.fields(&key) {
-        let (name, value) = field?;
-        bytes += 2 * size_of::<Reply>() + name.len() + value.len();
-        if bytes > COMMAND_REPLY_BYTES_MAX {
-            return Err(Stop::reply_too_large());
-        }
-        all.push((name, value));
-    }
-    Ok(all)
+    collection::array(args[2..].iter().map(|name| txn.field(&key, name).map(Reply::bulk_or_null)))
 }
 
 pub(crate) fn hgetall(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    let pairs = fields(txn, &args[1])?.into_iter();
-    Ok(Reply::Map(pairs.map(|(name, value)| (Reply::Bulk(name), Reply::Bulk(value))).collect()))
+    let key = load(txn, &args[1])?;
+    let (mut pairs, mut budget) = (Vec::new(), Budget::reply());
+    for field in txn.fields(&key) {
+        let (name, value) = field?;
+        budget.take(name.len())?;
+        budget.take(value.len())?;
+        pairs.push((Reply::Bulk(name), Reply::Bulk(value)));
+    }
+    Ok(Reply::Map(pairs))
 }
 
 pub(crate) fn hkeys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    Ok(Reply::bulks(fields(txn, &args[1])?.into_iter().map(|(name, _)| name)))
+    let key = load(txn, &args[1])?;
+    collection::array(txn.fields(&key).map(|field| Ok(Reply::Bulk(field?.0))))
 }
 
 pub(crate) fn hvals(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    Ok(Reply::bulks(fields(txn, &args[1])?.into_iter().map(|(_, value)| value)))
+    let key = load(txn, &args[1])?;
+    collection::array(txn.fields(&key).map(|field| Ok(Reply::Bulk(field?.1))))
 }
 
 pub(crate) fn hincrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {

@@ -11,10 +11,11 @@ pub(crate) mod strings;
 pub(crate) mod zsets;
 
 use crate::limits::{COMMAND_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
+use crate::metered::HoldsTooMuch;
 use crate::txn::Txn;
 use flotilla_model::keys::escaped_len;
 use flotilla_protocol::command::{Command, Family, Id};
-use flotilla_protocol::resp::Reply;
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use shared::args::{Outcome, Stop, no_handler, write_too_large};
 use std::io;
 
@@ -23,7 +24,7 @@ use std::io;
 pub fn command(txn: &mut Txn<'_>, command: &Command) -> io::Result<Reply> {
     let outcome = match command.spec.is_write() {
         true => check_size(command).and_then(|()| write(txn, command)),
-        false => dispatch(txn, command),
+        false => within_limits(dispatch(txn, command)),
     };
     match outcome {
         Ok(reply) | Err(Stop::Reply(reply)) => Ok(reply),
@@ -39,21 +40,37 @@ pub fn too_large(command: &Command) -> Option<Reply> {
     }
 }
 
-/// Carries out a command that writes, unless that is more than an entry may carry: then it has written nothing. Most are
-/// refused before, by what they are told or find; this is for what only their rows show.
+/// Refuses an outcome that broke a memory limit. Every command passes here, so a handler that does
+/// not count its reply is still bounded.
+fn within_limits(outcome: Outcome) -> Outcome {
+    match outcome {
+        Ok(reply) if reply.size() > COMMAND_REPLY_BYTES_MAX => Err(Stop::reply_too_large()),
+        Err(Stop::Io(error)) if HoldsTooMuch::caused(&error) => {
+            Err(Stop::error(format!("ERR {error}: ask for fewer keys or elements at once")))
+        }
+        outcome => outcome,
+    }
+}
+
+/// Executes a write, and rolls it back if it is refused or would not fit a log entry. Most writes
+/// are refused before they write; the rollback is for limits that only the result shows.
 fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     txn.view.begin_command();
-    let outcome = dispatch(txn, command);
+    let outcome = within_limits(dispatch(txn, command));
     let written = txn.view.log_bytes();
-    if written <= COMMAND_BYTES_MAX {
-        txn.view.end_command();
-        return outcome;
+    let outcome = match written <= COMMAND_BYTES_MAX {
+        true => outcome,
+        false => Err(Stop::error(format!(
+            "ERR this '{}' would write {written} bytes, but the limit is {COMMAND_BYTES_MAX}: \
+             split it",
+            command.spec.name
+        ))),
+    };
+    match outcome {
+        Err(Stop::Reply(_)) if txn.wrote() => txn.undo(),
+        _ => txn.view.end_command(),
     }
-    txn.undo();
-    Err(Stop::error(format!(
-        "ERR this '{}' would write {written} bytes, but the limit is {COMMAND_BYTES_MAX}: split it",
-        command.spec.name
-    )))
+    outcome
 }
 
 /// An entry holds a command whole, and a key stands in every row of its elements.

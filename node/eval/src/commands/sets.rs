@@ -51,11 +51,8 @@ pub(crate) fn sadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 pub(crate) fn smismember(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = load(txn, &args[1], Type::Set)?;
-    let mut found = Vec::with_capacity(args.len() - 2);
-    for member in &args[2..] {
-        found.push(Reply::Int(i64::from(txn.field(&key, member)?.is_some())));
-    }
-    Ok(Reply::Array(found))
+    let is_member = |member: &Bytes| Ok(Reply::Int(i64::from(txn.field(&key, member)?.is_some())));
+    collection::array(args[2..].iter().map(is_member))
 }
 
 pub(crate) fn smove(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {

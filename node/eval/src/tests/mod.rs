@@ -13,6 +13,7 @@ mod merge_cases;
 mod part_cases;
 mod parts;
 mod redis;
+mod reply_limits;
 mod scans;
 mod sets;
 mod simulation;

@@ -111,7 +111,7 @@ impl World {
         self
     }
 
-    fn context(&self, now_ms: u64) -> EvalContext {
+    pub(super) fn context(&self, now_ms: u64) -> EvalContext {
         EvalContext {
             origin: self.origin,
             slots: self.slots,

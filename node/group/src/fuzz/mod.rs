@@ -24,6 +24,7 @@ pub fn targets() -> Vec<Target> {
     all.extend([commands(), replies(), requests(), flotilla_eval::fuzz_target()]);
     all.extend(crate::fuzz::messages::targets());
     all.extend(flotilla_raft::fuzz::targets());
+    all.push(flotilla_base::cgroup::fuzz_target());
     all.extend(flotilla_net::transport::fuzz::targets());
     all
 }

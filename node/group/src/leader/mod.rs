@@ -26,7 +26,7 @@ use crate::sync::full::import::{self, StateEnd};
 use crate::sync::full::import_request::{StateRequest, StateVerdict};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
-use flotilla_eval::{EvalContext, Txn};
+use flotilla_eval::{EvalContext, MeteredRows, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
@@ -273,8 +273,10 @@ impl Leader {
     ) -> io::Result<usize> {
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let (run, stamp) = (&mut self.run, at.stamp);
-        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
-        let reply = flotilla_eval::command(&mut txn, command)?;
+        let rows = MeteredRows::new(rows);
+        let mut txn = Txn::new(View::new(&rows, &mut run.overlay), at);
+        let mut reply = flotilla_eval::command(&mut txn, command)?;
+        rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());
         if tick {
             // What this command saw end must have ended for every later leader too.

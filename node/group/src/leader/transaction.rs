@@ -16,7 +16,7 @@ use crate::messages::transaction::{Ask, Since, Transaction, Watch, told};
 use crate::proposer::jobs::ExecJob;
 use crate::proposer::{JobId, Run};
 use bytes::Bytes;
-use flotilla_eval::{EvalContext, Txn, WRITE_BYTES_MAX};
+use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
@@ -238,8 +238,10 @@ impl Leader {
     ) -> io::Result<()> {
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let below = View::new(rows, &mut self.run.overlay);
+        let below = MeteredRows::new(&below);
         let mut txn = Txn::new(View::new(&below, &mut draft.overlay), at);
-        let reply = flotilla_eval::command(&mut txn, command)?;
+        let mut reply = flotilla_eval::command(&mut txn, command)?;
+        below.detach(&mut reply);
         let (wrote, ticks) = (txn.wrote(), txn.needs_tick());
         self.note(at, draft, wrote, ticks);
         if wrote {

@@ -72,6 +72,13 @@ pub enum Ask {
     Transact(Transaction),
 }
 
+impl Ask {
+    /// Whether it may change data.
+    pub fn writes(&self) -> bool {
+        matches!(self, Ask::Transact(all) if all.commands().any(|one| one.spec.is_write()))
+    }
+}
+
 /// An ask for one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AskRequest {

@@ -99,7 +99,7 @@ impl<T: Send> Job for AnswerJob<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proposer::{ENTRIES_IN_FLIGHT_MAX, Run};
+    use crate::proposer::{ENTRIES_IN_FLIGHT_MAX, PENDING_REPLY_BYTES_MAX, Run};
     use flotilla_model::entry::Fence;
     use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
     use flotilla_topology::stamp::Hlc;
@@ -127,6 +127,25 @@ mod tests {
         assert!(waiting.iter_mut().all(|verdict| verdict.try_recv() == Ok(Verdict::Unknown)));
         run.complete(1, Verdict::Applied(LogId::default()));
         assert!(!run.is_stuck() && run.can_take());
+    }
+
+    #[test]
+    fn large_replies_that_wait_for_their_entry_hold_back_further_jobs() {
+        let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        for gives_up in [false, true] {
+            let job = ExecJob::new(1, oneshot::channel().0);
+            let job = run.begin_job(Box::new(job), Instant::now());
+            run.record(job, 0, Reply::bulk(vec![0; PENDING_REPLY_BYTES_MAX]));
+            run.add(job, 0, None, true);
+            run.end_job(job);
+            let seq = run.close().unwrap().seq;
+            assert!(!run.can_take());
+            match gives_up {
+                true => run.give_up(Instant::now() + Duration::from_secs(1)),
+                false => run.complete(seq, Verdict::Applied(LogId::default())),
+            }
+            assert!(run.can_take());
+        }
     }
 
     #[test]

@@ -34,6 +34,8 @@ pub const ENTRY_BYTES_SOFT_MAX: usize = 1 << 20;
 /// Entries proposed and not applied. Few of them make entries carry more commands, which is what
 /// throughput lives on; more than one hides the time of a disk sync.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
+/// No further job is evaluated while replies of this many bytes wait for their entries.
+pub const PENDING_REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// Numbers the runs of this process. A term has one leader, and a process that starts anew leads in
 /// a later term only: term and number name a run.
@@ -69,6 +71,7 @@ struct Waiting {
     /// Entries that still must end; another one while the job is being evaluated.
     entries: usize,
     since: Instant,
+    reply_bytes: usize,
 }
 
 /// Which commands of which job an entry carries.
@@ -82,6 +85,7 @@ struct Flight {
     seq: u64,
     tickets: Vec<Ticket>,
     since: Instant,
+    bytes: usize,
 }
 
 /// The entry that is being built.
@@ -120,6 +124,8 @@ pub struct Run {
     flights: VecDeque<Flight>,
     jobs: VecDeque<Waiting>,
     next_job: JobId,
+    /// Bytes of the replies that `jobs` hold.
+    reply_bytes: usize,
     /// How many confirmations are awaited, see [`Run::take_unproposed`].
     unconfirmed: usize,
     /// An entry in flight has taken longer than anybody waits, and none has ended since.
@@ -147,6 +153,7 @@ impl Run {
             flights: VecDeque::new(),
             jobs: VecDeque::new(),
             next_job: 1,
+            reply_bytes: 0,
             unconfirmed: 0,
             outlasted: false,
             stopped: false,
@@ -157,7 +164,15 @@ impl Run {
 
     /// Whether another command may be evaluated now.
     pub fn can_take(&self) -> bool {
-        !self.stopped && self.flights.len() < ENTRIES_IN_FLIGHT_MAX && !self.overlay.is_full()
+        !self.stopped
+            && self.flights.len() < ENTRIES_IN_FLIGHT_MAX
+            && !self.overlay.is_full()
+            && self.reply_bytes < PENDING_REPLY_BYTES_MAX
+    }
+
+    /// When the oldest entry in flight was closed, and the bytes of all entries in flight.
+    pub(crate) fn in_flight(&self) -> Option<(Instant, usize)> {
+        Some((self.flights.front()?.since, self.flights.iter().map(|flight| flight.bytes).sum()))
     }
 
     /// Whether it takes nothing more, and has not for so long that who comes is better refused than kept
@@ -227,13 +242,17 @@ impl Run {
     pub fn begin_job(&mut self, job: Box<dyn Job>, now: Instant) -> JobId {
         let id = self.next_job;
         self.next_job += 1;
-        self.jobs.push_back(Waiting { id, job, entries: 1, since: now });
+        self.jobs.push_back(Waiting { id, job, entries: 1, since: now, reply_bytes: 0 });
         id
     }
 
     /// Keeps the reply to command `index` of `job`.
     pub fn record(&mut self, job: JobId, index: usize, reply: Reply) {
-        self.waiting(job).job.record(index, reply);
+        let bytes = reply.size();
+        self.reply_bytes += bytes;
+        let waiting = self.waiting(job);
+        waiting.reply_bytes += bytes;
+        waiting.job.record(index, reply);
     }
 
     /// The command `index` of `job` is evaluated into the open entry, with this stamp if it has
@@ -309,7 +328,8 @@ impl Run {
             slots: slots_of(&batch),
         };
         let bytes = Entry { header, ops: ops_of(batch) }.encode();
-        self.flights.push_back(Flight { seq, tickets: open.tickets, since: Instant::now() });
+        let since = Instant::now();
+        self.flights.push_back(Flight { seq, tickets: open.tickets, since, bytes: bytes.len() });
         Some(Proposal { seq, bytes })
     }
 
@@ -366,6 +386,7 @@ impl Run {
                 }
                 flight.tickets.retain(|ticket| ticket.job != waiting.id);
             }
+            self.reply_bytes -= waiting.reply_bytes;
             waiting.job.finish();
         }
     }
@@ -384,6 +405,7 @@ impl Run {
     fn answer_ended(&mut self) {
         while self.jobs.front().is_some_and(|waiting| waiting.entries == 0) {
             if let Some(waiting) = self.jobs.pop_front() {
+                self.reply_bytes -= waiting.reply_bytes;
                 waiting.job.finish();
             }
         }

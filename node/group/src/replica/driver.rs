@@ -13,6 +13,7 @@ use crate::proposer::{Run, Unproposed, Verdict};
 use crate::replica::apply::AppliedState;
 use crate::replica::queue::{Queued, pause_behind};
 use crate::replica::skew::{Clocks, SkewLimit, voters_clocks};
+use crate::replica::stall::{self, UNKNOWN_AFTER};
 use crate::replica::transfer::{HandOver, LOOK_AGAIN_AFTER};
 use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
@@ -25,9 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
 
-/// After so long without a verdict a client is told that the outcome is unknown.
-pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
-/// How often waiting jobs are looked at for that, and what is due by itself is done.
+/// How often the leader checks for stalled entries and does its maintenance.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
 /// The same for a leader that had no work for [`IDLE_AFTER`].
 const HOUSEKEEPING_INTERVAL_IDLE: Duration = Duration::from_secs(2);
@@ -60,6 +59,8 @@ pub(crate) struct Evaluator {
     skew: Arc<Mutex<SkewLimit>>,
     /// When there last was something to do.
     busy: Instant,
+    /// When the last entry ended.
+    completed_at: Instant,
     /// Until when work waits for the name of the next leader, since the last handover.
     successor_by: Option<Instant>,
     handovers: mpsc::Receiver<HandOver>,
@@ -98,6 +99,7 @@ impl Evaluator {
             clocks,
             skew,
             busy: Instant::now(),
+            completed_at: Instant::now(),
             successor_by: None,
             handovers,
             handing_over: None,
@@ -248,6 +250,7 @@ impl Evaluator {
 
     fn completed(&mut self, completion: Completion) {
         self.busy = Instant::now();
+        self.completed_at = self.busy;
         let verdict = match completion.verdict {
             flotilla_raft::Verdict::Applied(at, flotilla_raft::Outcome::TookEffect) => {
                 Verdict::Applied(at)
@@ -384,14 +387,26 @@ impl Evaluator {
         self.ends_on_error(roused);
     }
 
+    /// Whether waiting jobs have gone without progress for too long. Evaluation time never counts.
+    fn is_stalled(&self, now: Instant) -> bool {
+        let Some((closed, bytes)) = self.leader.as_ref().and_then(|leader| leader.run.in_flight())
+        else {
+            // At most a confirmation of leadership is awaited.
+            return now.saturating_duration_since(self.busy) >= UNKNOWN_AFTER;
+        };
+        let waited = now.saturating_duration_since(closed.max(self.completed_at));
+        waited >= UNKNOWN_AFTER && waited >= stall::wait_max(&self.raft.status(), bytes, now)
+    }
+
     async fn housekeep(&mut self) {
         if self.leader.is_none() {
             return;
         }
         self.learn_clocks();
         let clock = self.clock();
+        let is_stalled = self.is_stalled(clock.now);
         let Some(leader) = &mut self.leader else { return };
-        if let Some(deadline) = clock.now.checked_sub(UNKNOWN_AFTER) {
+        if is_stalled && let Some(deadline) = clock.now.checked_sub(UNKNOWN_AFTER) {
             leader.run.give_up(deadline);
         }
         let kept = leader.housekeep(&self.rows, clock);

@@ -20,8 +20,11 @@ mod barrier;
 
 mod read;
 
+mod stall;
+
 pub use apply::{AppliedState, Machine};
 pub use read::ReadError;
+pub use stall::WORKING_WAIT_MAX;
 
 use crate::context::GroupContext;
 use crate::leader::Work;
@@ -58,7 +61,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub const WORK_QUEUE_MAX: usize = 4096;
 
 /// The longest that a write waits for its outcome: in the queue under backpressure, then in Raft.
-pub const WRITE_WAIT_MAX: Duration = queue::WAIT_MAX.saturating_add(driver::UNKNOWN_AFTER);
+pub const WRITE_WAIT_MAX: Duration = queue::WAIT_MAX.saturating_add(stall::UNKNOWN_AFTER);
 
 /// A group's queue takes no more work at the moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

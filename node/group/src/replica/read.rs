@@ -10,7 +10,7 @@ use crate::context::eval_context;
 use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
 use crate::replica::{AppliedState, Group};
 use flotilla_engine::rows::{TabletRows, read_consistently};
-use flotilla_eval::Txn;
+use flotilla_eval::{MeteredRows, Txn};
 use flotilla_model::Synced;
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_protocol::command::{Command, Family, Id};
@@ -140,9 +140,11 @@ impl Group {
             let applied_ms = applied.clock.ms();
             let mut context = eval_context(&self.context, synced, Stamp::ZERO, now_ms, applied_ms);
             context.chance = rand::random();
-            let view = View::new(rows, &mut overlay);
+            let rows = MeteredRows::new(rows);
+            let view = View::new(&rows, &mut overlay);
             let mut txn = Txn::new(view, context).with_marks(&self.scans);
-            let reply = flotilla_eval::command(&mut txn, command)?;
+            let mut reply = flotilla_eval::command(&mut txn, command)?;
+            rows.detach(&mut reply);
             bytes += reply.size();
             replies.push(reply);
             if txn.needs_tick() {

@@ -104,6 +104,11 @@ impl Server {
         self.local_addr
     }
 
+    /// Lowers the limit on connections from [`CONNECTIONS_MAX`] to `max`. Call it once.
+    pub fn limit_connections(&self, max: usize) {
+        self.shared.room.forget_permits(CONNECTIONS_MAX.saturating_sub(max));
+    }
+
     /// Stops accepting, tells every peer, waits up to [`DRAIN_MAX`] for the answers that are owed,
     /// and closes. Requests that arrive meanwhile are refused as not delivered.
     pub async fn shutdown(self) {
@@ -139,7 +144,7 @@ async fn accept_loop(listener: TcpListener, shared: Arc<Shared>, tasks: TaskTrac
         };
         let Ok(room) = shared.room.clone().try_acquire_owned() else {
             count_rejected("connections");
-            tracing::warn!("connection from {from} dropped: {CONNECTIONS_MAX} are open");
+            tracing::warn!("connection from {from} dropped: too many are open");
             continue;
         };
         let shared = shared.clone();

@@ -89,6 +89,11 @@ impl Reply {
         Reply::Error(line.into())
     }
 
+    /// The error in place of a reply of more than [`COMMAND_REPLY_BYTES_MAX`].
+    pub fn too_large() -> Reply {
+        Reply::error("ERR the reply is larger than 48 MiB: ask for fewer keys or fields at once")
+    }
+
     /// A byte string that shares or owns its bytes.
     pub fn bulk(value: impl Into<Bytes>) -> Reply {
         Reply::Bulk(value.into())
@@ -137,6 +142,22 @@ impl Reply {
                 pairs.iter().map(|(k, v)| k.size() + v.size()).sum()
             }
             _ => 0,
+        }
+    }
+
+    /// Copies every byte string, so that the reply keeps no larger buffer alive.
+    pub fn unshare(&mut self) {
+        match self {
+            Reply::Simple(b) | Reply::Error(b) | Reply::Bulk(b) | Reply::Verbatim(b) => {
+                *b = Bytes::copy_from_slice(b);
+            }
+            Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
+                items.iter_mut().for_each(Reply::unshare);
+            }
+            Reply::Map(pairs) | Reply::Pairs(pairs) => {
+                pairs.iter_mut().flat_map(|(key, value)| [key, value]).for_each(Reply::unshare);
+            }
+            _ => {}
         }
     }
 

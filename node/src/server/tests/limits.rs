@@ -81,33 +81,32 @@ async fn until_held(plain: SocketAddr, wanted: usize, bytes: usize) {
 }
 
 #[tokio::test]
-async fn replies_beyond_the_output_limit_close() {
+async fn a_read_beyond_the_output_limit_is_refused_and_the_connection_stays_open() {
     let mut config = ServerConfig { output_bytes_max: 17 << 20, ..ServerConfig::default() };
     config.limits.bulk_bytes = 1 << 20;
     let (server, plain, _) = start(Fake::new(), config).await;
     let value = "v".repeat(1 << 20);
     assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
-    let many = vec!["k"; 18];
-    let words = [&["MGET"][..], &many].concat();
-    let line = "-UNKNOWN outcome: this command and those after it may have been applied; closing \
-         the connection because their replies exceed output_bytes_max\r\n";
-    assert_eq!(talk(plain, &request(&words)).await, line);
-    let fits = [&["MGET"][..], &many[..15]].concat();
-    assert_eq!(talk(plain, &request(&fits)).await.len(), 5 + 15 * (value.len() + 12));
+    let mget = format!("MGET{}\r\n", " k".repeat(18));
+    let error = "-ERR the reply is larger than limits.output_bytes_max: ask for fewer keys or \
+                 fields at once\r\n";
+    let input = format!("{mget}MULTI\r\n{mget}EXEC\r\nPING\r\n");
+    let output = format!("{error}+OK\r\n+QUEUED\r\n{error}+PONG\r\n");
+    assert_eq!(talk(plain, input.as_bytes()).await, output);
+    let fits = format!("MGET{}\r\n", " k".repeat(15));
+    assert_eq!(talk(plain, fits.as_bytes()).await.len(), 5 + 15 * (value.len() + 12));
     until("they are gone", || server.clients() == 0).await;
 }
 
-const NO_ROOM: &str = "-UNKNOWN outcome: this command and those after it may have been applied; \
-    closing the connection because this node's clients together have reached clients_memory_max\r\n";
-
 #[tokio::test]
-async fn who_gets_no_reply_for_want_of_memory_is_told_that_the_outcome_is_unknown() {
+async fn a_read_waits_until_there_is_memory_for_its_reply() {
     let mut config = ServerConfig::default();
     config.limits.bulk_bytes = 300_000;
     config.limits.request_bytes = 400_000;
     config.clients_memory_max = 650_000;
     let (_server, plain, _) = start(Fake::new(), config).await;
-    assert_eq!(talk(plain, &request(&["SET", "k", &"v".repeat(290_000)])).await, "+OK\r\n");
+    let value = "v".repeat(290_000);
+    assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
     let half =
         [b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$300000\r\n".to_vec(), vec![b'v'; 290_000]].concat();
     let mut others = [Client::connect(plain).await, Client::connect(plain).await];
@@ -115,19 +114,56 @@ async fn who_gets_no_reply_for_want_of_memory_is_told_that_the_outcome_is_unknow
         client.send(&half).await;
     }
     until_held(plain, 2, 290_000).await;
-    // Were it LPOP, the element would be gone.
-    assert_eq!(talk(plain, b"GET k\r\nPING\r\n").await, NO_ROOM);
+    let output = talk(plain, b"MGET k k k\r\n").await;
+    assert!(output.starts_with("-ERR the reply is larger than limits.clients_memory_max"));
+    let mut reader = Client::connect(plain).await;
+    reader.send(b"PING\r\nGET other\r\nGET k\r\nPING\r\n").await;
+    reader.expect("+PONG\r\n$-1\r\n").await;
+    assert_eq!(talk(plain, b"GET other\r\n").await, "$-1\r\n", "small replies do not wait");
+    drop(others);
+    reader.expect(&format!("$290000\r\n{value}\r\n+PONG\r\n")).await;
 }
 
 #[tokio::test]
-async fn who_gets_no_reply_is_told_once() {
+async fn a_pipeline_whose_replies_exceed_the_budget_is_served_in_parts() {
     let mut config = ServerConfig::default();
     config.limits.bulk_bytes = 1 << 20;
     config.limits.request_bytes = 2 << 20;
     config.clients_memory_max = 3 << 20;
     let (_server, plain, _) = start(Fake::new(), config).await;
-    assert_eq!(talk(plain, &request(&["SET", "k", &"v".repeat(1 << 20)])).await, "+OK\r\n");
-    assert_eq!(talk(plain, &request(&["GET", "k"]).repeat(12)).await, NO_ROOM);
+    let value = "v".repeat(1 << 20);
+    assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
+    let output = talk(plain, &b"GET k\r\nGET other\r\nPING\r\n".repeat(12)).await;
+    assert!(output == format!("$1048576\r\n{value}\r\n$-1\r\n+PONG\r\n").repeat(12));
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_is_evicted_only_when_another_needs_its_memory() {
+    let config = ServerConfig { clients_memory_max: 32 << 20, ..ServerConfig::default() };
+    let (server, plain, _) = start(Fake::new(), config).await;
+    let value = "v".repeat(16 << 20);
+    assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
+    let mut stalled = Client::connect(plain).await;
+    stalled.send(&b"GET k\r\n".repeat(8)).await;
+    until_held(plain, 1, 16 << 20).await;
+    tokio::time::sleep(Duration::from_millis(1300)).await;
+    assert!(held(plain).await > 15 << 20, "nothing needs its memory yet");
+    assert_eq!(talk(plain, b"GET k\r\n").await.len(), value.len() + 13);
+    until("the stalled client is gone", || server.clients() == 0).await;
+}
+
+#[tokio::test]
+async fn every_client_of_a_burst_beyond_the_limit_gets_the_error() {
+    let config = ServerConfig { clients_max: 1, ..ServerConfig::default() };
+    let (server, plain, _) = start(Fake::new(), config).await;
+    let _first = Client::connect(plain).await;
+    until("it is served", || server.clients() == 1).await;
+    let mut refused = Vec::new();
+    for _ in 0..2 * crate::server::REFUSALS_MAX {
+        let mut client = Client::connect(plain).await;
+        client.expect("-ERR max number of clients reached\r\n").await;
+        refused.push(client);
+    }
 }
 
 /// What a pipeline asks for is not gathered before any of it is written.
@@ -255,7 +291,7 @@ async fn who_does_not_read_is_closed() {
     let value = "v".repeat(16 << 20);
     assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
     let mut client = Client::connect(plain).await;
-    client.send(&request(&["MGET", "k", "k", "k", "k"])).await;
+    client.send(&request(&["MGET", "k", "k"])).await;
     until("it is served", || server.clients() == 1).await;
     until("it is closed without having read", || server.clients() == 0).await;
 }

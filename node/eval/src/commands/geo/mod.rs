@@ -75,12 +75,10 @@ fn each(
     tell: impl Fn(Place) -> Reply,
 ) -> Outcome {
     let key = collection::load(txn, &args[1], Type::SortedSet)?;
-    let mut all = Vec::with_capacity(args.len() - 2);
-    for member in &args[2..] {
+    collection::array(args[2..].iter().map(|member| {
         let score = txn.score(&key, member)?;
-        all.push(score.map_or_else(|| absent.clone(), |score| tell(Place::of_score(score))));
-    }
-    Ok(Reply::Array(all))
+        Ok(score.map_or_else(|| absent.clone(), |score| tell(Place::of_score(score))))
+    }))
 }
 
 pub(crate) fn geopos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {

@@ -329,7 +329,7 @@ pub(crate) fn search(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
     let asked = Asked::parse(txn, &source, args, form)?;
     let Some(target) = &asked.target else {
         let found = asked.found(txn, &source, Budget::reply())?;
-        return Ok(Reply::Array(found.iter().map(|found| asked.tell(found)).collect()));
+        return collection::array(found.iter().map(|found| Ok(asked.tell(found))));
     };
     let target = txn.load(target)?;
     let found = asked.found(txn, &source, Budget::write(&target))?;

@@ -20,6 +20,8 @@ use std::io;
 
 /// How many keys that are not visible may be passed for each one asked for.
 const VISITS_PER_KEY: usize = 10;
+/// A step ends after the slot that takes its reply beyond this, whatever COUNT says.
+const STEP_BYTES_MAX: usize = 16 << 20;
 
 /// Where a scan goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -139,6 +141,7 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
     let mut page = ScanPage { keys: Vec::new(), next: None };
     let mut room = options.count;
     let mut visits = options.count.saturating_mul(VISITS_PER_KEY);
+    let mut bytes = 0;
     while slots.contains(at.slot) && room > 0 && visits > 0 {
         let rest = SlotRange { first: at.slot, last: slots.last };
         let first = match txn.view.scan(keys::of_slots(keys::HEAD, rest), false).next() {
@@ -151,6 +154,10 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
         let step = scan_slot(txn, at, options)?;
         room = room.saturating_sub(step.visible);
         visits = visits.saturating_sub(step.visited.max(1));
+        bytes += step.keys.iter().map(|name| reply_bytes(name)).sum::<usize>();
+        if bytes > STEP_BYTES_MAX {
+            room = 0;
+        }
         page.keys.extend(step.keys);
         match step.next {
             Some(position) => {
@@ -167,6 +174,11 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
     page.next =
         if done && at.slot <= slots.last { ScanCursor::after(slots.last) } else { Some(at) };
     Ok(page)
+}
+
+/// What a key adds to a reply.
+fn reply_bytes(name: &[u8]) -> usize {
+    size_of::<Reply>() + name.len()
 }
 
 fn slot_of_row(row: &[u8]) -> io::Result<Slot> {
@@ -192,7 +204,7 @@ fn scan_slot(txn: &Txn<'_>, at: ScanCursor, options: &ScanOptions) -> io::Result
         let key = key?;
         match key.ty {
             Some(ty) => {
-                page.offer(position_of(&key.name), key.name.len(), (key.name, ty.name()));
+                page.offer(position_of(&key.name), reply_bytes(&key.name), (key.name, ty.name()));
             }
             None => page.pass(),
         }

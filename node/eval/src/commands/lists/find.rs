@@ -79,7 +79,7 @@ fn rank(value: &[u8]) -> Result<i64, Stop> {
 pub(crate) fn lpos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let wanted = Wanted::parse(&args[3..])?;
     let key = load(txn, &args[1])?;
-    let mut found = Vec::new();
+    let (mut found, mut budget) = (Vec::new(), Budget::reply());
     if key.ty.is_some() {
         let (reverse, len) = (wanted.rank < 0, txn.count(&key)? as i64);
         let mut over = wanted.rank.unsigned_abs() - 1;
@@ -98,6 +98,7 @@ pub(crate) fn lpos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
                 over -= 1;
                 continue;
             }
+            budget.take(0)?;
             found.push(Reply::Int(if reverse { len - 1 - at } else { at }));
             if found.len() == many {
                 break;

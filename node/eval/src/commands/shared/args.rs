@@ -74,7 +74,7 @@ impl Stop {
 
     /// The reply would hold more than [`COMMAND_REPLY_BYTES_MAX`](flotilla_protocol::resp::COMMAND_REPLY_BYTES_MAX).
     pub(crate) fn reply_too_large() -> Stop {
-        Stop::fixed("ERR the reply is larger than 48 MiB: ask for fewer keys or fields at once")
+        Stop::Reply(Reply::too_large())
     }
 
     /// The number of arguments is wrong in a way that the table cannot tell.

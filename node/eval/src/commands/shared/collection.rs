@@ -129,11 +129,30 @@ impl Budget {
         Budget { left, each, beyond: write_too_large }
     }
 
+    /// Fails unless this many elements fit when they are empty.
+    pub(crate) fn check_count(&self, count: u64) -> Result<(), Stop> {
+        if count <= (self.left / self.each) as u64 { Ok(()) } else { Err((self.beyond)()) }
+    }
+
     /// Takes an element of so many bytes from it.
     pub(crate) fn take(&mut self, bytes: usize) -> Result<(), Stop> {
         self.left = self.left.checked_sub(bytes + self.each).ok_or_else(self.beyond)?;
         Ok(())
     }
+}
+
+/// Collects an array reply, and stops at the first item that exceeds the reply limit.
+pub(crate) fn array(items: impl Iterator<Item = io::Result<Reply>>) -> Outcome {
+    let (mut all, mut bytes) = (Vec::with_capacity(items.size_hint().0), 0);
+    for item in items {
+        let item = item?;
+        bytes += item.size();
+        if bytes > COMMAND_REPLY_BYTES_MAX {
+            return Err(Stop::reply_too_large());
+        }
+        all.push(item);
+    }
+    Ok(Reply::Array(all))
 }
 
 /// How many are to be popped.

@@ -108,6 +108,7 @@ impl Sample {
         count: u64,
         mut budget: Budget,
     ) -> Result<Vec<Field>, Stop> {
+        budget.check_count(count)?;
         let known = txn.count(key)?;
         if is_read_whole(known, count) {
             return self.read_with_repeats(txn, key, (known, count), budget);
@@ -129,24 +130,21 @@ impl Sample {
         (known, count): (u64, u64),
         mut budget: Budget,
     ) -> Result<Vec<Field>, Stop> {
-        let (mut places, mut empty) = (Vec::new(), budget);
-        for index in 0..count {
-            empty.take(0)?; // what cannot be told is not drawn
-            places.push((self.below(known), index));
-        }
+        let mut places: Vec<_> = (0..count).map(|index| (self.below(known), index)).collect();
         places.sort_unstable();
-        let (mut drawn, mut places) = (BTreeMap::new(), places.into_iter().peekable());
+        let (mut drawn, mut places) = (Vec::new(), places.into_iter().peekable());
         for (place, field) in (0..).zip(txn.fields(key)) {
             let field = field?;
             while let Some((_, index)) = places.next_if(|(wanted, _)| *wanted == place) {
                 budget.take(field.0.len() + field.1.len())?;
-                drawn.insert(index, field.clone());
+                drawn.push((index, field.clone()));
             }
             if places.peek().is_none() {
                 break;
             }
         }
-        Ok(drawn.into_values().collect())
+        drawn.sort_unstable_by_key(|(index, _)| *index);
+        Ok(drawn.into_iter().map(|(_, field)| field).collect())
     }
 
     /// One element of a visible key: by rank where there is an order, so each as often as any other.

@@ -10,6 +10,7 @@ pub(crate) mod ranges;
 pub(crate) mod set;
 
 use super::shared::args::{Outcome, Stop, integer};
+use super::shared::collection;
 use crate::commands::shared::args::no_handler;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::txn::{Key, Txn};
@@ -17,7 +18,7 @@ use bytes::{Bytes, BytesMut};
 use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_model::Type;
 use flotilla_protocol::command::{Command, Id};
-use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
+use flotilla_protocol::resp::Reply;
 
 /// Executes a string command.
 pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
@@ -73,17 +74,8 @@ pub(crate) fn get(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 pub(crate) fn mget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    let mut values = Vec::with_capacity(args.len() - 1);
-    let mut bytes = 0;
-    for name in &args[1..] {
-        let value = Reply::bulk_or_null(txn.load(name)?.string());
-        bytes += value.size();
-        if bytes > COMMAND_REPLY_BYTES_MAX {
-            return Err(Stop::reply_too_large());
-        }
-        values.push(value);
-    }
-    Ok(Reply::Array(values))
+    let value = |name| Ok(Reply::bulk_or_null(txn.load(name)?.string()));
+    collection::array(args[1..].iter().map(value))
 }
 
 pub(crate) fn mset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {

@@ -14,6 +14,10 @@ pub(crate) fn getrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = txn.load(&args[1])?;
     let value = value_of(&key)?.unwrap_or_default();
     Ok(Reply::Bulk(match range(start, end, value.len()) {
+        // A slice would keep the whole value alive until the reply is sent.
+        Some((start, end)) if end - start < value.len() / 2 => {
+            Bytes::copy_from_slice(&value[start..=end])
+        }
         Some((start, end)) => value.slice(start..=end),
         None => Bytes::new(),
     }))

@@ -117,11 +117,8 @@ pub(crate) fn zscore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 pub(crate) fn zmscore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = load(txn, &args[1])?;
-    let mut scores = Vec::with_capacity(args.len() - 2);
-    for member in &args[2..] {
-        scores.push(txn.score(&key, member)?.map_or(Reply::Null, Reply::Double));
-    }
-    Ok(Reply::Array(scores))
+    let score = |member: &Bytes| Ok(txn.score(&key, member)?.map_or(Reply::Null, Reply::Double));
+    collection::array(args[2..].iter().map(score))
 }
 
 /// ZRANK, or ZREVRANK from the `Max` end.

@@ -1,0 +1,173 @@
+//! Bounds the memory of replies to forwarded commands, from evaluation until they are sent.
+//!
+//! Requests are small and replies can be large, so a leader can build replies far faster than the
+//! network takes them. Each peer therefore has a window for replies to reads: a reply that does not
+//! fit is dropped, and the read is repeated when it does. All large replies count towards
+//! `limits.clients_memory_max` of this node while they wait.
+
+use crate::router::Places;
+use crate::server::{ReplyMemory, RunLimits};
+use bytes::Bytes;
+use flotilla_group::messages::exec::{Outcome, encode_outcomes};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// Replies of up to this size are not counted: the transport limits their number.
+const SMALL_BYTES: usize = 64 << 10;
+/// Replies of up to this size have a window of their own, so they never queue behind large ones.
+const MEDIUM_BYTES: usize = 2 << 20;
+/// Bytes of each window. A larger reply takes all of it.
+const WINDOW_BYTES: usize = 24 << 20;
+/// After this wait for a window, the peer is told to try again; it has not given up by then.
+const WINDOW_WAIT_MAX: Duration = Duration::from_secs(4);
+
+/// The windows of all peers, by node name.
+#[derive(Default)]
+pub(super) struct Windows(Mutex<BTreeMap<String, Arc<PeerWindows>>>);
+
+/// One peer's windows for medium and large replies.
+pub(super) struct PeerWindows([Arc<Semaphore>; 2]);
+
+impl Windows {
+    pub(super) fn of(&self, peer: &str) -> Arc<PeerWindows> {
+        let mut peers = self.0.lock();
+        if let Some(windows) = peers.get(peer) {
+            return windows.clone();
+        }
+        let windows = PeerWindows(std::array::from_fn(|_| Arc::new(Semaphore::new(WINDOW_BYTES))));
+        peers.entry(peer.to_owned()).or_insert(Arc::new(windows)).clone()
+    }
+}
+
+impl PeerWindows {
+    /// Executes `read`, twice if its replies must wait, and encodes its outcomes.
+    pub(super) async fn answer<F: Future<Output = Vec<Outcome>>>(
+        &self,
+        places: &Places,
+        read: impl Fn() -> F,
+    ) -> Bytes {
+        let mut outcomes = read().await;
+        let (count, bytes) = (outcomes.len(), reply_bytes(&outcomes));
+        if bytes <= SMALL_BYTES {
+            return encode_outcomes(&outcomes);
+        }
+        let window = &self.0[usize::from(bytes > MEDIUM_BYTES)];
+        let needed = bytes.min(WINDOW_BYTES) as u32;
+        let permit = match window.clone().try_acquire_many_owned(needed) {
+            Ok(permit) => permit,
+            Err(_) => {
+                drop(outcomes);
+                let room = window.clone().acquire_many_owned(needed);
+                let Ok(Ok(permit)) = tokio::time::timeout(WINDOW_WAIT_MAX, room).await else {
+                    return encode_outcomes(&vec![Outcome::NotApplied { leader: None }; count]);
+                };
+                outcomes = read().await;
+                permit
+            }
+        };
+        let bytes = encode_outcomes(&outcomes);
+        let memory = places.reply_memory().inspect(|memory| memory.force(bytes.len()));
+        Bytes::from_owner(Held { bytes, _until_sent: (permit, memory) })
+    }
+}
+
+/// Encodes the outcomes of commands that cannot be repeated. `reads` lists those that only read.
+pub(super) fn answer_writes(places: &Places, outcomes: Vec<Outcome>, reads: &[usize]) -> Bytes {
+    let is_large = reply_bytes(&outcomes) > SMALL_BYTES;
+    let memory: Option<Arc<ReplyMemory>> = is_large.then(|| places.reply_memory()).flatten();
+    let Some(memory) = memory else { return encode_outcomes(&outcomes) };
+    let limits = RunLimits::of_memory(memory);
+    let admit = |(index, outcome)| match outcome {
+        Outcome::Done(reply) => Outcome::Done(limits.admit(reply, !reads.contains(&index))),
+        other => other,
+    };
+    let outcomes: Vec<Outcome> = outcomes.into_iter().enumerate().map(admit).collect();
+    Bytes::from_owner(Held { bytes: encode_outcomes(&outcomes), _until_sent: limits })
+}
+
+fn reply_bytes(outcomes: &[Outcome]) -> usize {
+    let bytes = |outcome: &Outcome| match outcome {
+        Outcome::Done(reply) => reply.size(),
+        _ => 0,
+    };
+    outcomes.iter().map(bytes).sum()
+}
+
+/// A payload that keeps its share of a limit until the transport drops it.
+struct Held<T> {
+    bytes: Bytes,
+    _until_sent: T,
+}
+
+impl<T> AsRef<[u8]> for Held<T> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::Budget;
+    use flotilla_base::threads::Workers;
+    use flotilla_group::messages::exec::decode_outcomes;
+    use flotilla_protocol::resp::Reply;
+    use flotilla_raft::Pace;
+    use flotilla_topology::ids::ClusterId;
+    use futures::FutureExt;
+    use tokio::runtime::Handle;
+
+    const MIB: usize = 1 << 20;
+
+    fn places(budget: &Arc<Budget>) -> Arc<Places> {
+        let (handle, workers) = (Handle::current(), Workers::current());
+        let places = Places::new(
+            "n1".into(),
+            "dc".into(),
+            ClusterId(1),
+            None,
+            handle,
+            workers,
+            Pace::new(0),
+        );
+        places.set_clients_memory(budget.clone());
+        places
+    }
+
+    fn value(mib: usize) -> Outcome {
+        Outcome::Done(Reply::bulk(vec![0; mib * MIB]))
+    }
+
+    #[tokio::test]
+    async fn a_large_reply_waits_until_the_one_before_it_is_sent() {
+        let budget = Budget::new(1024 * MIB);
+        let (places, windows) = (places(&budget), Windows::default());
+        let read = async |peer: &str, mib: usize| {
+            windows.of(peer).answer(&places, || async move { vec![value(mib)] }).await
+        };
+        let unsent = read("n2", 16).await;
+        let mut second = std::pin::pin!(read("n2", 16));
+        assert!((&mut second).now_or_never().is_none());
+        assert_eq!(budget.used() / MIB, 16);
+        assert!(read("n2", 1).now_or_never().is_some(), "a medium reply overtakes");
+        assert!(read("n3", 16).now_or_never().is_some(), "another peer is not affected");
+        drop(unsent);
+        assert!(decode_outcomes(&second.await).unwrap() == [value(16)]);
+        assert_eq!(budget.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn unsent_replies_to_writes_count_as_client_memory() {
+        let budget = Budget::new(20 * MIB);
+        let places = places(&budget);
+        let unsent = answer_writes(&places, vec![value(16)], &[]);
+        let refused = decode_outcomes(&answer_writes(&places, vec![value(8); 2], &[1])).unwrap();
+        let [Outcome::Done(write), Outcome::Done(read)] = &refused[..] else { panic!("not done") };
+        assert!(write.is_error() && write.may_have_written() && read.is_try_again());
+        drop(unsent);
+        assert_eq!(budget.used(), 0);
+    }
+}

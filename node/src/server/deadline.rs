@@ -1,0 +1,48 @@
+//! The reply deadline (`reply_deadline_ms`): a client gets an answer before its own timeout makes
+//! it resend a write that may have been applied.
+
+use flotilla_protocol::resp::Reply;
+use std::time::{Duration, Instant};
+
+/// The last part in so many of the time is left for the attempt in flight. An attempt that is cut
+/// off has an unknown outcome, whereas one that never starts is certainly not applied.
+const LAST_ATTEMPT_PARTS: u32 = 5;
+
+/// When a client must have its reply.
+#[derive(Debug, Clone, Copy)]
+pub struct Deadline {
+    /// No attempt starts after this.
+    pub last_attempt: Instant,
+    /// An attempt still in flight is abandoned.
+    pub end: Instant,
+}
+
+impl Deadline {
+    /// The deadline of a client that has been waiting since `start`.
+    pub fn after(start: Instant, length: Duration) -> Deadline {
+        let end = start + length;
+        Deadline { last_attempt: end - length / LAST_ATTEMPT_PARTS, end }
+    }
+
+    /// The reply to a command that it is too late to attempt, if it is.
+    pub fn refusal(self) -> Option<Reply> {
+        let line = "TRYAGAIN not applied: no leader accepted it within reply_deadline_ms";
+        (Instant::now() >= self.last_attempt).then(|| Reply::error(line))
+    }
+
+    /// Waits for an attempt; `None` if it was abandoned.
+    pub async fn limit<T>(self, attempt: impl Future<Output = T>) -> Option<T> {
+        tokio::time::timeout_at(self.end.into(), attempt).await.ok()
+    }
+
+    /// The reply to a command whose attempt was abandoned.
+    pub fn missed(writes: bool) -> Reply {
+        match writes {
+            true => super::unknown_outcome(
+                "UNKNOWN outcome: no result within reply_deadline_ms; this command may have been \
+                 applied or may yet be: read before you retry it",
+            ),
+            false => Reply::error("TRYAGAIN not read: no result within reply_deadline_ms"),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Limits on the replies of one run of commands, applied to each reply as soon as it exists.
+//!
+//! A reply's size is not known before it is built. So it is built, and then either charged to the
+//! clients' memory budget or dropped at once, with no wait in between. Uncharged replies are
+//! therefore bounded by the number of threads, not by the number of clients.
+//!
+//! A read whose reply was dropped is *postponed*: the connection sends what it has, waits for
+//! memory, and executes the read again. A write cannot be repeated, so its reply may use all of the
+//! budget, and is replaced by an unknown outcome if even that is not enough.
+
+use super::deadline::Deadline;
+use super::memory::{ReplyMemory, Share};
+use flotilla_group::messages::exec::REPLY_BYTES_MAX;
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+/// A reply this small is never dropped: the error in its place would be no smaller.
+const TINY_REPLY_BYTES: usize = 160;
+
+/// What a run consists of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// One command, whose reply may come in parts from several groups.
+    Single,
+    /// Several reads, any of which can be postponed.
+    Reads,
+    /// Several commands with a write among them, and the bytes that their replies may take.
+    Mixed(usize),
+}
+
+/// The memory and time that one run may take.
+#[derive(Debug)]
+pub struct RunLimits {
+    kind: Kind,
+    memory: Option<Arc<ReplyMemory>>,
+    deadline: Option<Deadline>,
+    /// Bytes of the replies so far.
+    bytes: AtomicUsize,
+    postponing: AtomicBool,
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Executed {
+    /// The replies to the first commands, or to all.
+    pub replies: Vec<Reply>,
+    /// The remaining commands, all of them reads, which are to be executed again.
+    pub postponed: Vec<Command>,
+}
+
+impl RunLimits {
+    /// Limits for `commands`. Without `memory`, nothing is charged or postponed.
+    pub fn new(
+        commands: &[Command],
+        reply_bytes_max: usize,
+        memory: Option<Arc<ReplyMemory>>,
+        deadline: Option<Deadline>,
+    ) -> RunLimits {
+        let kind = match commands {
+            [_] => Kind::Single,
+            _ if memory.is_some() && commands.iter().all(|one| !one.spec.is_write()) => Kind::Reads,
+            _ => Kind::Mixed(reply_bytes_max),
+        };
+        RunLimits { kind, memory, deadline, bytes: 0.into(), postponing: false.into() }
+    }
+
+    /// Limits for replies whose commands have been executed already: only memory counts.
+    pub fn of_memory(memory: Arc<ReplyMemory>) -> RunLimits {
+        RunLimits { kind: Kind::Mixed(usize::MAX), ..RunLimits::new(&[], 0, Some(memory), None) }
+    }
+
+    /// The reply deadline, if there is one.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.deadline
+    }
+
+    /// The reply to commands that have not started yet, if no more may start.
+    pub fn refusal(&self) -> Option<Reply> {
+        self.beyond(self.bytes.load(Relaxed)).or_else(|| self.deadline?.refusal())
+    }
+
+    /// The reply to further commands once the run's replies have this many bytes, if that is too
+    /// many.
+    fn beyond(&self, bytes: usize) -> Option<Reply> {
+        match self.kind {
+            Kind::Single if bytes > COMMAND_REPLY_BYTES_MAX => Some(Reply::too_large()),
+            Kind::Reads if bytes > REPLY_BYTES_MAX || self.postponing.load(Relaxed) => {
+                Some(self.postpone())
+            }
+            Kind::Mixed(max) if bytes > max => Some(Reply::error(
+                "ERR not executed: the earlier replies in this pipeline are too large \
+                 (limits.output_bytes_max); send fewer commands at once",
+            )),
+            _ => None,
+        }
+    }
+
+    /// Returns the reply to a command, or to one group's part of it, or an error in its place.
+    pub fn admit(&self, reply: Reply, writes: bool) -> Reply {
+        let (before, size) = (self.bytes.load(Relaxed), reply.size());
+        let is_single = self.kind == Kind::Single;
+        let refusal = match size <= TINY_REPLY_BYTES || reply.is_error() {
+            true => None,
+            false if writes => self.admit_write(before + size),
+            false if is_single => self.admit_read(before + size, before + size, before + size),
+            false => self.admit_read(before, before + size, size),
+        };
+        // The dropped parts of a single reply still count, to find what the whole needs.
+        if refusal.is_none() || is_single {
+            self.bytes.store(before + size, Relaxed);
+        }
+        refusal.unwrap_or(reply)
+    }
+
+    fn admit_write(&self, total: usize) -> Option<Reply> {
+        let fits = self.memory.as_ref()?.cover(total, Share::All);
+        (!fits).then(|| {
+            super::unknown_outcome(
+                "UNKNOWN outcome: this command may have been applied, but its reply was dropped \
+                 because this node's clients together have reached limits.clients_memory_max",
+            )
+        })
+    }
+
+    /// `counted` is compared with the run's limit, `total` is charged, and `alone` is what this
+    /// command would need in a run of its own.
+    fn admit_read(&self, counted: usize, total: usize, alone: usize) -> Option<Reply> {
+        if let Some(refusal) = self.beyond(counted) {
+            return Some(refusal);
+        }
+        let memory = self.memory.as_ref()?;
+        if !memory.could_hold(alone) {
+            return Some(Reply::error(
+                "ERR the reply is larger than limits.clients_memory_max: ask for fewer keys or \
+                 fields at once",
+            ));
+        }
+        if memory.cover(total, Share::Reads) {
+            return None;
+        }
+        memory.want(alone);
+        Some(self.postpone())
+    }
+
+    fn postpone(&self) -> Reply {
+        self.postponing.store(true, Relaxed);
+        out_of_memory()
+    }
+
+    /// Ends the run. `commands` is called only if a read was postponed.
+    pub fn finish(
+        &self,
+        mut replies: Vec<Reply>,
+        commands: impl FnOnce() -> Vec<Command>,
+    ) -> Executed {
+        if !self.postponing.load(Relaxed) {
+            return Executed { replies, postponed: Vec::new() };
+        }
+        // A read that is followed by a write cannot be repeated, since it would see that write. It
+        // keeps its error.
+        let mut commands = commands();
+        let reads_from =
+            commands.iter().rposition(|one| one.spec.is_write()).map_or(0, |at| at + 1);
+        let marker = out_of_memory();
+        let first = (reads_from..replies.len()).find(|index| replies[*index] == marker);
+        let answered = first.unwrap_or(replies.len());
+        replies.truncate(answered);
+        Executed { replies, postponed: commands.split_off(answered) }
+    }
+}
+
+/// The reply to a read for which no memory could be found.
+pub(super) fn out_of_memory() -> Reply {
+    Reply::error(
+        "TRYAGAIN not read: this node's clients together have reached limits.clients_memory_max",
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::server::memory::Budget;
+    use flotilla_group::testing::command;
+
+    const MIB: usize = 1 << 20;
+
+    fn value(mib: usize) -> Reply {
+        Reply::bulk(vec![0; mib * MIB])
+    }
+
+    fn limits(lines: &[&str], budget: &Arc<Budget>) -> (RunLimits, Vec<Command>) {
+        let commands: Vec<Command> = lines.iter().map(|line| command(line)).collect();
+        let memory = Some(ReplyMemory::new(budget.clone()));
+        (RunLimits::new(&commands, 128 * MIB, memory, None), commands)
+    }
+
+    #[test]
+    fn the_parts_of_a_split_reply_share_one_reply_limit() {
+        let (limits, _) = limits(&["MGET a b c"], &Budget::new(1024 * MIB));
+        assert!(!limits.admit(value(30), false).is_error());
+        assert!(limits.refusal().is_none());
+        assert!(limits.admit(value(30), false) == Reply::too_large());
+        assert_eq!(limits.refusal(), Some(Reply::too_large()), "no further group is asked");
+    }
+
+    #[test]
+    fn reads_after_a_large_reply_are_postponed_although_there_is_memory() {
+        let (limits, commands) = limits(&["GET a", "GET b", "GET c"], &Budget::new(1024 * MIB));
+        let first = limits.admit(value(16), false);
+        let replies = vec![first, limits.refusal().unwrap(), Reply::Null];
+        let executed = limits.finish(replies, || commands.clone());
+        assert_eq!((executed.replies.len(), &executed.postponed[..]), (1, &commands[1..]));
+    }
+
+    #[test]
+    fn only_reads_after_the_last_write_are_repeated() {
+        let budget = Budget::new(8 * MIB);
+        let lines = ["GET a", "GET a", "GETDEL b", "GETDEL a", "GET c"];
+        let (limits, commands) = limits(&lines, &budget);
+        let replies = [(4, false), (5, false), (3, true), (4, true), (4, false)];
+        let replies = replies.map(|(mib, writes)| limits.admit(value(mib), writes));
+        assert!(budget.used() <= 8 * MIB);
+        let Executed { replies, postponed } = limits.finish(replies.to_vec(), || commands.clone());
+        assert_eq!(postponed, commands[4..]);
+        assert!(replies[1] == out_of_memory());
+        assert!(!replies[0].is_error() && !replies[2].is_error());
+        assert!(replies[3].is_error() && replies[3].may_have_written());
+        drop(limits);
+        assert_eq!(budget.used(), 0);
+    }
+}
