@@ -23,6 +23,7 @@ use flotilla_group::replica::transfer::encode_applied;
 use flotilla_group::replica::{Group, ReadError};
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::StateRequest;
+use flotilla_group::sync::history::HistoryRequest;
 use flotilla_group::sync::{cursor, enable};
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_raft::RaftGroups;
@@ -228,6 +229,14 @@ impl NodeService {
         }))
     }
 
+    fn history(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = HistoryRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(request.group)?;
+        Ok(Box::pin(async move {
+            Ok(group.history(request.peer).await.map_err(|e| unreadable(&e))?.encode())
+        }))
+    }
+
     /// Queues a step at once, in the order of arrival.
     fn merge_step(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = StateRequest::decode(payload).map_err(|e| bad_payload(&e))?;
@@ -366,6 +375,7 @@ impl Service for NodeService {
             REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
                 peer.role == Role::Syncer
             }
+            kinds::LINK_HISTORY => peer.role == Role::Syncer,
             DIGEST | CENSUS => peer.role != Role::Node,
             _ => true,
         };
@@ -394,6 +404,7 @@ impl Service for NodeService {
             CURSORS => self.cursors(&payload),
             LINK_FLOOR => self.floor(&payload),
             LINK_SEED => self.seed(&payload),
+            kinds::LINK_HISTORY => self.history(&payload),
             DIGEST => self.digest(&payload),
             CENSUS => self.census(&payload),
             MERGE_STEP => self.merge_step(&payload),

@@ -15,6 +15,8 @@ mod route;
 
 mod inbound;
 
+mod divergence;
+
 mod full_sync;
 
 mod audit;

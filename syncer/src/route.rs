@@ -12,6 +12,8 @@ use tokio::sync::{Semaphore, watch};
 pub struct Route {
     /// This cluster.
     pub origin: Origin,
+    /// Its name.
+    pub own_name: String,
     /// Name of the group's namespace.
     pub namespace: String,
     pub group: GroupId,

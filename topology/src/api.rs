@@ -9,6 +9,7 @@ mod links;
 mod storage;
 
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
+pub use links::LinkReason;
 pub use links::{LinkAudit, LinkOp, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 

@@ -4,6 +4,8 @@
 //! call the RPC port of the *sending* cluster's PD with a client certificate, and with `--dry-run`
 //! only print what would happen. Exit code 1 when PD refuses, 3 when no PD responds.
 
+mod rejoin;
+
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
 use crate::admin::link_summary::{self, LinkSummary};
@@ -45,6 +47,9 @@ enum Command {
     Fence(PeerArgs),
     /// Let a fenced peer rejoin, starting with a full sync.
     Return(PeerArgs),
+    /// Bring back a cluster that was wiped, restored from an older copy or fenced: raise its
+    /// incarnation, let it return everywhere, and wait until all its links are live.
+    Rejoin(rejoin::RejoinArgs),
     /// Add a peer without restarting PD, or re-add one that was removed.
     Add(AddArgs),
     /// Remove a peer. It must be paused or fenced first.
@@ -125,6 +130,7 @@ pub fn run(args: LinkArgs) -> anyhow::Result<ExitCode> {
         Command::Merge(args) => operate(args, LinkOp::Merge),
         Command::Fence(args) => operate(args, LinkOp::Fence),
         Command::Return(args) => operate(args, LinkOp::Return),
+        Command::Rejoin(args) => rejoin::run(&args),
         Command::Remove(args) => operate(args, LinkOp::Remove),
         Command::Add(args) => {
             let AddArgs { peer, id, syncer, rtt, operator } = args;
@@ -294,6 +300,7 @@ mod tests {
             "return west --pd-rpc h:1 --ca a --cert b --key c",
             "add west --id 2 --syncer h:1 --syncer h:2 --rtt 60ms --state s.json",
             "add west --state s.json",
+            "rejoin west --state s.json --dry-run --force --timeout 60s",
             // The environment may name the file.
             "list",
             "pause west",
@@ -310,6 +317,7 @@ mod tests {
             "pause west --cluster east --pd-rpc h:1 --ca a --cert b --key c",
             "add west --id 0 --syncer h:1 --state s.json",
             "add west --id 300 --syncer h:1 --state s.json",
+            "rejoin --state s.json",
             "explode west --state s.json",
         ] {
             assert!(!parses::<LinkArgs>(bad), "{bad}");

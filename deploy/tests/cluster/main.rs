@@ -20,6 +20,7 @@ mod lone_reads;
 mod oracle;
 mod parked;
 mod read_leases;
+mod rejoin;
 mod release;
 mod replaced;
 mod returns;

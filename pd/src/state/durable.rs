@@ -105,6 +105,9 @@ pub struct Meta {
     pub name: String,
     /// The cluster's current incarnation.
     pub incarnation: Incarnation,
+    /// A rejoin raised the incarnation, so the configuration may still have a lower one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejoined: bool,
 }
 
 /// Numbers that were given out so far.

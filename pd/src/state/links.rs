@@ -13,6 +13,7 @@
 //! * Every operation is safe to repeat. A dry run returns the same output and changes nothing.
 
 mod add;
+mod rejoin;
 
 use super::durable::{Durable, LoadError};
 use super::{Done, Refusal, State, refuse};
@@ -131,6 +132,7 @@ impl State {
             LinkOp::Merge => self.merge(peer)?,
             LinkOp::Fence => self.fence(peer)?,
             LinkOp::Return => self.take_back(peer)?,
+            LinkOp::Rejoin { incarnation } => self.rejoin(peer, incarnation)?,
         };
         if dry_run {
             self.durable = before;
@@ -142,6 +144,9 @@ impl State {
     /// heard of that and begun: who asks for one and then waits for `live` has waited for its end.
     pub(super) fn links_shown(&self) -> Vec<LinkStatus> {
         let mut links = self.links();
+        for link in &mut links {
+            link.peer_incarnation = self.durable.peers.get(&link.peer).map(|record| record.life);
+        }
         for link in links.iter_mut().filter(|link| link.state.is_served()) {
             let asked = self.durable.peers.get(&link.peer).map(|record| record.peer.merge_epoch);
             if asked.is_some_and(|asked| !link.has_merged(asked)) {
@@ -253,6 +258,12 @@ impl State {
             self.waiting(id),
             "both clusters keep serving reads and writes meanwhile".to_owned(),
         ];
+        let links = self.links();
+        let diverged =
+            |link: &&LinkStatus| link.state == LinkState::Refused && link.reason.is_some();
+        if let Some(link) = links.iter().filter(|link| link.peer == id).find(diverged) {
+            lines.push(format!("the link is stopped and sends nothing: {}", link.detail));
+        }
         if paused {
             lines.push(format!(
                 "the link is paused: the full sync starts after `flotilla link resume {name}`"
@@ -280,8 +291,9 @@ impl State {
             );
         }
         lines.push(format!(
-            "later deletes are garbage-collected without it, so to rejoin it must restart with a \
-             higher `incarnation`; then run `flotilla link return {name}`"
+            "later deletes are garbage-collected without it, so it must rejoin with a higher \
+             `incarnation`: run `flotilla link rejoin {name}`, or raise it in its configuration \
+             and run `flotilla link return {name}`"
         ));
         lines.push(self.elsewhere(id, "fence it"));
         Ok(lines)

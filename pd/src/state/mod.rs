@@ -202,7 +202,8 @@ impl State {
             format: FORMAT,
             cluster: settings.cluster,
             name: settings.name.clone(),
-            incarnation: settings.incarnation,
+            incarnation: settings.incarnation.max(stored.meta.incarnation),
+            rejoined: stored.meta.rejoined,
         };
         durable.peers = links::merged(&stored.peers, &settings.peers, records.is_empty())?;
         durable.counters.mesh = links::mesh_version(&stored, &durable);
@@ -431,7 +432,7 @@ fn check_owner(stored: &Meta, settings: &Settings) -> Result<(), LoadError> {
             configured: settings.cluster,
         });
     }
-    if stored.incarnation > settings.incarnation {
+    if stored.incarnation > settings.incarnation && !stored.rejoined {
         return Err(LoadError::OldIncarnation {
             found: stored.incarnation,
             configured: settings.incarnation,

@@ -247,7 +247,7 @@ impl State {
     fn link_problems(&self, lines: &mut Vec<String>) {
         let mut bad: BTreeMap<(ClusterId, LinkState), (Vec<GroupId>, String)> = BTreeMap::new();
         for link in self.links() {
-            if hears_nothing(&link) {
+            if link.reason.is_none() && hears_nothing(&link) {
                 let (groups, detail) = bad.entry((link.peer, link.state)).or_default();
                 groups.push(link.group);
                 *detail = format!(
@@ -314,7 +314,8 @@ impl State {
 /// and waits for answers over a slow path, is as far behind.
 pub(super) fn hears_nothing(link: &LinkStatus) -> bool {
     let idle = link.state == LinkState::Live && link.backlog_entries == 0;
-    idle && link.lag_seconds > LIVE_LAG_MAX_SECONDS
+    link.reason == Some(flotilla_topology::api::LinkReason::NotFollowing)
+        || idle && link.lag_seconds > LIVE_LAG_MAX_SECONDS
 }
 
 fn state_words(state: LinkState) -> &'static str {

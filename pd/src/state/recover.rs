@@ -40,6 +40,7 @@ pub fn recovered(
             cluster: map.cluster,
             name: map.name.clone(),
             incarnation: map.incarnation,
+            rejoined: map.incarnation > settings.incarnation,
         },
         counters: counters(map),
         nodes: map.nodes.iter().map(|info| node(info, map)).collect(),

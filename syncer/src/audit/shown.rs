@@ -77,6 +77,11 @@ impl Shown {
         self.with(|now| now.last = Some((now.compared, now.undecided, at)));
     }
 
+    /// Discards the result of the last pass.
+    pub fn forget(&self) {
+        self.with(|now| now.last = None);
+    }
+
     /// Nothing is compared just now.
     pub fn waits(&self, reason: String) {
         self.with(|now| now.waits_for = Some(reason));

@@ -20,6 +20,7 @@ pub mod receive;
 
 pub mod pin;
 
+use crate::divergence::{Blocked, Diverged};
 use flotilla_group::messages::sync::clip;
 use flotilla_group::replica::export::LATER;
 use flotilla_topology::api::LinkState;
@@ -42,18 +43,39 @@ pub struct Unmerged {
     /// What that makes of the link until it is tried again.
     pub state: LinkState,
     pub reason: String,
+    /// Set if it was not started because the histories have diverged.
+    pub diverged: Option<Diverged>,
+}
+
+impl From<Blocked> for Unmerged {
+    fn from(blocked: Blocked) -> Unmerged {
+        match blocked {
+            Blocked::Diverged(diverged) => {
+                let reason = diverged.evidence.clone();
+                Unmerged { diverged: Some(diverged), ..Unmerged::there(reason) }
+            }
+            Blocked::Refused(reason) => Unmerged::there(reason),
+            Blocked::Failed(reason) => {
+                Unmerged { state: LinkState::Stalled, reason, diverged: None }
+            }
+        }
+    }
 }
 
 impl Unmerged {
     /// The peer did not take it, or was lost.
     pub fn there(reason: String) -> Unmerged {
-        Unmerged { state: LinkState::Refused, reason }
+        Unmerged { state: LinkState::Refused, reason, diverged: None }
     }
 
     /// Our own nodes do not give the state. While they have no room it just waits.
     pub fn here(reason: String) -> Unmerged {
         let waits = reason.ends_with(LATER);
-        Unmerged { state: if waits { LinkState::Merging } else { LinkState::NeedsMerge }, reason }
+        Unmerged {
+            state: if waits { LinkState::Merging } else { LinkState::NeedsMerge },
+            reason,
+            diverged: None,
+        }
     }
 }
 

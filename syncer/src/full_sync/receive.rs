@@ -1,7 +1,7 @@
 //! The receiving side of a full sync: forwards each step to the leaders of the local groups that
 //! own the slots, and replies once they have committed it.
 
-use crate::inbound::admit;
+use crate::inbound::{COMMIT_BYTES_PER_SECOND, admit};
 use crate::link::LinkError;
 use crate::link::accept::OpenedMerge;
 use crate::link::stream::Wire;
@@ -25,8 +25,9 @@ use tokio::time::sleep;
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
 /// A step that no leader takes for so long ends the merge; the sender begins anew.
 const STEP_PATIENCE: Duration = Duration::from_secs(30);
-/// Shortest wait of a parked chunk.
-const PARKED_WAIT: Duration = Duration::from_millis(100);
+/// Shortest and longest wait of a parked chunk. The sender hears of each, and the clock may be
+/// corrected meanwhile.
+const PARKED_WAIT_MS: (u64, u64) = (100, 1000);
 
 /// Serves a merge until it ends.
 pub async fn run(opened: OpenedMerge, leaders: Leaders, map: MapWatch, mesh: Mesh) {
@@ -176,14 +177,15 @@ impl Merging {
     /// somebody answers.
     async fn step(&mut self, target: GroupId, step: StateStep) -> Result<StateVerdict, Ended> {
         let payload = StateRequest { target, id: self.id, step }.encode();
-        let (began, mut pause) = (Instant::now(), RETRY_FIRST);
+        let slow = Duration::from_secs((payload.len() / COMMIT_BYTES_PER_SECOND) as u64);
+        let (mut began, mut pause) = (Instant::now(), RETRY_FIRST);
         loop {
             let asked = self.leaders.ask::<StateVerdict>(
                 target,
                 Class::Forward,
                 kinds::MERGE_STEP,
                 payload.clone(),
-                STEP_DEADLINE,
+                STEP_DEADLINE + slow,
             );
             let wait = match asked.await {
                 Ok(StateVerdict::NotOpen) => {
@@ -192,8 +194,9 @@ impl Merging {
                     ));
                 }
                 Ok(StateVerdict::Parked { ahead_ms }) => {
+                    began = Instant::now();
                     self.say(MergeMessage::Parked { ahead_ms });
-                    Duration::from_millis(ahead_ms).max(PARKED_WAIT)
+                    Duration::from_millis(ahead_ms.clamp(PARKED_WAIT_MS.0, PARKED_WAIT_MS.1))
                 }
                 Ok(verdict) => return Ok(verdict),
                 Err(Failure::Refused(reason)) => return Err(Ended::Refused(reason)),

@@ -2,7 +2,9 @@
 //! digests with the peer, and sends what differs.
 
 use super::{Order, Unmerged, pin};
+use crate::divergence;
 use crate::link::dial::Link;
+use crate::link::progress::Progress;
 use crate::link::stream::Wire;
 use crate::link::{LinkError, served};
 use crate::local::Failure;
@@ -11,6 +13,7 @@ use crate::route::Route;
 use crate::wire::Message;
 use crate::wire::full_sync::MergeMessage;
 use flotilla_group::messages::sync::LinkFloor;
+use flotilla_group::replica::export::CUT_IDLE;
 use flotilla_group::sync::full::compare::{Different, States, StretchKeys, StretchState, Wanted};
 use flotilla_group::sync::full::export_request::{
     PARTS_MAX, ROWS_MAX, SourceAnswer, SourceRequest,
@@ -30,8 +33,14 @@ use tokio::time::{sleep, timeout};
 
 /// One question to a replica, which reads some tens of thousands of rows from disk.
 const ASK_DEADLINE: Duration = Duration::from_secs(20);
-/// The other side must answer within this: its groups may have to elect leaders first.
+/// The full sync ends when no byte moves for this long. The peer may have to elect leaders first.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
+/// It is reported as stalled after this long.
+const STALLED_AFTER: Duration = Duration::from_secs(7);
+/// How often progress is checked while an answer is awaited.
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the sync snapshot is touched meanwhile: a replica drops one that is not read.
+const TOUCH_INTERVAL: Duration = Duration::from_secs(CUT_IDLE.as_secs() / 4);
 /// Who refuses so late has looked for the leaders of its groups all the time.
 const LEADERLESS: Duration = Duration::from_secs(25);
 /// Chunks under way: each is half a mebibyte at most.
@@ -49,6 +58,10 @@ pub struct MergeProgress {
     pub rows: u64,
     /// Their bytes.
     pub bytes: u64,
+    /// No byte has moved for [`STALLED_AFTER`].
+    pub stalled: bool,
+    /// The peer waits for its clock, which reaches our timestamps at this time.
+    pub parked_until: Option<Instant>,
 }
 
 /// Merges of this process so far, of which no two that follow each other may be alike.
@@ -63,6 +76,7 @@ pub async fn run(
     order: Order,
     progress: watch::Sender<MergeProgress>,
 ) -> Result<(), Unmerged> {
+    divergence::check(&link, &route, &leaders).await?;
     let mut after = order.after;
     for _ in 0..CUT_TRIES {
         let cut = cut(&leaders, &route, after, true).await;
@@ -71,8 +85,9 @@ pub async fn run(
         let floor = pin::floor(&state, route.peer, order.had_ms);
         let wire = open(&link, &route).await.map_err(Unmerged::there)?;
         let (route, link, progress) = (&route, &link, &progress);
-        let (under_way, taken, covers) = (0, None, false);
-        let sending = Sending { route, link, kept, wire, progress, under_way, taken, covers };
+        let (under_way, taken, covers, touched) = (0, None, false, Instant::now());
+        let sending =
+            Sending { route, link, kept, wire, progress, under_way, taken, covers, touched };
         match sending.run(state, &floor).await {
             Ok(()) => {
                 let done = LinkFloor { merged: Some(order.request), ..floor };
@@ -191,6 +206,8 @@ struct Sending<'a> {
     taken: Option<served::Merge<'a>>,
     /// The peer comes back from a fence.
     covers: bool,
+    /// When the sync snapshot was last touched.
+    touched: Instant,
 }
 
 fn unexpected(answer: impl std::fmt::Debug) -> Ended {
@@ -204,14 +221,16 @@ impl Sending<'_> {
 
     /// The next message, if it says more than that a chunk is merged.
     async fn next(&mut self) -> Result<Option<MergeMessage>, Ended> {
-        let began = Instant::now();
-        let Ok(heard) = timeout(ANSWER_DEADLINE, self.wire.next()).await else {
-            self.waited_in_vain();
-            return Err(Ended::There(format!("no answer for {ANSWER_DEADLINE:?}")));
+        let (heard, silence) = self.hear().await?;
+        let parked_until = match heard {
+            Message::Merge(MergeMessage::Parked { ahead_ms }) => {
+                Instant::now().checked_add(Duration::from_millis(ahead_ms))
+            }
+            _ => None,
         };
-        let heard = heard?;
+        self.progress.send_modify(|now| (now.stalled, now.parked_until) = (false, parked_until));
         match heard {
-            Message::Refused { .. } if began.elapsed() > LEADERLESS => {
+            Message::Refused { .. } if silence > LEADERLESS => {
                 self.waited_in_vain();
             }
             _ => self.link.served.note(),
@@ -225,6 +244,29 @@ impl Sending<'_> {
             other => return Err(unexpected(other)),
         }
         Ok(None)
+    }
+
+    /// Waits for a message for as long as bytes move. Also returns the silence before it.
+    async fn hear(&mut self) -> Result<(Message, Duration), Ended> {
+        let (mut progress, mut moved) = (Progress::start(self.link, &self.wire), Instant::now());
+        loop {
+            if self.touched.elapsed() >= TOUCH_INTERVAL {
+                self.touched = Instant::now();
+                let touch = SourceRequest::Keys { cut: self.kept.cut, stretches: Vec::new() };
+                self.kept.ask(touch).await.map_err(Ended::Here)?;
+            }
+            if let Ok(heard) = timeout(LOOK_INTERVAL, self.wire.next()).await {
+                return Ok((heard?, moved.elapsed()));
+            }
+            if progress.moved(self.link, &self.wire) {
+                moved = Instant::now();
+            }
+            self.progress.send_modify(|now| now.stalled = moved.elapsed() >= STALLED_AFTER);
+            if moved.elapsed() >= ANSWER_DEADLINE {
+                self.waited_in_vain();
+                return Err(Ended::There(format!("no answer for {ANSWER_DEADLINE:?}")));
+            }
+        }
     }
 
     fn waited_in_vain(&mut self) {

@@ -62,6 +62,9 @@ fn messages() -> Target {
         Message::Gap { group, cursor },
         Message::Parked { group, ahead_ms: 700 },
         Message::Refused { reason: "no".into() },
+        Message::AskHistories { namespace: "default".into(), slots },
+        Message::Histories(vec![flotilla_group::fuzz::sample_history(); 2]),
+        Message::Receiving,
     ];
     target("link message", all)
 }

@@ -30,6 +30,9 @@ pub const PENDING_BYTES_MAX: usize = 32 << 20;
 const ROOM_LOOK: Duration = Duration::from_millis(20);
 /// A leader's answer to a sub-batch is waited for so long; then it is sent again.
 const BATCH_DEADLINE: Duration = Duration::from_secs(5);
+/// It is waited for a second longer for each so many bytes that are queued for the leaders, or a
+/// slow disk would get the same large sub-batches again and again.
+pub const COMMIT_BYTES_PER_SECOND: usize = 4 << 20;
 /// A leader's answer to a question for a cursor is waited for so long.
 const CURSOR_DEADLINE: Duration = Duration::from_secs(2);
 /// Nothing has to be looked at more often than this when nothing happens.
@@ -169,12 +172,12 @@ impl Inbound {
         let mut actions = Vec::new();
         let mut receiver = Receiver::new(&self.targets, &mut actions);
         loop {
+            self.share.hold(receiver.bytes());
             for action in actions.drain(..) {
                 if let Some(refusal) = self.carry_out(action) {
                     return self.refuse(refusal);
                 }
             }
-            self.share.hold(receiver.bytes());
             let room = receiver.bytes() < PENDING_BYTES_MAX && self.share.budget.has_room();
             let look = Instant::now() + if room { IDLE_LOOK } else { ROOM_LOOK };
             let wake = receiver.deadline().map_or(look, |deadline| deadline.min(look));
@@ -310,7 +313,8 @@ impl Inbound {
             Class::Forward,
             kinds::REMOTE_BATCH,
             batch.encode(),
-            BATCH_DEADLINE,
+            BATCH_DEADLINE
+                + Duration::from_secs((self.share.bytes / COMMIT_BYTES_PER_SECOND) as u64),
         );
         let answers = self.answers.clone();
         tokio::spawn(async move {

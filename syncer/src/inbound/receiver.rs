@@ -234,7 +234,11 @@ impl Receiver {
                 }
                 lane.back_off(now);
                 let covered = lane.queue.front().is_none_or(|b| b.from.index <= cursor.index);
-                if !covered {
+                if !covered && lane.cursor.is_some_and(|known| cursor.index < known.index) {
+                    // On a new stream the sender finds out whether the group was rolled back.
+                    let reason = format!("group {target} fell back to {cursor}: reopen the stream");
+                    self.refuse(reason, actions);
+                } else if !covered {
                     self.begin_anew(actions);
                 }
             }

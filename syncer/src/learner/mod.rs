@@ -12,6 +12,7 @@
 //! It never blocks. A leader that is faster than a link is throttled by `learner::backpressure`.
 
 pub(crate) mod backpressure;
+pub(crate) mod following;
 pub(crate) mod learned;
 
 use crate::learner::backpressure::Gate;

@@ -7,7 +7,7 @@ use super::stream::Wire;
 use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, GREETING_TIMEOUT, LinkError, peer_of};
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::MergeMessage;
-use crate::wire::{Hello, Message};
+use crate::wire::{HISTORY_VERSION, Hello, Message};
 use flotilla_base::clock;
 use flotilla_group::sync::full::import_request::StateCut;
 use flotilla_topology::api::View;
@@ -51,6 +51,8 @@ pub trait Host: Send + Sync + 'static {
     fn merges(&self, merge: OpenedMerge);
     /// Takes the stream of an audit; must not block.
     fn audits(&self, audit: OpenedAudit);
+    /// Takes a request for histories; must not block.
+    fn histories(&self, asked: AskedHistories);
 }
 
 /// Accepts until the endpoint is closed.
@@ -144,7 +146,7 @@ async fn serve(
             },
             stream = connection.accept_bi() => {
                 let (send, receive) = stream.map_err(LinkError::lost)?;
-                let wire = Wire::start(send, receive, |_| {});
+                let wire = Wire::accept(send, receive, theirs.newest >= HISTORY_VERSION);
                 // In a task of its own: a lost packet of one stream must not hold up the others.
                 tokio::spawn(hand_on(wire, origin, peer.clone(), connection.clone(), host.clone()));
             }
@@ -180,21 +182,34 @@ async fn hand_on(
     connection: Connection,
     host: Arc<dyn Host>,
 ) {
-    match timeout(GREETING_TIMEOUT, wire.next()).await {
-        Ok(Ok(Message::Open { namespace, group, slots })) => {
+    match wire.next_unless_silent(GREETING_TIMEOUT).await {
+        Ok(Message::Open { namespace, group, slots }) => {
             host.opened(Opened { origin, from, namespace, group, slots, wire });
         }
-        Ok(Ok(Message::Merge(MergeMessage::Open { namespace, id, cut }))) => {
+        Ok(Message::Merge(MergeMessage::Open { namespace, id, cut })) => {
             host.merges(OpenedMerge { origin, from, namespace, id, cut, wire });
         }
-        Ok(Ok(Message::Audit(AuditMessage::Open { namespace }))) => {
+        Ok(Message::Audit(AuditMessage::Open { namespace })) => {
             host.audits(OpenedAudit { from, namespace, wire });
         }
-        Ok(Ok(_)) => connection.close(1u32.into(), b"a stream must begin with an open message"),
-        Ok(Err(LinkError::Protocol(what))) => connection.close(1u32.into(), what.as_bytes()),
-        // Opened and given up again: the connection goes on.
-        Ok(Err(_)) | Err(_) => {}
+        Ok(Message::AskHistories { namespace, slots }) => {
+            host.histories(AskedHistories { by: origin.cluster, namespace, slots, wire });
+        }
+        Ok(_) => connection.close(1u32.into(), b"a stream must begin with an open message"),
+        Err(LinkError::Protocol(what)) => connection.close(1u32.into(), what.as_bytes()),
+        // Opened and abandoned: the connection goes on.
+        Err(_) => {}
     }
+}
+
+/// Another cluster's request for the histories of the groups that own some slots.
+pub struct AskedHistories {
+    /// The cluster of the certificate.
+    pub by: ClusterId,
+    /// Name of the namespace.
+    pub namespace: String,
+    pub slots: SlotRange,
+    pub wire: Wire,
 }
 
 /// A full sync that another cluster's syncer wants to begin.

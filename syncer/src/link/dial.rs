@@ -1,6 +1,8 @@
 //! Maintains one connection to a peer cluster: dials its syncers in turn, performs the handshake,
 //! estimates the clock offset, and redials when the connection is lost.
 
+use super::addresses::{endpoint_for, first_to_answer, resolve};
+use super::congestion::Meter;
 use super::served::{KEPT_FOR, Served};
 use super::stream::Wire;
 use super::{
@@ -22,6 +24,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
+/// A peer that acknowledges packets but answers no ping for this long is down too, unless bulk data
+/// saturates the path: pings then wait for the connection's flow control.
+const PONG_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pings without an answer, above which no more are queued.
+const PINGS_UNANSWERED_MAX: u32 = 64;
+
 /// An established connection.
 pub struct Link {
     /// The QUIC connection.
@@ -34,6 +42,10 @@ pub struct Link {
     pub mesh: AtomicU64,
     /// The peer's life when it was greeted.
     pub life: Incarnation,
+    /// The newest wire version that the peer reads.
+    pub version: u8,
+    /// What the peer has acknowledged.
+    pub meter: Arc<Meter>,
     /// Whether the peer's nodes answer over it.
     pub served: Served,
 }
@@ -116,11 +128,16 @@ impl Dialer {
     ) -> Result<(Arc<Link>, Wire), LinkError> {
         let none = || LinkError::Lost(format!("cluster {} has no syncer addresses", peer.name));
         let address = peer.syncers.get(turn % peer.syncers.len().max(1)).ok_or_else(none)?;
-        let (dial, within) = (self.dial(peer, address, kept_for), dial_timeout(peer.rtt_ms));
-        let result = timeout(within, dial)
-            .await
-            .unwrap_or_else(|_| Err(LinkError::Lost(format!("no answer within {within:?}"))));
-        result.map_err(|error| match error {
+        let within = dial_timeout(peer.rtt_ms);
+        let silent = move |_| LinkError::Lost(format!("no answer within {within:?}"));
+        let attempt = |to| async move {
+            timeout(within, self.dial(peer, to, kept_for)).await.map_err(silent)?
+        };
+        let result = async {
+            let addresses = timeout(within, resolve(address)).await.map_err(silent)??;
+            first_to_answer(addresses, attempt).await
+        };
+        result.await.map_err(|error| match error {
             LinkError::Lost(why) => LinkError::Lost(format!("{address}: {why}")),
             other => other,
         })
@@ -129,13 +146,14 @@ impl Dialer {
     async fn dial(
         &self,
         peer: &PeerCluster,
-        address: &str,
+        address: SocketAddr,
         kept_for: Duration,
     ) -> Result<(Arc<Link>, Wire), LinkError> {
-        let address = resolve(address, self.endpoint.local_addr().ok()).await?;
-        let config = transport::client_config(&self.tls, peer.rtt_ms)?;
+        let meter = Arc::<Meter>::default();
+        let config = transport::client_config(&self.tls, peer.rtt_ms, Arc::clone(&meter))?;
+        let endpoint = endpoint_for(&self.endpoint, address)?;
         let connecting =
-            self.endpoint.connect_with(config, address, "flotilla").map_err(LinkError::lost)?;
+            endpoint.connect_with(config, address, "flotilla").map_err(LinkError::lost)?;
         let connection = connecting.await.map_err(LinkError::lost)?;
         let result = self.greet(peer, &connection).await.map_err(|error| {
             // The stream only says that it is gone; the connection knows what the other side said.
@@ -144,18 +162,21 @@ impl Dialer {
         if let Err(error) = &result {
             connection.close(1u32.into(), error.to_string().as_bytes());
         }
-        let (control, life) = result?;
+        let (control, Hello { incarnation: life, newest: version, .. }) = result?;
         let (clock, knows, mesh) = Default::default();
         let served = Served::new(std::time::Instant::now(), kept_for);
-        Ok((Arc::new(Link { connection, clock, knows, mesh, life, served }), control))
+        Ok((
+            Arc::new(Link { connection, clock, knows, mesh, life, version, meter, served }),
+            control,
+        ))
     }
 
-    /// The control stream, and the life that the peer is in.
+    /// The control stream, and the peer's handshake.
     async fn greet(
         &self,
         peer: &PeerCluster,
         connection: &Connection,
-    ) -> Result<(Wire, Incarnation), LinkError> {
+    ) -> Result<(Wire, Hello), LinkError> {
         let who = peer_of(connection)?;
         if who.cluster != peer.id {
             let (wanted, name) = (peer.id, &peer.name);
@@ -170,7 +191,7 @@ impl Dialer {
         match control.next().await? {
             Message::Hello(theirs) => {
                 check_hello(&ours, &theirs, who.cluster)?;
-                Ok((control, theirs.incarnation))
+                Ok((control, theirs))
             }
             Message::Refused { reason } => Err(LinkError::Identity(reason)),
             other => Err(LinkError::Protocol(format!("expected a handshake, got {other:?}"))),
@@ -201,32 +222,40 @@ fn set_connected(peer: &str, up: f64) {
     metrics::gauge!("flotilla_link_connected", "peer" => peer.to_owned()).set(up);
 }
 
-async fn resolve(address: &str, local: Option<SocketAddr>) -> Result<SocketAddr, LinkError> {
-    let fits = |to: &SocketAddr| local.is_none_or(|local| local.is_ipv4() == to.is_ipv4());
-    let mut found = tokio::net::lookup_host(address).await.map_err(LinkError::lost)?;
-    found.find(fits).ok_or_else(|| LinkError::Lost(format!("{address} has no usable address")))
-}
-
 /// Pings until the connection is lost; says why it was.
 async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
     let mut ticks = interval(PING_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut heard = Instant::now();
+    let (mut heard, mut answered) = (Instant::now(), Instant::now());
+    let (mut counted, mut unanswered) = ((0, 0), 0u32);
     loop {
         tokio::select! {
             _ = ticks.tick() => {
                 // The path may be longer than the topology file says.
                 let measured_ms = link.connection.rtt().as_secs_f64() * 1000.0;
                 let patience = patience(peer.rtt_ms).max(patience(Some(measured_ms)));
+                let counts = (link.meter.acknowledged(), link.meter.saturated());
+                let before = std::mem::replace(&mut counted, counts);
+                if counts.1 != before.1 {
+                    answered = Instant::now();
+                }
+                // A pong can be late behind bulk data, which acknowledged packets make up for.
+                if counts != before && answered.elapsed() < PONG_TIMEOUT {
+                    heard = Instant::now();
+                }
                 if heard.elapsed() > patience {
                     return LinkError::Lost(format!("no answer to pings for {patience:?}"));
                 }
-                control.send(Message::Ping { sent_ms: clock::wall_ms() });
+                if unanswered < PINGS_UNANSWERED_MAX {
+                    unanswered += 1;
+                    control.send(Message::Ping { sent_ms: clock::wall_ms() });
+                }
                 publish(peer, link);
             }
             message = control.next() => match message {
                 Ok(Message::Pong { sent_ms, wall_ms, knows, mesh }) => {
-                    heard = Instant::now();
+                    (heard, answered) = (Instant::now(), Instant::now());
+                    unanswered = unanswered.saturating_sub(1);
                     link.mesh.store(mesh, Ordering::Relaxed);
                     *link.knows.lock() = Some(knows);
                     link.clock.lock().ping(sent_ms, wall_ms, clock::wall_ms());

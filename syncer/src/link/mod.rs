@@ -6,15 +6,19 @@
 //! * Certificates prove that both ends are syncers, that the dialer reached the intended cluster,
 //!   and which cluster connected to the acceptor. No syncer can send on behalf of another cluster.
 //! * Control messages never queue behind data: they have their own stream and a higher priority.
-//! * A peer that does not answer within [`patience`] is considered down, and its next syncer is
-//!   dialed. The same happens when its syncer answers but its nodes do not.
+//! * A peer that acknowledges no packet within [`patience`] is considered down, and its next syncer
+//!   is dialed. The same happens when its syncer answers but its nodes do not.
+//! * Bytes that move are progress: no timeout ends a transfer for being slow.
 //! * Unauthenticated clients cannot lock peers out: connections that have not presented a
 //!   certificate count against a separate limit.
 
 pub mod accept;
+mod addresses;
+pub mod congestion;
 pub mod dial;
 mod handshake_limit;
 pub(crate) mod lag;
+pub mod progress;
 pub mod served;
 pub mod stream;
 pub mod transport;

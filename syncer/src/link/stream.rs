@@ -9,6 +9,9 @@ use crate::wire::{FRAME_BYTES_MAX, Message};
 use bytes::{Bytes, BytesMut};
 use flotilla_base::clock;
 use quinn::{RecvStream, SendStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
@@ -16,12 +19,15 @@ use tokio::task::AbortHandle;
 const READ_QUEUE: usize = 1;
 /// A frame's room is taken in steps of this size, as bytes arrive, whatever its length says.
 const READ_STEP: usize = 256 << 10;
+/// How often a frame that is still arriving is reported to its sender.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Both directions of a stream. Dropping it resets the stream.
 pub struct Wire {
     queue: mpsc::UnboundedSender<Message>,
     /// What came, until it ended with an error.
     pub incoming: mpsc::Receiver<Result<Message, LinkError>>,
+    bytes_read: Arc<AtomicU64>,
     tasks: [AbortHandle; 2],
 }
 
@@ -32,11 +38,44 @@ impl Wire {
         receive: RecvStream,
         sent: impl Fn(usize) + Send + 'static,
     ) -> Wire {
+        Wire::new(send, receive, sent, false)
+    }
+
+    /// For a stream that the peer opened. With `reports`, it is told of frames that arrive slowly.
+    pub fn accept(send: SendStream, receive: RecvStream, reports: bool) -> Wire {
+        Wire::new(send, receive, |_| {}, reports)
+    }
+
+    fn new(
+        send: SendStream,
+        stream: RecvStream,
+        sent: impl Fn(usize) + Send + 'static,
+        reports: bool,
+    ) -> Wire {
         let (queue, outgoing) = mpsc::unbounded_channel();
         let (came, incoming) = mpsc::channel(READ_QUEUE);
         let writer = tokio::spawn(write_all(send, outgoing, sent)).abort_handle();
-        let reader = tokio::spawn(read_all(receive, came)).abort_handle();
-        Wire { queue, incoming, tasks: [writer, reader] }
+        let (bytes_read, reports) = (Arc::<AtomicU64>::default(), reports.then(|| queue.clone()));
+        let reader = Reader { stream, bytes_read: Arc::clone(&bytes_read), reports };
+        let reader = tokio::spawn(reader.run(came)).abort_handle();
+        Wire { queue, incoming, bytes_read, tasks: [writer, reader] }
+    }
+
+    /// Bytes that have arrived, including parts of frames and progress reports.
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read.load(Ordering::Relaxed)
+    }
+
+    /// The next message, unless no byte arrives for a whole `silence`.
+    pub async fn next_unless_silent(&mut self, silence: Duration) -> Result<Message, LinkError> {
+        loop {
+            let before = self.bytes_read();
+            match tokio::time::timeout(silence, self.next()).await {
+                Ok(message) => return message,
+                Err(_) if self.bytes_read() != before => {}
+                Err(_) => return Err(LinkError::Lost(format!("no answer for {silence:?}"))),
+            }
+        }
     }
 
     /// Queues a message. Nothing is said when the stream is gone: the reader says so.
@@ -90,32 +129,54 @@ async fn write_all(
     let _ = send.stopped().await;
 }
 
-async fn read_all(mut receive: RecvStream, came: mpsc::Sender<Result<Message, LinkError>>) {
-    loop {
-        let result = read_message(&mut receive).await;
-        let ended = result.is_err();
-        if came.send(result).await.is_err() || ended {
-            return;
-        }
-    }
+struct Reader {
+    stream: RecvStream,
+    bytes_read: Arc<AtomicU64>,
+    /// The stream's write queue, if the peer understands progress reports.
+    reports: Option<mpsc::UnboundedSender<Message>>,
 }
 
-/// Reads one frame. A length above the limit ends the stream before anything is allocated.
-pub async fn read_message(receive: &mut RecvStream) -> Result<Message, LinkError> {
-    let mut len = [0u8; 4];
-    receive.read_exact(&mut len).await.map_err(LinkError::lost)?;
-    let len = u32::from_be_bytes(len) as usize;
-    if len > FRAME_BYTES_MAX {
-        let what = format!("a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}");
-        return Err(LinkError::Protocol(what));
+impl Reader {
+    async fn run(mut self, came: mpsc::Sender<Result<Message, LinkError>>) {
+        loop {
+            let result = self.message().await;
+            if matches!(result, Ok(Message::Receiving)) {
+                continue; // it has done its job by counting as bytes read
+            }
+            let ended = result.is_err();
+            if came.send(result).await.is_err() || ended {
+                return;
+            }
+        }
     }
-    let mut frame = BytesMut::new();
-    while frame.len() < len {
-        let start = frame.len();
-        frame.resize(len.min(start + READ_STEP), 0);
-        receive.read_exact(&mut frame[start..]).await.map_err(LinkError::lost)?;
+
+    /// Reads one frame. A length above the limit ends the stream before anything is allocated.
+    async fn message(&mut self) -> Result<Message, LinkError> {
+        let mut len = [0u8; 4];
+        self.stream.read_exact(&mut len).await.map_err(LinkError::lost)?;
+        let len = u32::from_be_bytes(len) as usize;
+        if len > FRAME_BYTES_MAX {
+            let what = format!("a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}");
+            return Err(LinkError::Protocol(what));
+        }
+        let (mut frame, mut filled, mut reported) = (BytesMut::new(), 0, Instant::now());
+        while filled < len {
+            if filled == frame.len() {
+                frame.resize(len.min(filled + READ_STEP), 0);
+            }
+            let read = self.stream.read(&mut frame[filled..]).await.map_err(LinkError::lost)?;
+            let read = read.ok_or_else(|| LinkError::lost("the stream ended within a frame"))?;
+            filled += read;
+            self.bytes_read.fetch_add(read as u64, Ordering::Relaxed);
+            if let Some(queue) = &self.reports
+                && reported.elapsed() >= REPORT_INTERVAL
+            {
+                reported = Instant::now();
+                let _ = queue.send(Message::Receiving); // the next read reports a lost stream
+            }
+        }
+        decode(frame.freeze())
     }
-    decode(frame.freeze())
 }
 
 fn decode(frame: Bytes) -> Result<Message, LinkError> {

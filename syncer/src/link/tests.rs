@@ -8,7 +8,7 @@ use crate::full_sync::Unmerged;
 use crate::learner::backpressure::Gate;
 use crate::learner::learned::{Learned, Position};
 use crate::learner::{News, Outlets};
-use crate::link::accept::{OpenedAudit, OpenedMerge};
+use crate::link::accept::{AskedHistories, OpenedAudit, OpenedMerge};
 use crate::local::leaders::Leaders;
 use crate::outbound::{Begin, Merges, Outbound};
 use crate::route::Route;
@@ -42,6 +42,7 @@ use tokio::time::{sleep, sleep_until};
 
 mod holds;
 mod strangers;
+mod thin;
 mod west;
 
 use west::{Node, west};
@@ -53,10 +54,17 @@ const WEST: ClusterId = ClusterId(2);
 struct Path {
     address: SocketAddr,
     cut: Arc<AtomicBool>,
+    /// Bytes that the bottleneck has dropped.
+    dropped: Arc<AtomicUsize>,
 }
 
 impl Path {
     async fn start(to: SocketAddr, delay: Duration, loss: f64) -> Path {
+        Path::shaped(to, delay, loss, None).await
+    }
+
+    /// With a bottleneck of so many bits per second on the way there.
+    async fn shaped(to: SocketAddr, delay: Duration, loss: f64, rate: Option<u64>) -> Path {
         let front = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         back.connect(to).await.unwrap();
@@ -66,6 +74,11 @@ impl Path {
             let back = Arc::clone(&back);
             move |packet| drop(back.try_send(&packet))
         });
+        let dropped = Arc::<AtomicUsize>::default();
+        let there = match rate {
+            Some(rate) => thin::bottleneck(rate, there, Arc::clone(&dropped)),
+            None => there,
+        };
         let home = carry(delay, {
             let (front, client) = (Arc::clone(&front), Arc::clone(&client));
             move |packet: Bytes| {
@@ -79,7 +92,7 @@ impl Path {
             *seen.lock() = Some(from);
         }));
         tokio::spawn(pump(back, loss, 2, Arc::clone(&cut), home, |_| {}));
-        Path { address, cut }
+        Path { address, cut, dropped }
     }
 
     fn cut(&self, cut: bool) {
@@ -178,6 +191,10 @@ impl Host for Sink {
 
     fn audits(&self, _audit: OpenedAudit) {
         panic!("nobody compares here");
+    }
+
+    fn histories(&self, _asked: AskedHistories) {
+        panic!("no sender here has a history");
     }
 }
 
@@ -329,6 +346,7 @@ fn learned(index: u64) -> Arc<Learned> {
 fn route() -> Route {
     Route {
         origin: Origin { cluster: EAST, incarnation: Incarnation(1) },
+        own_name: "east".into(),
         namespace: "default".into(),
         group: GroupId(77),
         slots: SlotRange::ALL,

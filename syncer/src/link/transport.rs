@@ -5,14 +5,14 @@
 //! because quinn closes a connection when a stream has more than 1024 separate gaps. Many streams
 //! together fill the connection's window.
 
+use super::congestion::{CappedBbr, Meter};
 use super::{IDLE_TIMEOUT, KEEP_ALIVE, LinkError, STREAMS_MAX, patience};
 use flotilla_net::tls::Tls;
-use quinn::congestion::BbrConfig;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig};
 use quinn::{TokioRuntime, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,12 +35,12 @@ pub fn connection_window(rtt_ms: Option<f64>) -> u32 {
 }
 
 /// Limits and timers of a connection. The shorter idle timeout of the two ends holds.
-pub fn tuning(rtt_ms: Option<f64>, idle: Duration) -> TransportConfig {
+pub fn tuning(rtt_ms: Option<f64>, idle: Duration, meter: Arc<Meter>) -> TransportConfig {
     let window = connection_window(rtt_ms);
     let idle = IdleTimeout::try_from(idle).expect("some seconds fit");
     let mut config = TransportConfig::default();
     config
-        .congestion_controller_factory(Arc::new(BbrConfig::default()))
+        .congestion_controller_factory(Arc::new(CappedBbr(meter)))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW))
         .receive_window(VarInt::from_u32(window))
         .send_window(u64::from(window))
@@ -55,11 +55,15 @@ pub fn tuning(rtt_ms: Option<f64>, idle: Duration) -> TransportConfig {
 }
 
 /// For dialing a peer.
-pub fn client_config(tls: &Tls, rtt_ms: Option<f64>) -> Result<ClientConfig, LinkError> {
+pub fn client_config(
+    tls: &Tls,
+    rtt_ms: Option<f64>,
+    meter: Arc<Meter>,
+) -> Result<ClientConfig, LinkError> {
     let crypto = QuicClientConfig::try_from(tls.quic_client())
         .map_err(|error| LinkError::Tls(error.to_string()))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(tuning(rtt_ms, patience(rtt_ms))));
+    config.transport_config(Arc::new(tuning(rtt_ms, patience(rtt_ms), meter)));
     Ok(config)
 }
 
@@ -68,7 +72,7 @@ pub fn endpoint(listen: SocketAddr, tls: &Tls) -> Result<Endpoint, LinkError> {
     let crypto = QuicServerConfig::try_from(tls.quic_server())
         .map_err(|error| LinkError::Tls(error.to_string()))?;
     let mut server = ServerConfig::with_crypto(Arc::new(crypto));
-    server.transport_config(Arc::new(tuning(None, IDLE_TIMEOUT)));
+    server.transport_config(Arc::new(tuning(None, IDLE_TIMEOUT, Arc::default())));
     // A relay or a NAT between us may change the sender's port at any time.
     server.migration(true);
     let bind = |source| LinkError::Bind { addr: listen.to_string(), source };
@@ -77,11 +81,26 @@ pub fn endpoint(listen: SocketAddr, tls: &Tls) -> Result<Endpoint, LinkError> {
         .map_err(bind)
 }
 
+/// An endpoint that only dials, from any port of this address's family.
+pub fn dialing_endpoint(to: SocketAddr) -> Result<Endpoint, LinkError> {
+    let any: SocketAddr = match to {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    let failed = |error| LinkError::Lost(format!("cannot open a socket for {to}: {error}"));
+    let socket = socket(any).map_err(failed)?;
+    Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime)).map_err(failed)
+}
+
 fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     // Best effort: without the right to exceed the system's limit it is that limit.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
+    if listen.is_ipv6() {
+        // `[::]` then accepts IPv4 peers too, whatever the system's default.
+        let _ = socket.set_only_v6(false);
+    }
     socket.set_nonblocking(true)?;
     socket.bind(&listen.into())?;
     Ok(socket.into())

@@ -5,11 +5,11 @@
 //! as its leader stays the same. After a leader change, callers that depend on order must start
 //! over.
 
-use crate::local::Failure;
+use crate::local::{Failure, UNSUPPORTED};
 use bytes::Bytes;
 use flotilla_group::messages::sync::{Answer, LeaderIs, Outcome};
 use flotilla_net::tls::Tls;
-use flotilla_net::transport::{Class, Client, Expect};
+use flotilla_net::transport::{Class, Client, Expect, RpcError, RpcRefused};
 use flotilla_raft::{Member, Network, Peer};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::{GroupId, ReplicaId, Role};
@@ -79,6 +79,9 @@ impl Leaders {
             };
             let answer = match call.await {
                 Ok(answer) => Answer::<T>::decode(&answer),
+                Err(RpcError::Refused(RpcRefused { code: RpcRefused::UNKNOWN_KIND, .. })) => {
+                    return Err(Failure::Refused(UNSUPPORTED.into()));
+                }
                 Err(error) => {
                     tracing::debug!(%group, %node, kind, %error, "leader did not answer");
                     leaders.failed(group);

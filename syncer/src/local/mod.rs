@@ -11,6 +11,9 @@ pub const RETRY_FIRST: Duration = Duration::from_millis(20);
 /// Longest wait after a leader could not be reached: elections take about a second.
 pub const RETRY_LAST: Duration = Duration::from_millis(320);
 
+/// The reason of a [`Failure::Refused`] from a node that does not know the kind of request.
+pub const UNSUPPORTED: &str = "the node runs an earlier release";
+
 /// Why a leader did not take something.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {

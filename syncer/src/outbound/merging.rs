@@ -241,7 +241,7 @@ impl Merging {
         let ended = (&mut under_way.task).await;
         let ended = ended.unwrap_or_else(|error| Err(Unmerged::there(error.to_string())));
         self.under_way = None;
-        self.failed = ended.clone().err();
+        self.failed = ended.clone().err().filter(|failed| failed.diverged.is_none());
         match &ended {
             Ok(()) => {
                 (self.needed, self.ended) = (false, true);
@@ -279,6 +279,9 @@ impl Outbound {
     /// Whether the log cannot serve the peer before it is merged. One that an operator has asked for, and
     /// whose turn has not come, keeps nothing up.
     pub(super) fn waits_for_merge(&self) -> bool {
+        if self.diverged.is_some() {
+            return false; // a stream is opened first, to check again
+        }
         let shed = self.merging.is_wanted() && self.shipper.is_shed();
         shed || self.merging.is_needed() || self.shipper.state().0 == LinkState::NeedsMerge
     }
@@ -286,10 +289,8 @@ impl Outbound {
     /// When the log cannot serve the peer, or an operator wants it, the full state travels. What is
     /// learned meanwhile is left to the log.
     pub(super) fn merge_if_due(&mut self) {
-        let Some(link) = self.up.clone().filter(|_| self.needs_merge() && self.held.is_none())
-        else {
-            return;
-        };
+        let may = self.held.is_none() && self.diverged.is_none();
+        let Some(link) = self.up.clone().filter(|_| may && self.needs_merge()) else { return };
         let Some(turn) = self.merging.turn() else { return };
         self.close("a full sync is in progress".into());
         self.step(Event::Shed);
@@ -310,6 +311,7 @@ impl Outbound {
                 self.reopen_at = Instant::now();
                 self.reopen_pause = REOPEN_MIN;
             }
+            Err(Unmerged { diverged: Some(diverged), .. }) => self.diverge(diverged),
             Err(Unmerged { reason, .. }) => {
                 tracing::warn!(%group, %peer, %reason, "outgoing full sync failed: retrying");
             }

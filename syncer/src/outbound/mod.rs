@@ -1,23 +1,29 @@
 //! The I/O loop around one `Shipper`: feeds it learner events and stream messages, and executes
 //! the actions that it returns. All waiting on the outgoing side happens in [`Outbound::run`].
 
+mod diverged;
 mod merging;
 pub(crate) mod shipper;
 mod slow_peer;
 mod status;
 mod stream;
+mod unsent;
 
 pub use merging::{Merger, Merges};
 pub use slow_peer::SHED_AFTER;
 
 use crate::audit::shown::Shown;
+use crate::divergence::{Blocked, Diverged};
 use crate::learner::News;
 use crate::learner::backpressure::Gate;
+use crate::learner::following::Following;
 use crate::learner::learned::Position;
 use crate::link::LinkError;
 use crate::link::dial::{Link, LinkStatus as Connection};
 use crate::link::lag::Lag;
+use crate::link::progress::Progress;
 use crate::link::stream::Wire;
+use crate::local::leaders::Leaders;
 use crate::outbound::shipper::{Action, Event, Shipper};
 use crate::route::Route;
 use crate::wire::Message;
@@ -30,12 +36,11 @@ use slow_peer::Patience;
 use status::Gauges;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use stream::{next, open, opened, stage};
+use stream::{Opening, next, open, opened, stage};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::sleep_until;
+use unsent::Unsent;
 
-/// A stream must be opened and answered with a cursor within this; elections there take a second.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// First wait before a stream is opened anew; it doubles.
 const REOPEN_MIN: Duration = Duration::from_millis(50);
 /// Longest wait before a stream is opened anew.
@@ -61,6 +66,8 @@ pub struct Begin {
     pub merged: u64,
     /// It is away, and the learner does not begin where it is: see [`Event::Shed`].
     pub shed: bool,
+    /// Whether the group's learner keeps up.
+    pub following: Following,
 }
 
 /// What others may look at.
@@ -72,6 +79,8 @@ pub struct Window {
     pub floor: watch::Receiver<Option<Position>>,
     /// Audit results.
     pub audit: Shown,
+    /// Whether the group's learner keeps up.
+    pub following: Following,
 }
 
 /// The outgoing loop of one group and peer.
@@ -95,7 +104,19 @@ pub struct Outbound {
     rewind: Option<Instant>,
     merging: Merging,
     wire: Option<Wire>,
-    opening: Option<tokio::task::JoinHandle<Result<(Wire, Message), LinkError>>>,
+    progress: Option<Progress>,
+    opening: Option<Opening>,
+    /// Where the group's history comes from; without it, only cursors are checked.
+    leaders: Option<Leaders>,
+    /// Nothing is sent until a check passes again.
+    diverged: Option<Diverged>,
+    /// The highest position that the peer has acknowledged.
+    acknowledged: LogId,
+    unsent: Unsent,
+    following: Following,
+    /// When the receiver's clock reaches the timestamps that it last parked.
+    parked_until: Option<Instant>,
+    audit: Shown,
     reopen_at: Instant,
     reopen_pause: Duration,
     lag: Lag,
@@ -126,13 +147,19 @@ impl Outbound {
         let (floor, floors) = watch::channel(None);
         let status = Arc::new(Mutex::new(LinkStatus {
             detail: "not connected yet".into(),
+            lag_unknown: true,
             merged: Some(begin.merged),
             cursor: begin.had.as_ref().unwrap_or(&begin.base).id,
             ..LinkStatus::new(route.group, route.peer, LinkState::Disconnected)
         }));
         let audit = Shown::default();
-        let window = Window { status: Arc::clone(&status), floor: floors, audit };
-        let mut shipper = Shipper::new(begin.base, now).beginning(clock::wall_ms());
+        let following = begin.following.clone();
+        let window =
+            Window { status: Arc::clone(&status), floor: floors, audit: audit.clone(), following };
+        let unsent = Unsent::new(&begin, (now, clock::wall_ms()));
+        let acknowledged = begin.had.as_ref().filter(|_| begin.lacks_since.is_none());
+        let acknowledged = acknowledged.map_or(LogId::default(), |had| had.id);
+        let mut shipper = Shipper::new(begin.base, now);
         if let Some(had) = &begin.had {
             shipper = shipper.remembering(had, begin.lacks_since);
         }
@@ -156,7 +183,15 @@ impl Outbound {
             rewind: None,
             merging: Merging::new(merges, merge_epoch, begin.merged),
             wire: None,
+            progress: None,
             opening: None,
+            leaders: None,
+            diverged: None,
+            acknowledged,
+            unsent,
+            following: begin.following,
+            parked_until: None,
+            audit,
             reopen_at: now,
             reopen_pause: REOPEN_MIN,
             lag: Lag::default(),
@@ -167,6 +202,11 @@ impl Outbound {
             floor,
         };
         (outbound, window)
+    }
+
+    /// Compares the group's history with the peer's before each stream.
+    pub fn checking(self, leaders: Leaders) -> Outbound {
+        Outbound { leaders: Some(leaders), ..self }
     }
 
     /// Runs until the tap is gone, or has to begin anew.
@@ -181,6 +221,7 @@ impl Outbound {
                 return;
             }
             if Instant::now() >= publish_at {
+                self.look_at_progress();
                 self.shed_if_due();
                 self.publish();
                 publish_at = Instant::now() + STATUS_INTERVAL;
@@ -196,7 +237,10 @@ impl Outbound {
                 opened = opened(&mut self.opening) => self.opened(opened),
                 message = next(&mut self.wire) => self.message(message),
                 merged = self.merging.ended() => self.merged(merged),
-                () = sleep_until(wake.into()) => self.step(Event::Tick),
+                () = sleep_until(wake.into()) => {
+                    self.look_at_progress();
+                    self.step(Event::Tick);
+                }
             }
         }
     }
@@ -263,7 +307,7 @@ impl Outbound {
 
     fn look_at_link(&mut self) {
         let (up, detail) = match &*self.link.borrow_and_update() {
-            Connection::Up(link) => (Some(Arc::clone(link)), String::new()),
+            Connection::Up(link) => (Some(Arc::clone(link)), "opening the stream".into()),
             Connection::Down(reason) => (None, reason.clone()),
         };
         let same = match (&self.up, &up) {
@@ -280,6 +324,7 @@ impl Outbound {
         if !same {
             self.close(detail);
             self.up = up;
+            self.diverged = None; // the peer may be at another incarnation now
             self.reopen_at = Instant::now();
             self.reopen_pause = REOPEN_MIN;
         }
@@ -292,23 +337,20 @@ impl Outbound {
         if busy || self.held.is_some() || Instant::now() < self.reopen_at {
             return;
         }
-        let (link, route) = (Arc::clone(link), self.route.clone());
-        self.opening = Some(tokio::spawn(async move {
-            timeout(OPEN_TIMEOUT, open(&link, &route)).await.unwrap_or_else(|_| {
-                link.served.waited_in_vain();
-                Err(LinkError::Lost(format!("the receiver sent no cursor within {OPEN_TIMEOUT:?}")))
-            })
-        }));
+        let opening = open(Arc::clone(link), self.route.clone(), self.leaders.clone());
+        self.opening = Some(tokio::spawn(opening));
     }
 
-    fn opened(&mut self, opened: Result<(Wire, Message), LinkError>) {
+    fn opened(&mut self, opened: Result<(Wire, Message), Blocked>) {
         self.opening = None;
         match opened {
             Ok((wire, first)) => {
                 self.wire = Some(wire);
                 self.message(Ok(first));
             }
-            Err(error) => self.lost(error.to_string()),
+            Err(Blocked::Diverged(diverged)) => self.diverge(diverged),
+            Err(Blocked::Refused(reason)) => self.message(Ok(Message::Refused { reason })),
+            Err(Blocked::Failed(reason)) => self.lost(reason),
         }
     }
 
@@ -316,7 +358,7 @@ impl Outbound {
         if let Some(opening) = self.opening.take() {
             opening.abort();
         }
-        self.wire = None;
+        (self.wire, self.progress) = (None, None);
         self.away_since = self.away_since.or_else(|| Some(Instant::now()));
         self.step(Event::LinkDown(reason));
         self.tell_others();
@@ -326,7 +368,8 @@ impl Outbound {
     fn lost(&mut self, reason: String) {
         self.close(reason);
         let stuck = matches!(self.shipper.state().0, LinkState::Refused | LinkState::NeedsMerge);
-        let pause = if stuck { REFUSED_PAUSE } else { self.reopen_pause };
+        let pause =
+            if stuck || self.diverged.is_some() { REFUSED_PAUSE } else { self.reopen_pause };
         self.reopen_at = Instant::now() + pause;
         self.reopen_pause = (self.reopen_pause * 2).min(REOPEN_MAX);
     }
@@ -338,9 +381,13 @@ impl Outbound {
                 let last = entries.last().map_or(first, |entry| entry.at.id.index);
                 self.learned.0 += entries.iter().map(|entry| entry.bytes).sum::<usize>();
                 self.learned.1 += last.saturating_sub(first);
+                let clocks = (Instant::now(), clock::wall_ms());
+                entries.iter().for_each(|entry| self.unsent.learned(entry, clocks));
                 self.step(Event::Committed(entries));
+                self.stop_at_foreign_cursor();
             }
             News::Jumped(to) => {
+                self.unsent.skipped(to.index);
                 self.step(Event::Jumped(to));
                 self.lost("the required log entries were purged".into());
             }
@@ -350,25 +397,14 @@ impl Outbound {
     fn message(&mut self, message: Result<Message, LinkError>) {
         let (route, offset_ms) = (&self.route, self.offset_ms());
         match message {
-            Ok(Message::Cursor { group, cursor }) if group == route.group => {
-                self.away_since = None;
-                self.served();
-                self.step(Event::LinkUp(cursor));
-                self.tell_others();
-                self.reopen_pause = REOPEN_MIN;
-                if self.shipper.state().0 == LinkState::NeedsMerge {
-                    self.lost("needs-merge".into());
-                } else if cursor == LogId::default() && self.begins_with_state() {
-                    self.merging.need();
-                    self.lost("the peer needs an initial full sync".into());
-                }
-            }
+            Ok(Message::Cursor { group, cursor }) if group == route.group => self.link_up(cursor),
             Ok(Message::Ack { group, cursor, received_ms, committed_ms })
                 if group == route.group =>
             {
                 stage("commit_there", committed_ms.saturating_sub(received_ms));
                 self.served();
                 self.acked(Event::Acked(cursor), committed_ms, offset_ms);
+                self.unsent.reached(self.shipper.cursor().index);
             }
             Ok(Message::Gap { group, cursor }) if group == route.group => {
                 tracing::info!(group = %route.group, peer = %route.peer_name, %cursor, "rewinds");
@@ -376,10 +412,12 @@ impl Outbound {
             }
             Ok(Message::Parked { group, ahead_ms }) if group == route.group => {
                 self.patience.parked(Instant::now());
+                self.parked_until = Instant::now().checked_add(Duration::from_millis(ahead_ms));
                 self.step(Event::Parked { ahead_ms });
             }
             Ok(Message::Refused { reason }) => {
                 tracing::warn!(group = %route.group, peer = %route.peer_name, %reason, "refused");
+                self.diverged = None;
                 self.step(Event::Refused(reason.clone()));
                 self.lost(reason);
             }
@@ -388,10 +426,36 @@ impl Outbound {
         }
     }
 
-    /// A log alone would bring back what was deleted and forgotten: the peer came later, or one of
-    /// the two comes back.
+    /// The receiver has answered the opening of a stream.
+    fn link_up(&mut self, cursor: LogId) {
+        self.served();
+        if let Some(diverged) = self.fell_back(cursor) {
+            return self.diverge(diverged);
+        }
+        self.diverged = None;
+        self.unsent.reached(cursor.index);
+        if cursor == LogId::default() && self.begins_with_state() {
+            self.merging.need();
+        }
+        let merges_first = self.waits_for_merge();
+        if merges_first {
+            self.wire = None; // no batch may get ahead of the full sync
+        }
+        self.away_since = None;
+        self.step(Event::LinkUp(cursor));
+        self.tell_others();
+        self.reopen_pause = REOPEN_MIN;
+        if merges_first || self.shipper.state().0 == LinkState::NeedsMerge {
+            self.lost("the peer needs a full sync first".into());
+        }
+        self.stop_at_foreign_cursor();
+    }
+
+    /// Whether the log alone would be wrong for a peer that has nothing of it: the peer was added
+    /// later, one of the two is rejoining, or the peer has created the namespace again.
     fn begins_with_state(&self) -> bool {
-        self.told.borrow().merge_epoch > 0 || self.route.origin.incarnation.0 > 1
+        let rejoins = self.told.borrow().merge_epoch > 0 || self.route.origin.incarnation.0 > 1;
+        rejoins || self.acknowledged.index > 0
     }
 
     /// The peer's nodes have answered.
@@ -421,6 +485,7 @@ impl Outbound {
                 Action::Send(parcel) => self.send(parcel),
                 Action::Floor(position) => {
                     self.acknowledged_at = Some(now);
+                    self.acknowledged = position.id;
                     self.floor.send_replace(Some(position));
                 }
                 Action::Delivered(born) => {

@@ -26,7 +26,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::wire::BATCH_BYTES_MAX;
-use shown::news_ms;
 
 /// Unacknowledged batches per group and peer: at 200 ms round trip still 320 batches a second.
 pub const WINDOW_BATCHES: usize = 64;
@@ -40,8 +39,10 @@ pub const PACE: Duration = Duration::from_millis(2);
 /// more than one, because each batch makes an entry at the other side, which is such an entry for
 /// the way back.
 pub const SILENT_ENTRIES_MAX: u64 = 1024;
-/// With something under way and nothing acknowledged for this long the stream is opened anew.
+/// With data in flight and no byte moving for this long, the stream is reopened.
 pub const STALL_AFTER: Duration = Duration::from_secs(5);
+/// The receiver gets a second more to commit each so many bytes of the oldest batch: up to four.
+const COMMIT_BYTES_PER_SECOND: usize = 16 << 20;
 /// Wait after the receiver named a gap, so that one that goes on doing so costs little.
 pub const REWIND_PAUSE: Duration = Duration::from_millis(20);
 
@@ -65,6 +66,8 @@ pub enum Event {
     LinkDown(String),
     /// The receiver has committed everything up to this position.
     Acked(LogId),
+    /// Bytes of the stream have moved, although no batch is acknowledged yet.
+    Moved,
     /// A batch began behind what the receiver has, which is this.
     Gap(LogId),
     /// The receiver waits until its clock has caught up with our stamps.
@@ -130,12 +133,12 @@ pub struct Shipper {
     sent: LogId,
     up: bool,
     shed: bool,
-    /// When the oldest news that the receiver lacks and that is not in `entries` was evaluated.
-    missed_ms: Option<u64>,
+    /// A stream stalled, and nothing has moved since. Reopening it proves nothing.
+    stalled: bool,
+    /// The last cursor that named an entry which our log does not have.
+    foreign: Option<LogId>,
     /// Highest own stamp, in milliseconds, that the receiver is known to have.
     had_ms: u64,
-    /// When this began, by the wall clock.
-    began_ms: u64,
     flights: VecDeque<Flight>,
     flight_bytes: usize,
     last_send: Option<Instant>,
@@ -157,9 +160,9 @@ impl Shipper {
             backlog: Backlog::default(),
             up: false,
             shed: false,
-            missed_ms: None,
+            stalled: false,
+            foreign: None,
             had_ms: 0,
-            began_ms: 0,
             flights: VecDeque::new(),
             flight_bytes: 0,
             last_send: None,
@@ -170,22 +173,12 @@ impl Shipper {
         }
     }
 
-    /// Tells when it begins, by the wall clock: a learner that never hears anything is silent since then.
-    pub fn beginning(mut self, wall_ms: u64) -> Shipper {
-        self.began_ms = wall_ms;
-        self
-    }
-
     /// For a receiver that had everything up to `had` when the group heard of it last; or only up to a
     /// time, in milliseconds, if a merge did not end that would have brought it there.
     pub fn remembering(mut self, had: &Position, lacks_since: Option<u64>) -> Shipper {
         self.had_ms = lacks_since.unwrap_or(had.closed.hlc.ms());
-        let behind = had.id.index < self.base.id.index;
-        if behind {
+        if had.id.index < self.base.id.index {
             (self.cursor, self.sent) = (had.id, had.id);
-        }
-        if behind || lacks_since.is_some() {
-            self.missed_ms = Some(self.had_ms).filter(|ms| *ms > 0);
         }
         self
     }
@@ -208,9 +201,10 @@ impl Shipper {
                 self.up = false;
             }
             Event::Acked(cursor) => self.acked(now, cursor, actions),
+            Event::Moved => (self.last_progress, self.stalled) = (now, false),
             Event::Gap(cursor) => self.gap(now, cursor, actions),
             Event::Parked { ahead_ms } => {
-                self.last_progress = now;
+                (self.last_progress, self.stalled) = (now, false);
                 self.state = LinkState::Parked;
                 self.detail =
                     format!("our timestamps are {ahead_ms} ms ahead of the receiver's clock");
@@ -228,9 +222,13 @@ impl Shipper {
         if !self.up {
             return None;
         }
-        let stall = (!self.flights.is_empty()).then(|| self.last_progress + STALL_AFTER);
         let send = self.waits_to_send().then(|| self.send_after()).flatten();
-        stall.into_iter().chain(send).min()
+        self.stalls_at().into_iter().chain(send).min()
+    }
+
+    fn stalls_at(&self) -> Option<Instant> {
+        let commit = self.flights.front()?.bytes / COMMIT_BYTES_PER_SECOND;
+        Some(self.last_progress + STALL_AFTER + Duration::from_secs(commit.min(4) as u64))
     }
 
     fn unsent(&self) -> impl Iterator<Item = &Arc<Learned>> {
@@ -242,7 +240,6 @@ impl Shipper {
         for entry in entries {
             assert_eq!(entry.prev, self.committed_at(), "the learner skipped or repeated an entry");
             if self.shed {
-                self.missed_ms = self.missed_ms.or_else(|| news_ms(&entry));
                 self.base = entry.at.clone();
                 continue;
             }
@@ -265,7 +262,6 @@ impl Shipper {
 
     fn shed(&mut self) {
         assert!(!self.up, "a connected peer is never detached");
-        self.missed_ms = self.oldest_ms();
         if let Some(last) = self.entries.back() {
             self.base = last.at.clone();
         }
@@ -281,7 +277,6 @@ impl Shipper {
     fn jumped(&mut self, to: LogId, actions: &mut Vec<Action>) {
         let detail =
             format!("the log now starts after {to}, but the receiver is at {}", self.cursor);
-        self.missed_ms = self.oldest_ms();
         self.entries.clear();
         self.backlog = Backlog::default();
         self.base = Position { id: LogId { index: u64::MAX, ..to }, ..self.base.clone() };
@@ -300,11 +295,18 @@ impl Shipper {
         if id.index == self.cursor.index && id.term != self.cursor.term {
             let cursor = self.cursor;
             let detail = format!("the receiver is at {cursor}, but our log has {id} there");
-            self.stop(LinkState::NeedsMerge, detail);
+            self.foreign = Some(cursor);
+            self.stop(LinkState::Refused, detail);
         }
     }
 
     fn link_up(&mut self, now: Instant, cursor: LogId, actions: &mut Vec<Action>) {
+        if self.foreign == Some(cursor) {
+            let detail = format!("the receiver is at {cursor}, which is not in our log");
+            return self.stop(LinkState::Refused, detail);
+        }
+        self.foreign = None;
+        self.stalled &= cursor.index <= self.cursor.index;
         self.stop(LinkState::Live, String::new());
         if self.shed && cursor.index < self.base.id.index {
             (self.cursor, self.sent) = (cursor, cursor);
@@ -321,11 +323,11 @@ impl Shipper {
             return self.stop(LinkState::NeedsMerge, detail);
         }
         self.up = true;
-        self.missed_ms = None;
         self.last_progress = now;
         self.hold_until = None;
         self.cursor = cursor;
         self.sent = cursor;
+        self.check_term(self.base.id);
         self.drop_behind(cursor, actions);
         self.next = 0;
     }
@@ -344,7 +346,7 @@ impl Shipper {
         if cursor.index <= self.cursor.index {
             return;
         }
-        self.last_progress = now;
+        (self.last_progress, self.stalled) = (now, false);
         self.cursor = cursor;
         self.state = LinkState::Live;
         self.detail.clear();
@@ -384,10 +386,9 @@ impl Shipper {
     }
 
     fn watch(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let waits = self.up && !self.flights.is_empty();
-        if waits && now >= self.last_progress + STALL_AFTER {
-            self.state = LinkState::Stalled;
-            self.reset(format!("nothing acknowledged for {STALL_AFTER:?}"), actions);
+        if self.up && self.stalls_at().is_some_and(|at| now >= at) {
+            (self.state, self.stalled) = (LinkState::Stalled, true);
+            self.reset(format!("nothing has moved for {STALL_AFTER:?}"), actions);
         }
     }
 
@@ -424,7 +425,7 @@ impl Shipper {
             self.base = entry.at.clone();
         }
         // A receiver with another log than ours has nothing that we may forget.
-        if self.state != LinkState::NeedsMerge {
+        if self.foreign.is_none() {
             self.had_ms = self.had_ms.max(self.base.closed.hlc.ms());
             if self.base.id != before {
                 actions.push(Action::Floor(self.base.clone()));

@@ -1,11 +1,11 @@
 //! Publishes the link status of one group and peer, for PD, operators and metrics.
 
 use super::{Hold, Outbound};
+use crate::learner::following::Follows;
 use crate::route::Route;
-use flotilla_base::clock;
-use flotilla_topology::api::{LinkState, LinkStatus};
+use flotilla_topology::api::{LinkReason, LinkState, LinkStatus};
 use flotilla_topology::ids::{ClusterId, GroupId};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The gauges of one group and peer. They end with who ships: another syncer may have the group now, or
 /// nobody the peer, and what was true last would be told for ever.
@@ -20,7 +20,8 @@ impl Gauges {
         let (entries, bytes) = (status.backlog_entries as f64, status.backlog_bytes as f64);
         metrics::gauge!("flotilla_link_backlog_bytes", &self.0).set(bytes);
         metrics::gauge!("flotilla_link_backlog_entries", &self.0).set(entries);
-        metrics::gauge!("flotilla_link_age_seconds", &self.0).set(status.lag_seconds);
+        let lag = if status.lag_unknown { f64::NAN } else { status.lag_seconds };
+        metrics::gauge!("flotilla_link_age_seconds", &self.0).set(lag);
         metrics::gauge!("flotilla_link_live", &self.0).set(live);
     }
 }
@@ -29,34 +30,74 @@ impl Drop for Gauges {
     /// Neither live nor not: both would be taken for news of the link.
     fn drop(&mut self) {
         let nothing = LinkStatus::new(GroupId(0), ClusterId(0), LinkState::Disconnected);
-        self.set(&nothing, f64::NAN);
+        self.set(&LinkStatus { lag_unknown: true, ..nothing }, f64::NAN);
     }
 }
 
 impl Outbound {
+    fn state(&self, follows: Follows, lag: Duration) -> (LinkState, Option<LinkReason>, String) {
+        let (progress, full_sync) = (self.merging.progress(), self.merging.is_active());
+        let (state, detail) = match (self.held, &self.diverged) {
+            (Some(hold), _) => (hold.state(), hold.reason()),
+            (None, Some(diverged)) => {
+                return (LinkState::Refused, Some(diverged.reason), diverged.detail(&self.route));
+            }
+            _ if full_sync && progress.stalled => {
+                (LinkState::Stalled, "the receiver does not answer the full sync")
+            }
+            _ if full_sync && progress.parked_until.is_some() => {
+                (LinkState::Parked, "the full sync has timestamps ahead of the receiver's clock")
+            }
+            _ if full_sync => {
+                let (rows, bytes) = (progress.rows, progress.bytes);
+                let detail = format!("full sync: {rows} rows, {bytes} bytes sent so far");
+                return (LinkState::Merging, None, detail);
+            }
+            _ if self.up.is_some() && self.needs_merge() => {
+                self.merging.kept_by().unwrap_or(self.shipper.state())
+            }
+            _ => self.shipper.state(),
+        };
+        // With writes of its own waiting, this link may be the one that holds the learner back.
+        if state.is_served() && follows == Follows::Nothing && lag.is_zero() {
+            let detail = "the syncer receives nothing from the group: check that the group has a \
+                          leader, and that the nodes and the syncer reach each other's `rpc` ports";
+            return (LinkState::Stalled, Some(LinkReason::NotFollowing), detail.to_owned());
+        }
+        (state, None, detail.to_owned())
+    }
+
+    /// The lag, and whether it is only a lower bound.
+    fn lag(&self, now: Instant, follows: Follows) -> (Duration, bool) {
+        if self.held == Some(Hold::Fenced) {
+            return (Duration::ZERO, false); // nothing is kept for a fenced peer
+        }
+        let (lag, unknown) = self.unsent.lag(now);
+        let unseen = lag.is_zero() && follows != Follows::Current;
+        (lag, unknown || unseen || self.diverged.is_some())
+    }
+
     pub(super) fn publish(&mut self) {
         let now = Instant::now();
         self.tell_others();
         let backlog = self.shipper.backlog();
         let (progress, merging) = (self.merging.progress(), self.merging.is_active());
-        let told =
-            format!("full sync: {} rows, {} bytes sent so far", progress.rows, progress.bytes);
-        let (state, detail) = match self.held {
-            Some(hold) => (hold.state(), hold.reason()),
-            None if merging => (LinkState::Merging, told.as_str()),
-            None if self.up.is_some() && self.needs_merge() => {
-                self.merging.kept_by().unwrap_or(self.shipper.state())
-            }
-            None => self.shipper.state(),
-        };
+        let follows = self.following.state(now);
+        let (lag, lag_unknown) = self.lag(now, follows);
+        let (state, reason, mut detail) = self.state(follows, lag);
+        let parked = progress.parked_until.filter(|_| merging).or(self.parked_until);
+        let parked = parked.filter(|_| state == LinkState::Parked);
+        let parked = parked.map(|until| until.saturating_duration_since(now));
+        if let Some(left) = parked {
+            detail = format!("{detail}; its clock catches up in {:.0} s", left.as_secs_f64());
+        }
         let (learned_bytes, learned_entries) = self.learned;
-        let age_ms = match self.held {
-            Some(Hold::Fenced) => 0, // nothing is kept for it, and nobody waits
-            _ => self.shipper.age_ms(clock::wall_ms()),
-        };
         let status = LinkStatus {
-            detail: detail.to_owned(),
-            lag_seconds: age_ms as f64 / 1000.0,
+            detail: detail.clone(),
+            reason,
+            lag_seconds: lag.as_secs_f64(),
+            lag_unknown,
+            parked_seconds_left: parked.map(|left| left.as_secs_f64()),
             lag_p50_seconds: self.lag.quantile(now, 0.5),
             lag_p99_seconds: self.lag.quantile(now, 0.99),
             backlog_entries: backlog.entries,

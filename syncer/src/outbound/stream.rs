@@ -1,17 +1,50 @@
 //! The stream from one group to one peer, as polled by the outgoing loop.
 
 use super::Outbound;
+use crate::divergence::{self, Blocked};
 use crate::link::LinkError;
 use crate::link::dial::Link;
+use crate::link::progress::Progress;
 use crate::link::stream::Wire;
-use crate::outbound::shipper::Parcel;
+use crate::local::leaders::Leaders;
+use crate::outbound::shipper::{Event, Parcel};
 use crate::route::Route;
 use crate::wire::{Batch, Message};
 use flotilla_base::clock;
+use futures::future::try_join;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
-/// Opens the stream of a group, and hears where the receiver is.
-pub(super) async fn open(link: &Link, route: &Route) -> Result<(Wire, Message), LinkError> {
-    let lost = |error: quinn::ConnectionError| LinkError::Lost(error.to_string());
+/// A stream must be opened and answered with a cursor within this; elections there take a second.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A stream that is being opened, with the receiver's first message.
+pub(super) type Opening = JoinHandle<Result<(Wire, Message), Blocked>>;
+
+/// Opens the stream of a group. With `leaders`, the histories are compared meanwhile.
+pub(super) async fn open(
+    link: Arc<Link>,
+    route: Route,
+    leaders: Option<Leaders>,
+) -> Result<(Wire, Message), Blocked> {
+    let opened = async {
+        timeout(OPEN_TIMEOUT, ask_for_cursor(&link, &route)).await.unwrap_or_else(|_| {
+            link.served.waited_in_vain();
+            Err(Blocked::Failed(format!("the receiver sent no cursor within {OPEN_TIMEOUT:?}")))
+        })
+    };
+    let Some(leaders) = leaders else { return opened.await };
+    let ((), opened) = try_join(divergence::check(&link, &route, &leaders), opened).await?;
+    if let Message::Cursor { cursor, .. } = opened.1 {
+        divergence::check_cursor(&route, &leaders, cursor).await?;
+    }
+    Ok(opened)
+}
+
+async fn ask_for_cursor(link: &Link, route: &Route) -> Result<(Wire, Message), Blocked> {
+    let lost = |error: quinn::ConnectionError| Blocked::Failed(error.to_string());
     let (send, receive) = link.connection.open_bi().await.map_err(lost)?;
     let bytes =
         metrics::counter!("flotilla_link_sent_bytes_total", "peer" => route.peer_name.clone());
@@ -23,11 +56,9 @@ pub(super) async fn open(link: &Link, route: &Route) -> Result<(Wire, Message), 
 }
 
 /// Waits for a stream that is being opened, if one is.
-pub(super) async fn opened(
-    opening: &mut Option<tokio::task::JoinHandle<Result<(Wire, Message), LinkError>>>,
-) -> Result<(Wire, Message), LinkError> {
+pub(super) async fn opened(opening: &mut Option<Opening>) -> Result<(Wire, Message), Blocked> {
     match opening {
-        Some(task) => task.await.unwrap_or_else(|error| Err(LinkError::Lost(error.to_string()))),
+        Some(task) => task.await.unwrap_or_else(|error| Err(Blocked::Failed(error.to_string()))),
         None => std::future::pending().await,
     }
 }
@@ -41,6 +72,18 @@ pub(super) async fn next(wire: &mut Option<Wire>) -> Result<Message, LinkError> 
 }
 
 impl Outbound {
+    /// Tells the shipper if the batches in flight have moved since the last call.
+    pub(super) fn look_at_progress(&mut self) {
+        let (Some(link), Some(wire)) = (&self.up, &self.wire) else { return };
+        let Some(progress) = self.progress.as_mut().filter(|_| self.shipper.has_flights()) else {
+            self.progress = Some(Progress::start(link, wire));
+            return;
+        };
+        if progress.moved(link, wire) {
+            self.step(Event::Moved);
+        }
+    }
+
     pub(super) fn send(&self, parcel: Parcel) {
         let Some(wire) = &self.wire else { return };
         if parcel.born_ms > 0 {

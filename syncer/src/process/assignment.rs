@@ -9,11 +9,13 @@ use crate::audit::Audits;
 use crate::audit::run::{Audit, run as run_audit};
 use crate::full_sync::{pin, send};
 use crate::learner::backpressure::{Door, Gate};
+use crate::learner::following::Following;
 use crate::learner::learned::Position;
 use crate::learner::{Outlets, Tap, seed_position};
 use crate::link::dial::LinkStatus as Connection;
 use crate::local::leaders::Leaders;
 use crate::outbound::{Begin, Merger, Merges, Outbound, SHED_AFTER, Window};
+use crate::process::poll;
 use crate::process::ports::Doors;
 use crate::route::{Peer, Route};
 use flotilla_group::messages::sync::{LinkFloor, Seed, SeedRequest};
@@ -112,6 +114,7 @@ pub async fn run(
     let (mut links, outlets, mut gates) = (JoinSet::new(), Outlets::default(), Vec::new());
     let mut audits = JoinSet::new();
     let merges = Merges::new(merger(&context));
+    let following = Following::start(Instant::now());
     for peer in &task.peers {
         // A peer of which nothing is known yet has had no merge.
         let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
@@ -121,6 +124,7 @@ pub async fn run(
             lacks_since: floor.and_then(|floor| pin::had_ms(floor, context.own.cluster)),
             merged: floor.and_then(|floor| floor.merged).unwrap_or_default(),
             shed: away.contains(&peer.id),
+            following: following.clone(),
         };
         let ends = (&outlets, &mut gates);
         let window = start_link(&context, &task, peer, begin, &merges, ends, &mut links);
@@ -147,7 +151,8 @@ pub async fn run(
         return reason;
     }
     let end = tokio::select! {
-        reason = tend(&raft, &log) => reason,
+        reason = tend(&raft, &log, &following) => reason,
+        reason = poll::run(&context.leaders, group, &following) => reason,
         () = tell_floors(&context, group, &windows) => "no links".into(),
         ended = links.join_next() => match ended {
             Some(Err(error)) => format!("a link failed: {error}"),
@@ -203,6 +208,7 @@ fn merger(context: &Context) -> Merger {
 fn route_to(context: &Context, task: &Task, peer: ClusterId) -> Route {
     Route {
         origin: context.own,
+        own_name: context.leaders.map().map(|map| map.name.clone()).unwrap_or_default(),
         namespace: task.namespace.clone(),
         group: task.assignment.group,
         slots: task.slots,
@@ -231,7 +237,7 @@ fn start_link(
     let (link, told) = (peer.link.clone(), peer.told.clone());
     let merges = merges.in_turn(&peer.turns);
     let (outbound, window) = Outbound::new(route, begin, gate, news, link, told, merges);
-    links.spawn(outbound.run());
+    links.spawn(outbound.checking(context.leaders.clone()).run());
     window
 }
 
@@ -337,7 +343,7 @@ fn lowest(seed: &Seed, peers: &[Peer]) -> Option<Position> {
 }
 
 /// Empties the learner's log of what was handed on; says why the learner stopped.
-async fn tend(raft: &RaftGroup, log: &MemoryLog) -> String {
+async fn tend(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> String {
     let mut ticks = interval(PURGE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = Instant::now();
@@ -346,6 +352,7 @@ async fn tend(raft: &RaftGroup, log: &MemoryLog) -> String {
         if raft.status().role == RaftRole::Stopped {
             return "the learner has stopped, see its error above".into();
         }
+        following.learner_is_at(raft.applied().index, Instant::now());
         if log.bytes() < PURGE_BYTES && last.elapsed() < PURGE_AFTER {
             continue;
         }

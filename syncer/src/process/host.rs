@@ -2,10 +2,10 @@
 //! each stream.
 
 use super::Shared;
-use crate::link::accept::{Host, Opened, OpenedAudit, OpenedMerge};
+use crate::link::accept::{AskedHistories, Host, Opened, OpenedAudit, OpenedMerge};
 use crate::local::mesh::{self, Mesh, Seen};
 use crate::wire::{Hello, LINK_VERSION};
-use crate::{audit, full_sync, inbound};
+use crate::{audit, divergence, full_sync, inbound};
 use flotilla_topology::api::{PeerView, Standing, View};
 use flotilla_topology::ids::ClusterId;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl Host for Shared {
         match found.map(|peer| peer.standing) {
             Some(Standing::Live | Standing::Returning) => Ok(()),
             Some(Standing::Fenced) => {
-                Err("this cluster has fenced yours: yours must rejoin (flotilla link return)"
+                Err("this cluster has fenced yours: yours must rejoin (flotilla link rejoin)"
                     .into())
             }
             None => Err(format!("cluster {cluster} is not a peer of this cluster")),
@@ -57,6 +57,10 @@ impl Host for Shared {
     fn audits(&self, opened: OpenedAudit) {
         let (leaders, map) = (self.leaders.clone(), self.map.clone());
         tokio::spawn(audit::serve::run(opened, self.audits.clone(), leaders, map));
+    }
+
+    fn histories(&self, asked: AskedHistories) {
+        tokio::spawn(divergence::serve(asked, self.leaders.clone(), self.map.clone()));
     }
 }
 

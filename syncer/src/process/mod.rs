@@ -8,7 +8,9 @@ pub(crate) mod assignment;
 pub mod config;
 mod host;
 pub(crate) mod peers;
+mod poll;
 pub mod ports;
+mod ready;
 
 use crate::audit::Audits;
 use crate::inbound::Budget;
@@ -23,7 +25,7 @@ use crate::process::ports::{
 };
 use crate::route::Peer;
 use flotilla_base::threads::RaftThreads;
-use flotilla_net::http::{Health, Http};
+use flotilla_net::http::{Health, Http, ready_route};
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::Server;
@@ -187,7 +189,12 @@ async fn bind_http(addr: &str, shared: &Arc<Shared>) -> Result<Http, StartError>
         async move { axum::Json(links) }
     };
     let extra = axum::Router::new().route("/api/v1/links", axum::routing::get(links));
-    Http::bind(addr, health, extra).await.map_err(failed)
+    let of_ready = Arc::downgrade(shared);
+    let ready = ready_route(move || match of_ready.upgrade() {
+        Some(shared) => shared.readiness(),
+        None => Health::new(false, serde_json::json!({ "reasons": ["stopping"] })),
+    });
+    Http::bind(addr, health, extra.merge(ready)).await.map_err(failed)
 }
 
 impl Shared {

@@ -15,21 +15,26 @@ use crate::wire::full_sync::MergeMessage;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
 use flotilla_group::messages::sync::{
-    EFFECTS_MAX, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, clip, put_vector, take_vector,
+    CURSORS_MAX, EFFECTS_MAX, Outcome, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, clip,
+    put_vector, take_vector,
 };
-use flotilla_model::entry::{ENTRY_BYTES_MAX, Fence};
+use flotilla_group::sync::history::History;
+use flotilla_model::entry::Fence;
+use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
-/// Newest wire version that this code reads. It writes version 1, unless only 2 can say it.
-pub const LINK_VERSION: u8 = 2;
+/// Newest wire version that this code reads. Each frame has the lowest version that can express it.
+pub const LINK_VERSION: u8 = 3;
+/// The version that added history checks and progress reports. Older peers are sent neither.
+pub const HISTORY_VERSION: u8 = 3;
 /// Effects of one batch, before compression, unless a single entry is larger: enough to fill a
 /// path, and less than a stream's window of 2 MiB.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Effects of one batch at the most: the largest entry, and as much around its effects.
-pub const BODY_BYTES_MAX: usize = 2 * ENTRY_BYTES_MAX;
+/// Effects of one batch at the most: a batch never splits an entry, and an entry may fill an RPC.
+pub const BODY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 /// A frame: the largest body and its header.
 pub const FRAME_BYTES_MAX: usize = BODY_BYTES_MAX + (64 << 10);
 /// Shorter bodies are sent as they are: compressing them costs more than it saves.
@@ -151,6 +156,17 @@ pub enum Message {
     Merge(MergeMessage),
     /// On the stream of an audit.
     Audit(AuditMessage),
+    /// First on a stream of its own: asks for the histories of the groups that own these slots.
+    AskHistories {
+        /// Name of the namespace, the same in both clusters.
+        namespace: String,
+        /// The slots of the sender's group.
+        slots: SlotRange,
+    },
+    /// Answer to `AskHistories`, with the groups' watermarks of the asking cluster.
+    Histories(Vec<History>),
+    /// A frame is arriving slowly on this stream. Sent by the accepting side, on any stream.
+    Receiving,
     /// The receiver will not take this; it closes the stream.
     Refused {
         /// One line that says why.
@@ -170,6 +186,9 @@ const KIND_PARKED: u8 = 9;
 const KIND_REFUSED: u8 = 10;
 const KIND_MERGE: u8 = 11;
 const KIND_AUDIT: u8 = 12;
+const KIND_ASK_HISTORIES: u8 = 13;
+const KIND_HISTORIES: u8 = 14;
+const KIND_RECEIVING: u8 = 15;
 
 const BODY_PLAIN: u8 = 0;
 const BODY_ZSTD: u8 = 1;
@@ -181,6 +200,9 @@ impl Message {
         out.put_u32(0);
         out.put_u8(match self {
             Message::Pong { mesh: 1.., .. } => 2,
+            Message::AskHistories { .. } | Message::Histories(_) | Message::Receiving => {
+                HISTORY_VERSION
+            }
             _ => 1,
         });
         self.put(&mut out);
@@ -238,6 +260,17 @@ impl Message {
                 out.put_u8(KIND_AUDIT);
                 message.put(out);
             }
+            Message::AskHistories { namespace, slots } => {
+                out.put_u8(KIND_ASK_HISTORIES);
+                out.put_text(namespace);
+                out.put_slots(*slots);
+            }
+            Message::Histories(all) => {
+                out.put_u8(KIND_HISTORIES);
+                out.put_varint(all.len() as u64);
+                all.iter().for_each(|history| history.put(out));
+            }
+            Message::Receiving => out.put_u8(KIND_RECEIVING),
             Message::Refused { reason } => {
                 out.put_u8(KIND_REFUSED);
                 out.put_text(clip(reason));
@@ -283,6 +316,16 @@ impl Message {
             KIND_REFUSED => Message::Refused { reason: from.text(TEXT_BYTES_MAX)?.to_owned() },
             KIND_MERGE => Message::Merge(MergeMessage::take(&mut from)?),
             KIND_AUDIT => Message::Audit(AuditMessage::take(&mut from)?),
+            KIND_ASK_HISTORIES => Message::AskHistories {
+                namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
+                slots: from.slots()?,
+            },
+            KIND_HISTORIES => {
+                let count = from.count(CURSORS_MAX, 8)?;
+                let all = (0..count).map(|_| History::take(&mut from));
+                Message::Histories(all.collect::<Decoded<_>>()?)
+            }
+            KIND_RECEIVING => Message::Receiving,
             _ => return Err(error),
         };
         from.finish()?;

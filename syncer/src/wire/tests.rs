@@ -82,6 +82,41 @@ fn only_who_reads_version_2_is_told_the_version_of_the_mesh() {
 }
 
 #[test]
+fn bytes_of_version_3_stay_as_they_are() {
+    let history = History {
+        origin: Origin { cluster: ClusterId(2), incarnation: Incarnation(1) },
+        group: GroupId(7),
+        slots: SlotRange::ALL,
+        applied: LogId { term: 2, index: 6 },
+        latest: Hlc(9),
+        gaps: vec![flotilla_group::sync::history::Gap { after: Hlc(3), before: Hlc(8) }],
+        heard: Vec::new(),
+        barred: Incarnation(4),
+    };
+    let ask = Message::AskHistories { namespace: "a".into(), slots: SlotRange::ALL };
+    let histories = "030e01 0201 07 00003fff 0206 0000000000000009 \
+                     01 0000000000000003 0000000000000008 00 04";
+    for (message, expected) in [
+        (ask, "030d 0161 00003fff"),
+        (Message::Histories(vec![history]), histories),
+        (Message::Receiving, "030f"),
+    ] {
+        let bytes = payload(&message);
+        let unsealed = bytes[..bytes.len() - 4].iter();
+        let hex: String = unsealed.map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, expected.replace(' ', ""));
+        assert_eq!(Message::decode(&bytes), Ok(message));
+    }
+}
+
+#[test]
+fn the_largest_write_of_a_command_fits_a_frame() {
+    let half = || vec![7; flotilla_eval::COMMAND_BYTES_MAX / 2];
+    let message = Message::Batch(batch(vec![effect(5, half()), effect(5, half())]));
+    assert!(Message::decode(&payload(&message)) == Ok(message));
+}
+
+#[test]
 fn a_body_is_compressed_when_that_pays_and_comes_back_the_same() {
     let dull = Message::Batch(batch(vec![effect(5, vec![7; 100_000])]));
     assert!(payload(&dull).len() < 1000);
@@ -127,7 +162,7 @@ fn a_body_that_lies_about_its_length_is_refused() {
 proptest! {
     #[test]
     fn garbage_behind_a_right_checksum_never_panics(
-        kind in 0u8..12,
+        kind in 0u8..16,
         garbage in proptest::collection::vec(any::<u8>(), 0..120),
     ) {
         let mut out = Encoder::new();

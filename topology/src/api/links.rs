@@ -115,8 +115,21 @@ pub struct LinkStatus {
     pub state: LinkState,
     /// One line for people: what was seen last.
     pub detail: String,
-    /// Age of the oldest entry that the receiver has not acknowledged, in seconds; 0 when none is.
+    /// Why the link has stopped, where `state` has several causes that need different remedies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<LinkReason>,
+    /// Age of the oldest acknowledged client write that the receiver lacks, in seconds; 0 when it
+    /// lacks none. Ticks and bookkeeping entries do not count.
     pub lag_seconds: f64,
+    /// The syncer cannot know the lag, and `lag_seconds` is only a lower bound.
+    #[serde(default)]
+    pub lag_unknown: bool,
+    /// Time until the receiver's clock reaches the timestamps of a parked link.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parked_seconds_left: Option<f64>,
+    /// The highest incarnation of the peer that this cluster has seen. Filled in by PD.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_incarnation: Option<Incarnation>,
     /// Median over the last minute of the time from commit here to acknowledged commit there minus
     /// the way back, in seconds, by stamps. `None` when nothing was sent.
     pub lag_p50_seconds: Option<f64>,
@@ -183,7 +196,11 @@ impl LinkStatus {
             peer,
             state,
             detail: String::new(),
+            reason: None,
             lag_seconds: 0.0,
+            lag_unknown: false,
+            parked_seconds_left: None,
+            peer_incarnation: None,
             lag_p50_seconds: None,
             lag_p99_seconds: None,
             backlog_entries: 0,
@@ -262,6 +279,23 @@ impl LinkState {
     }
 }
 
+/// The cause of a stopped link, for programs. `LinkStatus::detail` names the remedy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LinkReason {
+    /// The sending cluster was wiped or restored from an older copy, and must rejoin.
+    SenderRolledBack,
+    /// The receiving cluster was wiped or restored from an older copy, and must rejoin.
+    ReceiverRolledBack,
+    /// The receiver has fenced the sender's incarnation, so the sender must rejoin.
+    SenderFenced,
+    /// The syncer does not receive the log of the sending group.
+    NotFollowing,
+    /// A reason of a later release.
+    #[serde(other)]
+    Unknown,
+}
+
 /// What an operator does with the link to a peer. All of it may be repeated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -285,6 +319,12 @@ pub enum LinkOp {
     Fence,
     /// Let a fenced peer come back: it merges its state first.
     Return,
+    /// Raise this cluster's own incarnation, so that it rejoins its peers. The request names this
+    /// cluster instead of a peer.
+    Rejoin {
+        /// The new incarnation. A cluster that has reached it stays as it is.
+        incarnation: Incarnation,
+    },
 }
 
 #[cfg(test)]
@@ -303,5 +343,20 @@ mod tests {
         let peer: PeerCluster = serde_json::from_str(old).unwrap();
         assert_eq!((peer.standing, peer.paused, peer.merge_epoch), (Standing::Live, false, 0));
         assert_eq!(serde_json::to_value(LinkOp::Pause).unwrap(), "pause");
+    }
+
+    #[test]
+    fn statuses_of_earlier_and_later_releases_are_read() {
+        let link = LinkStatus::new(GroupId(1), ClusterId(2), LinkState::Refused);
+        let mut json = serde_json::to_value(&link).unwrap();
+        json.as_object_mut().unwrap().remove("lag_unknown");
+        assert_eq!(serde_json::from_value::<LinkStatus>(json.clone()).unwrap(), link);
+        for (word, reason) in
+            [("sender-rolled-back", LinkReason::SenderRolledBack), ("later", LinkReason::Unknown)]
+        {
+            json["reason"] = word.into();
+            let read: LinkStatus = serde_json::from_value(json.clone()).unwrap();
+            assert_eq!(read.reason, Some(reason));
+        }
     }
 }

@@ -1,7 +1,10 @@
 //! Fuzz targets for the node's formats. A module with private decoders lists its own targets.
 
+mod history;
 mod messages;
 pub mod sample;
+
+pub use history::sample_history;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -23,6 +26,7 @@ pub fn targets() -> Vec<Target> {
     let mut all = rows();
     all.extend([commands(), replies(), requests(), flotilla_eval::fuzz_target()]);
     all.extend(crate::fuzz::messages::targets());
+    all.extend(history::targets());
     all.extend(flotilla_raft::fuzz::targets());
     all.push(flotilla_base::cgroup::fuzz_target());
     all.extend(flotilla_net::transport::fuzz::targets());

@@ -10,6 +10,7 @@
 //! * Each call is given the time as a [`LeaderClock`].
 
 pub mod blocking;
+mod history;
 pub mod maintenance;
 pub(crate) mod transaction;
 
@@ -150,13 +151,14 @@ pub struct Leader {
     pub(crate) upkeep: Upkeep,
     /// Clients blocked on keys.
     pub(crate) room: Room,
+    history: history::Tracking,
 }
 
 impl Leader {
     /// Evaluates through `run`.
     pub fn new(context: Arc<GroupContext>, run: Run) -> Leader {
         let (upkeep, room) = (Upkeep::default(), Room::default());
-        Leader { context, run, proposals: Vec::new(), upkeep, room }
+        Leader { context, run, proposals: Vec::new(), upkeep, room, history: Default::default() }
     }
 
     /// Entries to propose, in this order, since this was last asked.
@@ -217,7 +219,7 @@ impl Leader {
                     enable::switch_on(&context, run, rows, *stamp)
                 });
                 self.close();
-                switched
+                switched.and_then(|()| self.follow_history(rows, clock))
             }
             Work::Tick { at_ms, answer } => {
                 let tick = self.context.stamp_at_ms(at_ms);
@@ -305,6 +307,7 @@ impl Leader {
         let (now_ms, applied_ms) = (stamp.hlc.ms(), clock.applied.ms());
         let mut at = eval_context(&self.context, synced, stamp, now_ms, applied_ms);
         at.forgotten_ms = run.forgotten_ms(rows)?;
+        at.origin = run.home;
         Ok(at)
     }
 
@@ -380,6 +383,7 @@ impl Leader {
             return Ok(());
         }
         self.close();
+        self.follow_history(rows, clock)?;
         let done = self.upkeep.step(&self.context, &mut self.run, rows, clock);
         self.close();
         done?;

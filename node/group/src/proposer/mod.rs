@@ -119,7 +119,8 @@ pub struct Run {
     pub overlay: Overlay,
     next_seq: u64,
     clock: Hlc,
-    home: Origin,
+    /// The origin of local entries and of their counter totals. Changed only between entries.
+    pub(crate) home: Origin,
     open: Open,
     flights: VecDeque<Flight>,
     jobs: VecDeque<Waiting>,

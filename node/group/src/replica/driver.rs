@@ -11,6 +11,7 @@ use crate::context::GroupContext;
 use crate::leader::{Leader, LeaderClock, Work};
 use crate::proposer::{Run, Unproposed, Verdict};
 use crate::replica::apply::AppliedState;
+use crate::replica::history::Opened;
 use crate::replica::queue::{Queued, pause_behind};
 use crate::replica::skew::{Clocks, SkewLimit, voters_clocks};
 use crate::replica::stall::{self, UNKNOWN_AFTER};
@@ -68,6 +69,7 @@ pub(crate) struct Evaluator {
     handing_over: Option<HandOver>,
     /// No work is evaluated before: the store is throttled.
     paused_until: Option<Instant>,
+    opened: Opened,
 }
 
 impl Evaluator {
@@ -84,6 +86,7 @@ impl Evaluator {
         let rows = TabletRows::new(&engine, applied.borrow().tablet);
         let status = raft.watch();
         let leader = None;
+        let opened = Opened::now(raft.last_index());
         Evaluator {
             context,
             engine,
@@ -104,6 +107,7 @@ impl Evaluator {
             handovers,
             handing_over: None,
             paused_until: None,
+            opened,
         }
     }
 
@@ -114,6 +118,7 @@ impl Evaluator {
         loop {
             self.hand_over().await;
             self.follow_raft();
+            self.begin_history().await;
             self.paused_until.take_if(|until| *until <= Instant::now());
             let takes = self.takes_work();
             let goes_on = self.handing_over.is_none();
@@ -188,6 +193,18 @@ impl Evaluator {
             self.learn_clocks();
             tracing::info!(group = %self.context.group, term, "serving as leader");
         }
+    }
+
+    /// Lets a new proposer record a cold start before it evaluates any work.
+    async fn begin_history(&mut self) {
+        if self.leader.as_ref().is_none_or(Leader::tracks_history) {
+            return;
+        }
+        let (clock, cold_after) = (self.clock(), self.opened.cold_after(&self.applied.borrow()));
+        let Some(leader) = &mut self.leader else { return };
+        let begun = leader.begin_history(&self.rows, clock, cold_after);
+        self.ends_on_error(begun);
+        self.propose().await;
     }
 
     /// Has the next leader told, once nothing is in flight and it has everything.

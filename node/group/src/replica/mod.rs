@@ -10,6 +10,8 @@ pub mod skew;
 
 mod queue;
 
+mod history;
+
 mod driver;
 
 pub mod transfer;

@@ -172,8 +172,8 @@ pub fn refusal(
     }
     if set.barred.get(&origin.cluster).is_some_and(|life| origin.incarnation <= *life) {
         let line = format!(
-            "incarnation {origin} was fenced here: rejoin with a higher `incarnation`, so that \
-             data deleted in the meantime does not reappear"
+            "incarnation {origin} was fenced here: rejoin with a higher `incarnation` (flotilla \
+             link rejoin), so that data deleted in the meantime does not reappear"
         );
         return Ok(Some(line));
     }

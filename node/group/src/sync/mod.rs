@@ -6,6 +6,7 @@ pub mod conflict_log;
 pub mod cursor;
 pub mod enable;
 pub mod full;
+pub mod history;
 pub mod incarnation;
 pub mod live_set;
 pub(crate) mod reconcile;

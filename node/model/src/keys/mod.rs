@@ -18,6 +18,7 @@
 //! | 0x68 `LIFE` | | the group's cluster incarnation, and the merges it needs to rejoin |
 //! | 0x69 `LEVELS` | | the sources whose snapshots were merged since a fence |
 //! | 0x6A `SYNCED` | | timestamp of the entry that enabled sync |
+//! | 0x6B `HISTORY` | | the group's cold starts, and the ids of its counter totals |
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
@@ -69,6 +70,8 @@ pub const LIFE: u8 = 0x68;
 pub const LEVELS: u8 = 0x69;
 /// Since when the group is synced, one row; none if it was born so or is not.
 pub const SYNCED: u8 = 0x6A;
+/// The group's cold starts, one row.
+pub const HISTORY: u8 = 0x6B;
 /// Rows of the log of losers, local upkeep.
 pub const LOSER: u8 = 0x70;
 

@@ -52,6 +52,9 @@ pub const FULL_STATE: u16 = 36;
 /// Count a replica's rows.
 pub const CENSUS: u16 = 37;
 
+/// Ask a leader for what identifies its group's history.
+pub const LINK_HISTORY: u16 = 39;
+
 /// Ask how far a node's replicas of several groups have applied.
 pub const APPLIED: u16 = 40;
 

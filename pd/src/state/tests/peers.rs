@@ -374,3 +374,22 @@ fn a_backlog_that_grows_has_a_runway_even_when_its_syncer_reads_no_further() {
     world.does("west", LinkOp::Remove);
     assert!(world.state.status().links.is_empty(), "it is no link any more");
 }
+
+#[test]
+fn a_rejoin_raises_the_incarnation_once_and_outlasts_the_old_configuration() {
+    let mut world = east();
+    let (op, epoch) = (LinkOp::Rejoin { incarnation: Incarnation(3) }, world.state.map().epoch);
+    assert!(world.refuses("west", op.clone()).contains("the PD of cluster 1 `east`"));
+    let huge = LinkOp::Rejoin { incarnation: Incarnation(u32::MAX) };
+    assert!(world.refuses("east", huge).contains("above the limit"));
+    world.ask(PdRequest::Link { peer: "east".into(), op: op.clone(), dry_run: true });
+    assert_eq!(world.state.map().incarnation, Incarnation(1));
+    assert!(world.does("east", op.clone()).contains("from incarnation 1 to 3"));
+    assert!(world.state.map().epoch > epoch, "nodes and syncers get a new map");
+    assert!(world.does("1", op).contains("nothing changes"));
+    for (configured, expected) in [(1, 3), (1, 3), (4, 4)] {
+        world.settings.incarnation = Incarnation(configured);
+        world.restart();
+        assert_eq!(world.state.map().incarnation, Incarnation(expected));
+    }
+}

@@ -4,7 +4,7 @@
 use super::*;
 use crate::outbound::{Merger, Merges, Window};
 use flotilla_group::replica::export::LATER;
-use flotilla_topology::api::Standing;
+use flotilla_topology::api::{LinkReason, Standing};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -450,6 +450,29 @@ async fn who_is_parked_for_long_costs_the_others_nothing() {
     rig.until("it says why", |rig| rig.window.status.lock().detail.contains("clock")).await;
     let status = rig.window.status.lock().clone();
     assert!(status.state == LinkState::Parked && status.lag_seconds > 9.0, "{status:?}");
+    let left = status.parked_seconds_left.expect("the time left");
+    assert!(left > 0.0 && left <= 29.5 && status.detail.contains("catches up in"), "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_receiver_that_loses_what_it_acknowledged_stops_the_link() {
+    let ca = authority();
+    let (node, west, _keep) = west(&ca).await;
+    let (merger, _go, begun) = held_merger();
+    let mut rig = Rig::with(&ca, node, west, Merges::new(merger), (0, 0));
+    rig.commit(100);
+    rig.all_arrive().await;
+    rig.node.has_begun(); // back at the first entry, under the open stream
+    rig.commit(1);
+    let reason = |rig: &Rig| rig.window.status.lock().reason;
+    rig.until("it stops", |rig| reason(rig) == Some(LinkReason::ReceiverRolledBack)).await;
+    rig.told.send_modify(|peer| peer.merge_epoch = 1);
+    rig.commit(1);
+    rig.until("more waits", |rig| rig.window.status.lock().backlog_entries == 2).await;
+    let status = rig.window.status.lock().clone();
+    assert!(status.state == LinkState::Refused && status.lag_unknown, "{status:?}");
+    assert!(status.detail.contains("flotilla link rejoin west"), "{status:?}");
+    assert_eq!((rig.arrived(), begun.lock().len()), (1, 0), "nothing is sent");
 }
 
 /// Others wait for its turn.

@@ -8,7 +8,7 @@ use std::collections::HashSet;
 async fn first_packets(tls: &Tls, count: usize) -> Vec<Bytes> {
     let hole = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let endpoint = transport::endpoint("127.0.0.1:0".parse().unwrap(), tls).unwrap();
-    let config = transport::client_config(tls, Some(10.0)).unwrap();
+    let config = transport::client_config(tls, Some(10.0), Arc::default()).unwrap();
     let (mut packets, mut seen, mut begun) = (Vec::new(), HashSet::new(), Vec::new());
     let mut room = vec![0; 65_536];
     while packets.len() < count {

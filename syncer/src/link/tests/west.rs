@@ -99,6 +99,10 @@ impl Host for West {
     fn audits(&self, _audit: OpenedAudit) {
         panic!("nobody compares here");
     }
+
+    fn histories(&self, _asked: AskedHistories) {
+        panic!("no sender here has a history");
+    }
 }
 
 fn west_map(rpc: SocketAddr, partitions: u32) -> ClusterMap {

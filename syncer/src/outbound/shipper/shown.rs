@@ -1,13 +1,8 @@
 //! Read-only views of a shipper's state, for status and metrics.
 
 use super::Shipper;
-use crate::learner::learned::Learned;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
-
-/// A learner that has heard nothing born here for so long is behind: an idle group ticks every half
-/// minute.
-const SILENT_MS: u64 = 40_000;
 
 /// What waits for a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -34,18 +29,14 @@ impl Shipper {
         self.entries.back().map_or(self.base.id, |entry| entry.at.id)
     }
 
-    /// When the oldest news that the receiver lacks was evaluated, by its stamp.
-    pub fn oldest_ms(&self) -> Option<u64> {
-        self.missed_ms.or_else(|| self.entries.iter().find_map(|entry| news_ms(entry)))
+    /// Whether batches are waiting for their acknowledgement.
+    pub fn has_flights(&self) -> bool {
+        !self.flights.is_empty()
     }
 
-    /// How old the oldest news is that the receiver lacks, in milliseconds. What the learner has not read
-    /// yet counts as well, as far as its silence tells: if it has heard nothing at all, since it began.
-    pub fn age_ms(&self, now_ms: u64) -> u64 {
-        let age = |at: u64| now_ms.saturating_sub(at);
-        let heard = Some(self.newest_ms()).filter(|at| *at > 0).unwrap_or(self.began_ms);
-        let silent = Some(heard).filter(|at| *at > 0 && age(*at) > SILENT_MS);
-        self.oldest_ms().into_iter().chain(silent).map(age).max().unwrap_or(0)
+    /// Whether the receiver's cursor names an entry that our log does not have.
+    pub fn has_foreign_cursor(&self) -> bool {
+        self.foreign.is_some()
     }
 
     /// The newest own stamp that was learned or that the receiver had, in milliseconds.
@@ -83,14 +74,15 @@ impl Shipper {
     /// Reason code, and one line about what was seen last.
     pub fn state(&self) -> (LinkState, &str) {
         let state = match self.state {
+            LinkState::Live if self.stalled && self.has_flights() => {
+                return (
+                    LinkState::Stalled,
+                    "the stream was reopened, but nothing has moved since",
+                );
+            }
             LinkState::Live if self.unsent().any(|entry| entry.news) => LinkState::CatchingUp,
             state => state,
         };
         (state, &self.detail)
     }
-}
-
-/// When news was evaluated here, if it is any.
-pub(super) fn news_ms(entry: &Learned) -> Option<u64> {
-    (entry.news && entry.born_ms > 0).then_some(entry.born_ms)
 }

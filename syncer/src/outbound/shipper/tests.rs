@@ -137,7 +137,10 @@ fn another_term_at_the_cursor_is_another_log() {
     rig.learn([(1, 10, true), (2, 10, true)]);
     let actions = rig.step(Event::LinkUp(LogId { term: 9, index: 2 }));
     assert_eq!(actions, [], "the group must not take that for progress");
-    assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
+    assert!(rig.shipper.has_foreign_cursor());
+    rig.learn([(3, 10, true)]);
+    assert_eq!(rig.step(Event::LinkUp(LogId { term: 9, index: 2 })), []);
+    assert_eq!(rig.shipper.state().0, LinkState::Refused, "a full sync would not be safe");
 }
 
 #[test]
@@ -152,49 +155,20 @@ fn a_peer_that_was_shed_makes_the_learner_begin_anew() {
 }
 
 #[test]
-fn what_is_not_kept_grows_old_all_the_same() {
+fn bytes_that_move_are_progress_and_a_reopened_stream_is_not() {
     let mut rig = Rig::new();
-    rig.learn([(1, 0, false), (2, 10, true), (3, 10, true)]);
-    assert_eq!(rig.shipper.age_ms(10_002), 10_000);
-    rig.step(Event::Shed);
-    assert_eq!(rig.shipper.age_ms(10_002), 10_000, "it was shed");
-    rig.step(Event::Merged);
-    rig.step(Event::LinkUp(id(1)));
-    assert_eq!(rig.shipper.age_ms(10_002), 10_000, "the log is read anew");
-    rig.step(Event::LinkUp(id(3)));
-    assert_eq!(rig.shipper.age_ms(10_002), 0, "it has all");
-    rig.learn([(4, 10, true)]);
-    rig.step(Event::LinkDown("gone".into()));
-    rig.step(Event::Jumped(id(90)));
-    assert_eq!(rig.shipper.age_ms(10_004), 10_000, "it needs a merge");
-}
-
-#[test]
-fn a_learner_that_hears_nothing_is_behind() {
-    let closed = |ms| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(1) };
-    let base = Position { closed: closed(1000), ..at(10) };
-    let had = Position { closed: closed(50_000), ..at(70) };
-    let mut rig = Rig::new();
-    rig.shipper = Shipper::new(base, rig.now).remembering(&had, None);
-    rig.step(Event::LinkUp(id(70)));
-    assert_eq!(rig.shipper.age_ms(80_000), 0, "an idle group ticks every half minute");
-    assert_eq!(rig.shipper.age_ms(150_000), 100_000, "the peer had what is younger than the log");
-    let base = Position { closed: closed(90_000), ..at(100) };
-    rig.shipper = Shipper::new(base, rig.now).remembering(&had, None);
-    assert_eq!((rig.shipper.age_ms(91_000), rig.shipper.cursor()), (41_000, id(70)), "it was away");
-}
-
-#[test]
-fn a_learner_that_never_heard_anything_is_silent_since_it_began() {
-    let mut rig = Rig::new();
-    rig.shipper = Shipper::new(Position::default(), rig.now).beginning(500_000);
     rig.step(Event::LinkUp(id(0)));
-    assert_eq!((rig.shipper.state().0, rig.shipper.age_ms(530_000)), (LinkState::Live, 0));
-    assert_eq!(rig.shipper.age_ms(600_000), 100_000);
-    let heard = Stamp { hlc: Hlc::from_ms(600_000), cluster: ClusterId(1) };
-    let tick = Learned { at: Position { closed: heard, ..at(1) }, ..(*entry(1, 0, false)).clone() };
-    rig.step(Event::Committed(vec![Arc::new(tick)]));
-    assert_eq!(rig.shipper.age_ms(610_000), 0);
+    rig.learn([(1, 8 << 20, true)]);
+    for _ in 0..100 {
+        assert_eq!(rig.after(STALL_AFTER / 2, Event::Moved), []);
+        assert_eq!(rig.step(Event::Tick), []);
+    }
+    assert!(matches!(rig.after(STALL_AFTER, Event::Tick)[..], [Action::Reset(_)]));
+    rig.step(Event::LinkDown("reopening".into()));
+    assert_eq!(sent(&rig.step(Event::LinkUp(id(0)))), [(0, 1)]);
+    assert_eq!(rig.shipper.state().0, LinkState::Stalled);
+    rig.step(Event::Moved);
+    assert_eq!(rig.shipper.state().0, LinkState::Live);
 }
 
 #[test]
@@ -203,13 +177,12 @@ fn a_merge_that_did_not_end_has_brought_the_peer_nothing() {
     let cut = Position { closed: closed(900_000), ..at(70) };
     let mut rig = Rig::new();
     rig.shipper = Shipper::new(cut.clone(), rig.now).remembering(&cut, Some(100_000));
-    assert_eq!(rig.shipper.age_ms(910_000), 810_000);
     rig.step(Event::LinkUp(id(5)));
     assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
-    assert_eq!((rig.shipper.age_ms(910_000), rig.shipper.had_ms()), (810_000, 100_000));
+    assert_eq!(rig.shipper.had_ms(), 100_000);
     rig.step(Event::Merged);
     rig.step(Event::LinkUp(id(70)));
-    assert_eq!((rig.shipper.age_ms(910_000), rig.shipper.had_ms()), (0, 900_000));
+    assert_eq!(rig.shipper.had_ms(), 900_000);
 }
 
 #[test]

@@ -25,7 +25,7 @@ use flotilla_topology::stamp::Stamp;
 
 const STATE_VERSION: u8 = 1;
 /// Groups of other clusters that a cut may speak of: each shares slots with the cut's group.
-const HEARD_MAX: usize = 1 << 16;
+pub(crate) const HEARD_MAX: usize = 1 << 16;
 /// Clusters that a cut may call fenced: ids are 1 to 255.
 const FENCED_MAX: usize = 254;
 /// Effects of one chunk.
@@ -83,14 +83,14 @@ impl Heard {
         each.collect()
     }
 
-    fn put(&self, out: &mut Encoder) {
+    pub(crate) fn put(&self, out: &mut Encoder) {
         out.put_origin(self.origin);
         out.put_group(self.group);
         out.put_slots(self.slots);
         out.put_stamp(self.closed);
     }
 
-    fn take(from: &mut Decoder<'_>) -> Decoded<Heard> {
+    pub(crate) fn take(from: &mut Decoder<'_>) -> Decoded<Heard> {
         Ok(Heard {
             origin: from.origin()?,
             group: from.group()?,

@@ -1,0 +1,418 @@
+//! `flotilla link rejoin`: brings back a cluster that was wiped, restored or fenced.
+//!
+//! The command keeps no state. It reads the status of every cluster, takes the next step that
+//! follows from it, and repeats that until all links are live, so it can be interrupted and run
+//! again. It fences nothing: the peers then keep their tombstones until the cluster has them, and
+//! the new incarnation alone makes them refuse the old one.
+
+use super::{ask, print_plan, status};
+use crate::admin::link_summary;
+use crate::admin::state::{ClientFiles, ClusterState, StateFile};
+use crate::exit::{self, Exit};
+use crate::serve;
+use clap::Args;
+use flotilla_topology::api::{
+    ClusterStatus, LinkOp, LinkReason, LinkState, LinkStatus, PdRequest, Standing,
+};
+use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::units::parse_duration;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How often the clusters are asked.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Polls in a row that must find every link live: a syncer reports once a second.
+const LIVE_POLLS: u32 = 4;
+/// How often the reason for waiting is printed.
+const PRINT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a dry run waits for the links to report a verdict.
+const DRY_RUN_WAIT: Duration = Duration::from_secs(10);
+/// How a peer refuses a namespace that it lacks or does not sync. A rejoin cannot change that.
+const LACKS: [&str; 2] = [" here: create it first", " is not synced here"];
+
+#[derive(Debug, Args)]
+pub(super) struct RejoinArgs {
+    /// Name or id of the cluster that was wiped, restored or fenced.
+    cluster: String,
+    /// Print what would happen without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Rejoin even if no link reports the need, as with a peer of an earlier release.
+    #[arg(long)]
+    force: bool,
+    /// Stop waiting after this long, with exit code 5. The rejoin itself continues.
+    #[arg(long, value_parser = parse_duration, default_value = "600s")]
+    timeout: Duration,
+    /// State file that lists the PDs and certificates of all clusters. Defaults to FLOTILLA_STATE.
+    #[arg(long, value_name = "FILE")]
+    state: Option<PathBuf>,
+}
+
+/// The PDs of one cluster.
+struct Pds {
+    id: ClusterId,
+    name: String,
+    addresses: Vec<String>,
+    files: ClientFiles,
+}
+
+impl Pds {
+    fn of(cluster: &ClusterState) -> anyhow::Result<Pds> {
+        let name = cluster.name.clone();
+        let none = || Exit::usage(format!("the state file lists no client certificate for {name}"));
+        let files = cluster.client.clone().ok_or_else(none)?;
+        let addresses = cluster.pd.iter().map(|pd| pd.rpc.clone()).collect();
+        Ok(Pds { id: cluster.id, name, addresses, files })
+    }
+
+    async fn status(&self) -> anyhow::Result<ClusterStatus> {
+        let asked = status(self.addresses.clone(), self.files.clone()).await;
+        asked.map_err(|error| error.context(format!("cluster `{}`", self.name)))
+    }
+
+    async fn operate(&self, peer: ClusterId, op: LinkOp, dry_run: bool) -> anyhow::Result<()> {
+        let request = PdRequest::Link { peer: peer.to_string(), op, dry_run };
+        let asked = ask(self.addresses.clone(), self.files.clone(), request).await;
+        let (lines, _) =
+            asked.map_err(|error| error.context(format!("cluster `{}`", self.name)))?;
+        lines.iter().for_each(|line| println!("{}: {line}", self.name));
+        Ok(())
+    }
+}
+
+pub(super) fn run(args: &RejoinArgs) -> anyhow::Result<ExitCode> {
+    let none = || Exit::usage("no PD specified: pass --state FILE or set FLOTILLA_STATE");
+    let file = StateFile::chosen(args.state.as_ref()).ok_or_else(none)?;
+    let clusters = StateFile::load(&file)?.clusters;
+    let named =
+        |one: &&ClusterState| one.name == args.cluster || one.id.to_string() == args.cluster;
+    let Some(own) = clusters.iter().find(named) else {
+        let names: Vec<&str> = clusters.iter().map(|one| one.name.as_str()).collect();
+        let (name, names) = (&args.cluster, names.join(", "));
+        return Err(Exit::usage(format!("no cluster `{name}` in the state file: one of {names}")));
+    };
+    let own = Pds::of(own)?;
+    serve::block_on(async {
+        let peers = peers_of(&own.status().await?, &clusters)?;
+        rejoin(args, &own, &peers).await
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The peers whose state the cluster needs: all that it has not fenced.
+fn peers_of(own: &ClusterStatus, clusters: &[ClusterState]) -> anyhow::Result<Vec<Pds>> {
+    let (name, mut peers) = (&own.map.name, Vec::new());
+    for peer in own.map.peers.iter().filter(|peer| peer.counts()) {
+        let Some(listed) = clusters.iter().find(|one| one.id == peer.id) else {
+            let peer = &peer.name;
+            return Err(Exit::usage(format!(
+                "add `{peer}`, a peer of `{name}`, to the state file"
+            )));
+        };
+        peers.push(Pds::of(listed)?);
+    }
+    if peers.is_empty() {
+        anyhow::bail!("`{name}` has no peer that it has not fenced: there is nothing to rejoin");
+    }
+    Ok(peers)
+}
+
+async fn rejoin(args: &RejoinArgs, own: &Pds, peers: &[Pds]) -> anyhow::Result<()> {
+    let limit = if args.dry_run { args.timeout.min(DRY_RUN_WAIT) } else { args.timeout };
+    let (began, mut printed) = (Instant::now(), Instant::now());
+    let (mut stage, mut live_polls) = (Stage::Start, 0);
+    loop {
+        let step = match Mesh::read(own, peers).await {
+            Ok(mesh) => mesh.next(stage, args.force),
+            // Nothing is changed unless every PD answers. Afterwards one may be restarting.
+            Err(error) if stage == Stage::Start => return Err(error),
+            Err(error) => Step::Wait(exit::in_a_line(&error)),
+        };
+        live_polls = if matches!(step, Step::Done(_)) { live_polls + 1 } else { 0 };
+        match step {
+            Step::Refuse(reason) => anyhow::bail!(reason),
+            Step::Reconcile(pairs) => {
+                for (from, to) in pairs {
+                    for peer in peers.iter().filter(|peer| peer.id == from) {
+                        peer.operate(to, LinkOp::Merge, args.dry_run).await?;
+                    }
+                }
+                stage = Stage::Reconciling;
+            }
+            Step::Raise { to, fenced_by } => {
+                own.operate(own.id, LinkOp::Rejoin { incarnation: to }, args.dry_run).await?;
+                for peer in peers.iter().filter(|peer| fenced_by.contains(&peer.id)) {
+                    peer.operate(own.id, LinkOp::Return, args.dry_run).await?;
+                }
+                if args.dry_run {
+                    print_plan(&[], false);
+                    return Ok(());
+                }
+                stage = Stage::Raised;
+            }
+            Step::Done(lines) if live_polls >= LIVE_POLLS => {
+                print_plan(&lines, !args.dry_run);
+                return Ok(());
+            }
+            Step::Done(_) => {}
+            Step::Wait(reason) if began.elapsed() >= limit && args.dry_run => {
+                let line = format!("it would now wait: {reason}");
+                print_plan(&[line], false);
+                return Ok(());
+            }
+            Step::Wait(reason) if began.elapsed() >= limit => {
+                let line = format!("{reason}; run the command again to keep waiting");
+                return Err(Exit::error(exit::TIMED_OUT, line));
+            }
+            Step::Wait(reason) if printed.elapsed() >= PRINT_INTERVAL => {
+                printed = Instant::now();
+                println!("waiting: {reason}");
+            }
+            Step::Wait(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// What this run has asked for so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Start,
+    Reconciling,
+    Raised,
+}
+
+/// What follows from the clusters' status.
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    /// Request a full sync from the first to the second peer of each pair. Each may hold a
+    /// different part of what the cluster lost, and a write that one of them lacks could be taken
+    /// for one that it has deleted.
+    Reconcile(Vec<(ClusterId, ClusterId)>),
+    /// Raise the incarnation, then let the cluster return where it is fenced.
+    Raise {
+        to: Incarnation,
+        fenced_by: Vec<ClusterId>,
+    },
+    Wait(String),
+    /// Every link is live; lines for the operator.
+    Done(Vec<String>),
+    Refuse(String),
+}
+
+/// The status of the rejoining cluster and of its peers.
+struct Mesh {
+    own: ClusterStatus,
+    peers: Vec<ClusterStatus>,
+}
+
+fn links_to(from: &ClusterStatus, to: ClusterId) -> impl Iterator<Item = &LinkStatus> {
+    from.links.iter().filter(move |link| link.peer == to)
+}
+
+/// PD keeps the last report of a dead syncer, but not its state.
+fn reports(from: &ClusterStatus, to: &ClusterStatus, reason: LinkReason) -> bool {
+    let mut links = links_to(from, to.map.cluster);
+    links.any(|link| link.state == LinkState::Refused && link.reason == Some(reason))
+}
+
+fn must_rejoin(cluster: &ClusterStatus, peer: &ClusterStatus) -> bool {
+    reports(cluster, peer, LinkReason::SenderRolledBack)
+        || reports(cluster, peer, LinkReason::SenderFenced)
+        || reports(peer, cluster, LinkReason::ReceiverRolledBack)
+}
+
+impl Mesh {
+    async fn read(own: &Pds, peers: &[Pds]) -> anyhow::Result<Mesh> {
+        let peers = futures::future::try_join_all(peers.iter().map(Pds::status));
+        let (own, peers) = futures::future::try_join(own.status(), peers).await?;
+        Ok(Mesh { own, peers })
+    }
+
+    fn next(&self, stage: Stage, force: bool) -> Step {
+        let (id, name) = (self.own.map.cluster, &self.own.map.name);
+        let mut fenced_by = Vec::new();
+        for peer in &self.peers {
+            let other = &peer.map.name;
+            let Some(record) = peer.map.peers.iter().find(|record| record.id == id) else {
+                return Step::Refuse(format!(
+                    "`{name}` is no peer of `{other}`: run \
+                     `flotilla link add {name} --cluster {other}` first"
+                ));
+            };
+            if must_rejoin(peer, &self.own) {
+                return Step::Refuse(format!(
+                    "it is `{other}` that must rejoin: run `flotilla link rejoin {other}`. If both \
+                     clusters were restored, empty the one with the older copy and rejoin that one"
+                ));
+            }
+            if record.standing == Standing::Fenced {
+                fenced_by.push(peer.map.cluster);
+            }
+        }
+        let diverged = self.peers.iter().any(|peer| must_rejoin(&self.own, peer));
+        let pairs: Vec<_> = self.pairs().map(|(a, b)| (a.map.cluster, b.map.cluster)).collect();
+        match stage {
+            Stage::Start if force || diverged || !fenced_by.is_empty() => {
+                return if pairs.is_empty() {
+                    self.raise(fenced_by)
+                } else {
+                    Step::Reconcile(pairs)
+                };
+            }
+            Stage::Reconciling => {
+                let reason = self.pairs().find_map(|(from, to)| waits(from, to, &mut Vec::new()));
+                return reason.map_or_else(|| self.raise(fenced_by), Step::Wait);
+            }
+            Stage::Start | Stage::Raised => {}
+        }
+        let mut lines = Vec::new();
+        for peer in &self.peers {
+            let ways = [(peer, &self.own), (&self.own, peer)];
+            if let Some(reason) = ways.iter().find_map(|(from, to)| waits(from, to, &mut lines)) {
+                return Step::Wait(reason);
+            }
+        }
+        let at = self.own.map.incarnation;
+        lines.push(match stage {
+            Stage::Raised => {
+                format!("`{name}` has rejoined at incarnation {at}: its links are live")
+            }
+            _ => {
+                format!("`{name}` is at incarnation {at} and its links are live: nothing to do")
+            }
+        });
+        Step::Done(lines)
+    }
+
+    /// The links among the peers.
+    fn pairs(&self) -> impl Iterator<Item = (&ClusterStatus, &ClusterStatus)> {
+        let all = self.peers.iter().flat_map(|from| self.peers.iter().map(move |to| (from, to)));
+        all.filter(|(from, to)| {
+            from.map.peers.iter().any(|peer| peer.id == to.map.cluster && peer.counts())
+        })
+    }
+
+    /// A wiped cluster has forgotten its earlier incarnations, but its peers have not.
+    fn raise(&self, fenced_by: Vec<ClusterId>) -> Step {
+        let mut highest = self.own.map.incarnation;
+        for peer in &self.peers {
+            let Some(link) = links_to(peer, self.own.map.cluster).next() else {
+                return Step::Wait(format!("no syncer of `{}` has reported", peer.map.name));
+            };
+            highest = highest.max(link.peer_incarnation.unwrap_or(highest));
+        }
+        Step::Raise { to: Incarnation(highest.0.saturating_add(1)), fenced_by }
+    }
+}
+
+/// Why one direction of a link is not live yet. Namespaces that it cannot carry go to `notes`.
+fn waits(from: &ClusterStatus, to: &ClusterStatus, notes: &mut Vec<String>) -> Option<String> {
+    let (sender, receiver) = (&from.map.name, &to.map.name);
+    let summary = link_summary::outgoing(from).into_iter().find(|link| link.to == *receiver);
+    if summary.is_some_and(|link| link.groups < link.groups_wanted) {
+        return Some(format!(
+            "the syncers of `{sender}` have not reported all groups; if its nodes and syncers have \
+             exited, restart them"
+        ));
+    }
+    for link in links_to(from, to.map.cluster) {
+        let (state, detail) = (link.state.word(), &link.detail);
+        if link.state == LinkState::Refused && LACKS.iter().any(|words| detail.contains(words)) {
+            let note = format!("not replicated from `{sender}` to `{receiver}`: {detail}");
+            if !notes.contains(&note) {
+                notes.push(note);
+            }
+        } else if !link.state.is_served() {
+            return Some(format!("{sender} -> {receiver} is {state}: {detail}"));
+        } else if link.peer_incarnation.is_some_and(|seen| seen < to.map.incarnation) {
+            return Some(format!(
+                "`{sender}` has not seen the new incarnation of `{receiver}` yet"
+            ));
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::{ClusterMap, PeerCluster};
+    use flotilla_topology::ids::GroupId;
+
+    fn cluster(id: u8, name: &str, peer_name: &str) -> ClusterStatus {
+        let peer = ClusterId(3 - id);
+        let mut json = serde_json::json!({ "replicas": [], "links": [], "problems": [] });
+        json["map"] = serde_json::to_value(ClusterMap::new(ClusterId(id), name)).unwrap();
+        let mut status: ClusterStatus = serde_json::from_value(json).unwrap();
+        status.map.peers =
+            vec![PeerCluster { id: peer, name: peer_name.into(), ..Default::default() }];
+        let link = LinkStatus::new(GroupId(1), peer, LinkState::Live);
+        status.links = vec![LinkStatus { peer_incarnation: Some(Incarnation(1)), ..link }];
+        status
+    }
+
+    fn mesh() -> Mesh {
+        Mesh { own: cluster(2, "west", "east"), peers: vec![cluster(1, "east", "west")] }
+    }
+
+    fn stop(status: &mut ClusterStatus, reason: LinkReason) {
+        (status.links[0].state, status.links[0].reason) = (LinkState::Refused, Some(reason));
+    }
+
+    fn raise(to: u32, fenced_by: &[u8]) -> Step {
+        let fenced_by = fenced_by.iter().map(|id| ClusterId(*id)).collect();
+        Step::Raise { to: Incarnation(to), fenced_by }
+    }
+
+    #[test]
+    fn the_incarnation_is_raised_once_and_above_all_that_a_peer_has_seen() {
+        let mut mesh = mesh();
+        assert!(
+            matches!(mesh.next(Stage::Start, false), Step::Done(_)),
+            "a repeated run changes nothing"
+        );
+        assert_eq!(mesh.next(Stage::Start, true), raise(2, &[]));
+        stop(&mut mesh.own, LinkReason::SenderRolledBack);
+        mesh.peers[0].links[0].peer_incarnation = Some(Incarnation(4));
+        assert_eq!(mesh.next(Stage::Start, false), raise(5, &[]));
+        mesh.own.map.incarnation = Incarnation(5);
+        assert!(matches!(mesh.next(Stage::Raised, true), Step::Wait(_)));
+        mesh.own.links[0].state = LinkState::Disconnected;
+        assert!(
+            matches!(mesh.next(Stage::Start, false), Step::Wait(_)),
+            "an interrupted run resumes"
+        );
+        mesh.own.links[0].state = LinkState::Live;
+        assert!(matches!(mesh.next(Stage::Start, false), Step::Wait(_)), "east has not noticed");
+        mesh.peers[0].links[0].peer_incarnation = Some(Incarnation(5));
+        assert!(matches!(mesh.next(Stage::Start, false), Step::Done(_)));
+    }
+
+    #[test]
+    fn several_peers_reconcile_first() {
+        let mut mesh = mesh();
+        let mut north = cluster(1, "north", "west");
+        north.map.cluster = ClusterId(3);
+        north.map.peers.push(mesh.own.map.peers[0].clone());
+        north.links.push(LinkStatus::new(GroupId(1), ClusterId(1), LinkState::Merging));
+        mesh.peers.push(north);
+        let pairs = vec![(ClusterId(3), ClusterId(1))];
+        assert_eq!(mesh.next(Stage::Start, true), Step::Reconcile(pairs));
+        assert!(matches!(mesh.next(Stage::Reconciling, true), Step::Wait(_)));
+        mesh.peers[1].links[1].state = LinkState::Live;
+        assert_eq!(mesh.next(Stage::Reconciling, false), raise(2, &[]));
+    }
+
+    #[test]
+    fn a_fenced_cluster_returns_and_the_intact_one_is_refused() {
+        let mut mesh = mesh();
+        mesh.peers[0].map.peers[0].standing = Standing::Fenced;
+        assert_eq!(mesh.next(Stage::Start, false), raise(2, &[1]));
+        stop(&mut mesh.own, LinkReason::ReceiverRolledBack);
+        assert!(
+            matches!(mesh.next(Stage::Start, true), Step::Refuse(why) if why.contains("rejoin east"))
+        );
+    }
+}

@@ -1,0 +1,96 @@
+//! The leader's part in `sync::history`: it records cold starts, and picks the id under which local
+//! commands store counter totals.
+
+use super::{Leader, LeaderClock};
+use crate::sync::history::Gap;
+use crate::sync::history::record::{Record, passed};
+use flotilla_model::Synced;
+use flotilla_model::view::{Rows, View};
+use flotilla_topology::stamp::Hlc;
+use std::io;
+use tokio::sync::oneshot;
+
+/// What a leader still has to do about its group's history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Tracking {
+    /// [`Leader::begin_history`] has not been called.
+    #[default]
+    Off,
+    /// The record starts when sync is enabled.
+    Unsynced,
+    /// The provisional id is in use until the peers have passed the last cold start.
+    Unconfirmed,
+    /// Nothing is left to do.
+    Confirmed,
+}
+
+impl Leader {
+    /// Whether [`Leader::begin_history`] has been called.
+    pub(crate) fn tracks_history(&self) -> bool {
+        self.history != Tracking::Off
+    }
+
+    /// Brings the history row up to date; the open entry must be empty. After a cold start,
+    /// `cold_after` is the group's clock in applied state.
+    pub(crate) fn begin_history(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        cold_after: Option<Hlc>,
+    ) -> io::Result<()> {
+        self.history = Tracking::Unsynced;
+        let synced = self.run.synced(&self.context, rows)?;
+        if !synced.is_on() {
+            return Ok(());
+        }
+        let incarnation = self.context.origin.incarnation;
+        let known = Record::read(&View::new(rows, &mut self.run.overlay))?;
+        let current = known.as_ref().is_some_and(|known| known.incarnation >= incarnation);
+        if !current || cold_after.is_some() {
+            let (answer, _nobody_waits) = oneshot::channel();
+            self.entry(clock, answer, |run, stamp| {
+                let mut view = View::new(rows, &mut run.overlay);
+                let (now, passed, first) = (stamp.hlc, passed(&view)?, known.is_none());
+                let mut record = match known {
+                    Some(mut known) if current => {
+                        known.distrust(now);
+                        known
+                    }
+                    known => Record::renewed(known, incarnation, now),
+                };
+                if let (true, Synced::Since(since)) = (first, synced) {
+                    // Nothing from before that entry is ever shipped.
+                    record.add(Gap { after: Hlc::ZERO, before: since.hlc }, passed);
+                }
+                if let Some(after) = cold_after {
+                    record.add(Gap { after, before: now }, passed);
+                }
+                record.write(&mut view);
+                Ok(())
+            })?;
+            self.close();
+        }
+        self.choose_counter_id(rows)
+    }
+
+    /// Does what has become due since; the open entry must be empty.
+    pub(super) fn follow_history(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        match self.history {
+            Tracking::Unsynced => self.begin_history(rows, clock, None),
+            Tracking::Unconfirmed => self.choose_counter_id(rows),
+            Tracking::Off | Tracking::Confirmed => Ok(()),
+        }
+    }
+
+    fn choose_counter_id(&mut self, rows: &dyn Rows) -> io::Result<()> {
+        let view = View::new(rows, &mut self.run.overlay);
+        let Some(record) = Record::read(&view)? else { return Ok(()) };
+        let provisional = record.unconfirmed(passed(&view)?);
+        self.history = provisional.map_or(Tracking::Confirmed, |_| Tracking::Unconfirmed);
+        self.run.home.incarnation = provisional.unwrap_or(record.id);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,174 @@
+//! Detects that a group was wiped or restored from an older copy.
+//!
+//! Log positions cannot show it: the group reuses the indexes that it lost, and even the terms. Its
+//! timestamps can, because they follow the wall clock. A group can only lose history while all its
+//! replicas are down, so its leader records every *cold start* as a [`Gap`]: the interval between
+//! the group's last timestamp before the start and its first one after. The group issued no
+//! timestamp in a gap. A peer's watermark is always a timestamp that the group issued, so a
+//! watermark inside a gap comes from a history that the group has lost. That holds whether the log
+//! is now shorter or longer, and after it was purged.
+//!
+//! `record` has the stored row. This module has the [`History`] that a leader reports (RPC kind 39)
+//! and that syncers exchange, and the rule that compares it with a peer's watermarks.
+
+pub(crate) mod record;
+
+use crate::messages::sync::Outcome;
+use crate::sync::full::import_request::{HEARD_MAX, Heard};
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
+
+const REQUEST_VERSION: u8 = 1;
+/// Gaps that a group keeps. Only those that some peer has not passed yet matter.
+pub const GAPS_MAX: usize = 64;
+
+type Decoded<T> = Result<T, DecodeError>;
+
+/// An open interval in which a group issued no timestamp.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Gap {
+    /// The group's clock before it; zero if the group was created or its sync enabled.
+    pub after: Hlc,
+    /// The first timestamp after it.
+    pub before: Hlc,
+}
+
+impl Gap {
+    fn contains(&self, hlc: Hlc) -> bool {
+        self.after < hlc && hlc < self.before
+    }
+}
+
+fn put_gaps(out: &mut Encoder, gaps: &[Gap]) {
+    out.put_varint(gaps.len() as u64);
+    for gap in gaps {
+        out.put_hlc(gap.after);
+        out.put_hlc(gap.before);
+    }
+}
+
+fn take_gaps(from: &mut Decoder<'_>) -> Decoded<Vec<Gap>> {
+    let count = from.count(GAPS_MAX, 2)?;
+    (0..count).map(|_| Ok(Gap { after: from.hlc()?, before: from.hlc()? })).collect()
+}
+
+/// Asks a group's leader for its [`History`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HistoryRequest {
+    /// The group.
+    pub group: GroupId,
+    /// The cluster whose watermarks are wanted too, if any.
+    pub peer: Option<ClusterId>,
+}
+
+impl HistoryRequest {
+    /// The payload of the RPC.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(REQUEST_VERSION);
+        out.put_group(self.group);
+        out.put_option(self.peer, Encoder::put_cluster);
+        out.into_bytes()
+    }
+
+    /// Reads what [`HistoryRequest::encode`] wrote.
+    pub fn decode(bytes: &[u8]) -> Decoded<HistoryRequest> {
+        let mut from = Decoder::new(bytes);
+        from.version(REQUEST_VERSION)?;
+        let request = HistoryRequest { group: from.group()?, peer: from.option(Decoder::cluster)? };
+        from.finish()?;
+        Ok(request)
+    }
+}
+
+/// What identifies a group's history, and what the group has of one peer's, after a read barrier.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct History {
+    /// The group's cluster.
+    pub origin: Origin,
+    /// The group.
+    pub group: GroupId,
+    /// Its slots.
+    pub slots: SlotRange,
+    /// Its last applied entry.
+    pub applied: LogId,
+    /// Its clock: it has issued no higher timestamp.
+    pub latest: Hlc,
+    /// Its cold starts.
+    pub gaps: Vec<Gap>,
+    /// Its watermarks of the peer's groups.
+    pub heard: Vec<Heard>,
+    /// The highest incarnation of the peer that it refuses after a fence; 0 if none.
+    pub barred: Incarnation,
+}
+
+/// The evidence that a peer holds writes of a history that a group has lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lost {
+    /// The peer has the group's writes up to this timestamp, which the group never issued.
+    Writes(Hlc),
+    /// The peer knows this later incarnation of the group's cluster.
+    Incarnation(Incarnation),
+    /// The peer knows this later group of the same slots, and group ids only rise.
+    Group(GroupId),
+}
+
+impl History {
+    /// Whether the group may have issued this timestamp.
+    pub fn has_issued(&self, hlc: Hlc) -> bool {
+        hlc <= self.latest && !self.gaps.iter().any(|gap| gap.contains(hlc))
+    }
+
+    /// Compares a peer's watermarks with this history. They must have been read before it, or they
+    /// could be ahead of it without any loss.
+    pub fn lost(&self, heard: &[Heard]) -> Option<Lost> {
+        let mut ours = heard.iter().filter(|heard| heard.origin.cluster == self.origin.cluster);
+        ours.find_map(|heard| {
+            if heard.origin != self.origin {
+                let theirs = heard.origin.incarnation;
+                return (theirs > self.origin.incarnation).then_some(Lost::Incarnation(theirs));
+            }
+            if heard.group != self.group {
+                let later = heard.group > self.group && heard.slots.intersects(&self.slots);
+                return later.then_some(Lost::Group(heard.group));
+            }
+            (!self.has_issued(heard.closed.hlc)).then_some(Lost::Writes(heard.closed.hlc))
+        })
+    }
+}
+
+impl Outcome for History {
+    fn put(&self, out: &mut Encoder) {
+        out.put_origin(self.origin);
+        out.put_group(self.group);
+        out.put_slots(self.slots);
+        out.put_log_id(self.applied);
+        out.put_hlc(self.latest);
+        put_gaps(out, &self.gaps);
+        out.put_varint(self.heard.len() as u64);
+        self.heard.iter().for_each(|heard| heard.put(out));
+        out.put_varint(u64::from(self.barred.0));
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Decoded<History> {
+        Ok(History {
+            origin: from.origin()?,
+            group: from.group()?,
+            slots: from.slots()?,
+            applied: from.log_id()?,
+            latest: from.hlc()?,
+            gaps: take_gaps(from)?,
+            heard: {
+                let count = from.count(HEARD_MAX, 1)?;
+                (0..count).map(|_| Heard::take(from)).collect::<Decoded<_>>()?
+            },
+            barred: Incarnation(from.varint32()?),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,44 @@
+//! Raises this cluster's own incarnation: the step of `flotilla link rejoin` that is otherwise an
+//! edit of PD's configuration. The peers notice the new incarnation and send their state.
+
+use super::{groups, unchanged};
+use crate::state::{Refusal, State, refuse};
+use flotilla_topology::ids::Incarnation;
+
+/// Groups use the numbers above this one as ids of counter totals.
+const INCARNATION_MAX: u32 = (1 << 30) - 1;
+
+impl State {
+    /// The caller names the number, so that a repeated request raises nothing twice.
+    pub(super) fn rejoin(&mut self, asked: &str, to: Incarnation) -> Result<Vec<String>, Refusal> {
+        let (id, name) = (self.settings.cluster, self.settings.name.clone());
+        if asked != name && asked != id.to_string() {
+            refuse!(
+                "this is the PD of cluster {id} `{name}`, not of `{asked:.80}`: correct the PD \
+                 addresses in the state file"
+            );
+        }
+        if to.0 > INCARNATION_MAX {
+            refuse!("incarnation {to} is above the limit of {INCARNATION_MAX}");
+        }
+        let from = self.durable.meta.incarnation;
+        if to <= from {
+            return Ok(unchanged(&name, &format!("is at incarnation {from} already")));
+        }
+        let meta = &mut self.durable_mut().meta;
+        (meta.incarnation, meta.rejoined) = (to, true);
+        Ok(vec![
+            format!(
+                "`{name}` goes from incarnation {from} to {to}; PD stores that, and its \
+                 configuration needs no change"
+            ),
+            "its nodes and syncers exit and keep their data: their supervisor must restart them"
+                .to_owned(),
+            format!(
+                "it gets a full sync of {} from every peer, drops what they have deleted, and then \
+                 sends its own writes",
+                groups(self.synced_groups())
+            ),
+        ])
+    }
+}

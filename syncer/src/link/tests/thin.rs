@@ -1,0 +1,222 @@
+//! Links over paths that are slow rather than broken, and over both address families.
+
+use super::*;
+use crate::outbound::Window;
+
+/// As a router does, the bottleneck drops what would wait longer than this.
+const QUEUE_TIME_MAX: Duration = Duration::from_millis(50);
+
+pub fn bottleneck(bits_per_second: u64, to: Delayed, dropped: Arc<AtomicUsize>) -> Delayed {
+    let (queue, mut waiting) = mpsc::unbounded_channel::<(Instant, Bytes)>();
+    tokio::spawn(async move {
+        let mut free_at = Instant::now();
+        while let Some((came, packet)) = waiting.recv().await {
+            if free_at > came + QUEUE_TIME_MAX {
+                dropped.fetch_add(packet.len(), Ordering::SeqCst);
+                continue;
+            }
+            let micros = packet.len() as u64 * 8_000_000 / bits_per_second;
+            free_at = free_at.max(came) + Duration::from_micros(micros);
+            let _ = to.send((free_at, packet));
+        }
+    });
+    queue
+}
+
+/// Acknowledges every batch, unless it is mute.
+#[derive(Default)]
+struct Acker {
+    streams: AtomicUsize,
+    mute: Arc<AtomicBool>,
+    version: u8,
+}
+
+impl Host for Acker {
+    fn hello(&self) -> Hello {
+        Hello { newest: self.version, ..hello(WEST) }
+    }
+
+    fn admits(&self, _cluster: ClusterId) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn knows(&self) -> Vec<(ClusterId, View)> {
+        Vec::new()
+    }
+
+    fn opened(&self, Opened { group, mut wire, .. }: Opened) {
+        self.streams.fetch_add(1, Ordering::SeqCst);
+        let mute = Arc::clone(&self.mute);
+        tokio::spawn(async move {
+            wire.send(Message::Cursor { group, cursor: LogId::default() });
+            while let Ok(Message::Batch(Batch { to: cursor, .. })) = wire.next().await {
+                if !mute.load(Ordering::SeqCst) {
+                    wire.send(Message::Ack { group, cursor, received_ms: 0, committed_ms: 0 });
+                }
+            }
+        });
+    }
+
+    fn merges(&self, _merge: OpenedMerge) {}
+
+    fn audits(&self, _audit: OpenedAudit) {}
+
+    fn histories(&self, _asked: AskedHistories) {}
+}
+
+struct Sender {
+    outlets: Outlets,
+    window: Window,
+    written: u64,
+    _told: watch::Sender<PeerCluster>,
+}
+
+impl Sender {
+    fn write(&mut self, bytes: usize) {
+        self.written += 1;
+        let mut noise = vec![0u8; bytes];
+        StdRng::seed_from_u64(self.written).fill(&mut noise[..]);
+        let mut entry = Learned { bytes, ..(*learned(self.written)).clone() };
+        entry.effects[0].body = noise.into();
+        self.outlets.tell(&News::Committed(vec![Arc::new(entry)]));
+    }
+
+    fn is_done(&self) -> bool {
+        self.window.floor.borrow().as_ref().is_some_and(|floor| floor.id.index == self.written)
+    }
+
+    fn state(&self) -> LinkState {
+        self.window.status.lock().state
+    }
+}
+
+/// Some groups over one connection. Both ends read wire versions up to `version`.
+struct Rig {
+    acker: Arc<Acker>,
+    path: Path,
+    link: Arc<Link>,
+    senders: Vec<Sender>,
+}
+
+impl Rig {
+    async fn start(bits_per_second: u64, groups: u32, version: u8) -> Rig {
+        let ca = authority();
+        let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
+        let acker = Arc::new(Acker { version, ..Acker::default() });
+        let west = listen(&tls(WEST), acker.clone());
+        let path = Path::shaped(west, Duration::from_millis(30), 0.0, Some(bits_per_second)).await;
+        let mut status = dial_from(&tls(EAST), "127.0.0.1:0", path.address, version);
+        let link = up(&mut status).await;
+        let sender = |group| {
+            let (outlets, gate) = (Outlets::default(), Gate::default());
+            let (news, (told, telling)) =
+                (outlets.add(gate.clone()), watch::channel(PeerCluster::default()));
+            let (route, merges) = (Route { group, ..route() }, Merges::new(no_merger()));
+            let (outbound, window) =
+                Outbound::new(route, Begin::default(), gate, news, status.clone(), telling, merges);
+            tokio::spawn(outbound.run());
+            Sender { outlets, window, written: 0, _told: told }
+        };
+        let senders = (0..groups).map(GroupId).map(sender).collect();
+        let rig = Rig { acker, path, link, senders };
+        rig.until("all are live", |sender| sender.state() == LinkState::Live).await;
+        rig
+    }
+
+    async fn until(&self, what: &str, is_so: impl Fn(&Sender) -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(90);
+        while let Some(sender) = self.senders.iter().find(|sender| !is_so(sender)) {
+            assert!(Instant::now() < deadline, "{what}: {:?}", sender.window.status.lock());
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Everything arrives on the first streams, and little more than `bytes` is sent for it.
+    async fn delivers(&self, bytes: usize) {
+        let began = Instant::now();
+        self.until("all arrive", |sender| {
+            assert!(sender.state().is_served(), "{:?}", sender.window.status.lock());
+            sender.is_done()
+        })
+        .await;
+        assert_eq!(self.acker.streams.load(Ordering::SeqCst), self.senders.len(), "no reset");
+        let sent = self.link.connection.stats().udp_tx.bytes as usize;
+        let dropped = self.path.dropped.load(Ordering::SeqCst);
+        println!("{bytes} bytes: {sent} sent, {dropped} dropped, in {:?}", began.elapsed());
+        assert!(sent < bytes + bytes / 4, "{sent} bytes sent for {bytes}, {dropped} dropped");
+    }
+}
+
+fn dial_from(tls: &Tls, listen: &str, to: SocketAddr, newest: u8) -> watch::Receiver<LinkStatus> {
+    let peer = PeerCluster { id: WEST, syncers: vec![to.to_string()], ..PeerCluster::default() };
+    let dialer = Dialer {
+        endpoint: transport::endpoint(listen.parse().unwrap(), tls).unwrap(),
+        tls: tls.clone(),
+        hello: Box::new(move || Hello { newest, ..hello(EAST) }),
+        peer: watch::channel(PeerCluster { rtt_ms: Some(60.0), ..peer }).1,
+    };
+    let (status, link) = watch::channel(LinkStatus::Down(String::new()));
+    tokio::spawn(dialer.run(status));
+    link
+}
+
+async fn large_entry_arrives(version: u8) {
+    let mut rig = Rig::start(3_000_000, 1, version).await;
+    rig.senders[0].write(3 << 20);
+    rig.senders[0].write(10);
+    rig.delivers(3 << 20).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_entry_that_takes_longer_than_the_stall_timeout_is_sent_once() {
+    tokio::join!(large_entry_arrives(LINK_VERSION), large_entry_arrives(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_of_many_groups_is_sent_once() {
+    let mut rig = Rig::start(10_000_000, 8, LINK_VERSION).await;
+    rig.senders.iter_mut().for_each(|sender| sender.write(1 << 20));
+    rig.delivers(8 << 20).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_after_a_trickle_does_not_flood_the_path() {
+    let mut rig = Rig::start(20_000_000, 4, LINK_VERSION).await;
+    for _ in 0..300 {
+        rig.senders[0].write(10_000);
+        sleep(Duration::from_millis(15)).await;
+    }
+    let window = rig.link.connection.stats().path.cwnd;
+    assert!(window < 600_000, "a window of {window} bytes on a path that holds 275 kB");
+    rig.senders.iter_mut().for_each(|sender| sender.write(2 << 20));
+    rig.delivers(3_000_000 + (8 << 20)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_that_moves_nothing_stays_stalled_and_shows_its_lag() {
+    let mut rig = Rig::start(10_000_000, 1, LINK_VERSION).await;
+    rig.acker.mute.store(true, Ordering::SeqCst);
+    rig.senders[0].write(10);
+    rig.until("it stalls", |sender| sender.state() == LinkState::Stalled).await;
+    let status = rig.senders[0].window.status.lock().clone();
+    assert!((5.0..10.0).contains(&status.lag_seconds) && !status.lag_unknown, "{status:?}");
+    assert!(rig.acker.streams.load(Ordering::SeqCst) > 1, "although its stream was reopened");
+    rig.acker.mute.store(false, Ordering::SeqCst);
+    rig.until("it recovers", |sender| sender.state() == LinkState::Live).await;
+    assert_eq!(rig.senders[0].window.status.lock().lag_seconds, 0.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_peer_of_the_other_address_family_is_dialed() {
+    if std::net::UdpSocket::bind("[::1]:0").is_err() {
+        return eprintln!("skipped: this machine has no IPv6 loopback");
+    }
+    let ca = authority();
+    let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
+    for (ours, theirs) in [("[::1]:0", "127.0.0.1:0"), ("127.0.0.1:0", "[::1]:0")] {
+        let endpoint = transport::endpoint(theirs.parse().unwrap(), &tls(WEST)).unwrap();
+        let west = endpoint.local_addr().unwrap();
+        tokio::spawn(accept::run(endpoint, Arc::new(Sink { knows: EAST, ..Sink::default() })));
+        up(&mut dial_from(&tls(EAST), ours, west, LINK_VERSION)).await;
+    }
+}

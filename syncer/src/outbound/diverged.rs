@@ -1,0 +1,36 @@
+//! Stops a link whose clusters have diverged (see `divergence`). It keeps opening streams, to
+//! notice the rejoin, but sends neither batches nor full syncs.
+
+use super::Outbound;
+use crate::divergence::Diverged;
+use flotilla_topology::api::Standing;
+use flotilla_topology::ids::LogId;
+
+impl Outbound {
+    pub(super) fn diverge(&mut self, diverged: Diverged) {
+        let detail = diverged.detail(&self.route);
+        if self.diverged.as_ref().is_none_or(|known| known.reason != diverged.reason) {
+            let (group, peer) = (self.route.group, &self.route.peer_name);
+            tracing::error!(%group, %peer, detail, "link stopped");
+        }
+        // Earlier comparisons were with data that is gone.
+        self.audit.forget();
+        self.diverged = Some(diverged);
+        self.lost(detail);
+    }
+
+    /// The divergence of a receiver that has less than it acknowledged. One that has nothing at all
+    /// is rejoining or has created the namespace again, unless its history says otherwise.
+    pub(super) fn fell_back(&self, cursor: LogId) -> Option<Diverged> {
+        let (had, live) = (self.acknowledged, self.told.borrow().standing == Standing::Live);
+        (live && (1..had.index).contains(&cursor.index)).then(|| {
+            Diverged::there(format!("it is at {cursor} of our log, but had acknowledged {had}"))
+        })
+    }
+
+    pub(super) fn stop_at_foreign_cursor(&mut self) {
+        if self.shipper.has_foreign_cursor() && self.wire.is_some() {
+            self.diverge(Diverged::here(self.shipper.state().1.to_owned()));
+        }
+    }
+}
