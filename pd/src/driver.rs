@@ -105,7 +105,7 @@ impl Door {
 
     /// Asks anything but watches, for this process itself. `None` when too many wait.
     pub async fn ask(&self, request: PdRequest) -> Option<PdResponse> {
-        self.tell(Input::Request { process: 0, request }).await
+        self.tell(Input::Request { process: 0, certificate_seconds_left: None, request }).await
     }
 
     /// The same with what others ask, and with what is no request, but answered.
@@ -126,6 +126,7 @@ pub struct Driver {
     requests: mpsc::Receiver<Asked>,
     view: watch::Sender<Option<Arc<View>>>,
     listened: Listened,
+    lag_gauges: LagGauges,
     stop: CancellationToken,
 }
 
@@ -158,7 +159,8 @@ impl Driver {
         let (view, watched) = watch::channel(None);
         let door = Door { requests: sender, view: watched, store: Arc::clone(&store) };
         let listened = Listened::new(Instant::now());
-        let driver = Driver { settings, store, requests, view, listened, stop };
+        let lag_gauges = LagGauges::default();
+        let driver = Driver { settings, store, requests, view, listened, lag_gauges, stop };
         (driver, door)
     }
 
@@ -170,6 +172,7 @@ impl Driver {
             self.view.send_replace(None);
             measure(None);
             measure_troubles((0, 0));
+            self.lag_gauges.set(BTreeMap::new());
             self.store.resign(reign).await;
             match end {
                 Ok(()) => return Ok(()),
@@ -218,6 +221,7 @@ impl Driver {
             if measured.elapsed() >= MEASURE {
                 measured = Instant::now();
                 measure_troubles(state.troubles());
+                self.lag_gauges.set(state.link_lags());
             }
             let (input, reply) = tokio::select! {
                 biased;
@@ -289,6 +293,23 @@ fn measure(map: Option<&Arc<ClusterMap>>) {
 fn measure_troubles((leaderless, problems): (usize, usize)) {
     metrics::gauge!("flotilla_pd_groups_leaderless").set(leaderless as f64);
     metrics::gauge!("flotilla_pd_problems").set(problems as f64);
+}
+
+/// The lag gauge of every peer that this process has reported, by name.
+#[derive(Default)]
+struct LagGauges(BTreeMap<String, metrics::Gauge>);
+
+impl LagGauges {
+    /// Sets the known lags. Every other gauge becomes NaN, so that none keeps an old value.
+    fn set(&mut self, lags: BTreeMap<String, Option<f64>>) {
+        for peer in lags.keys() {
+            let gauge = || metrics::gauge!("flotilla_pd_link_lag_seconds", "peer" => peer.clone());
+            self.0.entry(peer.clone()).or_insert_with(gauge);
+        }
+        for (peer, gauge) in &self.0 {
+            gauge.set(lags.get(peer).copied().flatten().unwrap_or(f64::NAN));
+        }
+    }
 }
 
 #[cfg(test)]

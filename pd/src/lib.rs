@@ -8,6 +8,8 @@ pub mod config;
 
 mod pd;
 
+mod heartbeat;
+
 mod server;
 
 mod web;

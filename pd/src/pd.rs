@@ -2,6 +2,7 @@
 
 use crate::config::{Config, StoreConfig};
 use crate::driver::{Door, Driver, Fatal};
+use crate::heartbeat::Heartbeat;
 use crate::server::{PdService, is_welcome};
 use crate::state::durable::{CHANGES_MAX, Durable};
 use crate::state::recover::recovered;
@@ -10,7 +11,7 @@ use crate::store::embedded::EmbeddedStore;
 use crate::store::etcd::EtcdStore;
 use crate::web::Web;
 use flotilla_base::config::ConfigError;
-use flotilla_net::http::Http;
+use flotilla_net::http::{Http, ready_route};
 use flotilla_net::tls::{Tls, TlsError};
 use flotilla_net::transport::Server;
 use flotilla_topology::api::ClusterMap;
@@ -109,7 +110,10 @@ impl Pd {
         let cluster = config.cluster;
         let welcome = move |peer: &Identity| is_welcome(cluster, peer);
         let rpc = Server::serve(listener, &tls, welcome, service).map_err(listen)?;
-        let http = open_http(&config, &door, &tls).await?;
+        let shared = config.store != StoreConfig::Embedded;
+        let heartbeat = Heartbeat::new(door.clone(), tls.clone(), shared);
+        let http = open_http(&config, &door, &tls, Arc::clone(&heartbeat)).await?;
+        tokio::spawn(stop.clone().run_until_cancelled_owned(heartbeat.run()));
         let mut pd = Pd {
             rpc,
             http,
@@ -218,7 +222,12 @@ fn open_store(config: &Config, me: String) -> Result<Arc<dyn Store>, StartError>
     })
 }
 
-async fn open_http(config: &Config, door: &Door, tls: &Tls) -> Result<Http, StartError> {
+async fn open_http(
+    config: &Config,
+    door: &Door,
+    tls: &Tls,
+    heartbeat: Arc<Heartbeat>,
+) -> Result<Http, StartError> {
     let web = Web::new(
         config.name.clone(),
         config.cluster,
@@ -229,7 +238,8 @@ async fn open_http(config: &Config, door: &Door, tls: &Tls) -> Result<Http, Star
     );
     let well = Arc::clone(&web);
     let address = &config.listen.http;
-    let http = Http::bind(address, move || well.health(), web.router()).await;
+    let routes = web.router().merge(ready_route(move || heartbeat.readiness()));
+    let http = Http::bind(address, move || well.health(), routes).await;
     http.map_err(|source| StartError::Listen {
         key: "listen.http",
         address: address.clone(),

@@ -59,14 +59,14 @@ impl Service for PdService {
             );
             return reply.send(Err(RpcRefused::new(MALFORMED, message)));
         }
-        let PdCall { seen_epoch, process, request }: PdCall = match serde_json::from_slice(&payload)
-        {
+        let call: PdCall = match serde_json::from_slice(&payload) {
             Ok(call) => call,
             Err(error) => {
                 let message = format!("malformed or unknown PD request: {error}");
                 return reply.send(Err(RpcRefused::new(MALFORMED, message)));
             }
         };
+        let PdCall { seen_epoch, process, certificate_seconds_left, request } = call;
         let method = method(&request);
         metrics::counter!("flotilla_pd_requests_total", "method" => method).increment(1);
         let (allowed, seen_epoch) = if peer.cluster == self.cluster {
@@ -93,13 +93,19 @@ impl Service for PdService {
             });
             return;
         }
-        tokio::spawn(serve(door, (process, request), reply, permit, stop));
+        tokio::spawn(serve(
+            door,
+            (process, certificate_seconds_left, request),
+            reply,
+            permit,
+            stop,
+        ));
     }
 }
 
 async fn serve(
     door: Door,
-    (process, request): (u64, PdRequest),
+    (process, certificate_seconds_left, request): (u64, Option<i64>, PdRequest),
     reply: ReplyTo,
     _permit: OwnedSemaphorePermit,
     stop: CancellationToken,
@@ -110,13 +116,16 @@ async fn serve(
         PdRequest::WatchAssignments { name, version } => {
             Some(watch_assignments(&door, &name, version, stop).await)
         }
-        request => door.tell(Input::Request { process, request }).await.map(|answer| {
-            if let PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } = &answer {
-                metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
-                tracing::info!(method, "refused: {reason}");
-            }
-            encode(&answer)
-        }),
+        request => door
+            .tell(Input::Request { process, certificate_seconds_left, request })
+            .await
+            .map(|answer| {
+                if let PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } = &answer {
+                    metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
+                    tracing::info!(method, "refused: {reason}");
+                }
+                encode(&answer)
+            }),
     };
     reply.send(answer.ok_or_else(busy));
 }
@@ -198,6 +207,7 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
             (Role::Node, name)
         }
         PdRequest::NodeStorage { name, .. } => (Role::Node, name),
+        PdRequest::PdHeartbeat { name } => (Role::Pd, name),
         PdRequest::RegisterSyncer { syncer } => (Role::Syncer, &syncer.name),
         PdRequest::SyncerHeartbeat { name, .. }
         | PdRequest::WatchAssignments { name, .. }
@@ -211,6 +221,7 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         | PdRequest::ReplaceNode { .. }
         | PdRequest::RemoveNode { .. }
         | PdRequest::RemoveSyncer { .. }
+        | PdRequest::RemovePd { .. }
         | PdRequest::PeerLive { .. }
         | PdRequest::Link { .. } => {
             return if peer.role == Role::Client {
@@ -237,6 +248,8 @@ fn method(request: &PdRequest) -> &'static str {
         PdRequest::RegisterNode { .. } => "register_node",
         PdRequest::RegisterSyncer { .. } => "register_syncer",
         PdRequest::NodeHeartbeat { .. } => "node_heartbeat",
+        PdRequest::PdHeartbeat { .. } => "pd_heartbeat",
+        PdRequest::RemovePd { .. } => "remove_pd",
         PdRequest::NodeLeaves { .. } => "node_leaves",
         PdRequest::NodeStorage { .. } => "node_storage",
         PdRequest::SyncerHeartbeat { .. } => "syncer_heartbeat",
@@ -263,7 +276,8 @@ mod tests {
     #[test]
     fn a_peer_speaks_for_itself_only() {
         let peer = |text: &str| text.parse::<Identity>().unwrap();
-        let beat = PdRequest::NodeHeartbeat { name: "n1".into(), replicas: Vec::new() };
+        let beat =
+            PdRequest::NodeHeartbeat { name: "n1".into(), replicas: Vec::new(), report: None };
         assert!(authorize(&peer("flotilla://1/node/n1"), &beat).is_ok());
         for other in ["flotilla://1/node/n2", "flotilla://1/syncer/n1", "flotilla://1/client/n1"] {
             let reason = authorize(&peer(other), &beat).unwrap_err();

@@ -5,12 +5,15 @@
 //! in it is desired state: nodes and group leaders converge to it on their own, idempotently.
 
 mod calls;
+mod health;
 mod links;
 mod storage;
 
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
-pub use links::LinkReason;
-pub use links::{LinkAudit, LinkOp, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View};
+pub use health::{ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport};
+pub use links::{
+    LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
+};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, LogId, NamespaceId, ReplicaId};
@@ -155,7 +158,7 @@ pub struct GroupInfo {
     /// Learners wanted now.
     #[serde(default)]
     pub learners: Vec<LearnerInfo>,
-    /// The node that should lead, so that leaders are spread.
+    /// The node that should lead, so that leaders are spread and all nodes can reach them.
     pub preferred_leader: String,
     /// The node that leads, as last heard.
     #[serde(default)]
@@ -272,6 +275,9 @@ pub struct ClusterStatus {
     /// Groups without a leader, placement rules that do not hold, processes not heard of; one line
     /// each. Empty means healthy.
     pub problems: Vec<String>,
+    /// Members, replicas and lags in detail. `None` from a PD of release 0.1.0.
+    #[serde(default)]
+    pub health: Option<ClusterHealth>,
 }
 
 #[cfg(test)]

@@ -216,7 +216,7 @@ mod tests {
 
     fn leads(id: u8) -> Result<ClusterStatus, NoStatus> {
         let map = ClusterMap::new(ClusterId(id), &format!("c{id}"));
-        Ok(ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![] })
+        Ok(ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![], health: None })
     }
 
     fn asked(answers: Vec<Result<ClusterStatus, NoStatus>>) -> (usize, Vec<String>) {

@@ -79,10 +79,10 @@ fn table(all: &[LinkSummary]) -> String {
         [
             format!("{} -> {}", link.from, link.to),
             link.state_word().to_owned(),
-            link_summary::shown(link.lag_seconds),
+            link.lag_shown(),
             link_summary::shown_or_dash(link.lag_p50_seconds),
             link_summary::shown_or_dash(link.lag_p99_seconds),
-            link.backlog_entries.to_string(),
+            link.backlog_shown(),
             link.backlog_bytes.to_string(),
             if link.is_live() { String::new() } else { link.detail.clone() },
         ]

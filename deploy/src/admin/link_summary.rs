@@ -2,7 +2,7 @@
 //! worst state among them.
 
 use flotilla_topology::api::{
-    ClusterStatus, LinkAudit, LinkState, LinkStatus, PeerCluster, Standing,
+    ClusterStatus, LinkAudit, LinkLag, LinkState, LinkStatus, PeerCluster, Standing,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -22,7 +22,9 @@ pub struct LinkSummary {
     pub groups: usize,
     /// Groups that are expected to report.
     pub groups_wanted: usize,
-    /// Age of the oldest entry that is not acknowledged, in seconds.
+    /// Age of the oldest client write that the receiver lacks; `None` if that is unknown.
+    pub current_lag_seconds: Option<f64>,
+    /// The same among the groups for which it is known, so a lower bound if it is unknown.
     pub lag_seconds: f64,
     /// Median over the last minute of the median of each group, in seconds.
     pub lag_p50_seconds: Option<f64>,
@@ -52,13 +54,37 @@ pub struct LinkSummary {
 }
 
 impl LinkSummary {
-    /// What comparing has shown, for people.
+    fn with_lag(self, lag: LinkLag) -> LinkSummary {
+        LinkSummary { current_lag_seconds: lag.seconds(), lag_seconds: lag.at_least, ..self }
+    }
+
+    /// The current lag, for people.
+    pub fn lag_shown(&self) -> String {
+        match self.current_lag_seconds {
+            Some(seconds) => shown(seconds),
+            None if self.lag_seconds > 0.0 => format!("at least {}", shown(self.lag_seconds)),
+            None => "unknown".to_owned(),
+        }
+    }
+
+    /// The number of entries that wait, for people. Only a syncer can report that there are none.
+    pub fn backlog_shown(&self) -> String {
+        let may_lag = self.current_lag_seconds != Some(0.0) && !self.is_live();
+        match self.backlog_entries {
+            0 if may_lag => "unknown".to_owned(),
+            entries => entries.to_string(),
+        }
+    }
+
+    /// The result of the anti-entropy check, for people.
     pub fn compared(&self) -> String {
-        match (self.different_slots, self.audit_age_seconds) {
-            (0, None) => "not compared yet".to_owned(),
-            (0, Some(age)) => format!("equal {} ago", long(age)),
-            (1, _) => "1 SLOT DIFFERS".to_owned(),
-            (n, _) => format!("{n} SLOTS DIFFER"),
+        match (self.different_slots, self.undecided_slots, self.audit_age_seconds) {
+            (0, _, None) => "not compared yet".to_owned(),
+            (0, 0, Some(age)) => format!("equal {} ago", long(age)),
+            (0, 1, Some(age)) => format!("1 slot undecided {} ago", long(age)),
+            (0, n, Some(age)) => format!("{n} slots undecided {} ago", long(age)),
+            (1, ..) => "1 SLOT DIFFERS".to_owned(),
+            (n, ..) => format!("{n} SLOTS DIFFER"),
         }
     }
 
@@ -90,7 +116,7 @@ pub fn outgoing(status: &ClusterStatus) -> Vec<LinkSummary> {
     let links = map.peers.iter().map(|peer| {
         let links: Vec<&LinkStatus> =
             status.links.iter().filter(|link| link.peer == peer.id).collect();
-        summary(&map.name, peer, &links, groups_wanted)
+        summary(&map.name, peer, &links, groups_wanted).with_lag(status.lag_to(peer.id))
     });
     links.collect()
 }
@@ -108,7 +134,6 @@ fn summary(
     let audits = || links.iter().map(|link| link.audit.as_ref());
     let sum = |of: fn(&LinkAudit) -> u64| audits().flatten().map(of).sum::<u64>();
     let ages: Option<Vec<f64>> = audits().map(|audit| audit?.age_seconds).collect();
-    let most = |of: fn(&LinkStatus) -> f64| links.iter().map(|link| of(link)).fold(0.0, f64::max);
     let mut medians: Vec<f64> = links.iter().filter_map(|link| link.lag_p50_seconds).collect();
     medians.sort_by(f64::total_cmp);
     LinkSummary {
@@ -118,7 +143,8 @@ fn summary(
         detail: worst.map_or("no syncer has reported", |link| &link.detail).to_owned(),
         groups: links.len(),
         groups_wanted,
-        lag_seconds: most(|link| link.lag_seconds),
+        current_lag_seconds: None,
+        lag_seconds: 0.0,
         lag_p50_seconds: medians.get(medians.len() / 2).copied(),
         lag_p99_seconds: links
             .iter()
@@ -185,6 +211,30 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_lag_is_not_shown_as_zero() {
+        let with = |at_least, complete| {
+            let lag = LinkLag { at_least, group: None, complete };
+            let link = summary("east", &PeerCluster::default(), &[], 3).with_lag(lag);
+            format!("{}, {}", link.lag_shown(), link.backlog_shown())
+        };
+        assert_eq!(with(0.0, true), "0.0 ms, 0");
+        assert_eq!(with(0.0, false), "unknown, unknown");
+        assert_eq!(with(12.0, false), "at least 12.0 s, unknown");
+    }
+
+    #[test]
+    fn a_pass_that_left_slots_undecided_is_not_called_equal() {
+        let compared = |undecided_slots| {
+            let audit =
+                LinkAudit { undecided_slots, age_seconds: Some(21.0), ..Default::default() };
+            let link = LinkStatus { audit: Some(audit), ..link(1, LinkState::Live, None) };
+            summary("east", &PeerCluster::default(), &[&link], 1).compared()
+        };
+        assert_eq!(compared(0), "equal 21 s ago");
+        assert_eq!(compared(7), "7 slots undecided 21 s ago");
+    }
+
+    #[test]
     fn the_worst_group_speaks_for_the_link() {
         let all = [
             link(1, LinkState::Live, Some(0.03)),
@@ -195,7 +245,7 @@ mod tests {
         let found = summary("east", &west, &all.iter().collect::<Vec<_>>(), 3);
         assert_eq!((found.state, found.detail.as_str()), (Some(LinkState::Stalled), "group 2"));
         assert_eq!((found.lag_p50_seconds, found.lag_p99_seconds), (Some(0.05), Some(0.1)));
-        assert_eq!((found.lag_seconds, found.backlog_entries), (3.0, 3));
+        assert_eq!(found.backlog_entries, 3);
         assert!(!found.is_live());
         assert_eq!(found.states_shown(), "1 catching-up, 1 live, 1 stalled");
         assert_eq!((found.runway_seconds, found.floor_age_seconds), (Some(1.0), Some(30.0)));

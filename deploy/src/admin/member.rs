@@ -1,7 +1,10 @@
-//! `flotilla member`: lists the nodes and syncers of clusters, and replaces or removes lost ones.
+//! `flotilla member`: lists the nodes, syncers and PDs of clusters, checks whether one may be
+//! stopped, and replaces or removes lost ones.
 //!
-//! `list` uses the read-only HTTP ports. The other subcommands call a PD's RPC port with a client
-//! certificate. Exit code 1 when PD refuses, 3 when no PD responds.
+//! `list` and `ok-to-stop` use the read-only HTTP ports. The other subcommands call a PD's RPC port
+//! with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
+
+mod ok_to_stop;
 
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
@@ -9,7 +12,9 @@ use crate::admin::link::{self, Operator};
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};
-use flotilla_topology::api::{ClusterMap, PdRequest};
+use flotilla_topology::api::{ClusterStatus, MemberHealth, PdRequest};
+use flotilla_topology::ids::Role;
+use ok_to_stop::OkToStopArgs;
 use std::process::ExitCode;
 
 /// What `flotilla member` takes.
@@ -21,13 +26,16 @@ pub struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// List the nodes and syncers of every cluster.
+    /// List the nodes, syncers and PDs of every cluster.
     List(ListArgs),
+    /// Check whether a node, syncer or PD can be stopped now without interrupting service. Exit
+    /// code 0 means yes, and 1 means no.
+    OkToStop(OkToStopArgs),
     /// Rebuild the replicas of a permanently lost node on other nodes. Refused while the node is
     /// alive, and for groups that have lost their quorum.
     Replace(ReplaceArgs),
-    /// Remove a node or syncer from the cluster. Refused while it is alive, or while a node still
-    /// hosts replicas.
+    /// Remove a node, syncer or PD from the cluster. Refused while it is alive, or while a node
+    /// still hosts replicas.
     Remove(RemoveArgs),
 }
 
@@ -50,25 +58,39 @@ struct ReplaceArgs {
 
 #[derive(Debug, Args)]
 struct RemoveArgs {
-    /// Name of the node or syncer.
+    /// Name of the node, syncer or PD.
     name: String,
-    /// Role of the member. Required if a node and a syncer share the name.
+    /// Role of the member. Required if members of different roles share the name.
     #[arg(long)]
     role: Option<Member>,
     #[command(flatten)]
     operator: Operator,
 }
 
+/// The values of `--role`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Member {
     Node,
     Syncer,
+    Pd,
+}
+
+impl Member {
+    /// The role in the member's certificate.
+    fn role(self) -> Role {
+        match self {
+            Member::Node => Role::Node,
+            Member::Syncer => Role::Syncer,
+            Member::Pd => Role::Pd,
+        }
+    }
 }
 
 /// Runs `flotilla member`.
 pub fn run(args: MemberArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args),
+        Command::OkToStop(args) => ok_to_stop::run(&args),
         Command::Replace(args) => replace(&args),
         Command::Remove(args) => remove(args),
     }
@@ -102,7 +124,7 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
     let line = serve::block_on(async {
         let status = link::status(addresses.clone(), files.clone()).await?;
         let cluster = &status.map.name;
-        let Some(request) = removal(&status.map, &name, role)? else {
+        let Some(request) = removal(&status, &name, role)? else {
             return Ok(format!("`{name}` is not a member of cluster `{cluster}`: nothing changes"));
         };
         link::call(addresses, files, request).await?;
@@ -112,15 +134,16 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What to ask PD for; `None` when nobody has that name.
+/// The request that removes a member; `None` if there is none of that name.
 fn removal(
-    map: &ClusterMap,
+    status: &ClusterStatus,
     name: &str,
     role: Option<Member>,
 ) -> anyhow::Result<Option<PdRequest>> {
-    let may_be = |member| role.is_none_or(|role| role == member);
+    let (map, may_be) = (&status.map, |member| role.is_none_or(|role| role == member));
     let node = may_be(Member::Node) && map.nodes.iter().any(|node| node.name == name);
     let syncer = may_be(Member::Syncer) && map.syncers.iter().any(|syncer| syncer.name == name);
+    let pd = may_be(Member::Pd) && pds(status).any(|pd| pd.name == name);
     let name = name.to_owned();
     match (node, syncer) {
         (true, true) => Err(Exit::usage(format!(
@@ -128,16 +151,27 @@ fn removal(
         ))),
         (true, false) => Ok(Some(PdRequest::RemoveNode { name })),
         (false, true) => Ok(Some(PdRequest::RemoveSyncer { name })),
-        (false, false) => Ok(None),
+        // Last, so that a command that named a node or syncer before PDs were members still does.
+        (false, false) => Ok(pd.then_some(PdRequest::RemovePd { name })),
     }
+}
+
+fn pds(status: &ClusterStatus) -> impl Iterator<Item = &MemberHealth> {
+    let members = status.health.iter().flat_map(|health| &health.members);
+    members.filter(|member| member.role == Role::Pd)
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let all: Vec<&ClusterMap> = answers.told.iter().map(|one| &one.status.map).collect();
+    let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status).collect();
     if args.json {
-        let of = |map: &&ClusterMap| serde_json::json!({ "cluster": map.name, "nodes": map.nodes, "syncers": map.syncers });
+        let of = |status: &&ClusterStatus| {
+            let (map, pds) = (&status.map, pds(status).collect::<Vec<_>>());
+            serde_json::json!({
+                "cluster": map.name, "nodes": map.nodes, "syncers": map.syncers, "pds": pds,
+            })
+        };
         let all: Vec<serde_json::Value> = all.iter().map(of).collect();
         println!("{}", serde_json::to_string_pretty(&all)?);
     } else if !all.is_empty() {
@@ -147,11 +181,12 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Groups are those whose replica a node carries, or whose learner a syncer holds.
-fn table(all: &[&ClusterMap]) -> String {
+fn table(all: &[&ClusterStatus]) -> String {
     let head = ["cluster", "role", "name", "datacenter", "state", "groups"];
     let mut rows = vec![head.map(str::to_owned)];
     let up = |alive| if alive { "up" } else { "DOWN" };
-    for map in all {
+    for status in all {
+        let map = &status.map;
         let mut row = |role: &str, name: &str, datacenter: &str, alive, groups: usize| {
             let groups = groups.to_string();
             let cells = [map.name.as_str(), role, name, datacenter, up(alive), &groups];
@@ -167,6 +202,9 @@ fn table(all: &[&ClusterMap]) -> String {
             let held = learners.filter(|learner| learner.syncer == syncer.name).count();
             row("syncer", &syncer.name, &syncer.datacenter, syncer.alive, held);
         }
+        for pd in pds(status) {
+            row("pd", &pd.name, "-", pd.alive, 0);
+        }
     }
     columns(&rows)
 }
@@ -175,7 +213,7 @@ fn table(all: &[&ClusterMap]) -> String {
 mod tests {
     use super::*;
     use crate::parses;
-    use flotilla_topology::api::{NodeAddresses, NodeInfo, SyncerInfo};
+    use flotilla_topology::api::{ClusterMap, NodeAddresses, NodeInfo, SyncerInfo};
     use flotilla_topology::ids::ClusterId;
 
     #[test]
@@ -183,15 +221,22 @@ mod tests {
         for good in [
             "list --state s.json",
             "list --pd h:1 --json",
+            "ok-to-stop n1 --pd h:1",
+            "ok-to-stop p --role pd --cluster east --wait --timeout 30s --json",
             "remove n1 --state s.json --cluster east",
             "replace n1 --state s.json --dry-run",
             "remove s1 --role syncer --pd-rpc h:1 --ca a --cert b --key c",
         ] {
             assert!(parses::<MemberArgs>(good), "{good}");
         }
-        for bad in
-            ["remove", "replace", "remove n1 --pd-rpc h:1", "remove n1 --role pd --state s.json"]
-        {
+        for bad in [
+            "remove",
+            "replace",
+            "remove n1 --pd-rpc h:1",
+            "remove n1 --role client --state s.json",
+            "ok-to-stop",
+            "ok-to-stop n1 --timeout 5s",
+        ] {
             assert!(!parses::<MemberArgs>(bad), "{bad}");
         }
     }
@@ -213,7 +258,9 @@ mod tests {
             let (name, datacenter) = (name.into(), "e1".into());
             map.syncers.push(SyncerInfo { name, datacenter, rpc, link, http, alive: true });
         }
-        let asks = |name: &str, role| removal(&map, name, role).ok();
+        let status =
+            ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![], health: None };
+        let asks = |name: &str, role| removal(&status, name, role).ok();
         let node = |name: &str| Some(Some(PdRequest::RemoveNode { name: name.into() }));
         let syncer = |name: &str| Some(Some(PdRequest::RemoveSyncer { name: name.into() }));
         assert_eq!((asks("a", None), asks("c", None)), (node("a"), syncer("c")));
@@ -221,6 +268,6 @@ mod tests {
         assert_eq!(asks("b", Some(Member::Node)), node("b"));
         assert_eq!(asks("b", Some(Member::Syncer)), syncer("b"));
         assert_eq!((asks("d", None), asks("a", Some(Member::Syncer))), (Some(None), Some(None)));
-        assert_eq!(table(&[&map]).lines().count(), 5);
+        assert_eq!(table(&[&status]).lines().count(), 5);
     }
 }

@@ -3,6 +3,7 @@
 pub mod census;
 pub mod cert;
 pub mod find;
+pub mod fresh;
 pub mod hints;
 pub mod lag;
 pub mod link;

@@ -1,13 +1,18 @@
-//! `flotilla status`: prints the status of each cluster. Exit code 1 when PD reports a problem.
+//! `flotilla status`: prints the status of each cluster. Exit code 1 when PD reports a problem,
+//! or 5 when `--wait` has timed out.
 
-use crate::admin::find::{self, Told, Where};
-use crate::admin::link_summary;
-use crate::serve;
+use crate::admin::find::{self, Answers, Told, Where};
+use crate::admin::{fresh, link_summary};
+use crate::{exit, serve};
 use clap::Args;
-use flotilla_topology::api::{ClusterStatus, LeaderHint, NodeInfo};
+use flotilla_topology::api::{ClusterStatus, NodeInfo};
+use flotilla_topology::ids::Role;
+use flotilla_topology::units::parse_duration;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::process::ExitCode;
+use std::time::Duration;
 
 /// What `flotilla status` takes.
 #[derive(Debug, Args)]
@@ -17,15 +22,24 @@ pub struct StatusArgs {
     /// Print the full status reported by each PD, as JSON.
     #[arg(long)]
     json: bool,
+    /// Wait until all clusters are healthy, as confirmed by new heartbeats of every member.
+    #[arg(long)]
+    wait: bool,
+    /// How long --wait waits before it prints the problems and exits with code 5.
+    #[arg(long, default_value = "600s", value_parser = parse_duration, requires = "wait")]
+    timeout: Duration,
 }
 
 /// Runs `flotilla status`.
 pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
-    let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
-    let told = &answers.told;
-    let well = told.iter().all(|one| one.status.problems.is_empty());
-    let healthy = well && answers.silent.is_empty();
+    let answers = serve::block_on(async {
+        Ok(match args.wait {
+            true => fresh::wait_until(&known, args.timeout, is_healthy).await,
+            false => find::ask_all(known).await,
+        })
+    })?;
+    let (told, healthy) = (&answers.told, is_healthy(&answers));
     if args.json {
         let clusters: Vec<&ClusterStatus> = told.iter().map(|one| &one.status).collect();
         let value = json!({ "healthy": healthy, "clusters": clusters, "silent": answers.silent });
@@ -33,7 +47,15 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     } else {
         print!("{}", text(told)?);
     }
-    Ok(answers.code(well))
+    if args.wait && !healthy && answers.silent.is_empty() {
+        eprintln!("flotilla: not healthy after {:?}", args.timeout);
+        return Ok(ExitCode::from(exit::TIMED_OUT));
+    }
+    Ok(answers.code(healthy))
+}
+
+fn is_healthy(answers: &Answers) -> bool {
+    answers.silent.is_empty() && answers.told.iter().all(|one| one.status.problems.is_empty())
 }
 
 fn text(told: &[Told]) -> Result<String, std::fmt::Error> {
@@ -63,6 +85,11 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
         let (name, datacenter) = (&syncer.name, &syncer.datacenter);
         writeln!(out, "  syncer {name} in {datacenter}: {}", up(syncer.alive))?;
     }
+    let members = status.health.iter().flat_map(|health| &health.members);
+    for pd in members.filter(|member| member.role == Role::Pd) {
+        let role = if pd.leads { "leader" } else { "standby" };
+        writeln!(out, "  pd {}: {}, {role}", pd.name, up(pd.alive))?;
+    }
     for ns in &map.namespaces {
         let spec = &ns.spec;
         let synced = if spec.synced { "synced" } else { "not synced" };
@@ -75,14 +102,18 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
     for link in link_summary::outgoing(status) {
         writeln!(
             out,
-            "  link to {}: {}, lag p50 {} p99 {}, backlog {} entries, {}",
+            "  link to {}: {}, lag {} (last minute p50 {} p99 {}), backlog {} entries, {}",
             link.to,
             link.state_word(),
+            link.lag_shown(),
             link_summary::shown_or_dash(link.lag_p50_seconds),
             link_summary::shown_or_dash(link.lag_p99_seconds),
-            link.backlog_entries,
+            link.backlog_shown(),
             link.compared()
         )?;
+    }
+    for notice in status.health.iter().flat_map(|health| &health.notices) {
+        writeln!(out, "  note: {notice}")?;
     }
     if status.problems.is_empty() {
         writeln!(out, "  healthy")?;
@@ -94,8 +125,10 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
 }
 
 fn node_line(status: &ClusterStatus, node: &NodeInfo) -> String {
-    let leads = |hint: &Option<LeaderHint>| hint.as_ref().is_some_and(|h| h.node == node.name);
-    let led = status.map.groups.iter().filter(|group| leads(&group.leader)).count();
+    // The map's leader hints outlive a lost quorum.
+    let replicas = status.map.groups.iter().flat_map(|it| it.replicas.iter().chain(&it.former));
+    let here: BTreeSet<_> = replicas.filter(|it| it.node == node.name).map(|it| it.id).collect();
+    let led = status.replicas.iter().filter(|it| it.leads && here.contains(&it.replica)).count();
     format!(
         "node {} in {}: {}, leads {led} groups, clients at {} (cluster port {})",
         node.name,

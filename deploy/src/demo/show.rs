@@ -118,15 +118,16 @@ pub fn live_line(load: Option<String>, statuses: &[ClusterStatus]) -> String {
         .map(|link| {
             let name = format!("{} -> {}", link.from, link.to);
             if !link.is_live() {
-                let behind = link_summary::shown(link.lag_seconds);
-                return format!("{name} {}, {behind} behind", link.state_word());
+                return format!("{name} {}, lag {}", link.state_word(), link.lag_shown());
             }
             match link.lag_p50_seconds {
                 Some(p50) => {
+                    let (now, p50) = (link.lag_shown(), link_summary::shown(p50));
                     let p99 = link_summary::shown_or_dash(link.lag_p99_seconds);
-                    format!("{name} {} (p99 {p99})", link_summary::shown(p50))
+                    format!("{name} {now} (p50 {p50}, p99 {p99})")
                 }
-                None => format!("{name} idle"),
+                None if link.current_lag_seconds == Some(0.0) => format!("{name} idle"),
+                None => format!("{name} {}", link.lag_shown()),
             }
         })
         .collect();

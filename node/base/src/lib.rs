@@ -2,8 +2,8 @@
 //! pools, durable file writes and configuration loading. The feature `lab` adds the fuzz runner and
 //! turns on the injected bugs of [`flaws`].
 
-pub mod checked_json;
 pub mod cgroup;
+pub mod checked_json;
 pub mod clock;
 pub mod codec;
 pub mod config;

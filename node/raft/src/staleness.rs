@@ -65,6 +65,9 @@ impl Freshness {
     /// The leader of that term says now that everything up to this index is committed.
     pub(crate) fn hear(&self, term: u64, committed: u64) {
         if term >= self.reader.term() {
+            if committed > 0 {
+                self.reader.note_leader();
+            }
             self.heard.lock().hear(committed, self.reader.applied(), Instant::now());
         }
     }

@@ -23,6 +23,10 @@ pub(crate) struct Reader {
     metrics: WatchReceiverOf<C, RaftMetrics<C>>,
     progress: Arc<Progress>,
     promises: Promises,
+    /// When each voter last agreed to stay parked. For health reports only: this is no lease.
+    agreements: Promises,
+    /// When this replica last heard from a leader that had a majority.
+    leader_heard: Mutex<Option<Moment>>,
     epoch: Epoch,
     members: Mutex<Members>,
 }
@@ -43,6 +47,32 @@ impl Reader {
         let leads = role(&metrics) == RaftRole::Leader
             && self.promises.hold(voters, metrics.id, term, since);
         leads.then_some(term)
+    }
+
+    /// A voter has answered the coalesced heartbeat of this parked leader.
+    pub(crate) fn note_agreement(&self, voter: ReplicaId, term: u64) {
+        self.agreements.ask(voter.0, term).promised();
+    }
+
+    /// A leader has advertised its commit index, which it does only while it has a majority.
+    pub(crate) fn note_leader(&self) {
+        *self.leader_heard.lock() = Some(Moment::now());
+    }
+
+    /// Whether this replica has been in contact with a majority (as the leader) or with a leader
+    /// that had one (otherwise) after `since`.
+    pub(crate) fn has_working_leader(&self, since: Moment) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        match role(&metrics) {
+            RaftRole::Stopped => false,
+            RaftRole::Leader => {
+                let (voters, term) =
+                    (metrics.membership_config.get_joint_config(), metrics.current_term);
+                let answered = |by: &Promises| by.hold(voters, metrics.id, term, since);
+                self.has_begun(term) && (answered(&self.promises) || answered(&self.agreements))
+            }
+            _ => self.leader_heard.lock().is_some_and(|heard| heard > since),
+        }
     }
 
     /// Whether it has applied the first entry of that term.
@@ -124,7 +154,10 @@ pub(crate) fn follow(
     let (metrics, mut server) = (raft.metrics(), raft.server_metrics());
     let epoch = Epoch { theirs: TokioInstant::now(), ours: Instant::now() };
     let (all, members) = (metrics.clone(), Mutex::default());
-    let reader = Arc::new(Reader { metrics: all, progress, promises, epoch, members });
+    let (agreements, leader_heard) = Default::default();
+    let reader =
+        Reader { metrics: all, progress, promises, agreements, leader_heard, epoch, members };
+    let reader = Arc::new(reader);
     let (tell, told) = watch::channel(reader.status());
     reader.progress.note_role(reader.role());
     let follower = reader.clone();

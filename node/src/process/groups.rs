@@ -65,6 +65,8 @@ pub struct GroupKeeper {
     pub logs: Arc<LogStore>,
     /// Decides which replicas may run on the stores. Without it all may.
     pub integrity: OnceLock<Arc<Integrity>>,
+    /// What the node observes about its own health.
+    pub monitor: super::report::Monitor,
     raft: RaftGroups,
     raft_runtime: Handle,
     settings: Settings,
@@ -97,6 +99,7 @@ impl GroupKeeper {
             engine,
             logs,
             integrity: OnceLock::new(),
+            monitor: Default::default(),
             raft,
             raft_runtime,
             settings,
@@ -362,7 +365,7 @@ impl GroupKeeper {
         let groups = self.places.groups();
         let stopped: Vec<GroupId> =
             groups.iter().filter(|group| group.is_stopped()).map(|g| g.context.group).collect();
-        let leaderless = groups.iter().filter(|group| group.leader().is_none()).count();
+        let leaderless = self.monitor.leaderless(&self.places).len();
         let map = self.places.map();
         let not_started = self.not_started.lock().clone();
         let ok = map.is_some() && stopped.is_empty() && not_started.is_empty();

@@ -3,10 +3,12 @@
 
 mod backlog;
 mod disk;
+mod drain;
 mod groups;
 mod host;
 mod identity;
 mod integrity;
+mod report;
 mod standalone;
 mod upkeep;
 
@@ -169,10 +171,12 @@ impl Node {
         keeper.integrity.get_or_init(|| integrity.clone());
         integrity.clone().scrub(places.clone(), stop.clone());
         let health = keeper.clone();
+        let ready = keeper.clone();
+        let routes = flotilla_net::http::ready_route(move || ready.readiness());
         let http =
-            Http::bind(&listen.http, move || health.health(), axum::Router::new()).await.map_err(
-                |source| StartError::Listen { address: listen.http.clone(), what: "http", source },
-            )?;
+            Http::bind(&listen.http, move || health.health(), routes).await.map_err(|source| {
+                StartError::Listen { address: listen.http.clone(), what: "http", source }
+            })?;
         let addresses = NodeAddresses {
             resp,
             cluster_resp,
@@ -188,6 +192,7 @@ impl Node {
             let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
         }
+        report::start(&config, &keeper, &router, &stop);
         upkeep::start(keeper.clone(), router, Disk::of(&config), stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
@@ -210,15 +215,16 @@ impl Node {
     /// Leaves in good order: takes no more commands, hands its leaderships over, makes what it
     /// applied durable, stops.
     pub async fn shutdown(mut self) {
+        self.keeper.monitor.note_stopping();
         self.keeper.hand_over().await;
         self.server.shutdown(CLIENT_GRACE, FORWARD_DEADLINE).await;
         // A group may have come back meanwhile: to others we are alive, and perhaps preferred.
         self.keeper.hand_over().await;
         self.stop.cancel();
-        self.keeper.stop().await;
         if let Some(rpc) = self.rpc.take() {
-            rpc.shutdown().await;
+            drain::close_rpc(&self.keeper.places, rpc).await;
         }
+        self.keeper.stop().await;
         if let Some(http) = self.http.take() {
             http.shutdown().await;
         }

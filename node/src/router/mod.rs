@@ -19,6 +19,7 @@
 mod barrier;
 mod count;
 mod exec;
+mod failures;
 mod keyspace;
 mod leaders;
 mod leases;

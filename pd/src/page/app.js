@@ -107,7 +107,7 @@ function remember(links) {
   history = new Map(links.map((link) => {
     const name = `${link.from}→${link.to}`;
     const lately = (history.get(name) ?? []).filter(({ at }) => now - at < HISTORY_MS);
-    return [name, [...lately, ...(link.state ? [{ at: now, lag: link.lag_seconds }] : [])]];
+    return [name, [...lately, ...(link.current_lag_seconds === null ? [] : [{ at: now, lag: link.current_lag_seconds }])]];
   }));
 }
 
@@ -183,7 +183,7 @@ function spark(name) {
   return make('div', { class: 'spark', title: 'lag of the last two minutes' },
     make('svg', { viewBox: '0 0 300 26', preserveAspectRatio: 'none', 'aria-hidden': 'true' },
       make('path', { d: steps.join(''), fill: 'none', stroke: 'currentColor', 'stroke-width': 1.5, 'vector-effect': 'non-scaling-stroke' })),
-    make('span', {}, `2 min peak ${seconds(most)}`));
+    make('span', {}, `2 min peak ${seconds(lags.length ? most : null)}`));
 }
 
 // Each in a place of its own, so that nothing moves when a number gets longer.
@@ -191,17 +191,19 @@ function numbers(link) {
   const strong = (text) => make('b', {}, text);
   const { lag_p50_seconds: p50, lag_p99_seconds: p99, backlog_entries: waiting, different_slots: different } = link;
   const lag = () => {
-    if (link.lag_seconds > (p99 ?? 0)) return [strong(seconds(link.lag_seconds)), ' behind'];
-    return p99 === null ? ['nothing sent recently'] : ['lag p99 ', strong(seconds(p99))];
+    if (link.current_lag_seconds !== null) return ['lag ', strong(seconds(link.current_lag_seconds))];
+    return link.lag_seconds > 0 ? ['lag at least ', strong(seconds(link.lag_seconds))] : ['lag ', strong('unknown')];
   };
+  const undecided = link.undecided_slots ? `, ${count(link.undecided_slots, 'slot')} undecided` : '';
   const facts = [
     lag(),
-    p50 !== null && [`p50 ${seconds(p50)}`],
-    [waiting ? `${waiting.toLocaleString('en')} in backlog, ${bytes(link.backlog_bytes)}` : 'no backlog'],
+    p50 !== null && [`last minute p50 ${seconds(p50)}, p99 ${seconds(p99)}`],
+    waiting > 0 && [`${waiting.toLocaleString('en')} in backlog${link.backlog_bytes ? `, ${bytes(link.backlog_bytes)}` : ''}`],
+    waiting === 0 && link.current_lag_seconds === 0 && ['no backlog'],
     link.merge_done !== null && [`${Math.round(link.merge_done * 100)} % merged`],
     link.runway_seconds !== null && [make('b', { class: 'runway' }, `backlog full in ${seconds(link.runway_seconds)}`)],
     different > 0 && [make('b', { class: 'runway' }, `${count(different, 'slot')} differ${different === 1 ? 's' : ''}`)],
-    different === 0 && link.audit_age_seconds !== null && [`compared ${ago(link.audit_age_seconds)}`],
+    different === 0 && link.audit_age_seconds !== null && [`compared ${ago(link.audit_age_seconds)}${undecided}`],
     link.rtt_ms !== null && [`round trip ${seconds(link.rtt_ms / 1000)}`],
   ];
   return make('ul', { class: 'numbers' }, ...facts.filter(Boolean).map((fact) => make('li', {}, ...fact)));
@@ -217,7 +219,7 @@ function linkRow(link, leftwards) {
         ? make('span', { class: 'standing', title: `peer status of ${link.to} at ${link.from}` },
           ` ${link.to} is ${link.standing}`) : ''),
     arrow(link, leftwards),
-    ...(link.state ? [numbers(link), spark(`${link.from}→${link.to}`)] : []),
+    ...(link.state || link.groups_wanted > 0 ? [numbers(link), spark(`${link.from}→${link.to}`)] : []),
     MOVING.includes(state) || !link.detail ? null : make('p', { class: 'detail' }, link.detail));
 }
 
@@ -234,17 +236,18 @@ function fleet(overview) {
 
 // ---- groups ----
 
-function linkCell(links, peer) {
+// `lags` maps "group/peer" to the current lag, or to null if it is unknown.
+function linkCell(links, lags, peer) {
   const link = links.find((one) => one.peer === peer.id);
   if (!link) return make('td', {}, make('span', { class: 'quiet' }, '–'));
-  // What was measured while it moved says nothing of one that stands.
-  const lag = Math.max(link.lag_seconds, MOVING.includes(link.state) ? link.lag_p99_seconds ?? 0 : 0);
+  const lag = lags.get(`${link.group}/${peer.id}`) ?? null;
+  const shown = lag === null ? make('span', { class: 'quiet' }, ' lag unknown') : ` ${seconds(lag)}`;
   return make('td', { title: link.detail },
-    make('span', { class: 'state', 'data-state': link.state }, STATES[link.state] ?? link.state), lag > 0 ? ` ${seconds(lag)}` : '',
+    make('span', { class: 'state', 'data-state': link.state }, STATES[link.state] ?? link.state), lag === 0 ? '' : shown,
     link.backlog_entries ? make('span', { class: 'quiet' }, ` ${count(link.backlog_entries, 'entry', 'entries')}`) : '');
 }
 
-function groupRow(cluster, group, linksByGroup) {
+function groupRow(cluster, group, linksByGroup, lags) {
   const { status } = cluster;
   const leader = cluster.leaders[group.id] ?? null;
   const links = linksByGroup.get(group.id) ?? [];
@@ -266,7 +269,7 @@ function groupRow(cluster, group, linksByGroup) {
       leader && leader !== group.preferred_leader ? make('span', { class: 'quiet' }, ` (prefers ${group.preferred_leader})`) : ''),
     make('td', {}, ...replicas),
     make('td', {}, hold || make('span', { class: 'quiet' }, '–')),
-    ...status.map.peers.map((peer) => linkCell(links, peer)));
+    ...status.map.peers.map((peer) => linkCell(links, lags, peer)));
 }
 
 function groupTable(cluster) {
@@ -279,6 +282,7 @@ function groupTable(cluster) {
   for (const link of status.links) {
     linksByGroup.set(link.group, [...(linksByGroup.get(link.group) ?? []), link]);
   }
+  const lags = new Map((status.health?.lags ?? []).map((lag) => [`${lag.group}/${lag.peer}`, lag.seconds]));
   const troubled = (group) => cluster.leaderless.includes(group.id)
     || (linksByGroup.get(group.id) ?? []).some((link) => link.state !== 'live');
   let { groups } = status.map;
@@ -293,7 +297,7 @@ function groupTable(cluster) {
       : make('div', { class: 'scroll', tabindex: 0, role: 'region', 'aria-label': `groups of ${cluster.name}` },
         make('table', {},
           make('thead', {}, make('tr', {}, ...head.map((title) => make('th', { scope: 'col', class: ['Group', 'Slots'].includes(title) ? 'number' : null }, title)))),
-          make('tbody', {}, ...groups.map((group) => groupRow(cluster, group, linksByGroup))))),
+          make('tbody', {}, ...groups.map((group) => groupRow(cluster, group, linksByGroup, lags))))),
     cut ? make('p', { class: 'empty' }, `The first ${ROWS_MAX} are shown, those with problems first.`) : null);
 }
 
@@ -312,8 +316,11 @@ function show(overview) {
   ({ level } = overview.verdict);
   say(level, overview.verdict.sentence);
   setText(byId('cluster'), overview.clusters[0]?.name ?? '');
-  const problems = overview.clusters.flatMap((cluster) => (cluster.status?.problems ?? [])
+  const problems = overview.clusters.flatMap((cluster) => [
+    ...cluster.status?.problems ?? [], ...(cluster.status?.health?.notices ?? []).map((line) => `note: ${line}`)]
     .map((line) => (cluster.here ? line : `${cluster.name}: ${line}`)));
+  const onlyNotes = overview.clusters.every((cluster) => !cluster.status?.problems.length);
+  setText(byId('problems-title'), onlyNotes ? 'Notes' : 'Problems');
   byId('problems').hidden = problems.length === 0;
   draw(byId('problem-list'), problems.map((line) => make('li', {}, ...marked(line))));
   draw(byId('fleet'), fleet(overview));

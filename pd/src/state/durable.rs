@@ -108,6 +108,10 @@ pub struct Meta {
     /// A rejoin raised the incarnation, so the configuration may still have a lower one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rejoined: bool,
+    /// Names of the PDs that share the store; empty for an embedded store. They are kept in this
+    /// record because release 0.1.0 ignores an unknown field but refuses an unknown record.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pds: Vec<String>,
 }
 
 /// Numbers that were given out so far.

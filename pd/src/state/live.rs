@@ -5,6 +5,8 @@
 //! heartbeats.
 
 use super::durable::Durable;
+use super::health::Reports;
+use super::schedule::reachable_leaders::Cuts;
 use super::schedule::stuck::Waits;
 use super::speakers::Speaker;
 use flotilla_topology::api::{
@@ -41,6 +43,8 @@ pub(super) struct Shown {
     pub leaders: BTreeMap<GroupId, LeaderHint>,
     /// Peers that have been away beyond their backlog budget for longer than is configured.
     pub overdue: BTreeSet<ClusterId>,
+    /// Preferred leaders that replace the stored ones while some nodes cannot reach those.
+    pub leader_overrides: BTreeMap<GroupId, String>,
 }
 
 /// The last heartbeat of a node.
@@ -99,6 +103,10 @@ pub(super) struct Live {
     pub syncers: BTreeMap<String, SyncerLive>,
     /// The last storage report of each node, by name.
     pub storage: BTreeMap<String, super::schedule::rebuild::Reported>,
+    /// What members report about their health.
+    pub reports: Reports,
+    /// Nodes that cannot reach each other.
+    pub cuts: Cuts,
     /// Groups whose syncers do not follow them yet.
     pub waits: Waits,
     /// Since when peers are away beyond their backlog budget.

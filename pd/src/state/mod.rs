@@ -10,7 +10,7 @@
 //!
 //! Submodules: persistent records (`durable`), membership (`members`), namespaces and groups
 //! (`namespaces`), assignment of groups to syncers (`schedule::assignments`), peer clusters
-//! (`links`), health reporting (`problems`), stale-store detection (`behind`).
+//! (`links`), health (`health`, `problems`), stale-store detection (`behind`).
 
 pub mod durable;
 mod schedule;
@@ -27,6 +27,8 @@ mod speakers;
 
 mod links;
 
+mod health;
+
 mod problems;
 
 pub mod recover;
@@ -36,8 +38,8 @@ mod tests;
 
 use durable::{Change, Durable, FORMAT, LoadError, Meta, Records};
 use flotilla_topology::api::{
-    Assignment, BacklogBudget, ClusterMap, ClusterStatus, GroupInfo, LearnerInfo, LinkStatus,
-    NamespaceInfo, PdRequest, PdResponse, PeerCluster, ReplicaStatus,
+    Assignment, BacklogBudget, ClusterMap, ClusterStatus, GroupInfo, LearnerInfo, LinkLag,
+    LinkStatus, NamespaceInfo, PdRequest, PdResponse, PeerCluster, ReplicaStatus,
 };
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Identity, Incarnation};
 use live::Live;
@@ -45,6 +47,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) use namespaces::PARTITIONS_MAX;
+pub(crate) use problems::summary;
 
 /// A life of the store has this many revisions: at one per microsecond, more than an hour; at the
 /// few per second that a cluster makes, some decades. Lives times this stay exact in a double
@@ -106,8 +109,19 @@ pub enum Input {
     Request {
         /// Number of the asking process, 0 if it tells none.
         process: u64,
+        /// Time until the caller's certificate expires, if it reports that.
+        certificate_seconds_left: Option<i64>,
         /// The request to handle.
         request: PdRequest,
+    },
+    /// The heartbeat of this PD itself.
+    OwnHeartbeat {
+        /// This PD's name.
+        name: String,
+        /// Time until its certificate expires.
+        certificate_seconds_left: Option<i64>,
+        /// Whether other PDs can use the same store.
+        shared: bool,
     },
     /// Somebody has seen a newer map than this PD has, and is answered by that alone.
     Ahead {
@@ -204,6 +218,7 @@ impl State {
             name: settings.name.clone(),
             incarnation: settings.incarnation.max(stored.meta.incarnation),
             rejoined: stored.meta.rejoined,
+            pds: stored.meta.pds.clone(),
         };
         durable.peers = links::merged(&stored.peers, &settings.peers, records.is_empty())?;
         durable.counters.mesh = links::mesh_version(&stored, &durable);
@@ -246,7 +261,13 @@ impl State {
         let outcome = match input {
             Input::Tick => Ok(None),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
-            Input::Request { process, request } => next.request(process, request).map(Some),
+            Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
+                Ok(Some(next.own_heartbeat(name, certificate_seconds_left, shared)))
+            }
+            Input::Request { process, certificate_seconds_left, request } => {
+                next.count_heartbeat(&request, certificate_seconds_left);
+                next.request(process, request).map(Some)
+            }
         };
         if outcome.is_err() {
             // A refusal leaves no trace, whatever the handler did before it found the reason.
@@ -263,11 +284,16 @@ impl State {
         Step { state: next, changes, answer }
     }
 
-    /// How many groups nobody leads, and how many problems there are.
+    /// How many groups have no leader, and how many problems there are.
     pub fn troubles(&self) -> (usize, usize) {
-        let led = self.led();
-        let leaderless = self.durable.groups.keys().filter(|group| !led.contains(group)).count();
-        (leaderless, self.problems().len())
+        (self.leaderless().len(), self.problems().len())
+    }
+
+    /// The lag of the link to each peer, by the peer's name; `None` where it is unknown.
+    pub fn link_lags(&self) -> BTreeMap<String, Option<f64>> {
+        let lags = self.group_lags();
+        let lag_to = |id| LinkLag::of(lags.iter().copied().filter(|lag| lag.peer == id)).seconds();
+        self.durable.present_peers().map(|peer| (peer.name.clone(), lag_to(peer.id))).collect()
     }
 
     /// The full status of the cluster.
@@ -275,15 +301,21 @@ impl State {
         ClusterStatus {
             map: (*self.map).clone(),
             replicas: self.replicas(),
-            links: self.links_shown(),
+            links: self.with_true_lag(self.links_shown()),
             problems: self.problems(),
+            health: Some(self.health()),
         }
     }
 
-    /// Last heartbeat of every replica that the map knows.
+    /// Last heartbeat of every replica that the map knows. Only a leader with a quorum `leads`.
     fn replicas(&self) -> Vec<ReplicaStatus> {
         let mut all: Vec<_> =
             self.live.nodes.values().flat_map(|node| node.replicas.iter().cloned()).collect();
+        let leaders = self.leaders();
+        for replica in &mut all {
+            let leader = leaders.get(&replica.group);
+            replica.leads = leader.is_some_and(|(_, leader)| leader.replica == replica.replica);
+        }
         all.sort_by_key(|replica| (replica.group, replica.replica));
         all
     }
@@ -319,7 +351,12 @@ impl State {
         self.check_speaker(process, &request)?;
         match request {
             PdRequest::RegisterNode { node, directory } => {
-                self.register_node(process, node, directory)
+                let name = node.name.clone();
+                let done = self.register_node(process, node, directory)?;
+                if matches!(done, Done::Registered) {
+                    self.forget_report(&name);
+                }
+                Ok(done)
             }
             PdRequest::RegisterSyncer { syncer } => self.register_syncer(process, syncer),
             PdRequest::NodeStorage { name, report } => self.node_storage(&name, report),
@@ -327,7 +364,13 @@ impl State {
                 self.live.node_leaves(&name);
                 Ok(Done::Plain)
             }
-            PdRequest::NodeHeartbeat { name, replicas } => self.node_heartbeat(&name, replicas),
+            PdRequest::NodeHeartbeat { name, replicas, report } => {
+                let done = self.node_heartbeat(&name, replicas)?;
+                self.take_report(&name, report);
+                Ok(done)
+            }
+            PdRequest::PdHeartbeat { name } => self.pd_heartbeat(name),
+            PdRequest::RemovePd { name } => self.remove_pd(&name),
             PdRequest::SyncerHeartbeat { name, links, views } => {
                 self.syncer_heartbeat(&name, links, views)
             }
@@ -355,12 +398,14 @@ impl State {
     /// What is due by itself: silence noticed, groups given to live syncers, the first namespace.
     fn upkeep(&mut self) {
         self.live.notice_silence();
+        self.forget_removed();
         if self.behind().is_some() {
             return;
         }
         if !self.listens() {
             self.bootstrap();
         }
+        self.prefer_reachable_leaders();
         self.tend_tenures();
         self.forget_former();
         self.rebuild_lost();
@@ -468,7 +513,10 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
             .map(|tenure| LearnerInfo { id: tenure.learner, syncer: tenure.syncer.clone() })
             .into_iter()
             .collect(),
-        preferred_leader: group.preferred_leader.clone(),
+        preferred_leader: (live.shown.leader_overrides.get(&group.id))
+            .filter(|node| group.replicas.iter().any(|replica| replica.node == **node))
+            .unwrap_or(&group.preferred_leader)
+            .clone(),
         leader: live.shown.leaders.get(&group.id).cloned(),
     });
     let directories = durable.nodes.iter().map(|(name, node)| (name.clone(), node.directory));

@@ -1,10 +1,10 @@
 //! Health reporting: one line per problem, each with its remedy. No lines means healthy.
 //!
-//! The status page takes the text before a line's last `": "` as the summary of that problem.
+//! A line states the problem, then `": "`, then details and the remedy; see [`summary`].
 
 use super::State;
 use super::durable::GroupRecord;
-use flotilla_topology::api::{LinkState, LinkStatus, Standing};
+use flotilla_topology::api::{LinkState, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
 use flotilla_topology::slot::Slot;
@@ -16,8 +16,8 @@ const PROBLEMS_MAX: usize = 100;
 /// Groups named in a line.
 const NAMED_MAX: usize = 8;
 
-/// A live link is never as far behind: an idle group ticks every half minute.
-const LIVE_LAG_MAX_SECONDS: f64 = 60.0;
+/// How the lines about link states begin. Their first `": "` follows the name of the peer.
+const LINK_PREFIX: &str = "link to cluster ";
 
 impl State {
     /// All current problems, one line each.
@@ -31,14 +31,20 @@ impl State {
         self.foreign_problems(&mut lines);
         self.storage_problems(&mut lines);
         self.leader_problems(&mut lines);
+        self.node_problems(&mut lines);
         self.replacement_problems(&mut lines);
+        self.replica_problems(&mut lines);
+        self.failure_problems(&mut lines);
         self.placement_problems(&mut lines);
         self.syncer_problems(&mut lines);
         self.stuck_problems(&mut lines);
         self.peer_problems(&mut lines);
         self.level_problems(&mut lines);
         self.link_problems(&mut lines);
+        self.lag_problems(&mut lines);
         self.audit_problems(&mut lines);
+        self.pd_problems(&mut lines);
+        self.certificate_problems(&mut lines);
         if lines.len() > PROBLEMS_MAX {
             let more = lines.len() - PROBLEMS_MAX;
             lines.truncate(PROBLEMS_MAX);
@@ -119,8 +125,8 @@ impl State {
     }
 
     fn leader_problems(&self, lines: &mut Vec<String>) {
-        let led = self.led();
-        for group in self.durable.groups.values().filter(|group| !led.contains(&group.id)) {
+        let leaderless = self.leaderless();
+        for group in self.durable.groups.values().filter(|group| leaderless.contains(&group.id)) {
             let voters = group.voting();
             let (alive, silent): (Vec<&str>, Vec<&str>) = voters
                 .iter()
@@ -128,7 +134,7 @@ impl State {
                 .partition(|node| self.live.shown.nodes.contains(*node));
             let what_to_do = if alive.len() * 2 > voters.len() {
                 "a quorum is up and should elect a leader within seconds; if not, check the nodes' \
-                 logs"
+                 logs and the network between them"
                     .to_owned()
             } else {
                 format!("start {}", silent.join(" or "))
@@ -144,12 +150,9 @@ impl State {
         }
     }
 
-    /// Groups that some live node says it leads.
+    /// Groups that have a leader with a quorum.
     pub(super) fn led(&self) -> BTreeSet<GroupId> {
-        let alive = |name: &&String| self.live.shown.nodes.contains(*name);
-        let nodes = self.live.nodes.iter().filter(|(name, _)| alive(name));
-        let replicas = nodes.flat_map(|(_, node)| node.replicas.iter());
-        replicas.filter(|replica| replica.leads).map(|replica| replica.group).collect()
+        self.leaders().into_keys().collect()
     }
 
     fn namespace_name(&self, group: &GroupRecord) -> &str {
@@ -246,17 +249,7 @@ impl State {
 
     fn link_problems(&self, lines: &mut Vec<String>) {
         let mut bad: BTreeMap<(ClusterId, LinkState), (Vec<GroupId>, String)> = BTreeMap::new();
-        for link in self.links() {
-            if link.reason.is_none() && hears_nothing(&link) {
-                let (groups, detail) = bad.entry((link.peer, link.state)).or_default();
-                groups.push(link.group);
-                *detail = format!(
-                    "{:.0} s behind, because no entries arrive from this cluster's nodes: can they \
-                     reach the syncers' `rpc` addresses?",
-                    link.lag_seconds
-                );
-                continue;
-            }
+        for link in self.with_true_lag(self.links()) {
             // What an operator wanted is told once for the peer.
             if link.state.moves() || matches!(link.state, LinkState::Paused | LinkState::Fenced) {
                 continue;
@@ -268,7 +261,7 @@ impl State {
         for ((peer, state), (groups, detail)) in bad {
             let name = self.durable.peers.get(&peer).map(|record| record.peer.name.as_str());
             lines.push(format!(
-                "link to cluster {}: {} {}: {detail:.200}",
+                "{LINK_PREFIX}{}: {} {}: {detail:.200}",
                 name.map_or_else(|| peer.to_string(), |name| format!("`{name}`")),
                 count_groups(&groups),
                 state_words(state)
@@ -310,12 +303,16 @@ impl State {
     }
 }
 
-/// Whether a link has nothing to ship because its syncer hears nothing of its group. One that has sent all,
-/// and waits for answers over a slow path, is as far behind.
-pub(super) fn hears_nothing(link: &LinkStatus) -> bool {
-    let idle = link.state == LinkState::Live && link.backlog_entries == 0;
-    link.reason == Some(flotilla_topology::api::LinkReason::NotFollowing)
-        || idle && link.lag_seconds > LIVE_LAG_MAX_SECONDS
+/// The statement of a problem, without its details and remedy, which may contain any text.
+pub(crate) fn summary(line: &str) -> &str {
+    let mut colons = line.match_indices(": ").map(|(at, _)| at);
+    let Some(first) = colons.next() else { return line };
+    let names_peer_only =
+        line[..first].strip_prefix(LINK_PREFIX).is_some_and(|it| !it.contains(' '));
+    match names_peer_only {
+        true => colons.next().map_or(line, |second| &line[..second]),
+        false => &line[..first],
+    }
 }
 
 fn state_words(state: LinkState) -> &'static str {
@@ -335,13 +332,18 @@ fn state_words(state: LinkState) -> &'static str {
 
 /// `3 groups (5, 6, 7) are`, with a limit on how many are named.
 pub(super) fn count_groups(groups: &[GroupId]) -> String {
+    format!("{} {}", named_groups(groups), if groups.len() == 1 { "is" } else { "are" })
+}
+
+/// `3 groups (5, 6, 7)`, with a limit on how many are named.
+pub(super) fn named_groups(groups: &[GroupId]) -> String {
     let mut named: Vec<String> =
         groups.iter().take(NAMED_MAX).map(|group| group.to_string()).collect();
     if groups.len() > NAMED_MAX {
         named.push("...".to_owned());
     }
     match groups.len() {
-        1 => format!("group {} is", named[0]),
-        n => format!("{n} groups ({}) are", named.join(", ")),
+        1 => format!("group {}", named[0]),
+        n => format!("{n} groups ({})", named.join(", ")),
     }
 }

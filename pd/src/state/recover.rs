@@ -41,6 +41,7 @@ pub fn recovered(
             name: map.name.clone(),
             incarnation: map.incarnation,
             rejoined: map.incarnation > settings.incarnation,
+            pds: Vec::new(),
         },
         counters: counters(map),
         nodes: map.nodes.iter().map(|info| node(info, map)).collect(),

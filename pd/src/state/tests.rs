@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 mod behind;
 
+mod health;
+
 mod laws;
 
 mod namespaces;
@@ -113,7 +115,8 @@ impl World {
     }
 
     fn ask_as(&mut self, process: u64, request: PdRequest) -> PdResponse {
-        self.input(Input::Request { process, request }).expect("requests are answered")
+        self.input(Input::Request { process, certificate_seconds_left: None, request })
+            .expect("requests are answered")
     }
 
     fn refused(&mut self, request: PdRequest) -> String {
@@ -138,7 +141,7 @@ impl World {
     fn beat(&mut self, nodes: &[&str], syncers: &[&str]) {
         for name in nodes {
             let replicas = self.statuses(name);
-            self.ask(PdRequest::NodeHeartbeat { name: (*name).into(), replicas });
+            self.ask(PdRequest::NodeHeartbeat { name: (*name).into(), replicas, report: None });
         }
         for name in syncers {
             self.ask(PdRequest::SyncerHeartbeat {
@@ -278,7 +281,11 @@ fn a_lost_store_is_noticed_by_what_nodes_carry() {
         outrun: vec![],
         voters: vec![],
     };
-    world.ask(PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![foreign] });
+    world.ask(PdRequest::NodeHeartbeat {
+        name: "n1".into(),
+        replicas: vec![foreign],
+        report: None,
+    });
     assert!(world.state.status().problems.iter().any(|line| line.contains("never allocated")));
     let reason = world.refused(PdRequest::CreateNamespace { spec: spec("more", 1, 1) });
     assert!(reason.contains("Restore the current store"), "{reason}");
@@ -329,7 +336,7 @@ fn hints_change_the_revision_and_not_the_epoch() {
             outrun: vec![],
             voters: vec![],
         }];
-        world.ask(PdRequest::NodeHeartbeat { name: replica.node.clone(), replicas });
+        world.ask(PdRequest::NodeHeartbeat { name: replica.node.clone(), replicas, report: None });
     }
     assert_eq!(world.group(group.id).leader.unwrap().node, group.replicas[1].node);
 }
@@ -354,7 +361,11 @@ fn silence_is_noticed_and_forgiven() {
     world.beat(&all, &["s1"]);
     assert!(world.state.map().nodes[0].alive);
     assert_eq!(world.state.status().problems, Vec::<String>::new());
-    let reason = world.refused(PdRequest::NodeHeartbeat { name: "n7".into(), replicas: vec![] });
+    let reason = world.refused(PdRequest::NodeHeartbeat {
+        name: "n7".into(),
+        replicas: vec![],
+        report: None,
+    });
     assert!(reason.contains("register first"), "{reason}");
 }
 

@@ -1,6 +1,7 @@
 //! Builds the status page's data: every cluster that this PD knows, the links between them in both
 //! directions, and a one-sentence health summary. No I/O.
 
+use crate::state::summary;
 use flotilla_topology::api::{ClusterMap, ClusterStatus, LinkState, LinkStatus, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
 use serde::Serialize;
@@ -82,8 +83,9 @@ pub struct LinkView {
     pub groups_wanted: usize,
     /// Groups in the worst state.
     pub affected: usize,
-    /// Largest lag over groups, in seconds: the 99th percentile of the last minute, or the age of
-    /// what waits now if that is more.
+    /// Age of the oldest client write that the receiver lacks; `None` if that is unknown.
+    pub current_lag_seconds: Option<f64>,
+    /// The same among the groups for which it is known, so a lower bound if it is unknown.
     pub lag_seconds: f64,
     /// The group with that lag.
     pub lag_group: Option<GroupId>,
@@ -105,6 +107,8 @@ pub struct LinkView {
     pub merge_done: Option<f64>,
     /// Sum over groups: slots that both clusters hold differently although nothing is under way.
     pub different_slots: u64,
+    /// Sum over groups: slots that the last anti-entropy pass could not decide.
+    pub undecided_slots: u64,
     /// Largest over groups: how long ago all of its slots had been compared. `None` while one of them
     /// was not compared yet.
     pub audit_age_seconds: Option<f64>,
@@ -152,7 +156,10 @@ fn look_into(source: Source, here: bool) -> ClusterView {
         let map = &status.map;
         leaders = leaders_of(status);
         let groups = map.groups.iter().map(|group| group.id);
-        leaderless.extend(groups.filter(|group| !leaders.contains_key(group)));
+        leaderless = match &status.health {
+            Some(health) => health.leaderless.clone(),
+            None => groups.filter(|group| !leaders.contains_key(group)).collect(),
+        };
         let nodes = map.nodes.iter().filter(|node| !node.alive);
         silent.extend(nodes.map(|node| format!("node {}", node.name)));
         let syncers = map.syncers.iter().filter(|syncer| !syncer.alive);
@@ -177,7 +184,8 @@ fn leaders_of(status: &ClusterStatus) -> BTreeMap<GroupId, String> {
     let alive: BTreeSet<&str> =
         status.map.nodes.iter().filter(|node| node.alive).map(|node| node.name.as_str()).collect();
     let placed = status.map.groups.iter().flat_map(|group| {
-        group.replicas.iter().map(|replica| ((group.id, replica.id), replica.node.as_str()))
+        let replicas = group.replicas.iter().chain(&group.former);
+        replicas.map(|replica| ((group.id, replica.id), replica.node.as_str()))
     });
     let placed: BTreeMap<(GroupId, ReplicaId), &str> = placed.collect();
     let leading = status.replicas.iter().filter(|replica| replica.leads);
@@ -188,11 +196,6 @@ fn leaders_of(status: &ClusterStatus) -> BTreeMap<GroupId, String> {
         .filter(|(_, node)| alive.contains(node))
         .map(|(group, node)| (group, node.to_owned()))
         .collect()
-}
-
-/// Lag of one group of a link as people understand it.
-fn lag(link: &LinkStatus) -> f64 {
-    link.lag_seconds.max(link.lag_p99_seconds.unwrap_or(0.0))
 }
 
 fn largest(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
@@ -217,6 +220,7 @@ fn link_between(from: &ClusterView, to: &ClusterView) -> Option<LinkView> {
         groups: 0,
         groups_wanted: 0,
         affected: 0,
+        current_lag_seconds: None,
         lag_seconds: 0.0,
         lag_group: None,
         lag_p50_seconds: None,
@@ -228,6 +232,7 @@ fn link_between(from: &ClusterView, to: &ClusterView) -> Option<LinkView> {
         runway_seconds: None,
         merge_done: None,
         different_slots: 0,
+        undecided_slots: 0,
         audit_age_seconds: None,
     };
     let Some(status) = &from.status else {
@@ -246,14 +251,14 @@ fn link_between(from: &ClusterView, to: &ClusterView) -> Option<LinkView> {
     view.merge_done = smallest(links.iter().map(|link| link.merge_done));
     let audits = || links.iter().map(|link| link.audit.as_ref());
     view.different_slots = audits().flatten().map(|audit| audit.different_slots).sum();
+    view.undecided_slots = audits().flatten().map(|audit| audit.undecided_slots).sum();
     let ages: Option<Vec<f64>> = audits().map(|audit| audit?.age_seconds).collect();
     view.audit_age_seconds = largest(ages.unwrap_or_default().into_iter().map(Some));
     view.backlog_entries = links.iter().map(|link| link.backlog_entries).sum();
     view.backlog_bytes = links.iter().map(|link| link.backlog_bytes).sum();
-    if let Some(slowest) = links.iter().max_by(|a, b| lag(a).total_cmp(&lag(b))) {
-        view.lag_seconds = lag(slowest);
-        view.lag_group = Some(slowest.group);
-    }
+    let lag = status.lag_to(to.id);
+    (view.current_lag_seconds, view.lag_seconds) = (lag.seconds(), lag.at_least);
+    view.lag_group = lag.group;
     match links.iter().max_by_key(|link| (link.state, link.backlog_entries)) {
         Some(worst) => {
             view.state = Some(worst.state);
@@ -285,7 +290,7 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
         let why = here.error.as_deref().unwrap_or("wait a moment");
         return say(Level::Warn, format!("This PD is not the leader: {why}."));
     };
-    if let Some(cluster) = clusters.iter().find(|cluster| is_blind(cluster)) {
+    if let Some(cluster) = clusters.iter().find(|cluster| has_lost_store(cluster)) {
         let sentence =
             format!("The PD of {} has lost its store. The nodes keep serving.", cluster.name);
         return say(Level::Warn, sentence);
@@ -327,15 +332,16 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
 
 /// What the first problem is, without what to do: the page has the whole line below.
 fn first_problem(cluster: &ClusterView) -> Option<&str> {
-    let line = cluster.status.as_ref()?.problems.first()?;
-    Some(line.rsplit_once(": ").map_or(line, |(what, _)| what))
+    cluster.status.as_ref()?.problems.first().map(|line| summary(line))
 }
 
-/// Whether its PD has lost its store, and says nothing else: then it hears nobody, though all may serve.
-/// Else it has a line for each group without a leader and for each silent process.
-fn is_blind(cluster: &ClusterView) -> bool {
-    let missed = cluster.leaderless.len() + cluster.silent.len();
-    missed > 1 && cluster.status.as_ref().is_some_and(|status| status.problems.len() == 1)
+/// Whether the cluster's PD has lost its store. It then sees no members, though all may be serving.
+fn has_lost_store(cluster: &ClusterView) -> bool {
+    cluster.status.as_ref().is_some_and(|status| match &status.health {
+        Some(health) => health.store_lost,
+        // Release 0.1.0 says so only in words.
+        None => status.problems.iter().any(|line| line.contains(" has seen map epoch ")),
+    })
 }
 
 fn leaderless_sentence(clusters: &[ClusterView]) -> Option<String> {
@@ -377,6 +383,7 @@ fn broken_sentence(link: &LinkView) -> String {
         format!(" in {} of {} groups", link.affected, link.groups)
     };
     let waits = match link.backlog_entries {
+        0 if link.current_lag_seconds.is_none() => "the backlog is unknown".to_owned(),
         0 => "no backlog yet".to_owned(),
         1 => "1 entry in the backlog".to_owned(),
         n => format!("{n} entries in the backlog"),
@@ -437,6 +444,14 @@ fn links_verdict(clusters: &[ClusterView], groups: usize, links: &[LinkView]) ->
         true => String::new(),
         false => format!(" from {}", clusters[0].name),
     };
+    if let Some(LinkView { from, to, .. }) =
+        links.iter().find(|it| it.current_lag_seconds.is_none())
+    {
+        return say(
+            Level::Ok,
+            format!("All links{whose} live. The lag of {from}→{to} is unknown."),
+        );
+    }
     if worst.lag_seconds == 0.0 {
         return say(Level::Ok, format!("All links{whose} live. No backlog."));
     }

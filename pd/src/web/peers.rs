@@ -161,7 +161,12 @@ pub(super) async fn status_at(
 async fn ask_one(pd: &Client) -> Result<ClusterStatus, String> {
     let failed = |why: &dyn std::fmt::Display| format!("its PD at {}: {why}", pd.addr());
     // The epoch is of this cluster, and says nothing to another one.
-    let call = PdCall { seen_epoch: Epoch(0), process: 0, request: PdRequest::Status };
+    let call = PdCall {
+        seen_epoch: Epoch(0),
+        process: 0,
+        certificate_seconds_left: None,
+        request: PdRequest::Status,
+    };
     let call = serde_json::to_vec(&call).map_err(|error| failed(&error))?;
     let answer = pd.call(Class::Bulk, kinds::PD_CALL, Bytes::from(call), DEADLINE).await;
     match serde_json::from_slice(&answer.map_err(|error| failed(&error))?) {
@@ -194,7 +199,7 @@ mod tests {
 
     fn status() -> ClusterStatus {
         let map = ClusterMap::new(WEST, "west");
-        ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![] }
+        ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![], health: None }
     }
 
     fn west() -> PeerCluster {

@@ -219,3 +219,42 @@ async fn the_loss_of_one_etcd_member_costs_neither_the_lead_nor_a_call() {
     assert_eq!(status(&admin).await.map.namespaces.len(), 13);
     pd.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dead_standby_is_a_problem_and_readiness_follows_the_store() {
+    let (world, etcd) = (World::new(), etcd());
+    let pause = || tokio::time::sleep(std::time::Duration::from_millis(50));
+    let ready = async |pd: &Pd| {
+        while !crate::page::is_ready(pd).await {
+            pause().await;
+        }
+    };
+    let first = start(config(&world, &etcd, "pd-1")).await;
+    within("the leader is ready", ready(&first)).await;
+    let second = start(config(&world, &etcd, "pd-2")).await;
+    within("the standby is ready", ready(&second)).await;
+
+    first.shutdown().await;
+    let admin = world.admin(&[&second]);
+    let misses_first = async || {
+        let problems = status(&admin).await.problems;
+        problems.iter().any(|line| line.starts_with("standby PD `pd-1` has sent no heartbeat"))
+    };
+    within("the next leader misses its predecessor", async {
+        while !misses_first().await {
+            pause().await;
+        }
+    })
+    .await;
+    let first = start(config(&world, &etcd, "pd-1")).await;
+    within("it is back as the standby", ready(&first)).await;
+    assert!(!misses_first().await);
+
+    drop(etcd);
+    within("no PD is ready without the store", async {
+        while crate::page::is_ready(&first).await || crate::page::is_ready(&second).await {
+            pause().await;
+        }
+    })
+    .await;
+}

@@ -18,6 +18,10 @@ async fn get(pd: &Pd, path: &str) -> String {
     answer
 }
 
+pub async fn is_ready(pd: &Pd) -> bool {
+    get(pd, "/ready").await.starts_with("HTTP/1.0 200")
+}
+
 pub async fn json(pd: &Pd, path: &str) -> Value {
     let answer = get(pd, path).await;
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -46,6 +50,7 @@ async fn the_page_is_whole_and_asks_nobody_else() {
     );
 
     assert_eq!(json(&pd, "/health").await["leads"], true);
+    within("PD is ready", async { while !is_ready(&pd).await {} }).await;
     assert_eq!(json(&pd, "/api/v1/map").await["groups"].as_array().unwrap().len(), 4);
     assert_eq!(json(&pd, "/api/v1/status").await["map"]["name"], "east");
     let metrics = get(&pd, "/metrics").await;
@@ -79,8 +84,10 @@ async fn both_directions_of_a_link_are_shown() {
     let east = start(config).await;
 
     let link = |group, peer, milliseconds: f64| LinkStatus {
-        lag_p50_seconds: Some(milliseconds / 2000.0),
-        lag_p99_seconds: Some(milliseconds / 1000.0),
+        lag_seconds: milliseconds / 1000.0,
+        backlog_entries: 1,
+        lag_p50_seconds: Some(milliseconds / 20.0),
+        lag_p99_seconds: Some(milliseconds / 10.0),
         ..LinkStatus::new(group, peer, LinkState::Live)
     };
     let mut syncers = Vec::new();
@@ -122,7 +129,8 @@ async fn both_directions_of_a_link_are_shown() {
     let seen = within("both are live", both_told).await;
     assert_eq!(seen["links"][0]["from"], "east");
     assert_eq!(seen["links"][1]["from"], "west", "{seen}");
-    assert_eq!(seen["links"][1]["lag_p99_seconds"], 0.031);
+    assert_eq!(seen["links"][1]["lag_p99_seconds"], 3.1);
+    assert_eq!(seen["links"][1]["current_lag_seconds"], 0.031);
     let sentence = seen["verdict"]["sentence"].as_str().unwrap();
     assert!(
         sentence.starts_with("All links live. Worst lag 43 ms east→west, group "),

@@ -177,7 +177,10 @@ pub async fn beat(client: &PdClient, map: &ClusterMap, name: &str) -> Result<(),
         })
     });
     let replicas = replicas.collect();
-    client.call(PdRequest::NodeHeartbeat { name: name.into(), replicas }).await.map(drop)
+    client
+        .call(PdRequest::NodeHeartbeat { name: name.into(), replicas, report: None })
+        .await
+        .map(drop)
 }
 
 pub async fn assignments(client: &PdClient, name: &str, version: u64) -> (u64, Vec<Assignment>) {

@@ -69,7 +69,7 @@ impl Controller for Capped {
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, idle: bool, rtt: &RttEstimator) {
         self.bbr.on_ack(now, sent, bytes, idle, rtt);
-        self.cap.acknowledged(now.saturating_duration_since(sent), bytes, idle);
+        self.cap.acknowledged(now, sent, bytes, idle);
         self.meter.all.fetch_add(bytes, Ordering::Relaxed);
         if !idle {
             self.meter.saturated.fetch_add(bytes, Ordering::Relaxed);
@@ -120,12 +120,15 @@ struct Cap {
     peak: u64,
     /// The last epoch overflowed a queue on the path.
     congested: bool,
+    /// The last epoch had more delay than our own queue explains.
+    delayed: bool,
     epoch_began: Instant,
     epoch: Epoch,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Epoch {
+    /// Of the packets that were sent in this epoch.
     min_rtt: Option<Duration>,
     peak: u64,
     delivered: u64,
@@ -148,6 +151,7 @@ impl Cap {
             points: VecDeque::from([(now, 0)]),
             peak: 0,
             congested: false,
+            delayed: false,
             epoch_began: now,
             epoch: Epoch::default(),
         }
@@ -159,9 +163,12 @@ impl Cap {
         (self.peak + headroom).max(CAP_MIN)
     }
 
-    fn acknowledged(&mut self, rtt: Duration, bytes: u64, idle: bool) {
-        for least in [&mut self.base_rtt, &mut self.epoch.min_rtt] {
-            *least = Some(least.map_or(rtt, |least| least.min(rtt)));
+    fn acknowledged(&mut self, now: Instant, sent: Instant, bytes: u64, idle: bool) {
+        let rtt = now.saturating_duration_since(sent);
+        let lower = |least: Option<Duration>| Some(least.map_or(rtt, |least| least.min(rtt)));
+        self.base_rtt = lower(self.base_rtt);
+        if sent >= self.epoch_began {
+            self.epoch.min_rtt = lower(self.epoch.min_rtt);
         }
         self.delivered += bytes;
         self.epoch.delivered += bytes;
@@ -195,9 +202,11 @@ impl Cap {
         let epoch = std::mem::take(&mut self.epoch);
         let saturated = epoch.saturated * 2 > epoch.delivered && epoch.delivered >= CAP_MIN;
         // The path may have become longer. That shows while we queue nothing on it, or in a delay
-        // well above the time that a whole window takes to drain.
+        // well above the time that a whole window takes to drain. One such epoch may be the queue
+        // that a larger window has left behind.
         let drain = span.mul_f64(window as f64 / epoch.peak.max(1) as f64);
-        let longer = epoch.min_rtt.is_some_and(|rtt| rtt > drain + drain / 4);
+        let delayed = epoch.min_rtt.is_some_and(|rtt| rtt > drain + drain / 4);
+        let longer = std::mem::replace(&mut self.delayed, delayed) && delayed;
         if !saturated || window == CAP_MIN || longer {
             self.base_rtt = epoch.min_rtt.or(self.base_rtt);
         }
@@ -246,7 +255,7 @@ mod tests {
                     left -= bytes;
                 }
                 while let Some((sent, _, bytes)) = self.flying.pop_front_if(|p| p.1 <= self.now) {
-                    self.cap.acknowledged(self.now - sent, bytes, offered < room);
+                    self.cap.acknowledged(self.now, sent, bytes, offered < room);
                     self.cap.update(self.now);
                     delivered += bytes;
                 }

@@ -3,7 +3,7 @@
 use super::storage::{StorageReport, StorageVerdict};
 use super::{
     ClusterMap, ClusterStatus, LinkOp, LinkStatus, NamespaceInfo, NamespaceSpec, NodeInfo,
-    PeerView, ReplicaStatus, SyncerInfo,
+    NodeReport, PeerView, ReplicaStatus, SyncerInfo,
 };
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,9 @@ pub struct PdCall<R = PdRequest> {
     /// that the caller speaks for has been taken over by another process.
     #[serde(default)]
     pub process: u64,
+    /// Time until the caller's certificate expires; `None` from release 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_seconds_left: Option<i64>,
     /// The request itself.
     #[serde(flatten)]
     pub request: R,
@@ -47,6 +50,19 @@ pub enum PdRequest {
         name: String,
         /// All its replicas.
         replicas: Vec<ReplicaStatus>,
+        /// What it observes about itself; `None` from release 0.1.0.
+        #[serde(default)]
+        report: Option<NodeReport>,
+    },
+    /// Liveness of a standby PD, sent to the leading PD twice a second.
+    PdHeartbeat {
+        /// PD name.
+        name: String,
+    },
+    /// Forgets a PD that is gone for good. Refused while it is alive.
+    RemovePd {
+        /// PD name.
+        name: String,
     },
     /// A node stops in good order: it is not alive from now on.
     NodeLeaves {
@@ -248,16 +264,23 @@ mod tests {
 
     #[test]
     fn a_request_travels_with_what_the_caller_has_seen() {
-        let beat = PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![] };
+        let beat = PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![], report: None };
         for request in [PdRequest::Status, beat] {
-            let seen_epoch = Epoch(7);
-            let text = serde_json::to_string(&PdCall { seen_epoch, process: 5, request: &request })
-                .unwrap();
-            let call: PdCall = serde_json::from_str(&text).unwrap();
-            assert_eq!(call, PdCall { seen_epoch, process: 5, request: request.clone() });
+            let call = PdCall {
+                seen_epoch: Epoch(7),
+                process: 5,
+                certificate_seconds_left: Some(-3),
+                request: request.clone(),
+            };
+            let text = serde_json::to_string(&call).unwrap();
+            assert_eq!(serde_json::from_str::<PdCall>(&text).unwrap(), call);
             assert_eq!(serde_json::from_str::<PdRequest>(&text).unwrap(), request, "an older PD");
         }
         let older: PdCall = serde_json::from_str(r#"{"method": "status"}"#).unwrap();
-        assert_eq!(older, PdCall { seen_epoch: Epoch(0), process: 0, request: PdRequest::Status });
+        assert_eq!((older.seen_epoch, older.process), (Epoch(0), 0));
+        assert_eq!((older.certificate_seconds_left, older.request), (None, PdRequest::Status));
+        let beat = r#"{"method": "node_heartbeat", "name": "n1", "replicas": []}"#;
+        let older: PdCall = serde_json::from_str(beat).unwrap();
+        assert!(matches!(older.request, PdRequest::NodeHeartbeat { report: None, .. }));
     }
 }

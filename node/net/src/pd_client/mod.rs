@@ -210,7 +210,12 @@ impl Core {
             PdRequest::Status => (Class::Bulk, TRY_DEADLINE, CALL_DEADLINE),
             _ => (Class::Control, TRY_DEADLINE, CALL_DEADLINE),
         };
-        let call = PdCall { seen_epoch: self.seen_epoch(), process: *PROCESS, request };
+        let call = PdCall {
+            seen_epoch: self.seen_epoch(),
+            process: *PROCESS,
+            certificate_seconds_left: crate::tls::certificate_seconds_left(),
+            request,
+        };
         let payload = serde_json::to_vec(&call)
             .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);

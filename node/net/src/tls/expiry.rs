@@ -1,4 +1,4 @@
-//! Reports the expiry of this process's certificate, as a metric and as a log warning.
+//! Reports the expiry of this process's certificate, as a metric, as a log warning and to PD.
 //!
 //! The certificate is read once, at startup. Open connections outlive it, so nothing fails on the
 //! day it expires; but after the next network fault, all processes fail to reconnect at once.
@@ -40,8 +40,8 @@ pub(crate) fn warn() {
     }
 }
 
-/// `None` for a process without a certificate.
-fn seconds_left() -> Option<i64> {
+/// Time until this process's certificate expires; `None` if it has none.
+pub fn seconds_left() -> Option<i64> {
     let until = UNTIL_S.load(Ordering::Relaxed);
     let now = i64::try_from(clock::wall_ms() / 1000).ok()?;
     (until != i64::MAX).then(|| until - now)

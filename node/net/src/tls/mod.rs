@@ -19,6 +19,8 @@ pub mod issue;
 #[cfg(test)]
 mod tests;
 
+pub use expiry::seconds_left as certificate_seconds_left;
+
 use flotilla_base::clock;
 use flotilla_topology::ids::Identity;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};

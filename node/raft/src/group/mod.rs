@@ -32,6 +32,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+mod contact;
 mod purge;
 mod start;
 

@@ -231,6 +231,9 @@ fn conclude(listed: &[(RaftGroup, Listed)], answer: Result<Bytes, RpcError>) {
     let now = Instant::now();
     for (group, Listed { address, rest }) in listed {
         let agreed = !disagreed.contains(&address.group);
+        if agreed {
+            group.reader().note_agreement(address.to, rest.term);
+        }
         let told = (*rest, agreed);
         if group.parking().answered(address.to, told, group.settings(), now) {
             group.show_life();

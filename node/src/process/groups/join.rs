@@ -144,7 +144,8 @@ pub(super) async fn speak(
             _ = tick.tick() => {}
         }
         let request = if registered {
-            PdRequest::NodeHeartbeat { name: name(), replicas: keeper.statuses() }
+            let report = Some(keeper.report());
+            PdRequest::NodeHeartbeat { name: name(), replicas: keeper.statuses(), report }
         } else {
             register.clone()
         };

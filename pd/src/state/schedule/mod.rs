@@ -2,6 +2,7 @@
 
 pub(super) mod assignments;
 pub(super) mod auto_fence;
+pub(super) mod reachable_leaders;
 pub(super) mod rebuild;
 pub(super) mod reconcile;
 pub(super) mod replace;

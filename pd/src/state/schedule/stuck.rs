@@ -7,8 +7,7 @@
 //! and if the group itself is at fault, this limits how often it moves.
 
 use crate::state::State;
-use crate::state::problems::{count_groups, hears_nothing};
-use flotilla_topology::api::LinkStatus;
+use crate::state::problems::count_groups;
 use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -71,18 +70,11 @@ impl State {
         if self.durable.present_peers().next().is_none() {
             return BTreeMap::new(); // they are followed for somebody
         }
-        let deaf = |(link, _): &&(LinkStatus, _)| hears_nothing(link);
-        let of = |name: &String| self.live.syncers.get(name).map(|syncer| &*syncer.links);
-        let deaf: BTreeSet<(&String, GroupId)> = (self.live.shown.syncers.iter())
-            .flat_map(|name| {
-                let links = of(name).into_iter().flatten().filter(deaf);
-                links.map(move |(link, _)| (name, link.group))
-            })
-            .collect();
+        let unheard = self.unheard_groups();
         let mut waiting = BTreeMap::new();
         for group in self.durable.groups.values().filter(|group| self.is_synced(group)) {
             let Some(tenure) = self.tenure(group) else { continue };
-            let follows = tenure.ready && !deaf.contains(&(&tenure.syncer, group.id));
+            let follows = tenure.ready && !unheard.contains(&group.id);
             if !follows && self.live.shown.syncers.contains(&tenure.syncer) {
                 waiting.insert(group.id, tenure.life);
             }

@@ -66,7 +66,11 @@ impl Three {
                 let mut replicas = self.world.statuses(name);
                 let leads = replicas.iter_mut().filter(|replica| replica.leads);
                 leads.for_each(|replica| replica.outrun.clone_from(&self.outrun));
-                self.world.ask(PdRequest::NodeHeartbeat { name: name.into(), replicas });
+                self.world.ask(PdRequest::NodeHeartbeat {
+                    name: name.into(),
+                    replicas,
+                    report: None,
+                });
             }
             let groups: Vec<GroupId> = self.world.held("s1").iter().map(|one| one.group).collect();
             let peers = self.world.state.map().peers.clone();

@@ -355,7 +355,7 @@ fn a_backlog_that_grows_has_a_runway_even_when_its_syncer_reads_no_further() {
             voters: vec![],
         };
         let replicas = vec![status];
-        world.ask(PdRequest::NodeHeartbeat { name: holder.node.clone(), replicas });
+        world.ask(PdRequest::NodeHeartbeat { name: holder.node.clone(), replicas, report: None });
         let known = second.min(30) * 1000;
         let link = LinkStatus {
             backlog_entries: known,

@@ -17,7 +17,7 @@ fn s1(rpc: u16) -> PdRequest {
 }
 
 fn node_beat() -> PdRequest {
-    PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![] }
+    PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![], report: None }
 }
 
 fn syncer_beat() -> PdRequest {

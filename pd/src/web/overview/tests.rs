@@ -2,8 +2,8 @@
 
 use super::*;
 use flotilla_topology::api::{
-    ClusterMap, GroupInfo, LinkAudit, NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo,
-    PeerCluster, ReplicaInfo, ReplicaStatus,
+    ClusterHealth, ClusterMap, GroupInfo, GroupLag, LinkAudit, NamespaceInfo, NamespaceSpec,
+    NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus,
 };
 use flotilla_topology::ids::{LogId, NamespaceId};
 use flotilla_topology::slot::SlotRange;
@@ -11,11 +11,13 @@ use flotilla_topology::slot::SlotRange;
 const EAST: ClusterId = ClusterId(1);
 const WEST: ClusterId = ClusterId(2);
 
-fn link(group: u32, peer: ClusterId, state: LinkState, p99_ms: f64, waiting: u64) -> LinkStatus {
+fn link(group: u32, peer: ClusterId, state: LinkState, lag_ms: f64, waiting: u64) -> LinkStatus {
     LinkStatus {
         detail: "as seen".into(),
-        lag_p50_seconds: Some(p99_ms / 1500.0),
-        lag_p99_seconds: Some(p99_ms / 1000.0),
+        lag_seconds: lag_ms / 1000.0,
+        // An outage has just ended: the last minute says nothing of the current lag.
+        lag_p50_seconds: Some(15.0),
+        lag_p99_seconds: Some(30.0),
         backlog_entries: waiting,
         backlog_bytes: waiting * 100,
         ..LinkStatus::new(GroupId(group), peer, state)
@@ -45,7 +47,9 @@ fn status(id: ClusterId, peer: ClusterId, links: Vec<LinkStatus>) -> ClusterStat
         outrun: vec![],
         voters: vec![],
     };
+    let lag = |it: &LinkStatus| GroupLag { group: it.group, peer, seconds: Some(it.lag_seconds) };
     ClusterStatus {
+        health: Some(ClusterHealth { lags: links.iter().map(lag).collect(), ..Default::default() }),
         map: ClusterMap {
             nodes: vec![NodeInfo {
                 name: "n1".into(),
@@ -161,6 +165,7 @@ fn the_worst_comes_first() {
     says(&merging, Level::Warn, "east→west is running a full sync, 42 %.");
     let mut dead = status(EAST, WEST, vec![live]);
     dead.replicas.pop();
+    dead.health.as_mut().unwrap().leaderless.push(GroupId(2));
     let seen = overview("pd-1", vec![source(EAST, "east", Some(dead))]);
     says(&seen, Level::Bad, "Group 2 of east has no leader: its writes are blocked.");
 }
@@ -209,15 +214,13 @@ fn silence_and_blindness_are_told() {
 fn it_never_looks_better_than_what_pd_complains_of() {
     let live = |group| link(group, WEST, LinkState::Live, 31.0, 0);
     let (from, to) = (EAST, WEST);
-    let line = "link to cluster `west`: group 2 is live: 300 s behind, because no entries arrive \
-                from this cluster's nodes: can they reach the syncers' `rpc` addresses?";
+    let line = "link to cluster `west`: group 2 is refused by the receiver: group 5: no namespace";
     let mut east = status(from, to, vec![live(1), live(2)]);
     east.problems.push(line.into());
     let back = status(to, from, [1, 2].map(|n| link(n, EAST, LinkState::Live, 20.0, 0)).into());
     let west = || source(WEST, "west", Some(back.clone()));
     let seen = overview("pd-1", vec![source(EAST, "east", Some(east.clone())), west()]);
-    let told = "east: link to cluster `west`: group 2 is live: 300 s behind, because no entries \
-                arrive from this cluster's nodes.";
+    let told = "east: link to cluster `west`: group 2 is refused by the receiver.";
     says(&seen, Level::Warn, told);
 
     east.problems.clear();
@@ -235,7 +238,7 @@ fn who_cannot_be_asked_is_no_reason_to_worry() {
         overview("pd-1", vec![east, unknown()])
     };
     let seen = with(LinkState::Live, 0);
-    says(&seen, Level::Ok, "All links from east live. Worst lag 31 ms east→west, group 2.");
+    says(&seen, Level::Ok, "All links from east live. Worst lag 31 ms east→west, group 1.");
     assert_eq!(seen.links.len(), 1);
     let behind = with(LinkState::CatchingUp, 4);
     assert!(behind.verdict.sentence.starts_with("east→west is catching up, 8 entries behind."));
@@ -245,16 +248,47 @@ fn who_cannot_be_asked_is_no_reason_to_worry() {
 fn a_cluster_whose_pd_lost_its_store_is_not_called_dead() {
     let mut east = status(EAST, WEST, vec![]);
     east.map.nodes[0].alive = false;
-    let says_of = |problems: &[&str]| {
-        let problems = problems.iter().map(|line| (*line).to_owned()).collect();
-        let east = ClusterStatus { problems, ..east.clone() };
+    let says_of = |problem: &str, store_lost: Option<bool>| {
+        let health = store_lost.map(|store_lost| ClusterHealth {
+            store_lost,
+            leaderless: vec![GroupId(1), GroupId(2)],
+            ..Default::default()
+        });
+        let east = ClusterStatus { problems: vec![problem.into()], health, ..east.clone() };
         overview("pd-1", vec![source(EAST, "east", Some(east))]).verdict
     };
-    let lost = says_of(&["node n1 has seen map epoch 9, this PD is at 1: PD's store was lost"]);
     let sentence = "The PD of east has lost its store. The nodes keep serving.";
-    assert_eq!(lost, Verdict { level: Level::Warn, sentence: sentence.into() });
-    let dead = says_of(&["node `n1` is silent", "group 1 has no leader", "group 2 has no leader"]);
-    assert_eq!(dead.level, Level::Bad);
+    let lost = Verdict { level: Level::Warn, sentence: sentence.into() };
+    assert_eq!(says_of("anything", Some(true)), lost);
+    assert_eq!(says_of("node n1 has seen map epoch 9, but this PD is at 1", None), lost);
+    for store_lost in [Some(false), None] {
+        assert_eq!(says_of("a single other problem", store_lost).level, Level::Bad);
+    }
+}
+
+#[test]
+fn a_replica_that_is_being_replaced_may_lead() {
+    let mut east = status(EAST, WEST, vec![]);
+    for group in &mut east.map.groups {
+        let successor =
+            ReplicaInfo { id: ReplicaId(u64::from(group.id.0) + 10), node: "n1".into() };
+        group.former = std::mem::replace(&mut group.replicas, vec![successor]);
+    }
+    east.health = None; // leaders are then derived from the replicas
+    east.problems.push("2 groups are replacing a replica: wait".into());
+    let seen = overview("pd-1", vec![source(EAST, "east", Some(east))]);
+    says(&seen, Level::Warn, "east: 2 groups are replacing a replica.");
+}
+
+#[test]
+fn an_unknown_lag_is_not_called_no_backlog() {
+    let links = [1, 2].map(|group| link(group, WEST, LinkState::Live, 0.0, 0));
+    let mut east = status(EAST, WEST, links.into());
+    east.health.as_mut().unwrap().lags[1].seconds = None;
+    let west = Source { asked: false, ..source(WEST, "west", None) };
+    let seen = overview("pd-1", vec![source(EAST, "east", Some(east)), west]);
+    says(&seen, Level::Ok, "All links from east live. The lag of east→west is unknown.");
+    assert_eq!(seen.links[0].current_lag_seconds, None);
 }
 
 #[test]

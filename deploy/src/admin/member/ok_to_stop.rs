@@ -1,0 +1,349 @@
+//! `flotilla member ok-to-stop`: whether a node, syncer or PD can be stopped now without harm.
+//!
+//! The answer rests on fresh heartbeats (see `fresh`). It is not a lock: two operators who ask
+//! about different nodes at the same time may both be told yes. Exit code 0 for yes and 1 for no.
+
+use crate::admin::find::{Answers, Where};
+use crate::admin::fresh;
+use crate::admin::member::Member;
+use crate::exit::{self, Exit};
+use crate::serve;
+use clap::Args;
+use flotilla_topology::api::{ClusterHealth, ClusterStatus, GroupInfo, MemberHealth, ReplicaInfo};
+use flotilla_topology::ids::{GroupId, ReplicaId, Role};
+use flotilla_topology::units::parse_duration;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// What `flotilla member ok-to-stop` takes.
+#[derive(Debug, Args)]
+pub struct OkToStopArgs {
+    /// Name of the node, syncer or PD.
+    name: String,
+    /// Role of the member. Required if members of different roles share the name.
+    #[arg(long)]
+    role: Option<Member>,
+    /// Cluster of the member. Required if several clusters have a member of that name.
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    #[command(flatten)]
+    place: Where,
+    /// Wait until the answer is yes.
+    #[arg(long)]
+    wait: bool,
+    /// How long --wait waits before it answers no.
+    #[arg(long, default_value = "600s", value_parser = parse_duration, requires = "wait")]
+    timeout: Duration,
+    /// Print as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Decision {
+    ok: bool,
+    cluster: String,
+    role: Role,
+    name: String,
+    /// Why the answer is no.
+    reasons: Vec<String>,
+    /// What stopping it means although the answer may be yes.
+    notes: Vec<String>,
+}
+
+/// Runs `flotilla member ok-to-stop`.
+pub fn run(args: &OkToStopArgs) -> anyhow::Result<ExitCode> {
+    let mut known = args.place.clusters()?;
+    // With --pd, the clusters' names are not known before their PDs have answered.
+    if let Some(name) = args.cluster.as_ref().filter(|it| known.iter().any(|one| one.name == **it))
+    {
+        known.retain(|one| one.name == *name);
+    }
+    let is_final = |answers: &Answers| match answer(args, answers) {
+        Ok(decision) => decision.ok,
+        Err(error) => exit::number_of(&error) == exit::USAGE,
+    };
+    let timeout = if args.wait { args.timeout } else { Duration::ZERO };
+    let answers =
+        serve::block_on(async { Ok(fresh::wait_until(&known, timeout, is_final).await) })?;
+    let decision = answer(args, &answers)?;
+    if args.json {
+        println!("{}", serde_json::to_string_pretty(&decision)?);
+    } else {
+        let Decision { cluster, role, name, .. } = &decision;
+        let verdict = if decision.ok { "ok" } else { "NOT ok" };
+        println!("{verdict} to stop {} `{name}` of cluster `{cluster}`", role.as_str());
+        decision.reasons.iter().for_each(|line| println!("  reason: {line}"));
+        decision.notes.iter().for_each(|line| println!("  note: {line}"));
+    }
+    Ok(if decision.ok { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) })
+}
+
+fn answer(args: &OkToStopArgs, answers: &Answers) -> anyhow::Result<Decision> {
+    let statuses = answers.told.iter().map(|one| &one.status);
+    let statuses: Vec<&ClusterStatus> = statuses
+        .filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name))
+        .collect();
+    // The member that is meant may belong to the cluster that does not answer.
+    let is_identified = args.cluster.is_some() && !statuses.is_empty();
+    if let Some(line) = answers.silent.first().filter(|_| !is_identified) {
+        return Err(Exit::error(exit::CANNOT_CONNECT, line.clone()));
+    }
+    let mut found = Vec::new();
+    for status in statuses {
+        let Some(health) = &status.health else {
+            anyhow::bail!(
+                "the PD of cluster `{}` runs a release that cannot answer this: upgrade the PDs \
+                 first, or choose another cluster with --cluster",
+                status.map.name
+            );
+        };
+        let has_role = |it: &&MemberHealth| args.role.is_none_or(|role| role.role() == it.role);
+        let named = health.members.iter().filter(|it| it.name == args.name).filter(has_role);
+        found.extend(named.map(|member| (status, health, member)));
+    }
+    let name = &args.name;
+    match found[..] {
+        [(status, health, member)] => Ok(decide(status, health, member)),
+        [] => Err(Exit::usage(format!("there is no member `{name}`: see `flotilla member list`"))),
+        _ => Err(Exit::usage(format!(
+            "several members are named `{name}`: choose one with --cluster or --role"
+        ))),
+    }
+}
+
+fn decide(status: &ClusterStatus, health: &ClusterHealth, member: &MemberHealth) -> Decision {
+    let (mut reasons, mut notes) = (Vec::new(), Vec::new());
+    let others =
+        health.members.iter().filter(|it| it.role == member.role && it.name != member.name);
+    let others: Vec<&MemberHealth> = others.collect();
+    let no_other_is_up = || {
+        let names: Vec<&str> = others.iter().map(|it| it.name.as_str()).collect();
+        let line =
+            format!("no other {} is up: start `{}`", member.role.as_str(), names.join("` or `"));
+        (!others.iter().any(|it| it.alive)).then_some(line)
+    };
+    match member.role {
+        Role::Node if health.store_lost => reasons.push(
+            "PD's store was lost or is an old copy, so the state of the replicas is unknown"
+                .to_owned(),
+        ),
+        Role::Node => reasons = node_reasons(status, health, &member.name),
+        Role::Syncer if status.map.peers.is_empty() => {}
+        Role::Syncer if others.is_empty() => notes.push(
+            "it is the only syncer: replication pauses until it is back, and nothing is lost"
+                .to_owned(),
+        ),
+        Role::Pd if others.is_empty() || health.store_lost => notes.push(
+            "no other PD takes over: clients are served without it, but status, syncer failover \
+             and changes to the cluster wait until it is back"
+                .to_owned(),
+        ),
+        _ => reasons.extend(no_other_is_up()),
+    }
+    let (cluster, name) = (status.map.name.clone(), member.name.clone());
+    Decision { ok: reasons.is_empty(), cluster, role: member.role, name, reasons, notes }
+}
+
+/// Why groups would stop serving without the node `stopped`, with equal reasons merged.
+fn node_reasons(status: &ClusterStatus, health: &ClusterHealth, stopped: &str) -> Vec<String> {
+    let nodes = health.members.iter().filter(|it| it.role == Role::Node && it.alive);
+    let nodes = nodes.filter(|it| it.name != stopped).map(|it| (it.name.as_str(), it)).collect();
+    let rest = Rest { stopped, nodes, unready: health.unready_replicas.iter().copied().collect() };
+    let leaders = status.replicas.iter().filter(|replica| replica.leads);
+    let voters: BTreeMap<GroupId, &[ReplicaId]> =
+        leaders.map(|it| (it.group, &it.voters[..])).collect();
+    let mut groups: BTreeMap<String, Vec<GroupId>> = BTreeMap::new();
+    for group in &status.map.groups {
+        // During a leadership transfer no replica reports the voters.
+        let has_leader = !health.leaderless.contains(&group.id);
+        let voters = has_leader.then(|| voters.get(&group.id).copied().unwrap_or_default());
+        if let Some(why) = rest.obstacle(group, voters) {
+            groups.entry(why).or_default().push(group.id);
+        }
+    }
+    let line = |(why, ids): (String, Vec<GroupId>)| match ids[..] {
+        [id] => format!("group {id} would stop serving: {why}"),
+        _ => format!("{} groups (first {}) would stop serving: {why}", ids.len(), ids[0]),
+    };
+    groups.into_iter().map(line).collect()
+}
+
+/// The cluster without the node that is to be stopped.
+struct Rest<'a> {
+    stopped: &'a str,
+    /// The other live nodes.
+    nodes: BTreeMap<&'a str, &'a MemberHealth>,
+    unready: BTreeSet<ReplicaId>,
+}
+
+impl Rest<'_> {
+    /// Why a group needs the stopped node, if it does. `voters` are as its leader reports them.
+    fn obstacle(&self, group: &GroupInfo, voters: Option<&[ReplicaId]>) -> Option<String> {
+        let all = || group.replicas.iter().chain(&group.former);
+        if all().all(|replica| replica.node != self.stopped) {
+            return None;
+        }
+        let Some(voters) = voters else { return Some("there is no leader even now".to_owned()) };
+        if voters.is_empty() && !group.former.is_empty() {
+            return Some("the voters are being changed".to_owned());
+        }
+        // During a replacement, both the present and the future voters must keep a majority.
+        let wanted: Vec<ReplicaId> = group.replicas.iter().map(|replica| replica.id).collect();
+        [voters, &wanted[..]].into_iter().filter(|ids| !ids.is_empty()).find_map(|ids| {
+            let left = all().filter(|it| ids.contains(&it.id) && it.node != self.stopped);
+            self.lacks_quorum(left.collect(), ids.len())
+        })
+    }
+
+    /// Why the replicas `left` of so many `voters` cannot serve all clients, if they cannot.
+    fn lacks_quorum(&self, left: Vec<&ReplicaInfo>, voters: usize) -> Option<String> {
+        if left.len() * 2 <= voters {
+            return Some(format!("a majority of {voters} replicas needs this node"));
+        }
+        let is_up = |replica: &ReplicaInfo| self.nodes.contains_key(replica.node.as_str());
+        let (ready, unready): (Vec<&ReplicaInfo>, Vec<&ReplicaInfo>) =
+            left.into_iter().partition(|it| is_up(it) && !self.unready.contains(&it.id));
+        if ready.len() * 2 <= voters {
+            let why = |replica: &&ReplicaInfo| match is_up(replica) {
+                true => format!("node `{}` has not caught up or is stopping", replica.node),
+                false => format!("node `{}` is down", replica.node),
+            };
+            let whys: BTreeSet<String> = unready.iter().map(why).collect();
+            return Some(Vec::from_iter(whys).join(", and "));
+        }
+        let cut = |node: &String| {
+            let mut pairs =
+                self.nodes.values().flat_map(|it| it.unreachable.iter().map(|to| (&it.name, to)));
+            pairs.find(|(from, to)| {
+                self.nodes.contains_key(to.as_str()) && (*from == node || *to == node)
+            })
+        };
+        let cuts: Option<Vec<_>> = ready.iter().map(|replica| cut(&replica.node)).collect();
+        let (from, to) = *cuts?.first()?;
+        Some(format!("no other replica is reachable from all nodes (`{from}` cannot reach `{to}`)"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::{ClusterMap, PeerCluster, ReplicaStatus};
+    use flotilla_topology::ids::{ClusterId, LogId, NamespaceId};
+    use flotilla_topology::slot::SlotRange;
+
+    fn member(role: Role, name: &str) -> MemberHealth {
+        MemberHealth {
+            role,
+            name: name.into(),
+            alive: true,
+            leads: false,
+            heartbeats: 0,
+            certificate_seconds_left: None,
+            unreachable: Vec::new(),
+        }
+    }
+
+    fn replica(n: u64) -> ReplicaInfo {
+        ReplicaInfo { id: ReplicaId(n), node: format!("n{n}") }
+    }
+
+    /// The nodes `n1` to `n6`, and one group that is led by `n1`, on the first `replicas` of them.
+    fn cluster(replicas: u64) -> (ClusterStatus, ClusterHealth) {
+        let group = GroupInfo {
+            id: GroupId(1),
+            namespace: NamespaceId(1),
+            slots: SlotRange::ALL,
+            birth: Vec::new(),
+            replicas: (1..=replicas).map(replica).collect(),
+            former: Vec::new(),
+            learners: Vec::new(),
+            preferred_leader: "n1".into(),
+            leader: None,
+        };
+        let leader = ReplicaStatus {
+            group: group.id,
+            replica: ReplicaId(1),
+            term: 1,
+            leads: true,
+            applied: LogId::default(),
+            outrun: Vec::new(),
+            voters: (1..=replicas).map(ReplicaId).collect(),
+        };
+        let map = ClusterMap { groups: vec![group], ..ClusterMap::new(ClusterId(1), "east") };
+        let members = (1..=6).map(|n| member(Role::Node, &format!("n{n}"))).collect();
+        let status = ClusterStatus {
+            map,
+            replicas: vec![leader],
+            links: vec![],
+            problems: vec![],
+            health: None,
+        };
+        (status, ClusterHealth { members, ..Default::default() })
+    }
+
+    fn reasons((status, health): &(ClusterStatus, ClusterHealth), name: &str) -> String {
+        let member = health.members.iter().find(|it| it.name == name).unwrap();
+        let decision = decide(status, health, member);
+        assert_eq!(decision.ok, decision.reasons.is_empty());
+        decision.reasons.join(";")
+    }
+
+    #[test]
+    fn a_node_may_stop_if_a_majority_of_current_replicas_remains() {
+        let mut three = cluster(3);
+        assert_eq!(reasons(&three, "n1"), "");
+        three.1.unready_replicas.push(ReplicaId(2));
+        assert!(reasons(&three, "n3").contains("`n2` has not caught up"));
+        assert_eq!(reasons(&three, "n2"), "", "it is the one that lags");
+        assert_eq!(reasons(&three, "n4"), "", "it has no replica");
+        three.1.members[1].alive = false;
+        assert_eq!(reasons(&three, "n1"), "group 1 would stop serving: node `n2` is down");
+        three.0.replicas.clear();
+        assert_eq!(reasons(&three, "n2"), "", "the leadership is being transferred");
+        three.1.leaderless.push(GroupId(1));
+        assert!(reasons(&three, "n2").contains("no leader"));
+
+        let mut five = cluster(5);
+        five.1.members[1].alive = false;
+        assert_eq!(reasons(&five, "n1"), "");
+        five.1.unready_replicas.push(ReplicaId(3));
+        assert!(reasons(&five, "n1").contains("`n2` is down, and node `n3` has not"));
+        assert!(reasons(&cluster(1), "n1").contains("a majority of 1 replicas needs this node"));
+    }
+
+    #[test]
+    fn a_replacement_that_does_not_vote_yet_does_not_count() {
+        let mut replacing = cluster(3);
+        let group = &mut replacing.0.map.groups[0];
+        group.former.push(std::mem::replace(&mut group.replicas[2], replica(4)));
+        replacing.1.members[2].alive = false;
+        assert!(reasons(&replacing, "n2").contains("`n3` is down"));
+    }
+
+    #[test]
+    fn the_only_node_that_all_others_reach_may_not_stop() {
+        let mut cut = cluster(3);
+        cut.1.members[1].unreachable.push("n3".into());
+        assert!(reasons(&cut, "n1").contains("`n2` cannot reach `n3`"));
+        assert_eq!(reasons(&cut, "n2"), "");
+    }
+
+    #[test]
+    fn a_syncer_or_pd_may_stop_unless_all_its_standbys_are_down() {
+        for role in [Role::Syncer, Role::Pd] {
+            let mut both = cluster(3);
+            both.0.map.peers.push(PeerCluster::default());
+            both.1.members = vec![member(role, "a")];
+            let only = decide(&both.0, &both.1, &both.1.members[0]);
+            assert!(only.ok && only.notes.len() == 1, "{only:?}");
+            both.1.members.push(member(role, "b"));
+            assert_eq!(reasons(&both, "a"), "");
+            both.1.members[1].alive = false;
+            assert!(reasons(&both, "a").ends_with("is up: start `b`"));
+            assert_eq!(reasons(&both, "b"), "");
+        }
+    }
+}

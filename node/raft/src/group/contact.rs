@@ -1,0 +1,17 @@
+//! Whether a replica is in contact with a leader that has a quorum, for health reports.
+//!
+//! OpenRaft's view is not enough: a leader without a quorum keeps its role, and a follower whose
+//! pre-votes fail keeps naming its last leader.
+
+use super::RaftGroup;
+use crate::leader_lease::Moment;
+use std::time::Duration;
+
+impl RaftGroup {
+    /// Whether the group had a working leader within the last `window`, as seen from this replica.
+    /// A leader must have been answered by a majority. Any other replica must have heard from a
+    /// leader that had one. This also holds for a parked group, and does not wake it.
+    pub fn has_working_leader(&self, window: Duration) -> bool {
+        self.reader().has_working_leader(Moment::now().before(window))
+    }
+}

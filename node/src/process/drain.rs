@@ -1,0 +1,27 @@
+//! Lets forwarded writes finish before a stopping node stops its groups.
+//!
+//! Stopping a group ends its proposals in flight as unknown. There can be some even after the
+//! leaderships were handed over: a transfer may fail on a busy node, and a former leader learns the
+//! outcome of its last entries only from its successor.
+
+use crate::router::Places;
+use flotilla_net::transport::Server;
+use flotilla_topology::ids::LogId;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long all replicas together may take to apply the entries that they have.
+const APPLY_MAX: Duration = Duration::from_secs(2);
+
+/// Closes the RPC port once the requests that it has accepted are answered. Later ones are refused,
+/// so their senders retry them elsewhere.
+pub async fn close_rpc(places: &Places, rpc: Server) {
+    // First, because a former leader hears from its successor through this port. A group that still
+    // leads needs only its outgoing connections.
+    let deadline = Instant::now() + APPLY_MAX;
+    for group in places.groups().iter().filter(|group| !group.leads()) {
+        let last = LogId { term: group.term(), index: group.raft.last_index() };
+        group.raft.wait_applied(last, deadline.saturating_duration_since(Instant::now())).await;
+    }
+    rpc.shutdown().await;
+}

@@ -1,0 +1,248 @@
+//! The node's view of its own health: the report in its heartbeats, `/ready`, and metrics.
+//!
+//! All three are made from the same observations, and none depends on PD being up:
+//! * `replicas`: whether each local replica has a working leader, keeps up and commits.
+//! * `failures`: whether client requests have failed lately.
+//! * `probes`: which other nodes answer.
+//! * `link_lag`: the age of the oldest client write that each peer cluster lacks.
+//!
+//! Everything is sampled. Nothing here runs on the path of a successful command.
+
+mod failures;
+mod link_lag;
+mod probes;
+mod replicas;
+
+use crate::config::Config;
+use crate::process::groups::GroupKeeper;
+use crate::router::{Places, Router};
+use failures::Failures;
+use flotilla_engine::throttle::Writes;
+use flotilla_group::replica::Group;
+use flotilla_net::http::Health;
+use flotilla_topology::api::{ClusterMap, GroupInfo, NodeReport};
+use flotilla_topology::ids::{GroupId, ReplicaId};
+use parking_lot::{Mutex, MutexGuard};
+use replicas::{ReplicaWatch, Sample};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+/// How often the router is sampled and the metrics are updated.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Replicas are sampled on demand, but no more often than this: there may be thousands.
+const SAMPLE_GAP_MIN: Duration = Duration::from_millis(200);
+
+/// What the node has observed about itself.
+#[derive(Default)]
+pub struct Monitor(Mutex<Observed>);
+
+#[derive(Default)]
+struct Observed {
+    stopping: bool,
+    disk_full: bool,
+    failures: Failures,
+    sampled: Option<Instant>,
+    replicas: BTreeMap<(GroupId, ReplicaId), ReplicaWatch>,
+    unreachable: BTreeSet<String>,
+    lags: link_lag::Published,
+}
+
+impl Observed {
+    fn groups_where(&self, is_so: impl Fn(&ReplicaWatch) -> bool) -> Vec<GroupId> {
+        self.replicas.iter().filter(|(_, watch)| is_so(watch)).map(|((id, _), _)| *id).collect()
+    }
+}
+
+impl Monitor {
+    /// The node has begun to shut down.
+    pub fn note_stopping(&self) {
+        self.0.lock().stopping = true;
+    }
+
+    /// Local groups that have no working leader.
+    pub fn leaderless(&self, places: &Places) -> Vec<GroupId> {
+        self.sampled(places).groups_where(ReplicaWatch::is_leaderless)
+    }
+
+    /// The observations, with a recent sample of every running replica.
+    fn sampled(&self, places: &Places) -> MutexGuard<'_, Observed> {
+        let groups = places.groups();
+        let mut observed = self.0.lock();
+        let now = Instant::now();
+        let key = |group: &Arc<Group>| (group.context.group, group.replica);
+        let recent = observed.sampled.is_some_and(|at| now < at + SAMPLE_GAP_MIN);
+        if recent && observed.replicas.keys().copied().eq(groups.iter().map(key)) {
+            return observed;
+        }
+        let mut before = std::mem::take(&mut observed.replicas);
+        for group in &groups {
+            let mut watch = before.remove(&key(group)).unwrap_or_default();
+            watch.observe(Sample::of(group), now);
+            observed.replicas.insert(key(group), watch);
+        }
+        observed.sampled = Some(now);
+        observed
+    }
+}
+
+/// Starts observing; it ends with `stop`.
+pub fn start(
+    config: &Config,
+    keeper: &Arc<GroupKeeper>,
+    router: &Arc<Router>,
+    stop: &CancellationToken,
+) {
+    let rtt = Duration::try_from_secs_f64(config.raft.rtt_ms / 1e3).unwrap_or_default();
+    let until = || stop.clone();
+    tokio::spawn(until().run_until_cancelled_owned(probes::run(keeper.clone(), rtt)));
+    tokio::spawn(until().run_until_cancelled_owned(link_lag::run(keeper.clone())));
+    tokio::spawn(until().run_until_cancelled_owned(sample(keeper.clone(), router.clone())));
+}
+
+async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>) {
+    loop {
+        {
+            let mut observed = keeper.monitor.0.lock();
+            observed.disk_full = router.is_disk_full();
+            observed.failures.observe(router.failed_requests(), Instant::now());
+        }
+        let readiness = keeper.readiness();
+        metrics::gauge!("flotilla_node_ready").set(f64::from(u8::from(readiness.ok)));
+        let leaderless = keeper.monitor.leaderless(&keeper.places).len();
+        metrics::gauge!("flotilla_groups_without_leader").set(leaderless as f64);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl GroupKeeper {
+    /// The report for the next heartbeat.
+    pub fn report(&self) -> NodeReport {
+        let throttled = self.engine.throttle().wait(Writes::Led, Instant::now()).is_some();
+        let observed = self.monitor.sampled(&self.places);
+        NodeReport {
+            stopping: observed.stopping,
+            leaderless: observed.groups_where(ReplicaWatch::is_leaderless),
+            stalled: observed.groups_where(ReplicaWatch::is_stalled),
+            unreachable: observed.unreachable.iter().cloned().collect(),
+            disk_full: observed.disk_full,
+            throttled,
+            failed_requests: observed.failures.recent(),
+            lags: observed.lags.as_of(Instant::now()),
+        }
+    }
+
+    /// The answer of `/ready`: whether this node can serve every key now, with current replicas.
+    pub fn readiness(&self) -> Health {
+        let map = self.places.map();
+        let observed = self.monitor.sampled(&self.places);
+        let reasons = reasons_not_ready(&self.places.node, map.as_deref(), &observed);
+        let details = serde_json::json!({ "node": self.places.node, "reasons": reasons });
+        Health::new(reasons.is_empty(), details)
+    }
+}
+
+fn reasons_not_ready(node: &str, map: Option<&ClusterMap>, observed: &Observed) -> Vec<String> {
+    let Some(map) = map.filter(|map| !map.groups.is_empty()) else {
+        return vec!["there is no cluster map with groups yet".to_owned()];
+    };
+    let conditions = [
+        (observed.stopping, "the node is shutting down"),
+        (observed.disk_full, "the disk is nearly full, so writes are refused"),
+        (observed.failures.persist(), "client requests keep failing with TRYAGAIN or UNKNOWN"),
+    ];
+    let mut reasons: Vec<String> =
+        conditions.iter().filter(|(holds, _)| *holds).map(|(_, why)| (*why).to_owned()).collect();
+    let mut groups: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
+    for info in &map.groups {
+        if let Some(why) = group_fault(node, info, observed) {
+            groups.entry(why).or_default().push(info.id);
+        }
+    }
+    for (why, ids) in groups {
+        reasons.push(format!(
+            "{} of {} groups {why}, first group {}",
+            ids.len(),
+            map.groups.len(),
+            ids[0]
+        ));
+    }
+    reasons
+}
+
+/// Why this node cannot serve a group properly, if it cannot.
+fn group_fault(node: &str, info: &GroupInfo, observed: &Observed) -> Option<&'static str> {
+    // For a group without a local replica this is the only check. PD's leader hint goes stale
+    // while PD is down, and would then make every node unready after an election.
+    let reachable = info.replicas.iter().filter(|it| !observed.unreachable.contains(&it.node));
+    if reachable.count() * 2 <= info.replicas.len() {
+        return Some("have no majority that this node can reach");
+    }
+    let mine = info.replicas.iter().find(|replica| replica.node == node)?;
+    match observed.replicas.get(&(info.id, mine.id)) {
+        None => Some("have a replica here that is not running"),
+        Some(watch) if watch.is_leaderless() => Some("have no leader that this node can reach"),
+        Some(watch) if watch.is_stalled() => Some("are not committing writes"),
+        Some(watch) if watch.is_behind() => Some("have a replica here that is catching up"),
+        Some(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::ReplicaInfo;
+    use flotilla_topology::ids::{ClusterId, NamespaceId};
+    use flotilla_topology::slot::SlotRange;
+
+    /// One group, on the nodes `n1` to `n3`.
+    fn map() -> ClusterMap {
+        let replica = |n| ReplicaInfo { id: ReplicaId(n), node: format!("n{n}") };
+        let group = GroupInfo {
+            id: GroupId(1),
+            namespace: NamespaceId(1),
+            slots: SlotRange::ALL,
+            birth: Vec::new(),
+            replicas: (1..=3).map(replica).collect(),
+            former: Vec::new(),
+            learners: Vec::new(),
+            preferred_leader: "n2".into(),
+            leader: None,
+        };
+        ClusterMap { groups: vec![group], ..ClusterMap::new(ClusterId(1), "east") }
+    }
+
+    #[test]
+    fn a_node_is_ready_once_its_replicas_run_have_a_leader_and_are_current() {
+        let mut observed = Observed::default();
+        let reasons =
+            |observed: &Observed| reasons_not_ready("n1", Some(&map()), observed).join(";");
+        assert_eq!(reasons_not_ready("n1", None, &observed).len(), 1);
+        assert!(reasons(&observed).contains("not running"));
+        let mut sample = Sample::default();
+        let observe = |observed: &mut Observed, sample| {
+            let watch = observed.replicas.entry((GroupId(1), ReplicaId(1))).or_default();
+            watch.observe(sample, Instant::now());
+        };
+        observe(&mut observed, sample);
+        assert!(reasons(&observed).contains("no leader"));
+        sample.has_leader = true;
+        observe(&mut observed, sample);
+        assert!(reasons(&observed).contains("catching up"));
+        sample.is_current = true;
+        observe(&mut observed, sample);
+        assert_eq!(reasons(&observed), "");
+        (observed.disk_full, observed.stopping) = (true, true);
+        assert!(reasons(&observed).contains("shutting down;the disk is nearly full"));
+    }
+
+    #[test]
+    fn a_node_without_a_replica_of_a_group_must_reach_a_majority_of_it() {
+        let mut observed = Observed::default();
+        observed.unreachable.insert("n1".into());
+        assert_eq!(reasons_not_ready("n4", Some(&map()), &observed), Vec::<String>::new());
+        observed.unreachable.insert("n3".into());
+        assert!(reasons_not_ready("n4", Some(&map()), &observed)[0].contains("no majority"));
+    }
+}

@@ -1,0 +1,48 @@
+//! Finds the nodes that this node cannot reach, by probing each about once a second.
+//!
+//! Raft's own traffic would not do: followers send each other nothing, but PD needs to know whether
+//! they could, to choose a leader that all nodes reach. A probe asks for the applied indexes of no
+//! groups, which every release answers. It uses the control connection, so it does not queue behind
+//! forwarded commands.
+
+use crate::process::groups::GroupKeeper;
+use crate::router::Places;
+use flotilla_group::messages::exec::encode_barriers_request;
+use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::ids::Role;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Added to the configured round trip between voters to give a probe's timeout.
+const TIMEOUT_EXTRA: Duration = Duration::from_millis(1_300);
+/// A node is unreachable after this many failed probes in a row.
+const FAILURES_MIN: u32 = 3;
+
+/// Probes all other nodes for as long as it is polled.
+pub(super) async fn run(keeper: Arc<GroupKeeper>, rtt: Duration) {
+    let (places, timeout) = (&keeper.places, rtt + TIMEOUT_EXTRA);
+    let mut tick = tokio::time::interval(INTERVAL);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut failures: BTreeMap<String, u32> = BTreeMap::new();
+    loop {
+        tick.tick().await;
+        let Some(map) = places.map() else { continue };
+        let others: Vec<&String> =
+            map.nodes.iter().map(|node| &node.name).filter(|name| **name != places.node).collect();
+        let answered = join_all(others.iter().map(|name| answers(places, name, timeout))).await;
+        let failed = others.into_iter().zip(answered).filter(|(_, answered)| !answered);
+        let count = |name: &String| failures.get(name).map_or(1, |count| count.saturating_add(1));
+        failures = failed.map(|(name, _)| (name.clone(), count(name))).collect();
+        let unreachable = failures.iter().filter(|(_, count)| **count >= FAILURES_MIN);
+        metrics::gauge!("flotilla_nodes_unreachable").set(unreachable.clone().count() as f64);
+        keeper.monitor.0.lock().unreachable = unreachable.map(|(name, _)| name.clone()).collect();
+    }
+}
+
+async fn answers(places: &Places, node: &str, timeout: Duration) -> bool {
+    let Some(client) = places.client(Role::Node, node) else { return false };
+    client.call(Class::Control, kinds::APPLIED, encode_barriers_request(&[]), timeout).await.is_ok()
+}
