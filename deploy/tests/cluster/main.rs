@@ -25,6 +25,7 @@ mod release;
 mod replaced;
 mod returns;
 mod rolling_restart;
+mod space;
 mod standalone;
 mod status;
 mod stretched;

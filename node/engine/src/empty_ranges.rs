@@ -1,90 +1,116 @@
-//! Cache of empty key ranges in applied state, for reads that scan the same range repeatedly, such
-//! as a client polling a queue. Popped elements leave RocksDB tombstones until compaction, and a
-//! scan has to skip all of them.
+//! Cache of *gaps*, sub-ranges without rows, in collections and indexes that are scanned repeatedly.
+//! Deleted rows leave RocksDB tombstones until compaction, and a scan has to skip all of them.
 //!
-//! A range is cached, by full keys, only after a scan has skipped many tombstones in it. Writes get
+//! A range is tracked, by full keys, only after a scan has skipped many tombstones in it. Writes get
 //! a sequence number when they start. Before taking a snapshot, a reader records a watermark (its
 //! *note*): all writes numbered below it have finished, so the snapshot contains them. Invariants:
-//! * A cached range is empty in every snapshot whose watermark is at least the range's sequence
-//!   number: its deletes happened earlier, and a put shrinks the range before the row reaches the
-//!   store.
-//! * Puts into a tracked range that a snapshot may not contain yet are recorded in its `Puts`, so
-//!   those keys are never cached as empty.
+//! * A gap is empty in every snapshot whose watermark is at least the gap's sequence number: its
+//!   deletes happened earlier, and a put splits the gap before the row reaches the store.
+//! * Recent puts into a tracked range are recorded, and are left out of the gaps that a scan
+//!   reports unless its snapshot is known to contain them.
 
-use crate::tablet::Change;
+mod gap_set;
+
+pub(crate) use gap_set::Piece;
+
+use crate::tablet::{Change, TabletId, prefix_end};
 use bytes::Bytes;
-use flotilla_model::keys::behind;
-use flotilla_model::view::gaps::{Gaps, ROW_BYTES_MAX, Ranges, is_worth_it};
+use flotilla_model::keys::{HEAD, behind};
+use flotilla_model::view::gaps::{ROW_BYTES_MAX, Ranges, is_worth_it};
+use gap_set::GapSet;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// See [`Ranges`]. Every row that is written is compared with them.
-const RANGES_MAX: usize = 64;
+/// See [`Ranges`]. Every put, except of key metadata, is looked up in them.
+const RANGES_MAX: usize = 512;
+/// Recent puts that are recorded per range. A scan that more puts overtake reports no gaps.
+const PUTS_MAX: usize = 128;
+/// Memory for all ranges. It is checked after every `CHECK_AFTER` puts and gaps.
+const BYTES_MAX: usize = 16 << 20;
+const CHECK_AFTER: usize = 2048;
+/// Memory of a gap or a recorded put besides its keys, about.
+const OVERHEAD_BYTES: usize = 96;
 
-/// Rows that were put since a write of this number, and may not be in a snapshot: none stands before the first or behind
-/// the last of these.
-#[derive(Debug, Clone)]
-struct Puts {
-    since: u64,
-    rows: Option<(Bytes, Bytes)>,
+/// What a gap may contain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Skip {
+    /// No rows.
+    Absent,
+    /// Only rows that are invisible until they are written again (`HiddenRows`).
+    Hidden,
 }
 
+/// A tracked range.
 #[derive(Debug)]
 struct Known {
-    /// What was found empty, with its number: the latest, and what was known before that, for older snapshots.
-    found: [Option<(u64, Gaps)>; 2],
-    /// Since the latest find, and since the one before it.
-    puts: [Puts; 2],
+    /// Indexed by [`Skip`].
+    gaps: [GapSet; 2],
+    /// The keys of all puts from the write number `puts_from` on, in order.
+    puts: VecDeque<(u64, Range<Bytes>)>,
+    puts_from: u64,
+    longest_key: usize,
 }
 
 impl Known {
-    /// A row is put in the range, which ends at `end`.
-    fn put(&mut self, row: &[u8], end: &Bytes) {
-        for (_, gaps) in self.found.iter_mut().flatten() {
-            gaps.shrink(row);
-        }
-        // Of a long row only how it begins is kept, which stands before it; behind it stands the end of the range.
-        let low = || Bytes::copy_from_slice(&row[..row.len().min(ROW_BYTES_MAX)]);
-        let high = || if row.len() > ROW_BYTES_MAX { end.clone() } else { low() };
-        let rows = &mut self.puts[0].rows;
-        match rows {
-            Some((first, _)) if *row < **first => *first = low(),
-            Some((_, last)) if *row > **last => *last = high(),
-            Some(_) => {}
-            None => *rows = Some((low(), high())),
-        }
+    fn new(puts_from: u64) -> Known {
+        Known { gaps: Default::default(), puts: VecDeque::new(), puts_from, longest_key: 0 }
     }
 
-    /// A snapshot with this note shows nothing in a stretch; `next` is the number of the next write.
-    fn learn(&mut self, note: u64, empty: Range<Bytes>, next: u64) {
-        let is_newer = self.found[0].as_ref().is_some_and(|(number, _)| *number > note);
-        if is_newer || note < self.puts[1].since {
+    fn bytes(&self) -> usize {
+        let items = self.puts.len() + self.gaps.iter().map(GapSet::len).sum::<usize>();
+        items * (2 * self.longest_key + OVERHEAD_BYTES)
+    }
+
+    /// Records a put in the range, which ends at `end`.
+    fn put(&mut self, number: u64, row: &[u8], end: &Bytes) {
+        // A long key stands for all keys that start like it.
+        let hole = if let Some(prefix) = row.get(..ROW_BYTES_MAX) {
+            Bytes::copy_from_slice(prefix)..prefix_end(prefix).map_or(end.clone(), Bytes::from)
+        } else {
+            let end = behind(row);
+            end.slice(..row.len())..end
+        };
+        self.longest_key = self.longest_key.max(hole.start.len());
+        self.gaps.iter_mut().for_each(|gaps| gaps.cut(&hole));
+        if self.puts.len() >= PUTS_MAX
+            && let Some((oldest, _)) = self.puts.pop_front()
+        {
+            self.puts_from = oldest + 1;
+        }
+        self.puts.push_back((number, hole));
+    }
+
+    /// A snapshot with the watermark `note` has a gap. `next` is the number of the next write.
+    fn add_gap(&mut self, [note, next]: [u64; 2], skip: Skip, empty: Range<Bytes>, steps: u64) {
+        if note < self.puts_from {
             return;
         }
-        let nothing = empty.start.clone()..empty.start.clone();
-        let many = if note < self.puts[0].since { 2 } else { 1 };
-        let put = self.puts[..many].iter().filter_map(|puts| puts.rows.clone());
-        let put = put.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)));
-        // What stands before all that was put, and what stands behind it.
-        let parts = match put {
-            None => vec![empty],
-            Some((first, last)) => vec![
-                empty.start.clone()..first.min(empty.end.clone()),
-                behind(&last).max(empty.start)..empty.end,
-            ],
-        };
-        let mut gaps = match &self.found[0] {
-            Some((_, gaps)) => gaps.clone(),
-            None => Gaps::new(&nothing),
-        };
-        parts.iter().filter(|part| is_worth_it(part)).for_each(|part| gaps.learn(part));
-        // Also if nothing was learned: later snapshots show what was put until now, and teach more.
-        self.found = [Some((next, gaps)), self.found[0].take()];
-        let [lately, _] = &self.puts;
-        self.puts = [Puts { since: next, rows: None }, lately.clone()];
+        self.longest_key = self.longest_key.max(empty.start.len()).max(empty.end.len());
+        let later = self.puts.iter().rev().take_while(|(number, _)| *number >= note);
+        let mut holes: Vec<&Range<Bytes>> = later.map(|(_, hole)| hole).collect();
+        holes.sort_by_key(|hole| &hole.start);
+        let (gaps, mut start) = (&mut self.gaps[skip as usize], &empty.start);
+        for hole in holes.into_iter().filter(|hole| hole.start < empty.end) {
+            gaps.add(start.clone()..hole.start.clone(), next, 0);
+            start = start.max(&hole.end);
+        }
+        gaps.add(start.clone()..empty.end.clone(), next, steps);
     }
+}
+
+/// The part of a gap whose bounds are short enough to keep.
+fn shortened(Range { start, end }: Range<Bytes>) -> Option<Range<Bytes>> {
+    let is_long = |key: &Bytes| key.len() > ROW_BYTES_MAX;
+    let start = if is_long(&start) { prefix_end(&start[..ROW_BYTES_MAX])?.into() } else { start };
+    let end = if is_long(&end) { Bytes::copy_from_slice(&end[..ROW_BYTES_MAX]) } else { end };
+    (start < end).then_some(start..end)
+}
+
+/// The kind of the row with this full key.
+fn kind(key: &[u8]) -> Option<u8> {
+    key.get(TabletId::BYTES).copied()
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +119,8 @@ struct State {
     next: u64,
     under_way: BTreeSet<u64>,
     ranges: Ranges<Known, RANGES_MAX>,
+    /// Puts and gaps recorded since memory was last checked.
+    unchecked: usize,
 }
 
 impl State {
@@ -101,6 +129,21 @@ impl State {
         self.under_way.insert(number);
         self.next += 1;
         number
+    }
+
+    fn limit_memory(&mut self) {
+        if self.unchecked < CHECK_AFTER {
+            return;
+        }
+        self.unchecked = 0;
+        let mut bytes = 0;
+        for ranges in &mut self.ranges.generations {
+            ranges.retain(|_, (_, known)| {
+                let fits = bytes + known.bytes() <= BYTES_MAX;
+                bytes += if fits { known.bytes() } else { 0 };
+                fits
+            });
+        }
     }
 }
 
@@ -122,11 +165,22 @@ impl Emptied {
 
     /// Rows are about to be written; the number of the write, for [`Emptied::end`].
     pub fn begin(&self, changes: &[Change]) -> u64 {
-        let mut state = self.state.lock();
-        for (row, _) in changes.iter().filter(|(_, value)| value.is_some()) {
-            state.ranges.around(row).for_each(|(end, known)| known.put(row, end));
+        let puts = changes.iter().filter(|(_, value)| value.is_some());
+        self.begin_puts(puts.map(|(row, _)| &row[..]))
+    }
+
+    /// As [`Emptied::begin`], given the full keys of the write's puts. Deletes never affect gaps.
+    pub(crate) fn begin_puts<'k>(&self, rows: impl Iterator<Item = &'k [u8]>) -> u64 {
+        let state = &mut *self.state.lock();
+        let number = state.begin();
+        for row in rows.filter(|row| kind(row) != Some(HEAD)) {
+            for (end, known) in state.ranges.around(row) {
+                known.put(number, row, end);
+                state.unchecked += 1;
+            }
+            state.limit_memory();
         }
-        state.begin()
+        number
     }
 
     /// The same for any number of rows: nothing is known afterwards.
@@ -145,34 +199,65 @@ impl Emptied {
         self.ended.store(ended, Ordering::SeqCst);
     }
 
-    /// What of a part of `all` is worth a look in a snapshot that was taken after `note`. To be called behind that.
-    pub fn narrow(&self, note: u64, all: &Range<Bytes>, part: Range<Bytes>) -> Range<Bytes> {
-        if !self.any.load(Ordering::SeqCst) {
-            return part;
+    /// `part` of the range `all`, without the gaps at its ends. Call it after taking the snapshot
+    /// whose watermark is `note`.
+    pub fn narrow(&self, note: u64, all: &Range<Bytes>, mut part: Range<Bytes>) -> Range<Bytes> {
+        if let Some(known) = self.state.lock().ranges.get(&all.start) {
+            for from_end in [false, true] {
+                known.gaps[Skip::Absent as usize].trim(note, &mut part, from_end);
+            }
         }
-        let mut state = self.state.lock();
-        let known = state.ranges.get(&all.start).map(|known| known.found.iter().flatten());
-        match known.and_then(|mut found| found.find(|(number, _)| *number <= note)) {
-            Some((_, gaps)) => gaps.narrow(part),
-            None => part,
-        }
+        part
     }
 
-    /// Such a snapshot shows nothing in a stretch of `all`, but traces of much that was deleted.
-    pub fn learn(&self, note: u64, all: Range<Bytes>, empty: Range<Bytes>) {
-        if !is_worth_it(&all) || !is_worth_it(&empty) {
-            return;
+    /// Takes the next piece that a scan has to read out of `left`, which is a part of `all`. Call
+    /// it after taking the snapshot whose watermark is `note`.
+    pub(crate) fn next_piece(
+        &self,
+        note: u64,
+        skip: Skip,
+        all: &Range<Bytes>,
+        left: &mut Range<Bytes>,
+        reverse: bool,
+    ) -> Option<Piece> {
+        if !left.is_empty()
+            && self.any.load(Ordering::SeqCst)
+            && let Some(known) = self.state.lock().ranges.get(&all.start)
+        {
+            return known.gaps[skip as usize].next_piece(note, left, reverse);
         }
+        GapSet::default().next_piece(note, left, reverse)
+    }
+
+    /// Records that the snapshot whose watermark is `note` has no rows in a part of `all`.
+    pub fn learn(&self, note: u64, all: Range<Bytes>, empty: Range<Bytes>) {
+        self.add_gap(note, Skip::Absent, &all, empty, 0);
+    }
+
+    /// As [`Emptied::learn`], for a gap that cost a scan `steps` iterator steps.
+    pub(crate) fn add_gap(
+        &self,
+        note: u64,
+        skip: Skip,
+        all: &Range<Bytes>,
+        empty: Range<Bytes>,
+        steps: u64,
+    ) {
+        // Puts of key metadata are not recorded, to keep them fast.
+        let may_hold_heads = kind(&all.start).is_some_and(|kind| kind <= HEAD);
+        let empty = shortened(empty).filter(|_| is_worth_it(all) && !may_hold_heads);
+        let Some(empty) = empty else { return };
         let mut state = self.state.lock();
         let next = state.next;
-        if let Some(known) = state.ranges.get(&all.start) {
-            return known.learn(note, empty, next);
+        if state.ranges.get(&all.start).is_none() {
+            state.ranges.insert(all.clone(), Known::new(next));
+            self.any.store(true, Ordering::SeqCst);
         }
-        let puts = Puts { since: next, rows: None };
-        let mut known = Known { found: [None, None], puts: [puts.clone(), puts] };
-        known.learn(note, empty, next); // if nothing was written meanwhile
-        state.ranges.insert(all, known);
-        self.any.store(true, Ordering::SeqCst);
+        if let Some(known) = state.ranges.get(&all.start) {
+            known.add_gap([note, next], skip, empty, steps);
+        }
+        state.unchecked += 1;
+        state.limit_memory();
     }
 }
 
@@ -240,6 +325,11 @@ mod tests {
                         let rows = rows.iter().map(|key| row(*key)).filter(|row| part.contains(row));
                         let rows: Vec<Bytes> = rows.collect();
                         prop_assert!(rows.iter().all(|row| left.contains(row)), "{left:?} {rows:?}");
+                        let mut left = part.clone();
+                        let next = || emptied.next_piece(*note, Skip::Absent, &all, &mut left, what == 7);
+                        let pieces: Vec<Piece> = std::iter::from_fn(next).collect();
+                        let is_read = |row| pieces.iter().any(|piece| piece.range.contains(row));
+                        prop_assert!(rows.iter().all(is_read), "{pieces:?} {rows:?}");
                         if part.is_empty() {
                             continue;
                         }
@@ -289,11 +379,38 @@ mod tests {
             emptied.end(emptied.begin(&[(long, None)]));
         }
         for (_, known) in emptied.state.lock().ranges.generations[0].values() {
-            let (first, last) = known.puts[0].rows.as_ref().unwrap();
-            assert!(first.len().max(last.len()) <= ROW_BYTES_MAX);
+            assert_eq!((known.puts.len(), known.longest_key), (3, ROW_BYTES_MAX));
         }
         (0..2).for_each(|_| learn(emptied.note()));
         assert_eq!(emptied.narrow(emptied.note(), &all, all.clone()).start, row(15));
+    }
+
+    #[test]
+    fn a_scan_that_too_many_puts_have_overtaken_reports_no_gap() {
+        let emptied = Emptied::default();
+        let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
+        emptied.learn(emptied.note(), all.clone(), row(250)..row(251));
+        let note = emptied.note();
+        for key in 0..=PUTS_MAX as u8 {
+            emptied.end(emptied.begin(&[(row(key).to_vec(), Some(Bytes::new()))]));
+        }
+        emptied.learn(note, all.clone(), all.clone());
+        assert!(emptied.narrow(emptied.note(), &all, all.clone()).contains(&row(0)));
+    }
+
+    #[test]
+    fn memory_is_limited() {
+        let emptied = Emptied::default();
+        for range in 0..200 {
+            let all = Bytes::from(vec![range])..Bytes::from(vec![range + 1]);
+            emptied.learn(emptied.note(), all.clone(), all);
+            let put = |key| ([&[range, key][..], &[0; 500]].concat(), Some(Bytes::new()));
+            emptied.end(emptied.begin(&(0..200).map(put).collect::<Vec<_>>()));
+        }
+        let state = emptied.state.lock();
+        let known = state.ranges.generations.iter().flat_map(|ranges| ranges.values());
+        let bytes: usize = known.map(|(_, known)| known.bytes()).sum();
+        assert!((BYTES_MAX / 2..BYTES_MAX * 5 / 4).contains(&bytes), "{bytes}");
     }
 
     #[test]
@@ -313,7 +430,7 @@ mod tests {
             emptied.narrow(emptied.note(), &all, all.clone()) != all
         };
         learn(0);
-        for other in 1..1000 {
+        for other in 1..3000 {
             learn(other);
             assert!(is_known(0) && is_known(other), "{other}");
         }

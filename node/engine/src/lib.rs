@@ -2,12 +2,18 @@
 //!
 //! RocksDB runs without a WAL, because the Raft log serves as one. Applied rows reach it through a
 //! write-behind buffer, and hot rows are served from a row cache. This crate also owns Raft
-//! snapshots, write backpressure and compaction pacing. Row keys, and the view through which
-//! evaluation and reads access rows, belong to the model crate.
+//! snapshots, write backpressure, compaction pacing and freeing the space of deleted data. Row
+//! keys, and the view through which evaluation and reads access rows, belong to the model crate.
 
 pub mod tablet;
 
 pub mod empty_ranges;
+
+mod gap_scan;
+
+mod garbage;
+
+mod reclaim_plan;
 
 pub mod meta;
 

@@ -155,13 +155,26 @@ impl RowCache {
 
     /// Changes any number of rows by `write`: nothing is known afterwards.
     pub fn write_ranges<T>(&self, write: impl FnOnce() -> T) -> T {
+        self.clear_around(|| self.emptied.begin_ranges(), write)
+    }
+
+    /// As [`RowCache::write_ranges`] for a write whose puts are known, which keeps the cached gaps.
+    pub(crate) fn write_ranges_with<'k, T>(
+        &self,
+        puts: impl Iterator<Item = &'k [u8]>,
+        write: impl FnOnce() -> T,
+    ) -> T {
+        self.clear_around(|| self.emptied.begin_puts(puts), write)
+    }
+
+    fn clear_around<T>(&self, begin: impl FnOnce() -> u64, write: impl FnOnce() -> T) -> T {
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             stripe.begun += 1;
             stripe.under_way += 1;
         }
         self.rows.clear();
-        let number = self.emptied.begin_ranges();
+        let number = begin();
         let written = write();
         self.emptied.end(number);
         self.stripes.iter().for_each(|stripe| stripe.lock().under_way -= 1);

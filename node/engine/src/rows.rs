@@ -1,28 +1,19 @@
 //! A group's rows as the evaluator and reads see them: the node's store, restricted to one tablet.
 
+use crate::gap_scan::Source;
 use crate::meta::GroupMeta;
 use crate::rocks::{Engine, StoredRow};
 use crate::snapshot::OwnedSnapshot;
 use crate::tablet::TabletId;
 use crate::write_behind::{Kinds, Version};
 use bytes::Bytes;
-use flotilla_model::keys::behind;
+use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
-use rocksdb::perf::{PerfContext, PerfMetric};
 use std::cell::Cell;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-
-/// A scan that has stepped over so many deleted rows to find its first one, which takes some 50 us, is not to do so
-/// again. Time does not tell: who waits for the disk would drive out what is known of busy queues.
-const TRACES_MIN: u64 = if cfg!(test) { 1 } else { 256 };
-
-/// How many deleted rows this thread has stepped over in the store so far.
-fn traces() -> u64 {
-    PerfContext::default().metric(PerfMetric::InternalDeleteSkippedCount)
-}
 
 /// Rows as they are at the moment of each call.
 pub struct TabletRows {
@@ -36,9 +27,9 @@ impl TabletRows {
         TabletRows { engine: engine.clone(), tablet }
     }
 
-    /// A range by full keys.
-    fn full(&self, range: &Range<Bytes>) -> Range<Bytes> {
-        self.tablet.key(&range.start).into()..self.tablet.key(&range.end).into()
+    /// `rows` of this tablet, which contain the writes below `note`, as the source of a scan.
+    fn source<'a>(&'a self, rows: &'a dyn Rows, note: u64) -> Source<'a> {
+        Source { rows, tablet: self.tablet, emptied: &self.engine.row_cache().emptied, note }
     }
 }
 
@@ -56,8 +47,29 @@ impl Rows for TabletRows {
         if let Err(error) = self.engine.settle(self.tablet, Kinds::within(&range)) {
             return Box::new(std::iter::once(Err(error.into())));
         }
-        let Range { start, end } = self.full(&range);
+        let Range { start, end } = self.tablet.range(&range);
         Box::new(self.engine.iterate(self.engine.db(), (&start, &end), reverse).map(strip))
+    }
+
+    /// Unlike `scan`, this may show some of the writes that are applied while it runs. A leader has
+    /// all of those in its overlay.
+    fn scan_part<'a>(
+        &'a self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+    ) -> RowIter<'a> {
+        self.scan_collection(all, part, reverse, None)
+    }
+
+    fn scan_collection<'a>(
+        &'a self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+        hidden: Option<HiddenRows>,
+    ) -> RowIter<'a> {
+        self.source(self, self.engine.row_cache().emptied.note()).scan(all, part, reverse, hidden)
     }
 }
 
@@ -151,7 +163,7 @@ impl Rows for FrozenRows {
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
-        self.between(&self.live.full(&range), reverse)
+        self.between(&self.live.tablet.range(&range), reverse)
     }
 
     fn scan_part<'a>(
@@ -160,27 +172,17 @@ impl Rows for FrozenRows {
         part: Range<Bytes>,
         reverse: bool,
     ) -> RowIter<'a> {
-        let TabletRows { engine, tablet } = &self.live;
-        let emptied = &engine.row_cache().emptied;
-        let (all, mut empty) = (self.live.full(&all), self.live.full(&part));
-        let left = emptied.narrow(self.note, &all, empty.clone());
-        if left.is_empty() {
-            return Box::new(std::iter::empty());
-        }
-        let before = traces();
-        let mut rows = self.between(&left, reverse); // which looks for the first one
-        if traces() < before + TRACES_MIN {
-            return rows;
-        }
-        let first = rows.next();
-        match &first {
-            Some(Err(_)) => return Box::new(first.into_iter()),
-            Some(Ok((row, _))) if reverse => empty.start = behind(&tablet.key(row)),
-            Some(Ok((row, _))) => empty.end = tablet.key(row).into(),
-            None => {}
-        }
-        emptied.learn(self.note, all, empty);
-        Box::new(first.into_iter().chain(rows))
+        self.scan_collection(all, part, reverse, None)
+    }
+
+    fn scan_collection<'a>(
+        &'a self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+        hidden: Option<HiddenRows>,
+    ) -> RowIter<'a> {
+        self.live.source(self, self.note).scan(all, part, reverse, hidden)
     }
 }
 
@@ -188,10 +190,15 @@ impl Rows for FrozenRows {
 mod tests {
     use super::*;
     use crate::tuning::EngineConfig;
+    use flotilla_model::entry::RowOp;
+    use flotilla_model::keys::{self, ELEMENT};
     use flotilla_topology::ids::ReplicaId;
+    use flotilla_topology::stamp::Stamp;
+    use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     fn row(key: u8) -> Bytes {
-        Bytes::copy_from_slice(&[7, key])
+        Bytes::copy_from_slice(&[ELEMENT, key])
     }
 
     fn open() -> (tempfile::TempDir, Arc<Engine>, TabletId) {
@@ -253,6 +260,64 @@ mod tests {
         });
     }
 
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        /// Empty values stand for hidden rows here.
+        #[test]
+        fn gaps_hide_no_row_from_live_or_frozen_scans(
+            steps in proptest::collection::vec((0..16_u8, 0..40_u8, 0..40_u8), 1..400)
+        ) {
+            let (_dir, engine, tablet) = open();
+            let (meta, all) = (GroupMeta::new(tablet, ReplicaId(1)), keys::of_kind(ELEMENT));
+            // Some keys are too long to be cached.
+            let row = |key: u8| match key % 8 {
+                5 => [&row(key - 1)[..], &[0; 600], &[key]].concat().into(),
+                _ => row(key),
+            };
+            let (live, mut wanted) = (TabletRows::new(&engine, tablet), BTreeMap::new());
+            let mut frozen = vec![(FrozenRows::new(&engine, tablet).unwrap(), wanted.clone())];
+            for (what, one, other) in steps {
+                let (key, value) = (row(one), Bytes::from(vec![other; usize::from(other % 3)]));
+                match what {
+                    0..=2 => {
+                        let change = (tablet.key(&key), Some(value.clone()));
+                        engine.write_rows(GroupId(1), &meta, &[change]);
+                        wanted.insert(key, value);
+                    }
+                    3..=6 => {
+                        engine.write_rows(GroupId(1), &meta, &[(tablet.key(&key), None)]);
+                        wanted.remove(&key);
+                    }
+                    7 => {
+                        let (from, to) = (key.clone().min(row(other)), key.clone().max(row(other)));
+                        wanted.retain(|key, _| !(&from..&to).contains(&key));
+                        wanted.insert(key.clone(), value.clone());
+                        let ops = [RowOp::DeleteRange { from, to }, RowOp::Put { key, value, parts: 0 }];
+                        engine.write_ops(GroupId(1), &meta, ops.into()).unwrap();
+                    }
+                    8 => frozen.push((FrozenRows::new(&engine, tablet).unwrap(), wanted.clone())),
+                    _ => {
+                        let older = &frozen[frozen.len() - 1 - usize::from(one) % frozen.len().min(3)];
+                        let (rows, wanted): (&dyn Rows, _) =
+                            if what < 13 { (&live, &wanted) } else { (&older.0, &older.1) };
+                        let part = if one < other { key..row(other) } else { all.clone() };
+                        let hidden = (other % 2 == 0).then(|| HiddenRows {
+                            head: Bytes::from_static(&[keys::HEAD]),
+                            unstamped: Stamp::ZERO,
+                            is_hidden: |value, _, _| value.is_empty(),
+                        });
+                        let reverse = what % 2 == 0;
+                        let mut wanted: Vec<_> = wanted.scan(part.clone(), reverse).flatten().collect();
+                        wanted.retain(|(_, value)| hidden.is_none() || !value.is_empty());
+                        let found = rows.scan_collection(all.clone(), part, reverse, hidden);
+                        prop_assert_eq!(found.map(Result::unwrap).collect::<Vec<_>>(), wanted);
+                    }
+                }
+            }
+        }
+    }
+
     #[test]
     fn what_is_remembered_of_a_queue_hides_nothing_from_older_and_later_reads() {
         let (_dir, engine, tablet) = open();
@@ -260,7 +325,7 @@ mod tests {
             let change = (tablet.key(&row(key)), put.then(Bytes::new));
             engine.write_rows(GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)), &[change]);
         };
-        let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
+        let all = keys::of_kind(ELEMENT);
         let shows = |rows: &FrozenRows, keys: Range<u8>| {
             for reverse in [false, true] {
                 let found = rows.scan_part(all.clone(), all.clone(), reverse);
@@ -281,18 +346,15 @@ mod tests {
             let now = FrozenRows::new(&engine, tablet).unwrap();
             shows(&now, last.saturating_sub(2)..last + 1);
             if last < 3 {
-                let (emptied, all) = (&engine.row_cache().emptied, now.live.full(&all));
+                let (emptied, all) = (&engine.row_cache().emptied, tablet.range(&all));
                 let known = emptied.narrow(now.note, &all, all.clone());
                 assert_eq!(known, all, "nothing was deleted, so nothing is worth remembering");
             }
             shows(&older, last.saturating_sub(3)..last);
             older = now;
         }
-        let known = engine.row_cache().emptied.narrow(
-            older.note,
-            &older.live.full(&all),
-            older.live.full(&all),
-        );
+        let known =
+            engine.row_cache().emptied.narrow(older.note, &tablet.range(&all), tablet.range(&all));
         assert!(known.start[..] >= *tablet.key(&row(90)), "{known:?}");
     }
 }

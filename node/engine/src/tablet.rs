@@ -1,6 +1,7 @@
 //! Tablets: each group owns one key prefix of the shared RocksDB column family `data`.
 
 use bytes::Bytes;
+use std::ops::Range;
 
 /// Where a group's rows stand in `data`; given out by this node, never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -18,10 +19,21 @@ impl TabletId {
         key
     }
 
+    /// A range of row keys as full keys.
+    pub(crate) fn range(self, rows: &Range<Bytes>) -> Range<Bytes> {
+        self.key(&rows.start).into()..self.key(&rows.end).into()
+    }
+
     /// All rows: from the first key to the one behind the last.
     pub(crate) fn bounds(self) -> (Vec<u8>, Vec<u8>) {
         (self.0.to_be_bytes().to_vec(), (self.0 + 1).to_be_bytes().to_vec())
     }
+}
+
+/// The first key after all that start with `prefix`; `None` if there is no such key.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
 /// A row's full key, and its value; none if there is no such row.

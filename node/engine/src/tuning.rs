@@ -46,6 +46,12 @@ const COMPACTION_THREADS: i32 = 2;
 /// with those that it overlaps below, some ten of its size: small ones take little room and time at once,
 /// and a large store has not too many.
 const FILE_SIZE_MULTIPLIER: i32 = 2;
+/// A memtable is flushed at this many range tombstones: after each new one, the next read sorts all
+/// of them again.
+const MEMTABLE_RANGE_DELETES_MAX: u32 = 512;
+/// Data of this age is compacted down to the last level, which drops the garbage that was too
+/// little, or too well hidden, for `Engine::reclaim`. It may rewrite the whole store.
+const FILE_AGE_MAX_SECONDS: u64 = 7 * 24 * 3600;
 
 /// By so much of its size, at most, a node's write buffer is smaller by chance.
 const OUT_OF_STEP: f64 = 0.25;
@@ -146,7 +152,11 @@ impl EngineConfig {
         table.set_cache_index_and_filter_blocks(true);
         table.set_pin_top_level_index_and_filter(true);
         table.set_pin_l0_filter_and_index_blocks_in_cache(true);
-        let mut options = Options::default();
+        // The crate has no setter for this option.
+        let range_deletes = format!("memtable_max_range_deletions={MEMTABLE_RANGE_DELETES_MAX}");
+        let options = Options::default().get_options_from_string(range_deletes);
+        let mut options = options.expect("RocksDB knows the option");
+        options.set_ttl(FILE_AGE_MAX_SECONDS);
         options.set_block_based_table_factory(&table);
         options.set_compaction_filter_factory(rests.clone());
         options.set_compression_type(DBCompressionType::Lz4);
@@ -174,9 +184,9 @@ pub(crate) fn pressure(level0_files: u64, unflushed: u64, scarce: bool) -> f64 {
 }
 
 /// How many times as long as it has worked a compaction [rests](Rests), with so many files in level 0 and a `backlog` of
-/// so many write buffers.
-pub(crate) fn rest_stints(level0_files: u64, backlog: u64, scarce: bool) -> u32 {
-    if scarce || backlog > REST_BACKLOG_MAX {
+/// so many write buffers. In a `hurry` to free space it does not rest.
+pub(crate) fn rest_stints(level0_files: u64, backlog: u64, hurry: bool) -> u32 {
+    if hurry || backlog > REST_BACKLOG_MAX {
         return 0;
     }
     let more = level0_files.saturating_sub(LEVEL0_TRIGGER.unsigned_abs().into());

@@ -3,12 +3,20 @@
 //! While free space exceeds [`Disk::reserve`] plus the size of the largest compaction, nothing is
 //! limited. Below that, compactions are kept small and new log files are not zero-filled. Below the
 //! reserve, client writes are rejected. The node's background work, including at startup, therefore
-//! fits in the remaining space.
+//! fits in the remaining space. Each check also lets the engine free the space of deleted data.
 
 use crate::config::Config;
 use crate::router::Router;
-use flotilla_engine::rocks::Engine;
+use flotilla_engine::rocks::{DiskSpace, Engine};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// After a mass delete the log is kept small for this long, which covers the 45 s that the log
+/// engine may wait before it copies the last entries out of old files.
+const SHRINK_LOG_FOR: Duration = Duration::from_secs(60);
+/// Deleting less than this is never a mass delete.
+const MASS_DELETE_BYTES_MIN: u64 = 1 << 20;
 
 /// The disk under a node's directory.
 #[derive(Debug, Clone)]
@@ -37,14 +45,50 @@ impl Disk {
         free < self.reserve.saturating_add(self.compaction)
     }
 
-    /// Looks how much is free, and tells everybody.
-    pub fn look(&self, engine: &Engine, router: &Router) {
-        let Some(free) = free_bytes(&self.dir) else { return };
-        metrics::gauge!("flotilla_disk_free_bytes").set(free as f64);
-        router.set_disk_free(free, self.reserve);
-        if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)) {
-            tracing::warn!(%error, "cannot adjust compactions to the free disk space");
+    /// Passes the free space on to the router and the engine, and starts the engine's next step of
+    /// reclaiming space in the background.
+    pub fn look(&self, engine: &Arc<Engine>, router: &Router) {
+        let free = free_bytes(&self.dir);
+        if let Some(free) = free {
+            metrics::gauge!("flotilla_disk_free_bytes").set(free as f64);
+            router.set_disk_free(free, self.reserve);
+            if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)) {
+                tracing::warn!(%error, "cannot adjust compactions to the free disk space");
+            }
         }
+        let (engine, free_bytes) = (engine.clone(), free.unwrap_or(u64::MAX));
+        let space = DiskSpace { free_bytes, is_full: free_bytes < self.reserve };
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) = engine.reclaim(space, Instant::now()) {
+                tracing::warn!(%error, "cannot free the space of deleted data");
+            }
+        });
+    }
+}
+
+/// Detects that most of the data has been deleted. The log then holds mostly deleted values, and an
+/// idle node would never write enough to replace them.
+#[derive(Debug, Default)]
+pub struct MassDeletes {
+    /// [`Engine::reclaimed_bytes`] at the last mass delete, and its time.
+    reclaimed: u64,
+    at: Option<Instant>,
+}
+
+impl MassDeletes {
+    /// Whether a log of this size should now give back all files that it can.
+    pub fn shrinks_log(&mut self, engine: &Engine, log_bytes: u64) -> bool {
+        let (data, now) = (engine.property("rocksdb.live-sst-files-size"), Instant::now());
+        self.is_recent(engine.reclaimed_bytes(), data, now)
+            && log_bytes > data
+            && !engine.is_busy(now)
+    }
+
+    fn is_recent(&mut self, reclaimed: u64, data_bytes: u64, now: Instant) -> bool {
+        if reclaimed.saturating_sub(self.reclaimed) >= data_bytes.max(MASS_DELETE_BYTES_MIN) {
+            *self = MassDeletes { reclaimed, at: Some(now) };
+        }
+        self.at.is_some_and(|at| now < at + SHRINK_LOG_FOR)
     }
 }
 
@@ -57,6 +101,22 @@ fn free_bytes(dir: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_shrinks_for_a_while_once_more_was_deleted_than_is_left() {
+        let (mut deletes, start) = (MassDeletes::default(), Instant::now());
+        let mut is_recent = |reclaimed_mib: u64, data_mib: u64, seconds| {
+            deletes.is_recent(
+                reclaimed_mib << 20,
+                data_mib << 20,
+                start + Duration::from_secs(seconds),
+            )
+        };
+        assert!(!is_recent(0, 0, 0), "a new node keeps its zero-filled files");
+        assert!(!is_recent(100, 200, 1));
+        assert!(is_recent(200, 100, 2) && is_recent(200, 100, 61));
+        assert!(!is_recent(200, 100, 62));
+    }
 
     #[test]
     fn the_largest_compaction_must_fit_above_the_reserve() {

@@ -10,7 +10,7 @@
 //! below their share are unaffected.
 
 use crate::process::backlog::Backlog;
-use crate::process::disk::Disk;
+use crate::process::disk::{Disk, MassDeletes};
 use crate::process::groups::GroupKeeper;
 use crate::router::Router;
 use flotilla_engine::rocks::Engine;
@@ -55,6 +55,7 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut backlogs: BTreeMap<GroupId, Backlog> = BTreeMap::new();
         let mut shrunk = Instant::now();
+        let mut mass_deletes = MassDeletes::default();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -68,8 +69,9 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             let logs_bytes = keeper.logs.disk_bytes() as u64;
             let scarce = disk.is_scarce();
             let share = share(logs_bytes, budget.bytes, sharers, || scarce);
-            keeper.logs.set_disk_scarce(scarce);
-            let shrink = scarce && keeper.logs.can_shrink() && shrunk.elapsed() >= SHRINK_INTERVAL;
+            let small = mass_deletes.shrinks_log(&keeper.engine, logs_bytes) || scarce;
+            keeper.logs.set_disk_scarce(small);
+            let shrink = small && keeper.logs.can_shrink() && shrunk.elapsed() >= SHRINK_INTERVAL;
             shrunk = if shrink { Instant::now() } else { shrunk };
             let in_the_way = keeper.logs.take_in_the_way();
             let (mut purges, mut kept) = (Vec::new(), Kept::default());

@@ -1,10 +1,12 @@
 //! The write path of applied rows: into the write-behind buffer (`write_behind`), and the policy
 //! for flushing that to RocksDB.
 
+use super::reclaim::Written;
 use super::{Engine, EngineError};
 use crate::meta::GroupMeta;
 use crate::tablet::{Change, TabletId};
 use crate::write_behind::{Kinds, Version};
+use flotilla_model::entry::RowOp;
 use flotilla_topology::ids::GroupId;
 use rocksdb::WriteBatch;
 use std::sync::Arc;
@@ -47,6 +49,45 @@ impl Engine {
         self.stage.bypass(tablet, || self.rows.write_ranges(|| self.write(batch)))
     }
 
+    /// Applies a group's row operations in order, including range deletes, and records its position
+    /// after them. Unlike [`Engine::write_rows`], this waits for RocksDB.
+    pub fn write_ops(
+        &self,
+        group: GroupId,
+        meta: &GroupMeta,
+        ops: Vec<RowOp>,
+    ) -> Result<(), EngineError> {
+        let (tablet, data) = (meta.tablet, self.data());
+        let (mut batch, mut changes, mut ranges) = (WriteBatch::default(), Vec::new(), Vec::new());
+        for op in ops {
+            match op {
+                RowOp::Put { key, value, .. } => {
+                    let key = tablet.key(&key);
+                    batch.put_cf(data, &key, &value);
+                    changes.push((key, Some(value)));
+                }
+                RowOp::Delete { key } => {
+                    let key = tablet.key(&key);
+                    batch.delete_cf(data, &key);
+                    changes.push((key, None));
+                }
+                RowOp::DeleteRange { from, to } => {
+                    let range = tablet.key(&from)..tablet.key(&to);
+                    batch.delete_range_cf(data, &range.start, &range.end);
+                    ranges.push(range);
+                }
+            }
+        }
+        self.put_group(&mut batch, group, meta);
+        self.settle(tablet, Kinds::ALL)?;
+        let rows: Vec<Written> =
+            changes.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
+        self.account_rows(&rows);
+        self.account_ranges(&ranges);
+        let puts = rows.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| *key);
+        self.stage.bypass(tablet, || self.rows.write_ranges_with(puts, || self.write(batch)))
+    }
+
     /// What tells later whether a tablet was written since now.
     pub(crate) fn version(&self, tablet: TabletId) -> Version {
         self.stage.version(tablet)
@@ -67,7 +108,9 @@ impl Engine {
     pub fn settle(&self, tablet: TabletId, kinds: Kinds) -> Result<(), EngineError> {
         self.stage.settle(tablet, kinds, |layer| {
             let (mut batch, data) = (WriteBatch::with_capacity_bytes(layer.size()), self.data());
-            for (key, value) in layer.sorted() {
+            let rows: Vec<Written> = layer.sorted().collect();
+            self.account_rows(&rows);
+            for (key, value) in rows {
                 match value {
                     Some(value) => batch.put_cf(data, key, value),
                     None => batch.delete_cf(data, key),

@@ -13,6 +13,7 @@
 mod applied;
 mod damage;
 mod pressure;
+mod reclaim;
 pub mod salvage;
 
 pub use damage::is_damage;
@@ -29,6 +30,8 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_base::threads::{INLINE_BYTES_MAX, may_block};
 use flotilla_topology::ids::GroupId;
 use parking_lot::Mutex;
+pub use reclaim::DiskSpace;
+use reclaim::Reclaimer;
 use rocksdb::{
     Cache, ColumnFamily, ColumnFamilyDescriptor, DB, ErrorKind, FlushOptions, IteratorMode,
     ReadOptions, ReadTier, WriteBatch, WriteOptions,
@@ -87,6 +90,7 @@ pub struct Engine {
     /// The number of the next tablet. Held while it is written down, so that numbers are written in order.
     next_tablet: Mutex<u32>,
     disk_scarce: AtomicBool,
+    reclaimer: Reclaimer,
 }
 
 impl Engine {
@@ -121,10 +125,12 @@ impl Engine {
             settling: AtomicBool::new(false),
             next_tablet,
             disk_scarce,
+            reclaimer: Reclaimer::default(),
         });
         let owned = engine.groups()?.iter().map(|(_, meta)| meta.tablet.0).collect();
         let next = engine.first_free_tablet(&owned)?;
         *engine.next_tablet.lock() = next;
+        engine.load_ledger()?;
         engine.drop_orphans(next, &owned)?;
         Ok(engine)
     }
@@ -149,6 +155,8 @@ impl Engine {
             if present {
                 tracing::info!(tablet, "dropping the rows of a tablet that no group owns");
                 self.drop_tablet(TabletId(tablet))?;
+            } else if self.size_of(&(from..to)) > 0 {
+                self.account_drop(TabletId(tablet));
             }
         }
         Ok(())
@@ -165,13 +173,15 @@ impl Engine {
         Ok(TabletId(*next - 1))
     }
 
-    /// Deletes all rows of a tablet.
+    /// Deletes all rows of a tablet that no group owns. [`Engine::reclaim`] frees their space.
     pub fn drop_tablet(&self, tablet: TabletId) -> Result<(), EngineError> {
         self.seal(tablet)?;
         let (from, to) = tablet.bounds();
         let mut batch = WriteBatch::default();
         batch.delete_range_cf(self.data(), from, to);
-        self.write(batch)
+        self.write(batch)?;
+        self.account_drop(tablet);
+        Ok(())
     }
 
     /// What is known of a group, or `None` if this node never carried it.
@@ -258,7 +268,7 @@ impl Engine {
     /// Gives up the compactions that are under way, and blocks until they have ended: the end of the process would wait
     /// for them, however long they rest. For good: no [flush](Engine::flush) succeeds afterwards.
     pub fn finish(&self) {
-        self.db.cancel_all_background_work(true);
+        self.stop_reclaiming(|| self.db.cancel_all_background_work(true));
     }
 
     /// The family of rows.
@@ -318,7 +328,7 @@ impl Engine {
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
         let mode = if reverse { IteratorMode::End } else { IteratorMode::Start };
-        let rows = source.iterate(self.data(), options, mode);
+        let rows = lazily(source.iterate(self.data(), options, mode).into(), reverse);
         rows.inspect(|row| row.as_ref().err().into_iter().for_each(|error| self.note_error(error)))
     }
 
@@ -326,6 +336,26 @@ impl Engine {
     pub fn property(&self, name: &str) -> u64 {
         self.db.property_int_value_cf(self.data(), name).ok().flatten().unwrap_or(0)
     }
+}
+
+/// The rows from an iterator's position on. The crate's own iterator moves on before it returns a
+/// row, and so crosses all tombstones after the last row that the caller wants.
+fn lazily(
+    mut rows: rocksdb::DBRawIterator<'_>,
+    reverse: bool,
+) -> impl Iterator<Item = StoredRow> + '_ {
+    let (mut started, mut ended) = (false, false);
+    std::iter::from_fn(move || {
+        match (ended, std::mem::replace(&mut started, true)) {
+            (true, _) => return None,
+            (_, true) if reverse => rows.prev(),
+            (_, true) => rows.next(),
+            (_, false) => {}
+        }
+        let row = rows.item().map(|(key, value)| Ok((key.into(), value.into())));
+        ended = row.is_none();
+        row.or_else(|| rows.status().err().map(Err))
+    })
 }
 
 /// What can be iterated: the live store or a snapshot of it.

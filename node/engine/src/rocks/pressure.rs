@@ -18,7 +18,8 @@ impl Engine {
         let level0 = self.property("rocksdb.num-files-at-level0");
         let backlog = self.property("rocksdb.estimate-pending-compaction-bytes");
         let backlog = backlog / self.write_buffer_bytes as u64;
-        self.rests.set(rest_stints(level0, backlog, self.disk_scarce.load(Ordering::Relaxed)));
+        let hurry = self.disk_scarce.load(Ordering::Relaxed) || self.reclaims_while_idle();
+        self.rests.set(rest_stints(level0, backlog, hurry));
     }
 
     /// What keeps writes from stalling it.

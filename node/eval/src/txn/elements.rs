@@ -3,14 +3,34 @@
 use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
-use flotilla_model::{Count, Element, Parts, Type, encode_element, keys};
+use flotilla_model::view::hidden::HiddenRows;
+use flotilla_model::{Count, Element, Floor, Parts, Type};
+use flotilla_model::{decode_element_since, encode_element, keys};
+use flotilla_topology::stamp::Stamp;
 use std::io;
 use std::ops::Range;
 
 /// Most element rows that a command counts to repair a count; beyond it the count stays open.
 const RECOUNT_ROWS_MAX: usize = 1024;
 
+/// See [`HiddenRows::is_hidden`].
+fn is_hidden(row: &Bytes, floor: Floor, unstamped: Stamp) -> bool {
+    decode_element_since(row, unstamped).is_ok_and(|element| !element.exists(floor))
+}
+
 impl Txn<'_> {
+    /// Lets a scan of a key's rows leave out those that `is_hidden` recognises. Only a synced
+    /// namespace has any.
+    pub(super) fn hidden_rows(
+        &self,
+        key: &Key,
+        is_hidden: fn(&Bytes, Floor, Stamp) -> bool,
+    ) -> Option<HiddenRows> {
+        let unstamped = self.context.synced.unstamped();
+        let head = self.is_synced().then(|| keys::head(key.slot, &key.name))?;
+        Some(HiddenRows { head, unstamped, is_hidden })
+    }
+
     /// The state of an element, empty if there is none.
     fn element(&self, key: &Key, ty: Type, name: &[u8]) -> io::Result<Element> {
         let row = self.view.get(&keys::element(key.slot, &key.name, ty, name))?;
@@ -48,23 +68,26 @@ impl Txn<'_> {
         range: Range<Bytes>,
         reverse: bool,
     ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
-        self.rows_of(key, ty, range, reverse).filter_map(|row| match row {
+        let hidden = self.hidden_rows(key, is_hidden);
+        self.rows_of(key, ty, range, reverse, hidden).filter_map(|row| match row {
             Ok((name, value)) => Some(Ok((name, value?))),
             Err(error) => Some(Err(error)),
         })
     }
 
-    /// All elements in a range of rows of the type, also those that are not visible: these without a
-    /// value.
+    /// The elements in a range of rows of the type. Those that are not visible have no value, and
+    /// may be left out if they are `hidden`.
     fn rows_of(
         &self,
         key: &Key,
         ty: Type,
         range: Range<Bytes>,
         reverse: bool,
+        hidden: Option<HiddenRows>,
     ) -> impl Iterator<Item = io::Result<(Bytes, Option<Bytes>)>> {
         let (prefix, floor) = (keys::element(key.slot, &key.name, ty, b"").len(), key.floor);
-        self.view.scan(range, reverse).map(move |row| {
+        let all = keys::elements(key.slot, &key.name);
+        self.view.scan_collection(all, range, reverse, hidden).map(move |row| {
             let (row, value) = row?;
             Ok((row.slice(prefix..), self.read_element(&value)?.value(floor)))
         })
@@ -79,7 +102,7 @@ impl Txn<'_> {
         reverse: bool,
     ) -> impl Iterator<Item = io::Result<(Bytes, Option<Bytes>)>> {
         let (ty, range) = Self::range_of(key, span);
-        self.rows_of(key, ty, range, reverse)
+        self.rows_of(key, ty, range, reverse, None)
     }
 
     fn range_of(key: &Key, span: Span) -> (Type, Range<Bytes>) {
@@ -138,7 +161,8 @@ impl Txn<'_> {
             return Ok(());
         }
         let range = keys::elements_of_type(key.slot, &key.name, ty);
-        if self.view.scan(range, false).nth(RECOUNT_ROWS_MAX).is_none() {
+        let all = keys::elements(key.slot, &key.name);
+        if self.view.scan_collection(all, range, false, None).nth(RECOUNT_ROWS_MAX).is_none() {
             let live =
                 self.elements_of(key, ty).try_fold(0, |count, one| one.map(|_| count + 1))?;
             key.head.count = Some(Count { live, under: key.floor });

@@ -21,6 +21,7 @@ use crate::txn::scan_cursors::ScanMarks;
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::flaws::{self, Flaw};
+use flotilla_model::keys::order::Span;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
 use flotilla_model::{
@@ -331,10 +332,14 @@ impl<'a> Txn<'a> {
         debug_assert!(!self.is_synced(), "a synced key is deleted by a key tombstone");
         if let Some(ty) = key.head.ty().filter(|ty| ty.has_elements()) {
             let few = key.head.count.is_some_and(|count| count.live <= FEW_ELEMENTS);
-            self.erase_rows(keys::elements(key.slot, &key.name), few);
+            let elements = keys::elements(key.slot, &key.name);
+            self.erase_rows(elements.clone(), [elements], few);
             if ty.has_order() {
-                let order = order_of(key, ty).all();
-                order.into_iter().for_each(|rows| self.erase_rows(rows, few));
+                let order = order_of(key, ty);
+                let [entries, blocks] = order.all();
+                self.erase_rows(entries.clone(), [entries], few);
+                let levels = (1..=ranks::LEVELS).map(|level| order.rows(level, &Span::ALL));
+                self.erase_rows(blocks, levels, few);
             }
             self.wrote = true;
         }
@@ -343,24 +348,35 @@ impl<'a> Txn<'a> {
         key.ty = None;
     }
 
-    /// Row by row if they are `few`: a deleted range is in the way of all reads of the store until that is compacted,
-    /// and clears what is known of rows in front of it.
-    fn erase_rows(&mut self, range: Range<Bytes>, few: bool) {
-        match few.then(|| self.few_rows(range.clone())).flatten() {
+    /// Deletes a range, row by row if its rows are `few`: a range tombstone slows all reads of the
+    /// store until it is compacted, and clears the row cache. `parts` hold all its rows, and are
+    /// the ranges by which other scans read them.
+    fn erase_rows(
+        &mut self,
+        range: Range<Bytes>,
+        parts: impl IntoIterator<Item = Range<Bytes>>,
+        few: bool,
+    ) {
+        match few.then(|| self.few_rows(&range, parts)).flatten() {
             Some(rows) => rows.into_iter().for_each(|row| self.drop_row(row)),
             None => self.view.delete_range(range),
         }
     }
 
-    /// The rows of a range, if they are small. Each name stands in the entry: a large one takes no more of them than the
-    /// range itself would.
-    fn few_rows(&self, range: Range<Bytes>) -> Option<Vec<Bytes>> {
+    /// The row keys of a range, if its rows are small. Each goes into the entry, so an entry that is
+    /// already large takes no more of them than the range delete would need.
+    fn few_rows(
+        &self,
+        range: &Range<Bytes>,
+        parts: impl IntoIterator<Item = Range<Bytes>>,
+    ) -> Option<Vec<Bytes>> {
         let most = match self.view.log_bytes() < STEP_BYTES_MAX {
             true => ERASED_BYTES_MAX,
             false => range.start.len() + range.end.len(),
         };
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        for row in self.view.scan(range, false) {
+        let scan = |part: Range<Bytes>| self.view.scan_collection(part.clone(), part, false, None);
+        for row in parts.into_iter().flat_map(scan) {
             let (row, value) = row.ok()?;
             bytes += row.len() + value.len();
             if bytes > most {

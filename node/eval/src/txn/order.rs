@@ -8,7 +8,7 @@ use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys::order::{OrderOf, Span, ordered_score};
-use flotilla_model::{Element, Parts, Type};
+use flotilla_model::{Element, Floor, Parts, Type};
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
@@ -77,6 +77,12 @@ fn decode(ty: Type, value: &[u8]) -> Result<(Stamp, f64), DecodeError> {
     Ok((stamp, score))
 }
 
+/// Whether a key tombstone hides an index row.
+fn is_hidden(value: &Bytes, floor: Floor, unstamped: Stamp) -> bool {
+    let stamp = Decoder::new(value).stamp();
+    stamp.is_ok_and(|stamp| floor.hides(if stamp.is_zero() { unstamped } else { stamp }))
+}
+
 impl<'a> Txn<'a> {
     /// Keeps the index as an element is now.
     pub(crate) fn reorder(
@@ -115,11 +121,18 @@ impl<'a> Txn<'a> {
     ) -> impl Iterator<Item = io::Result<Entry>> + use<'t, 'a> {
         let rows = key.ty.map(|ty| {
             let order = order_of(key, ty);
-            (ty, [order.rows(0, &Span::ALL), order.rows(0, span)], order.prefix(0))
+            // Removed elements have no index row, so only a key tombstone hides any.
+            let hidden =
+                if key.head.floor.is_none() { None } else { self.hidden_rows(key, is_hidden) };
+            (ty, [order.rows(0, &Span::ALL), order.rows(0, span)], order.prefix(0), hidden)
         });
         let (floor, unstamped) = (key.floor, self.context.synced.unstamped());
-        rows.into_iter().flat_map(move |(ty, [all, part], prefix)| {
-            self.view.scan_part(all, part, reverse).filter_map(move |row| {
+        rows.into_iter().flat_map(move |(ty, [all, part], prefix, hidden)| {
+            let rows = match hidden {
+                Some(_) => self.view.scan_collection(all, part, reverse, hidden),
+                None => self.view.scan_part(all, part, reverse),
+            };
+            rows.filter_map(move |row| {
                 let entry = row.and_then(|(row, value)| {
                     let (stamp, score) = decode(ty, &value).map_err(corrupt)?;
                     let stamp = if stamp.is_zero() { unstamped } else { stamp };

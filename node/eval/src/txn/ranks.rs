@@ -21,7 +21,7 @@ use flotilla_model::{Parts, keys};
 use std::io;
 
 /// Levels of blocks.
-const LEVELS: u8 = 2;
+pub(super) const LEVELS: u8 = 2;
 /// A block begins where so many bits of the hash are zero, for each level; fewer in tests, which have
 /// no millions of entries.
 const LEVEL_BITS: u32 = if cfg!(test) { 2 } else { 9 };

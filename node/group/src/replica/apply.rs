@@ -102,18 +102,7 @@ impl Machine {
             engine.write_rows(*group, meta, &changes.collect::<Vec<_>>());
             return Ok(());
         }
-        let (mut batch, data) = (WriteBatch::default(), engine.data());
-        for op in ops {
-            match op {
-                RowOp::Put { key, value, .. } => batch.put_cf(data, full(key), value),
-                RowOp::Delete { key } => batch.delete_cf(data, full(key)),
-                RowOp::DeleteRange { from, to } => {
-                    batch.delete_range_cf(data, full(from), full(to))
-                }
-            }
-        }
-        engine.put_group(&mut batch, *group, meta);
-        engine.write_ranges(meta.tablet, batch)
+        engine.write_ops(*group, meta, ops)
     }
 
     fn position(&self) -> Applied {

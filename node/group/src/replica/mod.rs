@@ -22,6 +22,8 @@ mod barrier;
 
 mod read;
 
+#[cfg(test)]
+mod churn_tests;
 mod stall;
 
 pub use apply::{AppliedState, Machine};

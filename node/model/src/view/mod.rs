@@ -13,11 +13,13 @@
 mod deleted;
 mod ends;
 pub mod gaps;
+pub mod hidden;
 mod undo;
 pub mod waited;
 pub mod watch;
 
 use crate::Parts;
+use crate::view::hidden::HiddenRows;
 use crate::view::waited::Waited;
 use crate::view::watch::Watches;
 use bytes::Bytes;
@@ -52,8 +54,9 @@ pub trait Rows {
     /// The rows of a range, from its start, or from its end if `reverse`.
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a>;
 
-    /// The rows of a part of a range, as [`Rows::scan`] gives them, for who may remember where `all` of it begins and
-    /// ends.
+    /// As [`Rows::scan`] of `part`, which lies within `all`. An implementation may cache where `all`
+    /// has no rows, so different ranges passed as `all` must not overlap, and must not hold key
+    /// metadata rows.
     fn scan_part<'a>(
         &'a self,
         _all: Range<Bytes>,
@@ -61,6 +64,17 @@ pub trait Rows {
         reverse: bool,
     ) -> RowIter<'a> {
         self.scan(part, reverse)
+    }
+
+    /// As [`Rows::scan_part`] for the rows of one key. The result may leave out `hidden` rows.
+    fn scan_collection<'a>(
+        &'a self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+        _hidden: Option<HiddenRows>,
+    ) -> RowIter<'a> {
+        self.scan_part(all, part, reverse)
     }
 }
 
@@ -321,23 +335,20 @@ impl<'a> View<'a> {
 
     /// The rows of a range, from its start, or from its end if `reverse`.
     pub fn scan(&self, range: Range<Bytes>, reverse: bool) -> RowIter<'_> {
-        self.rows_in(None, range, reverse)
+        self.rows_in(range, reverse, |range| self.rows.scan(range, reverse))
     }
 
-    /// The same of a part of `all`, if that is given: it may be remembered below where that begins and ends.
-    fn rows_in(
-        &self,
-        all: Option<Range<Bytes>>,
+    /// Merges the overlay into the stored rows that `scan` returns for the range.
+    fn rows_in<'s>(
+        &'s self,
         range: Range<Bytes>,
         reverse: bool,
-    ) -> RowIter<'_> {
+        scan: impl FnOnce(Range<Bytes>) -> RowIter<'s>,
+    ) -> RowIter<'s> {
         if range.start >= range.end {
             return Box::new(std::iter::empty());
         }
-        let stored = match all {
-            Some(all) => self.rows.scan_part(all, range.clone(), reverse),
-            None => self.rows.scan(range.clone(), reverse),
-        };
+        let stored = scan(range.clone());
         if self.overlay.rows.is_empty() && self.overlay.range_deletes.is_empty() {
             return stored;
         }
@@ -388,6 +399,16 @@ impl Rows for View<'_> {
         reverse: bool,
     ) -> RowIter<'a> {
         View::scan_part(self, all, part, reverse)
+    }
+
+    fn scan_collection<'a>(
+        &'a self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+        hidden: Option<HiddenRows>,
+    ) -> RowIter<'a> {
+        View::scan_collection(self, all, part, reverse, hidden)
     }
 }
 

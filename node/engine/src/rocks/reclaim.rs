@@ -1,0 +1,395 @@
+//! Frees the space of deleted data: feeds the [`Ledger`] from the write path, deletes the files of
+//! dropped tablets, and runs the range compactions that the [`Planner`] chooses.
+//!
+//! Nothing here changes what a read returns. The write path only takes the lock of [`Accounts`],
+//! which is never held during I/O.
+
+use super::{DATA, Engine, EngineError};
+use crate::garbage::{Ledger, Probes, SECTION_BYTES, SLOT_BYTES, range_of};
+use crate::reclaim_plan::{File, Load, Plan, Planner};
+use crate::tablet::TabletId;
+use parking_lot::Mutex;
+use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadOptions, WriteBatch};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// The row of `meta` that keeps the ledger across restarts.
+const LEDGER: &[u8] = b"\0garbage-v1";
+/// Probes for deletes and for puts, at a few microseconds each.
+const DELETE_PROBES_PER_SECOND: f64 = 1000.0;
+const PUT_PROBES_PER_SECOND: f64 = 128.0;
+/// Range deletes of one batch whose size is looked up; each stands for its share of the rest.
+const RANGE_PROBES_MAX: usize = 64;
+/// Deletes in one slot and batch from which the slot is tracked by itself.
+const SLOT_TOMBSTONES_MIN: u64 = 64;
+/// Between two plans.
+const PLAN_INTERVAL: Duration = Duration::from_secs(5);
+/// While garbage grows by more than one part in this many per step, a mass delete is in progress
+/// and planning waits for more of it. At a steady rate that ends after this many steps.
+const GROWTH_PARTS: u64 = 16;
+/// A node is busy from this many row reads and writes per second, measured over the interval.
+const BUSY_ROWS_PER_SECOND: f64 = 5000.0;
+const ACTIVITY_INTERVAL: Duration = Duration::from_millis(500);
+/// The allowance for compactions that deleted bytes do not pay for: its rate and its limit.
+const ALLOWANCE_BYTES_PER_SECOND: f64 = (512 << 10) as f64;
+const ALLOWANCE_BYTES_MAX: u64 = 512 << 20;
+/// An idle node flushes a memtable with this many tombstones. RocksDB weighs them by the average
+/// value only once they are in a file.
+const FLUSH_TOMBSTONES: u64 = 1024;
+/// RocksDB limits one compaction to this many write buffers (`max_compaction_bytes`).
+const COMPACTION_BUFFERS: u64 = 25;
+
+/// The state of the disk, for [`Engine::reclaim`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// Bytes that a compaction could write.
+    pub free_bytes: u64,
+    /// Whether client writes are refused for lack of space.
+    pub is_full: bool,
+}
+
+/// A row that is being written: its full key, and its value unless it is deleted.
+pub(super) type Written<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// What the write path records.
+struct Accounts {
+    ledger: Ledger,
+    deletes: Probes,
+    puts: Probes,
+    /// Dropped tablets whose files still exist, each with RocksDB's sequence number after the drop.
+    dropped: Vec<(TabletId, u64)>,
+    /// The ledger as it was last stored.
+    stored: Vec<u8>,
+}
+
+struct Activity {
+    rows: u64,
+    at: Instant,
+    is_busy: bool,
+}
+
+/// What carries over from one step to the next.
+struct Progress {
+    plan: Option<Plan>,
+    planned_at: Instant,
+    allowance_bytes: u64,
+    /// Garbage bytes plus tombstones at the previous step.
+    garbage: u64,
+}
+
+pub(super) struct Reclaimer {
+    accounts: Mutex<Accounts>,
+    rows_written: AtomicU64,
+    reclaimed_bytes: AtomicU64,
+    activity: Mutex<Activity>,
+    /// Held for a whole step.
+    progress: Mutex<Progress>,
+    compacting: AtomicBool,
+    stopped: AtomicBool,
+}
+
+impl Default for Reclaimer {
+    fn default() -> Reclaimer {
+        let now = Instant::now();
+        Reclaimer {
+            accounts: Mutex::new(Accounts {
+                ledger: Ledger::default(),
+                deletes: Probes::new(DELETE_PROBES_PER_SECOND, now),
+                puts: Probes::new(PUT_PROBES_PER_SECOND, now),
+                dropped: Vec::new(),
+                stored: Vec::new(),
+            }),
+            rows_written: AtomicU64::new(0),
+            reclaimed_bytes: AtomicU64::new(0),
+            activity: Mutex::new(Activity { rows: 0, at: now, is_busy: false }),
+            progress: Mutex::new(Progress {
+                plan: None,
+                planned_at: now,
+                allowance_bytes: ALLOWANCE_BYTES_MAX,
+                garbage: 0,
+            }),
+            compacting: AtomicBool::new(false),
+            stopped: AtomicBool::new(false),
+        }
+    }
+}
+
+fn prefix(key: &[u8], bytes: usize) -> &[u8] {
+    key.get(..bytes).unwrap_or(key)
+}
+
+fn tombstones(rows: &[Written<'_>]) -> u64 {
+    rows.iter().filter(|(_, value)| value.is_none()).count() as u64
+}
+
+/// Accounting.
+impl Engine {
+    /// Records the garbage that rows will leave, by reading a sample of the rows that they replace.
+    /// Call it just before they are written.
+    pub(super) fn account_rows(&self, rows: &[Written<'_>]) {
+        self.reclaimer.rows_written.fetch_add(rows.len() as u64, Ordering::Relaxed);
+        let (deleted, now) = (tombstones(rows) as usize, Instant::now());
+        let mut accounts = self.reclaimer.accounts.lock();
+        let mut deletes = accounts.deletes.sample(deleted, now, rand::random());
+        let mut puts = accounts.puts.sample(rows.len() - deleted, now, rand::random());
+        drop(accounts);
+        let same = |bytes| move |a: &Written, b: &Written| prefix(a.0, bytes) == prefix(b.0, bytes);
+        for section in rows.chunk_by(same(SECTION_BYTES)) {
+            let mut shrunk = 0.0;
+            for (key, value) in section {
+                let bytes = value.map_or(0, |value| key.len() + value.len());
+                let sample = if value.is_some() { &mut puts } else { &mut deletes };
+                if let Some(weight) = sample.pick(bytes) {
+                    shrunk += weight * (self.stored_bytes(key) as f64 - bytes as f64);
+                }
+            }
+            let deleted = tombstones(section);
+            let ledger = &mut self.reclaimer.accounts.lock().ledger;
+            ledger.add(prefix(section[0].0, SECTION_BYTES), shrunk as i64, deleted);
+            if deleted >= SLOT_TOMBSTONES_MIN {
+                for slot in section.chunk_by(same(SLOT_BYTES)) {
+                    if tombstones(slot) >= SLOT_TOMBSTONES_MIN {
+                        ledger.add(prefix(slot[0].0, SLOT_BYTES), 0, tombstones(slot));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Records the garbage that deleting ranges, each within one key, will leave in files.
+    pub(super) fn account_ranges(&self, ranges: &[Range<Vec<u8>>]) {
+        for share in ranges.chunks(ranges.len().div_ceil(RANGE_PROBES_MAX).max(1)) {
+            let range = &share[rand::random_range(0..share.len())];
+            let bytes = self.size_of(range) as i64;
+            if bytes > 0 {
+                let ledger = &mut self.reclaimer.accounts.lock().ledger;
+                ledger.add(prefix(&range.start, SECTION_BYTES), bytes * share.len() as i64, 0);
+                ledger.add(prefix(&range.start, SLOT_BYTES), bytes, 0);
+            }
+        }
+    }
+
+    /// Schedules the deletion of a tablet's files. Its range tombstone must have been written.
+    pub(super) fn account_drop(&self, tablet: TabletId) {
+        let sequence = self.db.latest_sequence_number();
+        self.reclaimer.accounts.lock().dropped.push((tablet, sequence));
+    }
+
+    /// The size of a row. Errors are left to the reads that need the row.
+    fn stored_bytes(&self, key: &[u8]) -> usize {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let value = self.db.get_pinned_cf_opt(self.data(), key, &options).ok().flatten();
+        value.map_or(0, |value| key.len() + value.len())
+    }
+
+    /// Approximate bytes that SST files hold within a range of full keys.
+    pub(super) fn size_of(&self, range: &Range<Vec<u8>>) -> u64 {
+        let range = rocksdb::Range::new(&range.start, &range.end);
+        self.db.get_approximate_sizes_cf(self.data(), &[range]).into_iter().sum()
+    }
+
+    pub(super) fn load_ledger(&self) -> Result<(), EngineError> {
+        let stored = self.db.get_cf(self.meta(), LEDGER)?.unwrap_or_default();
+        let mut accounts = self.reclaimer.accounts.lock();
+        (accounts.ledger, accounts.stored) = (Ledger::from_records(&stored), stored);
+        Ok(())
+    }
+
+    fn store_ledger(&self) -> Result<(), EngineError> {
+        let mut accounts = self.reclaimer.accounts.lock();
+        let records = accounts.ledger.to_records();
+        if records == accounts.stored {
+            return Ok(());
+        }
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.meta(), LEDGER, &records);
+        accounts.stored = records;
+        drop(accounts);
+        self.write(batch)
+    }
+}
+
+/// Reclaiming.
+impl Engine {
+    /// Does one step of freeing the space of deleted data; call it about once a second. Blocks
+    /// while it compacts. Returns at once if another step is running or the store has
+    /// [finished](Engine::finish).
+    pub fn reclaim(&self, disk: DiskSpace, now: Instant) -> Result<(), EngineError> {
+        let is_stopped = || self.reclaimer.stopped.load(Ordering::SeqCst);
+        let progress = self.reclaimer.progress.try_lock().filter(|_| !is_stopped());
+        let Some(mut progress) = progress else { return Ok(()) };
+        self.reclaim_step(&mut progress, disk, now)
+            .or_else(|error| if is_stopped() { Ok(()) } else { Err(error) })
+    }
+
+    fn reclaim_step(
+        &self,
+        progress: &mut Progress,
+        disk: DiskSpace,
+        now: Instant,
+    ) -> Result<(), EngineError> {
+        // The last deletes before a node goes idle would otherwise stay in the write-behind buffer.
+        self.settle_from(0)?;
+        self.delete_dropped_files()?;
+        let total = self.reclaimer.accounts.lock().ledger.total();
+        metrics::gauge!("flotilla_storage_garbage_bytes").set(total.bytes as f64);
+        let garbage = total.bytes.saturating_add(total.tombstones);
+        let before = std::mem::replace(&mut progress.garbage, garbage);
+        let is_growing = garbage.saturating_sub(before) > before / GROWTH_PARTS;
+        let load = match self.is_busy(now) {
+            _ if disk.is_full => Load::DiskFull,
+            true => Load::Busy,
+            false => Load::Idle,
+        };
+        if progress.plan.is_none() && !is_growing && now >= progress.planned_at + PLAN_INTERVAL {
+            self.plan(progress, load, now)?;
+        }
+        let Some(plan) = &mut progress.plan else { return Ok(()) };
+        let needed = plan.output_bytes.min(COMPACTION_BUFFERS * self.write_buffer_bytes as u64);
+        if disk.free_bytes < needed {
+            // Running out of space would stop RocksDB. A later plan may need less.
+            tracing::debug!(needed, free = disk.free_bytes, "no room to compact deleted data");
+            progress.allowance_bytes += plan.unpaid_bytes;
+            progress.plan = None;
+            return Ok(());
+        }
+        if let Some(slice) = plan.slices.pop_front() {
+            self.compact(&slice);
+        }
+        if plan.slices.is_empty() && !self.reclaimer.stopped.load(Ordering::SeqCst) {
+            self.reclaimer.accounts.lock().ledger.subtract(&plan.entries);
+            self.reclaimer.reclaimed_bytes.fetch_add(plan.garbage_bytes, Ordering::Relaxed);
+            progress.plan = None;
+        }
+        Ok(())
+    }
+
+    fn plan(&self, progress: &mut Progress, load: Load, now: Instant) -> Result<(), EngineError> {
+        let waited = now - std::mem::replace(&mut progress.planned_at, now);
+        let earned = (waited.as_secs_f64() * ALLOWANCE_BYTES_PER_SECOND) as u64;
+        progress.allowance_bytes = (progress.allowance_bytes + earned).min(ALLOWANCE_BYTES_MAX);
+        self.store_ledger()?;
+        let entries = self.reclaimer.accounts.lock().ledger.notable();
+        if !entries.is_empty() {
+            let planner = Planner {
+                files: &self.files()?,
+                size_of: &|range| self.size_of(range),
+                load,
+                allowance_bytes: progress.allowance_bytes,
+                write_buffer_bytes: self.write_buffer_bytes as u64,
+            };
+            progress.plan = planner.plan(&entries);
+        }
+        if let Some(plan) = &progress.plan {
+            progress.allowance_bytes -= plan.unpaid_bytes;
+        } else if load != Load::Busy
+            && self.property("rocksdb.num-deletes-active-mem-table") >= FLUSH_TOMBSTONES
+            // One more file in level 0 brings its next compaction closer by a write buffer.
+            && let Some(left) = progress.allowance_bytes.checked_sub(self.write_buffer_bytes as u64)
+        {
+            progress.allowance_bytes = left;
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    fn files(&self) -> Result<Vec<File>, EngineError> {
+        let files = self.db.live_files()?.into_iter();
+        let files = files.filter(|file| file.column_family_name == DATA).map(|file| File {
+            first: file.start_key.unwrap_or_default(),
+            last: file.end_key.unwrap_or_default(),
+            level: file.level,
+            bytes: file.size as u64,
+            entries: file.num_entries,
+        });
+        Ok(files.collect())
+    }
+
+    /// Flushes and compacts a range down to the last level. A failure becomes RocksDB's background
+    /// error, as for any other compaction.
+    fn compact(&self, range: &Range<Vec<u8>>) {
+        let mut options = CompactOptions::default();
+        options.set_exclusive_manual_compaction(false);
+        // A file of tombstones can reach the last level by a move, which drops nothing.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        self.reclaimer.compacting.store(true, Ordering::Relaxed);
+        self.db.compact_range_cf_opt(self.data(), Some(&range.start), Some(&range.end), &options);
+        self.reclaimer.compacting.store(false, Ordering::Relaxed);
+        metrics::counter!("flotilla_storage_reclaim_compactions_total").increment(1);
+    }
+
+    /// Deletes the files that lie within dropped tablets, which takes no free space. Files that a
+    /// tablet shares with others are left to a compaction.
+    fn delete_dropped_files(&self) -> Result<(), EngineError> {
+        let mut due = self.reclaimer.accounts.lock().dropped.clone();
+        if due.is_empty() {
+            return Ok(());
+        }
+        // Deleting files ignores snapshots, and one from before the drop may be in use for a Raft
+        // snapshot or a full sync. The property is 0 if there is no snapshot.
+        let oldest = self.property("rocksdb.oldest-snapshot-sequence");
+        due.retain(|(_, sequence)| oldest == 0 || oldest >= *sequence);
+        if due.is_empty() {
+            return Ok(());
+        }
+        // After a crash, no group may point to a tablet that lacks files.
+        self.flush()?;
+        for (tablet, _) in due {
+            let (prefix, mut batch) = (tablet.key(&[]), WriteBatch::default());
+            let range = range_of(&prefix);
+            let before = self.size_of(&range);
+            self.db.delete_file_in_range_cf(self.data(), &range.start, &range.end)?;
+            // The first range tombstone may have been in one of those files.
+            batch.delete_range_cf(self.data(), &range.start, &range.end);
+            self.write(batch)?;
+            let left = self.size_of(&range);
+            self.reclaimer
+                .reclaimed_bytes
+                .fetch_add(before.saturating_sub(left), Ordering::Relaxed);
+            let mut accounts = self.reclaimer.accounts.lock();
+            accounts.dropped.retain(|(other, _)| *other != tablet);
+            accounts.ledger.forget(&prefix);
+            accounts.ledger.add(&prefix, left as i64, 0);
+        }
+        Ok(())
+    }
+
+    /// Estimated bytes of deleted data that [`Engine::reclaim`] has freed since the store was opened.
+    pub fn reclaimed_bytes(&self) -> u64 {
+        self.reclaimer.reclaimed_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Whether the store has recently served enough rows for a compaction to be noticed.
+    pub fn is_busy(&self, now: Instant) -> bool {
+        let mut activity = self.reclaimer.activity.lock();
+        let elapsed = now.saturating_duration_since(activity.at);
+        if elapsed >= ACTIVITY_INTERVAL {
+            let (hits, misses) = self.rows.hits_and_misses();
+            let rows = hits + misses + self.reclaimer.rows_written.load(Ordering::Relaxed);
+            let rate = rows.saturating_sub(activity.rows) as f64 / elapsed.as_secs_f64();
+            *activity = Activity { rows, at: now, is_busy: rate >= BUSY_ROWS_PER_SECOND };
+        }
+        activity.is_busy
+    }
+
+    /// Whether compactions should run without pauses: an idle node is reclaiming space.
+    pub(super) fn reclaims_while_idle(&self) -> bool {
+        self.reclaimer.compacting.load(Ordering::Relaxed) && !self.is_busy(Instant::now())
+    }
+
+    /// Ends reclaiming for good. `cancel` must abort the running compaction, whose garbage stays in
+    /// the ledger for the next start.
+    pub(super) fn stop_reclaiming(&self, cancel: impl FnOnce()) {
+        self.reclaimer.stopped.store(true, Ordering::SeqCst);
+        if let Err(error) = self.store_ledger() {
+            tracing::warn!(%error, "cannot store the estimate of deleted data");
+        }
+        cancel();
+        drop(self.reclaimer.progress.lock());
+    }
+}
+
+#[cfg(test)]
+mod tests;
