@@ -215,10 +215,10 @@ fn a_node_raises_its_open_file_limit_and_refuses_clients_beyond_it() {
     let node = Standalone::start("ulimit -Sn 256 && ulimit -Hn 1024");
     assert_eq!(soft_file_limit(node.process.pid()), 1024);
     let mut redis = Redis::new(&node.address);
-    assert_eq!(redis.call(&["CONFIG", "GET", "maxclients"]), "maxclients 240");
+    assert_eq!(redis.call(&["CONFIG", "GET", "maxclients"]), "maxclients 400");
     let idle: Vec<TcpStream> =
         (0..1050).map(|_| TcpStream::connect(&node.address).unwrap()).collect();
-    for client in &idle[240..] {
+    for client in &idle[400..] {
         let mut line = String::new();
         client.set_read_timeout(Some(PATIENCE)).unwrap();
         BufReader::new(client).read_line(&mut line).unwrap();

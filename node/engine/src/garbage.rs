@@ -168,7 +168,7 @@ impl Probes {
         self.at = self.at.max(now);
         let probes = (self.tokens * Self::SHARE).min(rows as f64);
         self.tokens -= probes;
-        Sample { chance: probes / rows.max(1) as f64, phase }
+        Sample { chance: probes / rows.max(1) as f64, phase, read_bytes: 0 }
     }
 }
 
@@ -176,9 +176,29 @@ impl Probes {
 pub(crate) struct Sample {
     chance: f64,
     phase: f64,
+    /// Bytes that probes have read since `chance` was last halved.
+    read_bytes: usize,
 }
 
 impl Sample {
+    /// Each time probes have read this much, the rest of the batch is sampled half as densely. A
+    /// batch of n probes thus reads at most about log2(n) times this, or as many larger values.
+    const HALVING_BYTES: usize = 8 << 20;
+
+    /// The most rows that are picked among the next `rows`.
+    pub(crate) fn picks_max(&self, rows: usize) -> usize {
+        (self.phase + self.chance * rows as f64) as usize
+    }
+
+    /// Records what the probe of a picked row has read. Later picks get larger weights to match.
+    pub(crate) fn note_read(&mut self, bytes: usize) {
+        self.read_bytes += bytes;
+        if self.read_bytes >= Self::HALVING_BYTES {
+            self.read_bytes = 0;
+            self.chance /= 2.0;
+        }
+    }
+
     /// If the next row is in the sample, how many rows it stands for. `bytes` is its new size.
     pub(crate) fn pick(&mut self, bytes: usize) -> Option<f64> {
         let chance = self.chance * (SAMPLED_ROW_BYTES / bytes as f64).min(1.0);
@@ -243,6 +263,23 @@ mod tests {
         }
         assert!((1000..1300).contains(&weights.len()), "{} probes in 10 s", weights.len());
         assert!((0.9e6..1.1e6).contains(&weights.iter().sum::<f64>()));
+    }
+
+    #[test]
+    fn few_large_values_are_read_and_their_weights_still_add_up() {
+        let now = Instant::now();
+        let mut sample = Probes::new(1000.0, now).sample(500, now, 0.5);
+        assert_eq!(sample.picks_max(500), 500);
+        let (mut read_mib, mut estimate_mib) = (0, 0.0_f64);
+        for _ in 0..500 {
+            if let Some(weight) = sample.pick(0) {
+                sample.note_read(1 << 20);
+                read_mib += 1;
+                estimate_mib += weight;
+            }
+        }
+        assert!(read_mib <= 50, "{read_mib} MiB were read");
+        assert!((450.0..550.0).contains(&estimate_mib), "{estimate_mib} MiB");
     }
 
     proptest! {

@@ -7,6 +7,7 @@
 //! [`HELD_BYTES_MAX`] fails, and [`command`](crate::command) turns that into an error reply.
 
 use bytes::Bytes;
+use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{Row, RowIter, Rows};
 use flotilla_protocol::resp::Reply;
 use std::cell::{Cell, OnceCell};
@@ -121,6 +122,16 @@ impl Rows for MeteredRows<'_> {
     ) -> RowIter<'a> {
         self.open(|| self.rows.scan_part(all, part, reverse))
     }
+
+    fn scan_collection<'a>(
+        &'a self,
+        all: Range<Bytes>,
+        part: Range<Bytes>,
+        reverse: bool,
+        hidden: Option<HiddenRows>,
+    ) -> RowIter<'a> {
+        self.open(|| self.rows.scan_collection(all, part, reverse, hidden))
+    }
 }
 
 struct Counted {
@@ -159,5 +170,47 @@ impl Iterator for Scan<'_> {
 impl Drop for Scan<'_> {
     fn drop(&mut self) {
         self.meter.open_scans.set(self.meter.open_scans.get() - 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::stamp::Stamp;
+
+    /// Has no rows, and records whether a scan was told which rows are hidden.
+    struct Recorder(Cell<bool>);
+
+    impl Rows for Recorder {
+        fn get(&self, _key: &[u8]) -> io::Result<Option<Bytes>> {
+            Ok(None)
+        }
+
+        fn scan<'a>(&'a self, _range: Range<Bytes>, _reverse: bool) -> RowIter<'a> {
+            Box::new(std::iter::empty())
+        }
+
+        fn scan_collection<'a>(
+            &'a self,
+            _all: Range<Bytes>,
+            part: Range<Bytes>,
+            reverse: bool,
+            hidden: Option<HiddenRows>,
+        ) -> RowIter<'a> {
+            self.0.set(hidden.is_some());
+            self.scan(part, reverse)
+        }
+    }
+
+    #[test]
+    fn a_collection_scan_is_metered_and_passes_on_its_hidden_rows() {
+        let store = Recorder(Cell::new(false));
+        let meter = MeteredRows::new(&store);
+        let all = Bytes::from_static(b"a")..Bytes::from_static(b"b");
+        let hidden =
+            HiddenRows { head: Bytes::new(), unstamped: Stamp::ZERO, is_hidden: |_, _, _| true };
+        let _scan = meter.scan_collection(all.clone(), all, false, Some(hidden));
+        assert!(store.0.get());
+        assert_eq!(meter.held(), SCAN_BYTES);
     }
 }

@@ -29,12 +29,13 @@ pub(super) struct OpenFiles {
 
 impl OpenFiles {
     /// Divides `limit` for a node whose log normally has up to `log_files` files.
-    fn of(limit: usize, log_files: usize) -> OpenFiles {
+    fn of(limit: usize, log_files: usize, has_peers: bool) -> OpenFiles {
         // Under a tiny limit the fixed part is overbooked: it is rarely all in use.
         let shared = limit.saturating_sub(FIXED_FILES).max(limit / 2);
         let store = (shared / 4).min(STORE_FILES_MAX);
-        let incoming = (shared / 8).min(transport::CONNECTIONS_MAX);
-        let outgoing = (shared / 8).min(OUTGOING_MAX);
+        let peers = if has_peers { shared / 8 } else { 0 };
+        let incoming = peers.min(transport::CONNECTIONS_MAX);
+        let outgoing = peers.min(OUTGOING_MAX);
         // A lagging replica or peer makes the log grow beyond its usual size.
         let log = (shared / 8).min(LOG_FILES_MAX).max(log_files.saturating_mul(2));
         let clients = (shared - store - incoming - outgoing).saturating_sub(log).max(1);
@@ -48,7 +49,8 @@ pub(super) fn fit(mut config: Config) -> (Config, OpenFiles) {
     let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     let log = config.storage.log(config.memory_bytes());
     let log_files = usize::try_from(log.reclaim_bytes / log.file_bytes).unwrap_or(usize::MAX);
-    let files = OpenFiles::of(limit, log_files);
+    // Only a standalone node runs without certificates, and it then has no internal port.
+    let files = OpenFiles::of(limit, log_files, config.tls.is_some());
     config.storage.open_files_max = Some(files.store);
     if files.clients < config.limits.connections_max {
         tracing::warn!(
@@ -92,7 +94,7 @@ mod tests {
     #[test]
     fn the_shares_of_open_files_never_exceed_the_limit() {
         for limit in (768..70_000).step_by(61) {
-            let OpenFiles { store, incoming, clients } = OpenFiles::of(limit, 16);
+            let OpenFiles { store, incoming, clients } = OpenFiles::of(limit, 16, true);
             let outgoing = incoming.min(OUTGOING_MAX);
             assert!(FIXED_FILES + store + incoming + outgoing + 32 + clients <= limit, "{limit}");
         }
@@ -100,11 +102,17 @@ mod tests {
 
     #[test]
     fn common_limits_leave_the_documented_number_of_clients() {
-        let clients = |limit| OpenFiles::of(limit, 16).clients;
+        let clients = |limit| OpenFiles::of(limit, 16, true).clients;
         assert_eq!([1024, 4096, 16_384, 20_000].map(clients), [240, 1392, 7376, 10_444]);
-        let unlimited = OpenFiles::of(usize::MAX, 16);
+        let unlimited = OpenFiles::of(usize::MAX, 16, true);
         assert_eq!((unlimited.store, unlimited.incoming), (4096, transport::CONNECTIONS_MAX));
-        assert_eq!(OpenFiles::of(1024, 100).clients, 120, "a log of many files comes first");
-        assert_eq!(OpenFiles::of(0, usize::MAX).clients, 1);
+        assert_eq!(OpenFiles::of(1024, 100, true).clients, 120, "a log of many files comes first");
+        assert_eq!(OpenFiles::of(0, usize::MAX, true).clients, 1);
+    }
+
+    #[test]
+    fn a_node_without_peers_gives_their_files_to_clients() {
+        let files = OpenFiles::of(1024, 16, false);
+        assert_eq!(files, OpenFiles { store: 160, incoming: 0, clients: 400 });
     }
 }

@@ -82,7 +82,8 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
                 let applied = group.applied();
                 backlog.note(Instant::now(), applied.log_id.index, applied.bytes);
                 let old = in_the_way.contains(&group.context.group);
-                let pressure = Pressure { budget, share, old, shrink };
+                let sole_voter = shrink && has_one_voter(&group);
+                let pressure = Pressure { budget, share, old, shrink, sole_voter };
                 let upto = purge_upto(&keeper, &group, pressure, backlog, &mut kept);
                 // Nothing is flushed for a purge that waits for somebody.
                 let upto = upto.filter(|_| !group.raft.purge_waits());
@@ -117,6 +118,11 @@ async fn follow_pressure(engine: Arc<Engine>) {
         gauge.set(pressure);
         tokio::time::sleep(PRESSURE_INTERVAL).await;
     }
+}
+
+fn has_one_voter(group: &Group) -> bool {
+    let status = group.raft.status();
+    matches!(&status.membership.configs[..], [voters] if voters.len() == 1)
 }
 
 fn tell_metrics(group: &Group) {
@@ -222,8 +228,11 @@ struct Pressure {
     share: Option<u64>,
     /// This group's entries alone keep old files.
     old: bool,
-    /// The disk is scarce and the log can give files back: nothing is kept as a precaution.
+    /// The disk is scarce and the log can give files back: little is kept as a precaution.
     shrink: bool,
+    /// The group has one voter, so no other replica can become a leader that needs these entries.
+    /// Only looked up under `shrink`.
+    sole_voter: bool,
 }
 
 impl Pressure {
@@ -237,8 +246,9 @@ impl Pressure {
 
     /// Up to where the log may go if nobody is known to lack it: the rest is for who was away for a moment.
     fn spares(self, last: u64, backlog: &Backlog, (now, bytes): (Instant, u64)) -> u64 {
-        match self.old {
-            _ if self.shrink => last,
+        // A follower does not know what the others lack, and may be the next leader.
+        match self.old || self.shrink {
+            _ if self.shrink && self.sole_voter => last,
             false => last.saturating_sub(KEPT_ENTRIES),
             true => {
                 let beyond = backlog.beyond(now, bytes, KEPT_OLD);
@@ -350,7 +360,7 @@ mod tests {
 
     fn pressure(share: Option<u64>, old: bool) -> Pressure {
         let budget = BacklogBudget { bytes: 10 * GIB, age_seconds: 9000 };
-        Pressure { budget, share, old, shrink: false }
+        Pressure { budget, share, old, shrink: false, sole_voter: false }
     }
 
     #[test]
@@ -390,8 +400,16 @@ mod tests {
         assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_000));
         backlog.note(now, 19_900, 6 << 20); // large entries: two MiB of them stand behind this one
         assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_900));
-        let shrink = Pressure { shrink: true, ..pressure(None, false) };
-        assert_eq!(shrink.spares(20_000, &backlog, (now, 8 << 20)), 20_000);
+    }
+
+    #[test]
+    fn a_shrinking_log_keeps_a_tail_for_other_voters() {
+        let (now, backlog) = (Instant::now(), Backlog::default());
+        let spares = |sole_voter| {
+            let shrink = Pressure { shrink: true, sole_voter, ..pressure(None, false) };
+            shrink.spares(20_000, &backlog, (now, 0))
+        };
+        assert_eq!((spares(false), spares(true)), (19_000, 20_000));
     }
 
     #[test]

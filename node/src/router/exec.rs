@@ -103,7 +103,7 @@ impl Router {
             let waits = hint.is_none() && left.iter().any(|command| command.spec.is_blocking());
             if waits || Instant::now() >= deadline {
                 if !waits {
-                    super::failures::count();
+                    crate::server::failures::count();
                 }
                 replies.extend(left.iter().map(|_| try_again()));
                 return replies;
@@ -292,7 +292,7 @@ pub(super) fn lost(command: &Command) -> Reply {
 }
 
 pub(super) fn unknown() -> Reply {
-    super::failures::count();
+    crate::server::failures::count();
     unknown_outcome(
         "UNKNOWN outcome: the leader stopped responding; this command may have been applied or \
          may yet be: read before you retry it",

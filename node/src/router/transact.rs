@@ -104,7 +104,7 @@ impl Router {
                 Outcome::NotApplied { leader } => hint = leader,
             }
             if Instant::now() >= deadline {
-                super::failures::count();
+                crate::server::failures::count();
                 return try_again();
             }
             if let Some(refusal) = reply_deadline.and_then(Deadline::refusal) {

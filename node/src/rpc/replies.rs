@@ -3,7 +3,8 @@
 //! Requests are small and replies can be large, so a leader can build replies far faster than the
 //! network takes them. Each peer therefore has a window for replies to reads: a reply that does not
 //! fit is dropped, and the read is repeated when it does. All large replies count towards
-//! `limits.clients_memory_max` of this node while they wait.
+//! `limits.clients_memory_max` of this node while they wait, and a read whose reply does not fit
+//! there is refused, so that the peer tries again.
 
 use crate::router::Places;
 use crate::server::{ReplyMemory, RunLimits};
@@ -54,6 +55,7 @@ impl PeerWindows {
         if bytes <= SMALL_BYTES {
             return encode_outcomes(&outcomes);
         }
+        let refusal = move || encode_outcomes(&vec![Outcome::NotApplied { leader: None }; count]);
         let window = &self.0[usize::from(bytes > MEDIUM_BYTES)];
         let needed = bytes.min(WINDOW_BYTES) as u32;
         let permit = match window.clone().try_acquire_many_owned(needed) {
@@ -62,14 +64,17 @@ impl PeerWindows {
                 drop(outcomes);
                 let room = window.clone().acquire_many_owned(needed);
                 let Ok(Ok(permit)) = tokio::time::timeout(WINDOW_WAIT_MAX, room).await else {
-                    return encode_outcomes(&vec![Outcome::NotApplied { leader: None }; count]);
+                    return refusal();
                 };
                 outcomes = read().await;
                 permit
             }
         };
         let bytes = encode_outcomes(&outcomes);
-        let memory = places.reply_memory().inspect(|memory| memory.force(bytes.len()));
+        let memory = places.reply_memory();
+        if memory.as_ref().is_some_and(|memory| !memory.cover_reads(bytes.len())) {
+            return refusal();
+        }
         Bytes::from_owner(Held { bytes, _until_sent: (permit, memory) })
     }
 }
@@ -151,12 +156,26 @@ mod tests {
         let unsent = read("n2", 16).await;
         let mut second = std::pin::pin!(read("n2", 16));
         assert!((&mut second).now_or_never().is_none());
-        assert_eq!(budget.used() / MIB, 16);
+        assert_eq!(budget.used().div_ceil(MIB), 16);
         assert!(read("n2", 1).now_or_never().is_some(), "a medium reply overtakes");
         assert!(read("n3", 16).now_or_never().is_some(), "another peer is not affected");
         drop(unsent);
         assert!(decode_outcomes(&second.await).unwrap() == [value(16)]);
         assert_eq!(budget.used(), 0);
+    }
+
+    #[tokio::test]
+    async fn forwarded_reads_leave_memory_for_local_clients() {
+        let budget = Budget::new(32 * MIB);
+        let (places, windows) = (places(&budget), Windows::default());
+        let read =
+            async |peer: &str| windows.of(peer).answer(&places, || async { vec![value(15)] }).await;
+        let unsent = read("n2").await;
+        let refused = decode_outcomes(&read("n3").await).unwrap();
+        assert!(refused == [Outcome::NotApplied { leader: None }]);
+        assert_eq!(budget.used().div_ceil(MIB), 15);
+        drop(unsent);
+        assert!(decode_outcomes(&read("n3").await).unwrap() == [value(15)]);
     }
 
     #[tokio::test]

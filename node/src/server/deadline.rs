@@ -1,6 +1,7 @@
 //! The reply deadline (`reply_deadline_ms`): a client gets an answer before its own timeout makes
 //! it resend a write that may have been applied.
 
+use super::failures;
 use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
 
@@ -24,10 +25,13 @@ impl Deadline {
         Deadline { last_attempt: end - length / LAST_ATTEMPT_PARTS, end }
     }
 
-    /// The reply to a command that it is too late to attempt, if it is.
+    /// The reply to a command that it is too late to attempt, if it is. Counts it as failed.
     pub fn refusal(self) -> Option<Reply> {
         let line = "TRYAGAIN not applied: no leader accepted it within reply_deadline_ms";
-        (Instant::now() >= self.last_attempt).then(|| Reply::error(line))
+        (Instant::now() >= self.last_attempt).then(|| {
+            failures::count();
+            Reply::error(line)
+        })
     }
 
     /// Waits for an attempt; `None` if it was abandoned.
@@ -35,8 +39,9 @@ impl Deadline {
         tokio::time::timeout_at(self.end.into(), attempt).await.ok()
     }
 
-    /// The reply to a command whose attempt was abandoned.
+    /// The reply to a command whose attempt was abandoned. Counts it as failed.
     pub fn missed(writes: bool) -> Reply {
+        failures::count();
         match writes {
             true => super::unknown_outcome(
                 "UNKNOWN outcome: no result within reply_deadline_ms; this command may have been \
@@ -44,5 +49,21 @@ impl Deadline {
             ),
             false => Reply::error("TRYAGAIN not read: no result within reply_deadline_ms"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Other tests share the counter, so only its growth is checked.
+    #[test]
+    fn requests_that_the_deadline_ends_count_as_failed() {
+        let before = failures::total();
+        assert!(Deadline::after(Instant::now(), Duration::ZERO).refusal().is_some());
+        let refused = failures::total();
+        assert!(refused > before);
+        assert!(Deadline::missed(true).may_have_written());
+        assert!(failures::total() > refused);
     }
 }

@@ -7,6 +7,7 @@
 //! When the budget runs short, reads wait for memory, and clients that have stopped taking their
 //! replies are evicted to make room.
 
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -21,6 +22,8 @@ const RESERVE_INTERVAL: Duration = Duration::from_millis(5);
 const EVICTABLE_AFTER: Duration = Duration::from_secs(1);
 /// How often such a client's connection checks for that.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+/// An older refusal evicts no client: a read that still waits is refused again much sooner.
+const DEMAND_AGE_MAX: Duration = Duration::from_millis(200);
 
 /// How much of the budget a charge may fill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,8 +39,8 @@ pub(super) enum Share {
 pub struct Budget {
     used: AtomicUsize,
     max: usize,
-    /// Bytes that a reply was last refused; 0 once a client has been evicted for it.
-    demand: AtomicUsize,
+    /// Bytes that a reply was last refused, and when; `None` once a client has been evicted for it.
+    demand: Mutex<Option<(usize, Instant)>>,
     /// Orders the reads that wait for memory.
     line: tokio::sync::Mutex<()>,
 }
@@ -45,7 +48,7 @@ pub struct Budget {
 impl Budget {
     /// A budget of `max` bytes.
     pub fn new(max: usize) -> Arc<Budget> {
-        Arc::new(Budget { used: 0.into(), max, demand: 0.into(), line: Default::default() })
+        Arc::new(Budget { used: 0.into(), max, demand: Mutex::new(None), line: Default::default() })
     }
 
     /// Bytes that are charged.
@@ -72,13 +75,18 @@ impl Budget {
     /// it. Each refused reply evicts one client.
     pub(super) async fn eviction(&self) {
         tokio::time::sleep(EVICTABLE_AFTER).await;
-        loop {
-            let demand = self.demand.swap(0, Ordering::Relaxed);
-            if demand > 0 && self.used() + demand > self.ceiling(Share::Reads, demand) {
-                return;
-            }
+        while !self.take_demand(Instant::now()) {
             tokio::time::sleep(EVICTION_INTERVAL).await;
         }
+    }
+
+    /// Forgets the last refused reply. True if it was refused just now and still does not fit.
+    fn take_demand(&self, now: Instant) -> bool {
+        let demand = self.demand.lock().take();
+        demand.is_some_and(|(bytes, at)| {
+            now.saturating_duration_since(at) <= DEMAND_AGE_MAX
+                && self.used() + bytes > self.ceiling(Share::Reads, bytes)
+        })
     }
 }
 
@@ -108,15 +116,14 @@ impl ReplyMemory {
         let fits = self.budget.take(more, self.budget.ceiling(share, needed));
         match fits {
             true => self.charged.store(needed, Ordering::Relaxed),
-            false => self.budget.demand.store(needed, Ordering::Relaxed),
+            false => *self.budget.demand.lock() = Some((needed, Instant::now())),
         }
         fits
     }
 
-    /// Charges `bytes` more, even beyond the budget: for replies that another limit bounds.
-    pub fn force(&self, bytes: usize) {
-        self.budget.used.fetch_add(bytes, Ordering::Relaxed);
-        self.charged.fetch_add(bytes, Ordering::Relaxed);
+    /// Charges replies to reads of `bytes` in all, if they fit in the reads' share of the budget.
+    pub(crate) fn cover_reads(&self, bytes: usize) -> bool {
+        self.cover(bytes, Share::Reads)
     }
 
     /// Whether an otherwise empty budget has room for replies of this size.
@@ -239,5 +246,18 @@ mod tests {
         assert!(a.set(FREE_BYTES + 1000));
         drop(a);
         assert_eq!(budget.used(), 0);
+    }
+
+    #[test]
+    fn only_a_recent_refusal_evicts_a_client_and_only_one() {
+        let budget = Budget::new(1000);
+        let mut stalled = Charge::new(budget.clone());
+        assert!(stalled.set(FREE_BYTES + 800));
+        let (read, start) = (ReplyMemory::new(budget.clone()), Instant::now());
+        assert!(!read.cover_reads(FREE_BYTES + 500));
+        assert!(budget.take_demand(start));
+        assert!(!budget.take_demand(start));
+        assert!(!read.cover_reads(FREE_BYTES + 500));
+        assert!(!budget.take_demand(Instant::now() + 2 * DEMAND_AGE_MAX));
     }
 }

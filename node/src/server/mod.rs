@@ -27,6 +27,7 @@ mod clients;
 mod config;
 mod connection;
 mod deadline;
+pub(crate) mod failures;
 mod input;
 mod listener;
 mod local;

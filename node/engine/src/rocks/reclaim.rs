@@ -5,9 +5,10 @@
 //! which is never held during I/O.
 
 use super::{DATA, Engine, EngineError};
-use crate::garbage::{Ledger, Probes, SECTION_BYTES, SLOT_BYTES, range_of};
+use crate::garbage::{Ledger, Probes, SECTION_BYTES, SLOT_BYTES, Sample, range_of};
 use crate::reclaim_plan::{File, Load, Plan, Planner};
 use crate::tablet::TabletId;
+use flotilla_base::threads::may_block;
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadOptions, WriteBatch};
 use std::ops::Range;
@@ -19,6 +20,9 @@ const LEDGER: &[u8] = b"\0garbage-v1";
 /// Probes for deletes and for puts, at a few microseconds each.
 const DELETE_PROBES_PER_SECOND: f64 = 1000.0;
 const PUT_PROBES_PER_SECOND: f64 = 128.0;
+/// This many probes cost no more than the reads of a small command, and are not worth a switch of
+/// threads.
+const INLINE_PROBES_MAX: usize = 2;
 /// Range deletes of one batch whose size is looked up; each stands for its share of the rest.
 const RANGE_PROBES_MAX: usize = 64;
 /// Deletes in one slot and batch from which the slot is tracked by itself.
@@ -131,9 +135,17 @@ impl Engine {
         self.reclaimer.rows_written.fetch_add(rows.len() as u64, Ordering::Relaxed);
         let (deleted, now) = (tombstones(rows) as usize, Instant::now());
         let mut accounts = self.reclaimer.accounts.lock();
-        let mut deletes = accounts.deletes.sample(deleted, now, rand::random());
-        let mut puts = accounts.puts.sample(rows.len() - deleted, now, rand::random());
+        let deletes = accounts.deletes.sample(deleted, now, rand::random());
+        let puts = accounts.puts.sample(rows.len() - deleted, now, rand::random());
         drop(accounts);
+        if deletes.picks_max(deleted) + puts.picks_max(rows.len() - deleted) <= INLINE_PROBES_MAX {
+            self.account_samples(rows, deletes, puts);
+        } else {
+            may_block(|| self.account_samples(rows, deletes, puts));
+        }
+    }
+
+    fn account_samples(&self, rows: &[Written<'_>], mut deletes: Sample, mut puts: Sample) {
         let same = |bytes| move |a: &Written, b: &Written| prefix(a.0, bytes) == prefix(b.0, bytes);
         for section in rows.chunk_by(same(SECTION_BYTES)) {
             let mut shrunk = 0.0;
@@ -141,7 +153,9 @@ impl Engine {
                 let bytes = value.map_or(0, |value| key.len() + value.len());
                 let sample = if value.is_some() { &mut puts } else { &mut deletes };
                 if let Some(weight) = sample.pick(bytes) {
-                    shrunk += weight * (self.stored_bytes(key) as f64 - bytes as f64);
+                    let stored = self.stored_bytes(key);
+                    sample.note_read(stored);
+                    shrunk += weight * (stored as f64 - bytes as f64);
                 }
             }
             let deleted = tombstones(section);
