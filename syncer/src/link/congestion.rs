@@ -20,6 +20,8 @@ const ACK_ALLOWANCE: Duration = Duration::from_millis(10);
 /// The path is judged again after this long, or after [`EPOCH_ROUND_TRIPS`] if that is longer.
 const EPOCH: Duration = Duration::from_secs(2);
 const EPOCH_ROUND_TRIPS: u32 = 8;
+/// A burst that saturates the path for fewer round trips does not show how much it holds.
+const SATURATED_ROUND_TRIPS: u64 = 4;
 /// Points of the delivery curve that are kept per round trip.
 const POINTS_PER_ROUND_TRIP: u32 = 16;
 /// Losing more than one byte in so many is congestion rather than a noisy path.
@@ -211,7 +213,7 @@ impl Cap {
             self.base_rtt = epoch.min_rtt.or(self.base_rtt);
         }
         // Only a saturated path shows that it has become thinner.
-        if saturated {
+        if saturated && epoch.saturated >= SATURATED_ROUND_TRIPS * epoch.peak {
             self.peak = epoch.peak;
         }
         (self.congested, self.epoch_began) = (epoch.is_congested(), now);
@@ -273,6 +275,18 @@ mod tests {
         path.run(20, u64::MAX, (2500, 60));
         assert!(path.cap.bytes() < 400_000, "the path holds 150 kB: {}", path.cap.bytes());
         assert!(path.cap.points.len() <= POINTS_PER_ROUND_TRIP as usize + 2);
+    }
+
+    #[test]
+    fn a_short_burst_does_not_lower_the_cap() {
+        let (now, span) = (Instant::now(), Duration::from_millis(100));
+        let mut cap = Cap { peak: 5_000_000, ..Cap::new(now) };
+        for (bytes, expected) in [(200_000, 10_000_000), (2_000_000, 200_000)] {
+            cap.epoch =
+                Epoch { peak: 100_000, delivered: bytes, saturated: bytes, ..Epoch::default() };
+            cap.end_epoch(now, span);
+            assert_eq!(cap.bytes(), expected);
+        }
     }
 
     #[test]

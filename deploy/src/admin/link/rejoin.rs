@@ -38,7 +38,7 @@ pub(super) struct RejoinArgs {
     /// Print what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Rejoin even if no link reports the need, as with a peer of an earlier release.
+    /// Rejoin even if no link reports the need, as with syncers of an earlier release.
     #[arg(long)]
     force: bool,
     /// Stop waiting after this long, with exit code 5. The rejoin itself continues.
@@ -162,7 +162,7 @@ async fn rejoin(args: &RejoinArgs, own: &Pds, peers: &[Pds]) -> anyhow::Result<(
                 return Ok(());
             }
             Step::Wait(reason) if began.elapsed() >= limit => {
-                let line = format!("{reason}; run the command again to keep waiting");
+                let line = format!("{reason}; {}", how_to_resume(stage, args.force));
                 return Err(Exit::error(exit::TIMED_OUT, line));
             }
             Step::Wait(reason) if printed.elapsed() >= PRINT_INTERVAL => {
@@ -172,6 +172,15 @@ async fn rejoin(args: &RejoinArgs, own: &Pds, peers: &[Pds]) -> anyhow::Result<(
             Step::Wait(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// With `--force`, another run would raise the incarnation again.
+fn how_to_resume(stage: Stage, force: bool) -> &'static str {
+    if force && stage == Stage::Raised {
+        "run the command again without --force to keep waiting"
+    } else {
+        "run the command again to keep waiting"
     }
 }
 
@@ -190,7 +199,8 @@ enum Step {
     /// different part of what the cluster lost, and a write that one of them lacks could be taken
     /// for one that it has deleted.
     Reconcile(Vec<(ClusterId, ClusterId)>),
-    /// Raise the incarnation, then let the cluster return where it is fenced.
+    /// Raise the incarnation unless it is `to` already, then let the cluster return where it is
+    /// fenced.
     Raise {
         to: Incarnation,
         fenced_by: Vec<ClusterId>,
@@ -223,6 +233,10 @@ fn must_rejoin(cluster: &ClusterStatus, peer: &ClusterStatus) -> bool {
         || reports(peer, cluster, LinkReason::ReceiverRolledBack)
 }
 
+fn standing_at(at: &ClusterStatus, of: &ClusterStatus) -> Option<Standing> {
+    at.map.peers.iter().find(|peer| peer.id == of.map.cluster).map(|peer| peer.standing)
+}
+
 impl Mesh {
     async fn read(own: &Pds, peers: &[Pds]) -> anyhow::Result<Mesh> {
         let peers = futures::future::try_join_all(peers.iter().map(Pds::status));
@@ -253,17 +267,21 @@ impl Mesh {
         }
         let diverged = self.peers.iter().any(|peer| must_rejoin(&self.own, peer));
         let pairs: Vec<_> = self.pairs().map(|(a, b)| (a.map.cluster, b.map.cluster)).collect();
+        let only_fenced = !force && !diverged && !fenced_by.is_empty();
         match stage {
             Stage::Start if force || diverged || !fenced_by.is_empty() => {
-                return if pairs.is_empty() {
-                    self.raise(fenced_by)
-                } else {
-                    Step::Reconcile(pairs)
+                return match self.obstacle() {
+                    Some(reason) => Step::Refuse(reason),
+                    None if pairs.is_empty() => self.raise(fenced_by, only_fenced),
+                    None => Step::Reconcile(pairs),
                 };
             }
             Stage::Reconciling => {
+                if let Some(reason) = self.obstacle() {
+                    return Step::Refuse(reason);
+                }
                 let reason = self.pairs().find_map(|(from, to)| waits(from, to, &mut Vec::new()));
-                return reason.map_or_else(|| self.raise(fenced_by), Step::Wait);
+                return reason.map_or_else(|| self.raise(fenced_by, only_fenced), Step::Wait);
             }
             Stage::Start | Stage::Raised => {}
         }
@@ -294,16 +312,59 @@ impl Mesh {
         })
     }
 
+    /// Why a rejoin would be unsafe or would never finish.
+    fn obstacle(&self) -> Option<String> {
+        let name = &self.own.map.name;
+        if let Some(released) = self.peers.iter().find(|peer| peer.health.is_none()) {
+            let other = &released.map.name;
+            return Some(format!(
+                "the PD of `{other}` runs release 0.1.0 and does not report which incarnations of \
+                 `{name}` it has seen: upgrade it, or set `incarnation` in the pd.toml of `{name}` \
+                 above any that it has had, restart its PDs, and run `flotilla link return {name}` \
+                 wherever it is fenced"
+            ));
+        }
+        // A rejoining group needs the state of every live peer and gives its own to none until
+        // then, so two clusters that count each other as live cannot both rejoin.
+        let is_cut_off = |peer: &&ClusterStatus| {
+            self.peers.iter().any(|witness| {
+                must_rejoin(peer, witness) || standing_at(witness, peer) == Some(Standing::Fenced)
+            })
+        };
+        let second = self.peers.iter().find(is_cut_off)?;
+        let other = &second.map.name;
+        let fences: Vec<String> = std::iter::once(&self.own)
+            .chain(&self.peers)
+            .filter(|at| standing_at(at, second).is_some_and(|is| is != Standing::Fenced))
+            .map(|at| format!("`flotilla link fence {other} --cluster {}`", at.map.name))
+            .collect();
+        Some(format!(
+            "`{other}` must rejoin too, and clusters rejoin one at a time: run {}, then \
+             `flotilla link rejoin {name}`, then `flotilla link rejoin {other}`",
+            fences.join(" and ")
+        ))
+    }
+
     /// A wiped cluster has forgotten its earlier incarnations, but its peers have not.
-    fn raise(&self, fenced_by: Vec<ClusterId>) -> Step {
-        let mut highest = self.own.map.incarnation;
+    ///
+    /// A cluster that is `only_fenced` keeps an incarnation that no peer has seen, as after an
+    /// interrupted run: it has shipped nothing in it, and still needs the state of every peer.
+    /// That may not hold for a peer that it had fenced itself, which is then not live yet.
+    fn raise(&self, fenced_by: Vec<ClusterId>, only_fenced: bool) -> Step {
+        let present = self.own.map.incarnation;
+        let (mut highest, mut keep) = (present, only_fenced);
         for peer in &self.peers {
             let Some(link) = links_to(peer, self.own.map.cluster).next() else {
                 return Step::Wait(format!("no syncer of `{}` has reported", peer.map.name));
             };
-            highest = highest.max(link.peer_incarnation.unwrap_or(highest));
+            // Zero if the peer has no record of any.
+            let seen = link.peer_incarnation.unwrap_or(Incarnation(0));
+            highest = highest.max(seen);
+            keep &= (1..present.0).contains(&seen.0)
+                && standing_at(&self.own, peer) == Some(Standing::Live);
         }
-        Step::Raise { to: Incarnation(highest.0.saturating_add(1)), fenced_by }
+        let to = if keep { present } else { Incarnation(highest.0.saturating_add(1)) };
+        Step::Raise { to, fenced_by }
     }
 }
 
@@ -338,7 +399,7 @@ fn waits(from: &ClusterStatus, to: &ClusterStatus, notes: &mut Vec<String>) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::api::{ClusterMap, PeerCluster};
+    use flotilla_topology::api::{ClusterHealth, ClusterMap, PeerCluster};
     use flotilla_topology::ids::GroupId;
 
     fn cluster(id: u8, name: &str, peer_name: &str) -> ClusterStatus {
@@ -346,6 +407,7 @@ mod tests {
         let mut json = serde_json::json!({ "replicas": [], "links": [], "problems": [] });
         json["map"] = serde_json::to_value(ClusterMap::new(ClusterId(id), name)).unwrap();
         let mut status: ClusterStatus = serde_json::from_value(json).unwrap();
+        status.health = Some(ClusterHealth::default());
         status.map.peers =
             vec![PeerCluster { id: peer, name: peer_name.into(), ..Default::default() }];
         let link = LinkStatus::new(GroupId(1), peer, LinkState::Live);
@@ -403,6 +465,82 @@ mod tests {
         assert!(matches!(mesh.next(Stage::Reconciling, true), Step::Wait(_)));
         mesh.peers[1].links[1].state = LinkState::Live;
         assert_eq!(mesh.next(Stage::Reconciling, false), raise(2, &[]));
+    }
+
+    fn refusal(mesh: &Mesh, stage: Stage) -> String {
+        match mesh.next(stage, false) {
+            Step::Refuse(reason) => reason,
+            step => panic!("{step:?}"),
+        }
+    }
+
+    /// West and its peers east and north, in a full mesh.
+    fn three() -> Mesh {
+        let names = [(1, "east"), (2, "west"), (3, "north")];
+        let [east, west, north] = names.map(|(id, name)| {
+            let mut status = cluster(1, name, "");
+            status.map.cluster = ClusterId(id);
+            let link = status.links.remove(0);
+            status.map.peers.clear();
+            for (peer, name) in names.into_iter().filter(|(peer, _)| *peer != id) {
+                let id = ClusterId(peer);
+                status.map.peers.push(PeerCluster { id, name: name.into(), ..Default::default() });
+                status.links.push(LinkStatus { peer: id, ..link.clone() });
+            }
+            status
+        });
+        Mesh { own: west, peers: vec![east, north] }
+    }
+
+    #[test]
+    fn a_second_cluster_that_must_rejoin_is_to_be_fenced_first() {
+        let mut wiped = three();
+        stop(&mut wiped.own, LinkReason::SenderRolledBack);
+        assert!(matches!(wiped.next(Stage::Start, false), Step::Reconcile(_)));
+        stop(&mut wiped.peers[1], LinkReason::SenderRolledBack);
+        for stage in [Stage::Start, Stage::Reconciling] {
+            let why = refusal(&wiped, stage);
+            assert!(why.contains("fence north --cluster west"), "{why}");
+            assert!(why.contains("fence north --cluster east"), "{why}");
+        }
+
+        let mut fenced = three();
+        for peer in &mut fenced.peers[0].map.peers {
+            peer.standing = Standing::Fenced;
+        }
+        let why = refusal(&fenced, Stage::Start);
+        assert!(why.contains("fence north --cluster west"), "{why}");
+        assert!(!why.contains("--cluster east"), "{why}");
+        // Once west has fenced north, `peers_of` leaves it out.
+        fenced.peers.truncate(1);
+        assert_eq!(fenced.next(Stage::Start, false), raise(2, &[1]));
+    }
+
+    #[test]
+    fn a_run_that_was_interrupted_before_the_return_does_not_raise_again() {
+        let mut mesh = mesh();
+        mesh.peers[0].map.peers[0].standing = Standing::Fenced;
+        mesh.own.map.incarnation = Incarnation(2);
+        assert_eq!(mesh.next(Stage::Start, false), raise(2, &[1]));
+        assert_eq!(mesh.next(Stage::Start, true), raise(3, &[1]));
+        mesh.own.map.peers[0].standing = Standing::Returning;
+        assert_eq!(mesh.next(Stage::Start, false), raise(3, &[1]), "west had fenced east");
+        mesh.own.map.peers[0].standing = Standing::Live;
+        for seen in [0, 2] {
+            mesh.peers[0].links[0].peer_incarnation = Some(Incarnation(seen));
+            assert_eq!(mesh.next(Stage::Start, false), raise(3, &[1]), "{seen}");
+        }
+        assert!(how_to_resume(Stage::Raised, true).contains("without --force"));
+        assert!(!how_to_resume(Stage::Reconciling, true).contains("--force"));
+    }
+
+    #[test]
+    fn a_peer_with_a_released_pd_is_refused() {
+        let mut mesh = mesh();
+        stop(&mut mesh.own, LinkReason::SenderRolledBack);
+        mesh.peers[0].health = None;
+        mesh.peers[0].links[0].peer_incarnation = None;
+        assert!(refusal(&mesh, Stage::Start).contains("pd.toml"));
     }
 
     #[test]

@@ -50,7 +50,8 @@ impl Leader {
             let (answer, _nobody_waits) = oneshot::channel();
             self.entry(clock, answer, |run, stamp| {
                 let mut view = View::new(rows, &mut run.overlay);
-                let (now, passed, first) = (stamp.hlc, passed(&view)?, known.is_none());
+                let passed = passed(&view)?.unwrap_or(Hlc(u64::MAX));
+                let (now, first) = (stamp.hlc, known.is_none());
                 let mut record = match known {
                     Some(mut known) if current => {
                         known.distrust(now);
@@ -85,7 +86,8 @@ impl Leader {
     fn choose_counter_id(&mut self, rows: &dyn Rows) -> io::Result<()> {
         let view = View::new(rows, &mut self.run.overlay);
         let Some(record) = Record::read(&view)? else { return Ok(()) };
-        let provisional = record.unconfirmed(passed(&view)?);
+        // A restored copy may be older than the first link, so having no peer confirms nothing.
+        let provisional = record.unconfirmed(passed(&view)?.unwrap_or(Hlc::ZERO));
         self.history = provisional.map_or(Tracking::Confirmed, |_| Tracking::Unconfirmed);
         self.run.home.incarnation = provisional.unwrap_or(record.id);
         Ok(())

@@ -19,12 +19,16 @@ fn start(solo: &mut Solo, wall_ms: u64, cold: bool) {
     solo.land();
 }
 
-fn linked(wall_ms: u64) -> Solo {
-    let mut solo = Solo::new(true);
-    start(&mut solo, wall_ms, true);
+fn link(solo: &mut Solo) {
     let set = LiveSet { version: 1, live: [PEER].into(), ..LiveSet::default() };
     solo.submit(Work::Live { set, answer: oneshot::channel().0 });
     solo.land();
+}
+
+fn linked(wall_ms: u64) -> Solo {
+    let mut solo = Solo::new(true);
+    start(&mut solo, wall_ms, true);
+    link(&mut solo);
     solo
 }
 
@@ -82,6 +86,18 @@ fn a_restored_group_adds_to_the_increments_that_it_lost() {
     assert_eq!(count(&mut solo, "INCR n", &mut peer), "101");
     start(&mut solo, 4000, false);
     assert_eq!(count(&mut solo, "INCR n", &mut peer), "102", "the next leader distrusts it too");
+}
+
+#[test]
+fn a_copy_from_before_the_first_link_adds_to_the_increments_that_it_lost() {
+    let (mut solo, mut peer) = (Solo::new(true), Element::default());
+    start(&mut solo, 1000, true);
+    let copy = solo.rows.clone();
+    link(&mut solo);
+    assert_eq!(count(&mut solo, "INCRBY n 100", &mut peer), "100");
+    solo.rows = copy;
+    start(&mut solo, 2000, true);
+    assert_eq!(count(&mut solo, "INCR n", &mut peer), "101");
 }
 
 #[test]

@@ -6,6 +6,7 @@
 //! * A group picks its own id when it is first synced, and again in each incarnation.
 //! * After a cold start it may have been restored. It counts under a *provisional* id until every
 //!   live peer has acknowledged an entry from after the start, which shows that nothing was lost.
+//!   Without a live peer nothing shows that: the copy may be older than the first link.
 //!
 //! An id takes the place of the incarnation in a total and in the header of a local entry. No
 //! release compares it with a real incarnation there. Earlier releases also ignore this row.
@@ -120,13 +121,15 @@ impl Record {
     }
 }
 
-/// The timestamp up to which every live peer has acknowledged this group's entries.
-pub(crate) fn passed(view: &View<'_>) -> io::Result<Hlc> {
-    let mut passed = Hlc(u64::MAX);
+/// The timestamp up to which every live peer has acknowledged this group's entries; none if there
+/// is no live peer.
+pub(crate) fn passed(view: &View<'_>) -> io::Result<Option<Hlc>> {
+    let mut passed: Option<Hlc> = None;
     for peer in LiveSet::read(view)?.unwrap_or_default().live {
         let floor = view.get(&keys::link_floor(peer))?.map(|value| LinkFloor::decode(&value));
         let floor = floor.transpose().map_err(io::Error::other)?;
-        passed = passed.min(floor.map_or(Hlc::ZERO, |floor| floor.closed.hlc));
+        let closed = floor.map_or(Hlc::ZERO, |floor| floor.closed.hlc);
+        passed = Some(passed.map_or(closed, |passed| passed.min(closed)));
     }
     Ok(passed)
 }
