@@ -3,16 +3,18 @@
 //! OpenRaft numbers entries from 0; we number them from 1 and reserve 0 for "before the first". Its
 //! `None` is our index 0, and its index `i` is our `i + 1`.
 
-use crate::config::{C, Entry, Payload, RaftLogId, SnapshotMeta, StoredMembership, Vote};
+use crate::config::{Entry, Payload, RaftLogId, SnapshotMeta, StoredMembership};
+use crate::log::salvage::DamagedLog;
 use crate::log::{Record, RecordKind};
 use crate::types::{Applied, Body, Committed, Member, Membership};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_topology::ids::{LogId, ReplicaId, Role};
+use flotilla_topology::ids::{GroupId, LogId, ReplicaId, Role};
 use openraft::EntryPayload;
-use openraft::vote::{RaftLeaderId, RaftVote};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+
+pub(crate) use crate::vote::{decode_vote, encode_vote, put_vote, take_vote};
 
 const VERSION: u8 = 1;
 
@@ -21,8 +23,6 @@ const MEMBERS_MAX: usize = 1024;
 
 /// Bytes of a process's name, at most.
 const NAME_BYTES_MAX: usize = 256;
-
-pub(crate) type LeaderId = <C as openraft::RaftTypeConfig>::LeaderId;
 
 pub(crate) fn log_id(id: Option<&RaftLogId>) -> LogId {
     match id {
@@ -201,31 +201,9 @@ fn role(byte: u8) -> Option<Role> {
     })
 }
 
-/// Term, replica voted for, and whether a majority confirmed it.
-pub(crate) fn put_vote(out: &mut Encoder, vote: &Vote) {
-    out.put_varint(vote.leader_id.term);
-    out.put_varint(vote.leader_id.voted_for);
-    out.put_bool(vote.committed);
-}
-
-pub(crate) fn take_vote(input: &mut Decoder<'_>) -> Result<Vote, DecodeError> {
-    let (term, replica) = (input.varint()?, input.varint()?);
-    Ok(Vote::from_leader_id(LeaderId::new(term, replica), input.bool()?))
-}
-
-/// Durable form of a vote: version byte, vote, crc32c.
-pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
-    let mut out = Encoder::with_capacity(32);
-    out.put_u8(VERSION);
-    put_vote(&mut out, vote);
-    out.seal(0);
-    out.into_bytes()
-}
-
-pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote, DecodeError> {
-    let mut input = Decoder::new(flotilla_base::codec::unseal(bytes)?);
-    input.version(VERSION)?;
-    let vote = take_vote(&mut input)?;
-    input.finish()?;
-    Ok(vote)
+impl DamagedLog {
+    /// Reads an entry as [`DamagedLog::record`] does, in the form that a state machine takes.
+    pub fn committed(&self, group: GroupId, index: u64) -> io::Result<Committed> {
+        Ok(committed(entry(self.record(group, index)?).map_err(invalid)?))
+    }
 }

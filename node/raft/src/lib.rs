@@ -35,6 +35,7 @@ mod staleness;
 mod status;
 mod storage;
 mod types;
+mod vote;
 mod wire;
 
 #[cfg(test)]

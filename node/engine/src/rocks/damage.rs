@@ -9,12 +9,28 @@ use rocksdb::{ReadOptions, WriteBatch};
 /// Each row counts as so many more bytes in a scrub, for the CPU that it takes.
 const ROW_COST_BYTES: usize = 64;
 
+/// How RocksDB's messages name the operations that write.
+const WRITES: &[&str] = &[
+    "While appending",
+    "for appending",
+    "While pwrite",
+    "While fsync",
+    "While fdatasync",
+    "While sync_file_range",
+    "While fallocate",
+    "While ftruncate",
+    "While renaming",
+    "after writing",
+];
+
 /// Whether an error message from RocksDB, however it was wrapped, means that a file is damaged or
-/// missing. Other failures, such as a full disk, leave the stored data intact.
+/// cannot be read. Other failures, such as a full disk or a failed write, leave the stored data
+/// intact.
 pub fn is_damage(message: &str) -> bool {
     let io = ["No such file or directory", "Input/output error"];
+    let has_any = |parts: &[&str]| parts.iter().any(|part| message.contains(*part));
     message.contains("Corruption: ")
-        || (message.contains("IO error: ") && io.iter().any(|cause| message.contains(cause)))
+        || (message.contains("IO error: ") && has_any(&io) && !has_any(WRITES))
 }
 
 impl EngineError {
@@ -143,6 +159,13 @@ pub(super) mod tests {
             let damage = engine.damage().unwrap();
             assert!(damage.contains(file.file_name().unwrap().to_str().unwrap()), "{damage}");
         }
+    }
+
+    #[test]
+    fn a_failed_write_is_not_damage() {
+        assert!(!is_damage("IO error: While appending to file: 7.sst: Input/output error"));
+        assert!(!is_damage("IO error: While fdatasync: 7.sst: Input/output error"));
+        assert!(is_damage("IO error: While pread offset 0 len 9: 7.sst: Input/output error"));
     }
 
     #[test]

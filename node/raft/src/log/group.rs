@@ -9,7 +9,7 @@ use super::record::{Record, StoredIndex};
 use super::tail::Tail;
 use super::writer::{Job, KEY_CUT, KEY_PURGED, KEY_VOTE, NO_CUT, Shared, Work};
 use super::{Flushed, Log, LogError, LogState};
-use crate::convert::decode_vote;
+use crate::vote::decode_vote;
 use bytes::Bytes;
 use flotilla_base::codec::{Decoder, Encoder};
 use flotilla_topology::ids::{GroupId, LogId};

@@ -8,8 +8,7 @@ use super::mark::Durable;
 use super::writer::KEY_VOTE;
 use super::{LogError, Record, check};
 use crate::config::Vote;
-use crate::convert;
-use crate::types::Committed;
+use crate::vote::{decode_vote, encode_vote};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_topology::ids::{GroupId, LogId, ReplicaId};
@@ -97,7 +96,7 @@ impl DamagedLog {
                     }
                 }
                 Item::Put(KEY_VOTE, vote) => {
-                    let term = convert::decode_vote(vote).ok().map(|vote| vote.leader_id.term);
+                    let term = decode_vote(vote).ok().map(|vote| vote.leader_id.term);
                     remains.vote_term = remains.vote_term.max(term);
                 }
                 Item::Clean => *remains = Remains::default(),
@@ -141,12 +140,6 @@ impl DamagedLog {
         File::open(at.file.path(&self.dir))?.read_exact_at(&mut bytes, at.bytes.start as u64)?;
         decode(&bytes.into()).ok_or_else(lost)
     }
-
-    /// The same entry as a state machine takes it.
-    pub fn committed(&self, group: GroupId, index: u64) -> io::Result<Committed> {
-        let entry = convert::entry(self.record(group, index)?).map_err(convert::invalid)?;
-        Ok(convert::committed(entry))
-    }
 }
 
 impl Remains {
@@ -165,5 +158,5 @@ fn decode(stored: &Bytes) -> Option<Record> {
 
 /// The stored form of a replica's vote for itself. It then votes for no other replica in `term`.
 pub fn own_vote(term: u64, replica: ReplicaId) -> Bytes {
-    convert::encode_vote(&Vote::new(term, replica.0))
+    encode_vote(&Vote::new(term, replica.0))
 }

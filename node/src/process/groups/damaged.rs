@@ -23,7 +23,7 @@ impl GroupKeeper {
         let groups = self.places.groups();
         futures::future::join_all(groups.iter().map(|group| self.end_group(group))).await;
         if let Err(error) = integrity.record(cause) {
-            tracing::error!(%error, "cannot record the damage: the node is exiting");
+            tracing::error!(%error, cause, "storage failed: the node is exiting, restart it");
             std::process::exit(EXIT_GROUP_STOPPED);
         }
         true

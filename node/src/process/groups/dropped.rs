@@ -15,7 +15,7 @@ use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 impl GroupKeeper {
-    /// Drops what the map has dropped. What fails is tried again when the map changes, or at the next start.
+    /// Drops what the map has dropped. What fails is tried again at the next call.
     pub(super) async fn drop_gone(&self, map: &ClusterMap) {
         let listed: HashSet<GroupId> = map.groups.iter().map(|info| info.id).collect();
         let gone = |id: GroupId| id < map.next_group && !listed.contains(&id);
@@ -33,6 +33,7 @@ impl GroupKeeper {
         for id in dropped {
             if let Err(error) = self.drop_stored(id).await {
                 tracing::error!(group = %id, %error, "cannot delete the data of a dropped group");
+                *self.swept.lock() = None;
             }
         }
     }
@@ -68,6 +69,12 @@ impl GroupKeeper {
     /// interrupted begins again.
     pub(super) async fn drop_stored(&self, id: GroupId) -> anyhow::Result<()> {
         tracing::info!(group = %id, "this replica is no longer in the map: dropping its data");
+        let replica = self.engine.group(id)?.map(|meta| meta.replica);
+        let set_dropping = |dropping: bool| match self.integrity.get().zip(replica) {
+            Some((integrity, replica)) => integrity.set_dropping(replica, dropping),
+            None => Ok(()),
+        };
+        set_dropping(true)?;
         self.logs.drop_group(id).await?;
         let engine = self.engine.clone();
         let drop_rows = move || match engine.group(id)? {
@@ -75,6 +82,7 @@ impl GroupKeeper {
             None => Ok::<_, EngineError>(()),
         };
         tokio::task::spawn_blocking(drop_rows).await??;
+        set_dropping(false)?;
         Ok(())
     }
 }

@@ -17,6 +17,9 @@ pub(super) mod state;
 mod stores;
 mod witness;
 
+#[cfg(test)]
+mod tests;
+
 use crate::config::Config;
 use crate::process::StartError;
 use crate::process::disk::Disk;
@@ -90,9 +93,23 @@ impl Integrity {
 
     /// Whether a replica may run on these stores.
     pub fn admits(&self, replica: ReplicaId) -> bool {
+        let state = self.state.lock();
         self.found.get().is_none()
             && !self.held.load(Ordering::Acquire)
-            && !self.state.lock().is_lost(replica)
+            && !state.is_lost(replica)
+            && !state.dropping.contains(&replica)
+    }
+
+    /// Records that the deletion of a replica begins or has ended. In between it does not start,
+    /// even from an older map: its rows without its log would look like damage.
+    pub fn set_dropping(&self, replica: ReplicaId, dropping: bool) -> io::Result<()> {
+        self.update(|state| {
+            if dropping {
+                state.dropping.insert(replica);
+            } else {
+                state.dropping.remove(&replica);
+            }
+        })
     }
 
     /// Whether an empty replica may give its group the initial membership. Repaired replicas that
@@ -118,7 +135,16 @@ impl Integrity {
     }
 
     /// Puts the damage on record, after the replicas have stopped. The next start acts on it.
+    /// After an error the process must exit. The first I/O error in a file is returned as one,
+    /// because it may be transient: the stores are kept, and the next process reads them again.
     pub fn record(&self, cause: &str) -> io::Result<()> {
+        let known = self.state.lock().unreadable.clone();
+        if let Some(file) = stores::unreadable_file(cause)
+            && known.as_deref() != Some(file)
+        {
+            self.update(|state| state.unreadable = Some(file.to_owned()))?;
+            return Err(io::Error::other("the error may be transient, so the stores are kept"));
+        }
         if !self.halted.is_cancelled() {
             tracing::error!("{cause}: all replicas of this node are stopped");
             self.update(|state| state.condemn(cause))?;
@@ -173,7 +199,7 @@ fn open_standalone(config: &Config, state: &mut State) -> Result<stores::Stores,
     if let Some(damage) = state.damage.as_ref().filter(|damage| !damage.seen_at_open) {
         return Err(damaged(dir, true, &damage.cause));
     }
-    let opened = stores::open(config).and_then(|(engine, logs)| {
+    let opened = stores::reopen(config, state).and_then(|(engine, logs)| {
         match stores::tidy(dir, (&engine, &logs))? {
             Some(cause) => Err(damaged(dir, true, &cause)),
             None => Ok((engine, logs)),
@@ -186,7 +212,12 @@ fn open_standalone(config: &Config, state: &mut State) -> Result<stores::Stores,
             None => return opened,
         },
     };
-    if state.damage != damage {
+    let instance = match damage {
+        None => Some(stores::instance(dir).map_err(failed(dir))?),
+        Some(_) => state.instance,
+    };
+    if state.damage != damage || state.instance != instance {
+        state.instance = instance;
         state.damage.clone_from(&damage);
         state.save(dir).map_err(failed(dir))?;
     }
@@ -196,7 +227,7 @@ fn open_standalone(config: &Config, state: &mut State) -> Result<stores::Stores,
 fn open_member(config: &Config, state: &mut State) -> Result<stores::Stores, StartError> {
     let dir = &config.dir;
     stores::set_aside(dir, state).map_err(failed(dir))?;
-    let (engine, logs) = match stores::open(config) {
+    let (engine, logs) = match stores::reopen(config, state) {
         Ok(stores) => stores,
         Err(error) => {
             state.condemn(&stores::cause(dir, &error).ok_or(error)?);

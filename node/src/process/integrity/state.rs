@@ -31,6 +31,10 @@ pub struct State {
     /// Replicas with a lower id are lost, except the `repaired` ones.
     pub lost_below: ReplicaId,
     pub repaired: BTreeSet<ReplicaId>,
+    /// Replicas whose deletion has begun and not ended. Their rows may have outlasted their log.
+    pub dropping: BTreeSet<ReplicaId>,
+    /// The file whose I/O error last ended a process. A second error in it is damage.
+    pub unreadable: Option<String>,
 }
 
 /// The directory as it was found at the first start that PD has not checked.

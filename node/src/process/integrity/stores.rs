@@ -28,6 +28,11 @@ const SET_ASIDE_MAX: usize = 8;
 /// How long the previous process may take to release the directory, and how often that is checked.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 const LOCK_POLL: Duration = Duration::from_millis(5);
+/// How long a disk gets to recover from an I/O error at start.
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+/// RocksDB reports the operating system's errors only as text.
+const EIO: &str = "Input/output error";
+const ENOENT: &str = "No such file or directory";
 
 pub type Stores = (Arc<Engine>, Arc<LogStore>);
 
@@ -46,6 +51,23 @@ pub fn lock(dir: &Path) -> Result<File, StartError> {
 
 /// Opens or creates both stores. Blocks.
 pub fn open(config: &Config) -> Result<Stores, StartError> {
+    open_once(config, false)
+}
+
+/// Opens the stores that `state` describes. An I/O error counts only if it repeats. Blocks.
+pub fn reopen(config: &Config, state: &State) -> Result<Stores, StartError> {
+    let must_exist = state.instance.is_some();
+    match open_once(config, must_exist) {
+        Err(error) if error.to_string().contains(EIO) => {
+            tracing::warn!(%error, "cannot open the stores: trying once more");
+            std::thread::sleep(REOPEN_PAUSE);
+            open_once(config, must_exist)
+        }
+        opened => opened,
+    }
+}
+
+fn open_once(config: &Config, must_exist: bool) -> Result<Stores, StartError> {
     let (dir, memory) = (&config.dir, config.memory_bytes());
     let mut log = config.storage.log(memory);
     if Disk::of(config).is_scarce() {
@@ -57,7 +79,35 @@ pub fn open(config: &Config) -> Result<Stores, StartError> {
         return Err(super::damaged(dir, true, &format!("{} is missing", current.display())));
     }
     let engine = Engine::open(&data, &config.storage.engine(memory))?;
-    Ok((engine, LogStore::open_marked(&dir.join(LOG), &dir.join(MARK), &log)?))
+    let log_dir = dir.join(LOG);
+    // Before the log is opened: that creates a file, which would hide the loss from the next start.
+    if must_exist && !has_log_file(&log_dir).map_err(failed(dir))? {
+        let cause = format!("{} is missing or has lost its files", log_dir.display());
+        return Err(super::damaged(dir, true, &cause));
+    }
+    Ok((engine, LogStore::open_marked(&log_dir, &dir.join(MARK), &log)?))
+}
+
+/// A log that was opened once has a file, even if nothing was written to it.
+fn has_log_file(log_dir: &Path) -> io::Result<bool> {
+    let entries = match std::fs::read_dir(log_dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries?,
+    };
+    for entry in entries {
+        if entry?.path().extension().is_some_and(|extension| extension == "raftlog") {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// If `cause` is an I/O error, which may be transient: the file that it names, or else all of it.
+pub fn unreadable_file(cause: &str) -> Option<&str> {
+    let is_file =
+        |word: &&str| [".sst", ".raftlog", ".rewrite"].iter().any(|end| word.ends_with(*end));
+    let is_io = cause.contains(EIO) || cause.contains(ENOENT);
+    is_io.then(|| cause.split([' ', ':']).find(is_file).unwrap_or(cause))
 }
 
 /// The damage that an error shows, if any.

@@ -86,7 +86,9 @@ impl Reporter {
                 }
                 Err(PdError::Refused(reason)) if reason.starts_with(UNKNOWN_REQUEST) => {
                     // Such a PD is no witness. It rebuilds nothing either: lost replicas stay lost.
-                    self.integrity.held.store(false, Ordering::Release);
+                    if let Err(error) = self.accept_copy() {
+                        tracing::warn!(%error, "cannot update the data directory");
+                    }
                     return UNKNOWN_INTERVAL;
                 }
                 other => tracing::debug!(?other, "PD did not take the storage report"),
@@ -94,6 +96,19 @@ impl Reporter {
             break;
         }
         REPORT_INTERVAL
+    }
+
+    /// Lets a copied directory run unchecked. Once it has run, it is no longer a copy.
+    fn accept_copy(&self) -> io::Result<()> {
+        if self.integrity.held.load(Ordering::Acquire) {
+            self.integrity.update(|state| {
+                if let Some(unchecked) = &mut state.unchecked {
+                    (unchecked.copied, unchecked.doubtful) = (false, false);
+                }
+            })?;
+            self.integrity.held.store(false, Ordering::Release);
+        }
+        Ok(())
     }
 
     fn describe(&self) -> StorageReport {
@@ -208,6 +223,7 @@ mod tests {
     async fn an_older_pd_lets_a_copied_directory_run_but_not_a_lost_replica() {
         let dir = tempfile::tempdir().unwrap();
         let config = Config { memory: Some(128 << 20), ..Config::standalone(dir.path().into(), 0) };
+        drop(stores::open(&config).unwrap());
         let copied = State { instance: Some(1), lost_below: ReplicaId(5), ..Default::default() };
         copied.save(dir.path()).unwrap();
         let integrity = Integrity::open(&config, false).unwrap();
@@ -231,6 +247,8 @@ mod tests {
         let stop = CancellationToken::new();
         integrity.clone().report_to((client, true), places, stop.clone()).await;
         assert!(integrity.admits(ReplicaId(5)) && !integrity.admits(ReplicaId(4)));
+        let unchecked = State::load(dir.path()).unwrap().unchecked.unwrap();
+        assert!(!unchecked.copied && !unchecked.doubtful, "an upgraded PD has nothing to doubt");
         stop.cancel();
         pd.shutdown().await;
     }

@@ -105,7 +105,8 @@ impl State {
 
     /// A doubtful directory is rebuilt if that is possible. If it is not although every voter's
     /// node is up, because the doubtful replicas are needed for a quorum, then those nodes were
-    /// moved together: nothing better than their copies exists.
+    /// moved together: nothing better than their copies exists. That does not hold beside a lost
+    /// voter, whose damaged stores may have the only copy of a write.
     fn settle_doubt(&mut self, name: &str) -> StorageVerdict {
         let voters = self.voters();
         let hosts = |group: &&GroupRecord| group.voting().iter().any(|it| it.node == name);
@@ -124,11 +125,19 @@ impl State {
             let voting = group.voting();
             voting.iter().filter(|it| self.is_intact(it)).count() * 2 <= voting.len()
         };
-        if !all_up || !groups.iter().any(needs_doubtful) {
+        let mut beside_lost: BTreeSet<String> = BTreeSet::new();
+        for voting in self.durable.groups.values().map(GroupRecord::voting) {
+            if voting.iter().any(|it| self.is_lost(it)) {
+                beside_lost.extend(voting.iter().map(|it| it.node.clone()));
+            }
+        }
+        if !all_up || beside_lost.contains(name) || !groups.iter().any(needs_doubtful) {
             return StorageVerdict::Undecided;
         }
+        let peers = groups.iter().flat_map(|group| group.voting()).map(|it| it.node.clone());
+        let together: BTreeSet<String> = peers.filter(|node| !beside_lost.contains(node)).collect();
         for (node, reported) in &mut self.live.storage {
-            if reported.doubt == Doubt::Open {
+            if reported.doubt == Doubt::Open && together.contains(node) {
                 reported.doubt = if node == name { Doubt::None } else { Doubt::Cleared };
             }
         }

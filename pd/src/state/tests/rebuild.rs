@@ -115,3 +115,14 @@ fn directories_that_were_moved_together_are_accepted_together() {
     assert_eq!(world.report("n1", doubtful()), StorageVerdict::Current);
     assert!(!world.has_problem("runs no replicas"));
 }
+
+#[test]
+fn a_doubtful_directory_is_not_accepted_beside_a_lost_replica() {
+    let mut world = east();
+    let lost = world.lose_replicas("n1");
+    for node in ["n2", "n2", "n3"] {
+        assert_eq!(world.report(node, doubtful()), StorageVerdict::Undecided);
+        world.pass(500, &ALL, &[]);
+    }
+    assert_eq!(world.replicas_on("n1"), lost);
+}
