@@ -31,7 +31,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources build check quick package demo test test-extra bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
+.PHONY: help setup setup-test sources build check quick package demo test test-extra test-slow bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -68,8 +68,11 @@ package: setup sources ## builds a tarball and a .deb in dist/
 test: lint ## checks formatting and lints, and runs all tests
 	cargo test $(CARGO_FLAGS) --no-fail-fast
 
-test-extra: package ## slow checks: the demo runs from the tarball and from the .deb
+test-extra: test-slow package ## slow checks: test-slow, and the demo runs from the tarball and from the .deb
 	.ci/test-package dist
+
+test-slow: setup-test sources ## the slow end-to-end tests; T=name selects some (one of them needs root)
+	cargo test $(CARGO_FLAGS) --test cluster -- --ignored $(T)
 
 bench: build ## benchmarks three nodes against Redis; BENCH_ARGS=--gates adds etcd and the targets
 	@./.ci/setup test

@@ -90,7 +90,8 @@ impl NodeService {
         if commands.iter().all(|command| !command.spec.is_write()) {
             let windows = self.windows.of(peer);
             self.places.workers.spawn(async move {
-                reply.send(Ok(windows.answer(&places, || read_here(&group, &commands)).await));
+                let read = || read_here(&group, &commands);
+                reply.send(Ok(windows.answer(&places, &commands, read).await));
             });
             return Ok(());
         }

@@ -1,5 +1,6 @@
 //! Cluster discovery for CLI commands: from a state file, or from the HTTP addresses of PDs.
 
+use crate::admin::hints::Hints;
 use crate::admin::link;
 use crate::admin::state::{ClientFiles, StateFile};
 use crate::exit::{self, Exit};
@@ -40,6 +41,8 @@ pub struct Known {
     pub rpc: Vec<String>,
     /// A certificate for its internal ports, when the state file names one.
     pub client: Option<ClientFiles>,
+    /// Completes the commands that its problems suggest.
+    pub hints: Hints,
 }
 
 impl Where {
@@ -48,7 +51,13 @@ impl Where {
         if !self.pd.is_empty() {
             let known = |addr: &String| {
                 let addr = addr.trim_start_matches("http://").trim_end_matches('/').to_owned();
-                Known { name: addr.clone(), pds: vec![addr], rpc: vec![], client: None }
+                Known {
+                    name: addr.clone(),
+                    pds: vec![addr],
+                    rpc: vec![],
+                    client: None,
+                    hints: Hints::default(),
+                }
             };
             return Ok(self.pd.iter().map(known).collect());
         }
@@ -57,12 +66,13 @@ impl Where {
                 "no cluster specified: pass --pd HOST:PORT or --state FILE, or set FLOTILLA_STATE",
             ));
         };
-        let clusters = StateFile::load(&file)?.clusters.into_iter();
-        let known = clusters.map(|cluster| {
+        let file = StateFile::load(&file)?;
+        let known = file.clusters.iter().cloned().map(|cluster| {
             let (http, rpc): (Vec<_>, Vec<_>) =
                 cluster.pd.into_iter().map(|pd| (pd.http, pd.rpc)).unzip();
             let there = |ports: Vec<String>| ports.into_iter().filter(|port| !port.is_empty());
             Known {
+                hints: Hints::new(self.state.as_ref(), &file, &cluster.name),
                 name: cluster.name,
                 pds: there(http).collect(),
                 rpc: there(rpc).collect(),
@@ -131,7 +141,10 @@ fn gather(answers: Vec<(Known, Result<ClusterStatus, NoStatus>)>) -> Answers {
     for (known, status) in answers {
         match status {
             Ok(status) if knows(&told, status.map.cluster) => {}
-            Ok(status) => told.push(Told { known, status }),
+            Ok(mut status) => {
+                status.problems = known.hints.complete_all(&status.problems);
+                told.push(Told { known, status });
+            }
             Err(NoStatus::Follows { cluster, why }) => follow.push((cluster, known.name, why)),
             Err(NoStatus::Unreachable(why)) => silent.push(format!("{}: {why}", known.name)),
         }
@@ -220,7 +233,13 @@ mod tests {
     }
 
     fn asked(answers: Vec<Result<ClusterStatus, NoStatus>>) -> (usize, Vec<String>) {
-        let known = |n| Known { name: format!("pd{n}"), pds: vec![], rpc: vec![], client: None };
+        let known = |n| Known {
+            name: format!("pd{n}"),
+            pds: vec![],
+            rpc: vec![],
+            client: None,
+            hints: Hints::default(),
+        };
         let answers = answers.into_iter().enumerate().map(|(n, answer)| (known(n), answer));
         let Answers { told, silent } = gather(answers.collect());
         (told.len(), silent)

@@ -4,6 +4,7 @@
 //! that the file lists several clusters, of which the command must name one.
 
 use crate::admin::state::StateFile;
+use crate::exit::{self, Exit};
 use std::path::PathBuf;
 
 /// Subcommands that read the state file.
@@ -46,6 +47,16 @@ impl Hints {
             rest = &rest[end + 1..];
         }
         done + rest
+    }
+
+    /// [`Hints::complete`] for each line.
+    pub fn complete_all(&self, lines: &[String]) -> Vec<String> {
+        lines.iter().map(|line| self.complete(line)).collect()
+    }
+
+    /// The same for a refusal, which keeps its exit code.
+    pub fn complete_error(&self, error: anyhow::Error) -> anyhow::Error {
+        Exit::error(exit::number_of(&error), self.complete(&exit::in_a_line(&error)))
     }
 
     fn flags(&self, command: &str, after: &str) -> String {

@@ -7,6 +7,7 @@
 mod rejoin;
 
 use crate::admin::find::{self, Where};
+use crate::admin::hints::Hints;
 use crate::admin::lag::columns;
 use crate::admin::link_summary::{self, LinkSummary};
 use crate::admin::state::{ClientFiles, StateFile};
@@ -199,10 +200,11 @@ fn table(all: &[LinkSummary]) -> String {
 
 fn operate(args: PeerArgs, op: LinkOp) -> anyhow::Result<ExitCode> {
     let PeerArgs { peer, operator } = args;
-    let (addresses, files) = operator.find(Some(&peer))?;
+    let (addresses, files, hints) = operator.find(Some(&peer))?;
     let request = PdRequest::Link { peer, op, dry_run: operator.dry_run };
-    let (lines, done) = serve::block_on(ask(addresses, files, request))?;
-    print_plan(&lines, done);
+    let asked = serve::block_on(ask(addresses, files, request));
+    let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
+    print_plan(&hints.complete_all(&lines), done);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -250,12 +252,12 @@ pub async fn call(
 }
 
 impl Operator {
-    /// Addresses of the PDs to ask, and the certificate to ask with; without a peer it must be clear
-    /// otherwise which cluster is meant.
-    pub fn find(&self, peer: Option<&str>) -> anyhow::Result<(Vec<String>, ClientFiles)> {
+    /// The addresses of the PDs to ask, the certificate to ask with, and the hints for their
+    /// answers. The cluster is the one that `--cluster` names, or the only one besides `peer`.
+    pub fn find(&self, peer: Option<&str>) -> anyhow::Result<(Vec<String>, ClientFiles, Hints)> {
         if let (Some(ca), Some(cert), Some(key)) = (&self.ca, &self.cert, &self.key) {
             let (ca, cert, key) = (ca.clone(), cert.clone(), key.clone());
-            return Ok((self.pd_rpc.clone(), ClientFiles { ca, cert, key }));
+            return Ok((self.pd_rpc.clone(), ClientFiles { ca, cert, key }, Hints::default()));
         }
         let Some(file) = StateFile::chosen(self.state.as_ref()) else {
             return Err(Exit::usage(
@@ -263,7 +265,8 @@ impl Operator {
                  --ca, --cert and --key",
             ));
         };
-        let mut clusters = StateFile::load(&file)?.clusters;
+        let file = StateFile::load(&file)?;
+        let mut clusters = file.clusters.clone();
         let names: Vec<String> = clusters.iter().map(|cluster| cluster.name.clone()).collect();
         match &self.cluster {
             Some(name) => clusters.retain(|cluster| cluster.name == *name),
@@ -283,7 +286,8 @@ impl Operator {
                 "the state file lists no client certificate for {name}"
             )));
         };
-        Ok((cluster.pd.iter().map(|pd| pd.rpc.clone()).collect(), files))
+        let hints = Hints::new(self.state.as_ref(), &file, &cluster.name);
+        Ok((cluster.pd.iter().map(|pd| pd.rpc.clone()).collect(), files, hints))
     }
 }
 

@@ -98,18 +98,19 @@ pub fn run(args: MemberArgs) -> anyhow::Result<ExitCode> {
 
 fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
     let dry_run = args.operator.dry_run;
-    let (addresses, files) = args.operator.find(None)?;
+    let (addresses, files, hints) = args.operator.find(None)?;
     serve::block_on(async {
         loop {
             let request = PdRequest::ReplaceNode { name: args.name.clone(), dry_run };
             // PD does as much at a time as it can store at once.
             let (lines, done) = link::ask(addresses.clone(), files.clone(), request).await?;
-            link::print_plan(&lines, !dry_run);
+            link::print_plan(&hints.complete_all(&lines), !dry_run);
             if done || dry_run {
                 return anyhow::Ok(());
             }
         }
-    })?;
+    })
+    .map_err(|error| hints.complete_error(error))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -120,7 +121,7 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
             "`member remove` has no dry run: a removed member registers again when it is restarted",
         ));
     }
-    let (addresses, files) = operator.find(None)?;
+    let (addresses, files, hints) = operator.find(None)?;
     let line = serve::block_on(async {
         let status = link::status(addresses.clone(), files.clone()).await?;
         let cluster = &status.map.name;
@@ -129,7 +130,8 @@ fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
         };
         link::call(addresses, files, request).await?;
         anyhow::Ok(format!("removed `{name}` from cluster `{cluster}`"))
-    })?;
+    })
+    .map_err(|error| hints.complete_error(error))?;
     println!("{line}");
     Ok(ExitCode::SUCCESS)
 }

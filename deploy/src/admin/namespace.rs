@@ -88,10 +88,11 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
         Command::Drop(args) => drop_it(args),
         Command::Sync(args) => {
             let SyncArgs { name, operator } = args;
-            let (addresses, files) = operator.find(None)?;
+            let (addresses, files, hints) = operator.find(None)?;
             let request = PdRequest::SyncNamespace { name, dry_run: operator.dry_run };
-            let (lines, done) = serve::block_on(link::ask(addresses, files, request))?;
-            link::print_plan(&lines, done);
+            let asked = serve::block_on(link::ask(addresses, files, request));
+            let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
+            link::print_plan(&hints.complete_all(&lines), done);
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -104,10 +105,11 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
         )));
     }
-    let (addresses, files) = operator.find(None)?;
+    let (addresses, files, hints) = operator.find(None)?;
     let spec = NamespaceSpec { name, partitions, replicas, synced };
     let request = PdRequest::CreateNamespace { spec };
-    let answer = serve::block_on(link::call(addresses, files, request))?;
+    let answer = serve::block_on(link::call(addresses, files, request));
+    let answer = answer.map_err(|error| hints.complete_error(error))?;
     let PdResponse::Namespace { namespace } = answer else {
         anyhow::bail!("unexpected response from PD: check that it runs the same version");
     };
@@ -117,7 +119,7 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
 
 fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
     let DropArgs { name, yes, operator } = args;
-    let (addresses, files) = operator.find(None)?;
+    let (addresses, files, _) = operator.find(None)?;
     let lines = serve::block_on(async {
         let status = link::status(addresses.clone(), files.clone()).await?;
         let lines = what_goes(&status.map, &name);

@@ -67,6 +67,7 @@ impl DemoWorld {
     fn known(&self) -> Vec<Known> {
         let clusters = self.fleet.layout.clusters.iter();
         let known = clusters.map(|cluster| Known {
+            hints: Default::default(),
             name: cluster.name.clone(),
             pds: vec![cluster.pd.http.clone()],
             rpc: vec![cluster.pd.rpc.clone()],

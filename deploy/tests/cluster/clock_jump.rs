@@ -1,6 +1,6 @@
 //! A wall clock that jumps far ahead in a whole cluster, and is corrected.
 
-use crate::harness::{Demo, alone, eventually};
+use crate::harness::{Demo, alone, eventually, metric};
 use std::path::Path;
 
 #[test]
@@ -37,6 +37,7 @@ fn a_clock_jump_that_returns_parks_no_link_and_expires_no_key() {
         assert_eq!(west.call(&["GET", "session"]), "open");
     };
     shift("3600000", "the system clock jumped");
+    assert!(metric(&cluster["nodes"][0], "flotilla_clock_jump_ignored_ms")[0] > 3_590_000.0);
     exchange("during");
     shift("0", "following the system clock again");
     exchange("after");

@@ -177,7 +177,7 @@ fn flood_with_unread_replies(clients: usize, value_mib: usize, budget_mib: usize
             let info = show(&redis.try_call(&["INFO", "memory"])?);
             let held = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
             most = most.max(held.unwrap().trim().parse::<usize>().unwrap() / MIB);
-            (most > budget_mib / 2).then_some(()).ok_or(format!("{most} MiB"))
+            (most > budget_mib / 2).then_some(()).ok_or(format!("{most} MiB for {key}"))
         });
         assert!(most <= budget_mib, "{most} MiB are charged");
         let small = format!("{{{key}}}small");

@@ -13,6 +13,7 @@ mod full_state;
 mod handover;
 mod hangup;
 mod harness;
+mod hints;
 mod internal_ports;
 mod limits;
 mod link_ops;

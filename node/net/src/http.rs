@@ -179,6 +179,8 @@ async fn serve(
 
 async fn metrics_text(State(handle): State<PrometheusHandle>) -> Response {
     expiry::tell();
+    let jump_ms = flotilla_base::clock::ignored_jump_ms();
+    metrics::gauge!("flotilla_clock_jump_ignored_ms").set(jump_ms as f64);
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
     (kind, handle.render()).into_response()
 }

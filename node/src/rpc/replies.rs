@@ -10,11 +10,13 @@ use crate::router::Places;
 use crate::server::{ReplyMemory, RunLimits};
 use bytes::Bytes;
 use flotilla_group::messages::exec::{Outcome, encode_outcomes};
+use flotilla_protocol::command::Command;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Replies of up to this size are not counted: the transport limits their number.
 const SMALL_BYTES: usize = 64 << 10;
@@ -24,13 +26,22 @@ const MEDIUM_BYTES: usize = 2 << 20;
 const WINDOW_BYTES: usize = 24 << 20;
 /// After this wait for a window, the peer is told to try again; it has not given up by then.
 const WINDOW_WAIT_MAX: Duration = Duration::from_secs(4);
+/// Reply sizes that are remembered for each peer.
+const SIZES_MAX: usize = 256;
 
 /// The windows of all peers, by node name.
 #[derive(Default)]
 pub(super) struct Windows(Mutex<BTreeMap<String, Arc<PeerWindows>>>);
 
-/// One peer's windows for medium and large replies.
-pub(super) struct PeerWindows([Arc<Semaphore>; 2]);
+/// One peer's windows.
+pub(super) struct PeerWindows {
+    medium: Arc<Semaphore>,
+    large: Arc<Semaphore>,
+    /// The reply sizes of recent requests that had to wait, by a hash of the request. When such a
+    /// request comes again, it waits before it is evaluated. Otherwise a leader under a flood would
+    /// spend its time on replies that it drops.
+    sizes: Mutex<VecDeque<(u64, usize)>>,
+}
 
 impl Windows {
     pub(super) fn of(&self, peer: &str) -> Arc<PeerWindows> {
@@ -38,45 +49,89 @@ impl Windows {
         if let Some(windows) = peers.get(peer) {
             return windows.clone();
         }
-        let windows = PeerWindows(std::array::from_fn(|_| Arc::new(Semaphore::new(WINDOW_BYTES))));
+        let window = || Arc::new(Semaphore::new(WINDOW_BYTES));
+        let windows = PeerWindows { medium: window(), large: window(), sizes: Mutex::default() };
         peers.entry(peer.to_owned()).or_insert(Arc::new(windows)).clone()
     }
 }
 
 impl PeerWindows {
-    /// Executes `read`, twice if its replies must wait, and encodes its outcomes.
+    /// Evaluates `commands` with `read`, twice if the replies must wait, and encodes the outcomes.
     pub(super) async fn answer<F: Future<Output = Vec<Outcome>>>(
         &self,
         places: &Places,
+        commands: &[Command],
         read: impl Fn() -> F,
     ) -> Bytes {
-        let mut outcomes = read().await;
-        let (count, bytes) = (outcomes.len(), reply_bytes(&outcomes));
-        if bytes <= SMALL_BYTES {
-            return encode_outcomes(&outcomes);
-        }
-        let refusal = move || encode_outcomes(&vec![Outcome::NotApplied { leader: None }; count]);
-        let window = &self.0[usize::from(bytes > MEDIUM_BYTES)];
-        let needed = bytes.min(WINDOW_BYTES) as u32;
-        let permit = match window.clone().try_acquire_many_owned(needed) {
-            Ok(permit) => permit,
-            Err(_) => {
-                drop(outcomes);
-                let room = window.clone().acquire_many_owned(needed);
-                let Ok(Ok(permit)) = tokio::time::timeout(WINDOW_WAIT_MAX, room).await else {
-                    return refusal();
-                };
-                outcomes = read().await;
-                permit
+        let bytes = match self.known_size(commands) {
+            Some(bytes) => bytes,
+            None => {
+                let outcomes = read().await;
+                let bytes = reply_bytes(&outcomes);
+                if bytes <= SMALL_BYTES {
+                    return encode_outcomes(&outcomes);
+                }
+                let (window, needed) = self.window_for(bytes);
+                if let Ok(permit) = window.try_acquire_many_owned(needed) {
+                    return encode_in_window(places, &outcomes, permit);
+                }
+                self.remember(commands, bytes);
+                bytes
             }
         };
-        let bytes = encode_outcomes(&outcomes);
-        let memory = places.reply_memory();
-        if memory.as_ref().is_some_and(|memory| !memory.cover_reads(bytes.len())) {
-            return refusal();
-        }
-        Bytes::from_owner(Held { bytes, _until_sent: (permit, memory) })
+        let (window, needed) = self.window_for(bytes);
+        let room = tokio::time::timeout(WINDOW_WAIT_MAX, window.acquire_many_owned(needed));
+        let Ok(Ok(permit)) = room.await else {
+            return not_applied(commands.len());
+        };
+        let outcomes = read().await;
+        self.remember(commands, reply_bytes(&outcomes));
+        encode_in_window(places, &outcomes, permit)
     }
+
+    /// The window for replies of this size, and how much of it they take.
+    fn window_for(&self, bytes: usize) -> (Arc<Semaphore>, u32) {
+        let window = if bytes > MEDIUM_BYTES { &self.large } else { &self.medium };
+        (window.clone(), bytes.min(WINDOW_BYTES) as u32)
+    }
+
+    /// The remembered size of the replies to `commands`, while large replies are waiting.
+    fn known_size(&self, commands: &[Command]) -> Option<usize> {
+        if self.large.available_permits() == WINDOW_BYTES {
+            return None;
+        }
+        let request = hash(commands);
+        self.sizes.lock().iter().find(|(known, _)| *known == request).map(|(_, bytes)| *bytes)
+    }
+
+    fn remember(&self, commands: &[Command], bytes: usize) {
+        let request = hash(commands);
+        let mut sizes = self.sizes.lock();
+        sizes.retain(|(known, _)| *known != request);
+        if bytes > MEDIUM_BYTES {
+            sizes.push_front((request, bytes));
+            sizes.truncate(SIZES_MAX);
+        }
+    }
+}
+
+fn hash(commands: &[Command]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    commands.iter().for_each(|command| command.args.hash(&mut hasher));
+    hasher.finish()
+}
+
+fn encode_in_window(places: &Places, outcomes: &[Outcome], permit: OwnedSemaphorePermit) -> Bytes {
+    let bytes = encode_outcomes(outcomes);
+    let memory = places.reply_memory();
+    if memory.as_ref().is_some_and(|memory| !memory.cover_reads(bytes.len())) {
+        return not_applied(outcomes.len());
+    }
+    Bytes::from_owner(Held { bytes, _until_sent: (permit, memory) })
+}
+
+fn not_applied(commands: usize) -> Bytes {
+    encode_outcomes(&vec![Outcome::NotApplied { leader: None }; commands])
 }
 
 /// Encodes the outcomes of commands that cannot be repeated. `reads` lists those that only read.
@@ -150,12 +205,20 @@ mod tests {
     async fn a_large_reply_waits_until_the_one_before_it_is_sent() {
         let budget = Budget::new(1024 * MIB);
         let (places, windows) = (places(&budget), Windows::default());
+        let evaluations = &std::cell::Cell::new(0);
         let read = async |peer: &str, mib: usize| {
-            windows.of(peer).answer(&places, || async move { vec![value(mib)] }).await
+            let commands = [flotilla_group::testing::command(&format!("GET {mib}"))];
+            let evaluate = || async move {
+                evaluations.set(evaluations.get() + 1);
+                vec![value(mib)]
+            };
+            windows.of(peer).answer(&places, &commands, evaluate).await
         };
         let unsent = read("n2", 16).await;
         let mut second = std::pin::pin!(read("n2", 16));
         assert!((&mut second).now_or_never().is_none());
+        assert!(read("n2", 16).now_or_never().is_none());
+        assert_eq!(evaluations.get(), 2, "a request known to be large waits unevaluated");
         assert_eq!(budget.used().div_ceil(MIB), 16);
         assert!(read("n2", 1).now_or_never().is_some(), "a medium reply overtakes");
         assert!(read("n3", 16).now_or_never().is_some(), "another peer is not affected");
@@ -168,8 +231,10 @@ mod tests {
     async fn forwarded_reads_leave_memory_for_local_clients() {
         let budget = Budget::new(32 * MIB);
         let (places, windows) = (places(&budget), Windows::default());
-        let read =
-            async |peer: &str| windows.of(peer).answer(&places, || async { vec![value(15)] }).await;
+        let commands = [flotilla_group::testing::command("GET key")];
+        let read = async |peer: &str| {
+            windows.of(peer).answer(&places, &commands, || async { vec![value(15)] }).await
+        };
         let unsent = read("n2").await;
         let refused = decode_outcomes(&read("n3").await).unwrap();
         assert!(refused == [Outcome::NotApplied { leader: None }]);

@@ -295,8 +295,8 @@ impl State {
             lines.push(format!(
                 "`{ours}` and `{peer}` differ in {many} of namespace `{namespace}`, first {}: \
                  `flotilla verify --namespace {namespace} --slots {first}-{last}` lists the keys; \
-                 to repair, run `flotilla link merge {peer}` here and `flotilla link merge {ours}` \
-                 there",
+                 to repair, run `flotilla link merge {peer}` and \
+                 `flotilla link merge {ours} --cluster {peer}`",
                 all.join(", ")
             ));
         }

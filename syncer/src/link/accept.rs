@@ -92,7 +92,7 @@ async fn take(
     room: &Semaphore,
 ) -> Result<(), LinkError> {
     let handshake = timeout(GREETING_TIMEOUT, incoming);
-    let connection = handshake.await.map_err(LinkError::lost)?.map_err(LinkError::lost)?;
+    let connection = handshake.await.map_err(LinkError::lost)?.map_err(LinkError::handshake)?;
     drop(under_way); // it has shown a certificate of ours
     let result = serve(&connection, host, room).await;
     if let Err(error) = &result {

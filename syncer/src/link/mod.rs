@@ -97,6 +97,21 @@ impl LinkError {
     fn lost(error: impl std::fmt::Display) -> LinkError {
         LinkError::Lost(error.to_string())
     }
+
+    /// A failed handshake, with its cause in front if TLS ended it for a known one.
+    fn handshake(error: quinn::ConnectionError) -> LinkError {
+        let code = match &error {
+            quinn::ConnectionError::TransportError(ours) => ours.code,
+            quinn::ConnectionError::ConnectionClosed(theirs) => theirs.error_code,
+            _ => return LinkError::lost(error),
+        };
+        // QUIC carries TLS alert n as error code 0x100 + n.
+        let alert = u64::from(code).checked_sub(0x100).and_then(|alert| u8::try_from(alert).ok());
+        match alert.and_then(flotilla_net::tls::explain::alert_cause) {
+            Some(cause) => LinkError::Lost(format!("{cause} ({error})")),
+            None => LinkError::lost(error),
+        }
+    }
 }
 
 /// Who is at the other end, by its verified certificate. Only a syncer may be.

@@ -7,7 +7,7 @@
 
 use crate::state::State;
 use crate::state::problems::named_groups;
-use flotilla_topology::api::{GroupLag, LinkState, LinkStatus, LogLag};
+use flotilla_topology::api::{GroupLag, LinkReason, LinkState, LinkStatus, LogLag};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +34,10 @@ impl Lag {
     /// `link` is the report of a live syncer.
     fn of(link: Option<&LinkStatus>, leader: Option<&LogLag>) -> Lag {
         let Some(link) = link else { return leader.map_or(Lag::Unknown, |lag| Lag::Leader(*lag)) };
+        // Positions that were acknowledged in a lost history say nothing about this one.
+        if let Some(LinkReason::SenderRolledBack | LinkReason::ReceiverRolledBack) = link.reason {
+            return Lag::Unknown;
+        }
         // Release 0.1.0 counts ticks, which are not in the backlog.
         let queued = if link.backlog_entries > 0 { link.lag_seconds } else { 0.0 };
         // A peer that needs a full sync lacks writes that are in no backlog, and one that refuses
@@ -46,7 +50,8 @@ impl Lag {
         };
         let just_acknowledged = link.cursor.index >= leader.index
             && link.floor_age_seconds.is_some_and(|age| age <= LEADER_DELAY_SECONDS);
-        match leader.seconds > queued + LEADER_DELAY_SECONDS && !just_acknowledged {
+        let margin = if link.lag_unknown { 0.0 } else { LEADER_DELAY_SECONDS };
+        match leader.seconds > queued + margin && !just_acknowledged {
             true => Lag::Leader(*leader),
             false => Lag::Syncer(queued),
         }
@@ -64,7 +69,9 @@ impl Lag {
 fn hears_nothing(link: &LinkStatus, lag: Lag) -> bool {
     let idle = link.state == LinkState::Live && link.backlog_entries == 0;
     let unseen = matches!(lag, Lag::Leader(leader) if leader.seconds > DEAF_SECONDS);
-    (link.state.is_served() && unseen) || (idle && link.lag_seconds > RELEASED_DEAF_SECONDS)
+    link.reason == Some(LinkReason::NotFollowing)
+        || (link.state.is_served() && unseen)
+        || (idle && link.lag_seconds > RELEASED_DEAF_SECONDS)
 }
 
 impl State {
@@ -121,7 +128,7 @@ impl State {
         let lags = self.lags(&links);
         for link in &mut links {
             let Some(lag) = lags.get(&(link.group, link.peer)).copied() else { continue };
-            if hears_nothing(link, lag) {
+            if link.reason.is_none() && hears_nothing(link, lag) {
                 link.state = LinkState::Stalled;
                 link.detail = format!(
                     "{:.0} s behind, because no entries arrive from this cluster's nodes: can \
@@ -132,6 +139,7 @@ impl State {
             if let Lag::Leader(leader) = lag {
                 link.backlog_entries = link.backlog_entries.max(leader.entries);
             }
+            link.lag_unknown = lag == Lag::Unknown;
             link.lag_seconds = lag.seconds().unwrap_or(link.lag_seconds);
         }
         links

@@ -1,0 +1,45 @@
+//! Errors name their cause, and the commands that messages suggest work as printed.
+
+use crate::harness::{Demo, FLOTILLA, alone, eventually, flotilla, said};
+use std::process::Command;
+
+/// Runs the first command in `message` that starts with `words`, through a shell and unchanged.
+fn run_suggested(message: &str, words: &str) -> String {
+    let command = message.split('`').find(|part| part.starts_with(words));
+    let command = command.unwrap_or_else(|| panic!("no `{words}` in {message}"));
+    let script = format!("flotilla() {{ \"$BINARY\" \"$@\"; }}; {command}");
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script]).env("BINARY", FLOTILLA).env_remove("FLOTILLA_STATE");
+    let output = shell.output().unwrap();
+    assert!(output.status.success(), "{command}: {}", said(&output));
+    said(&output)
+}
+
+#[test]
+fn suggested_commands_work_with_two_clusters_in_the_state_file() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "5ms", "--nodes", "1"]);
+    let status_with = |words: &str| {
+        eventually(words, || {
+            let status = said(&demo.tool(&["status"]));
+            if status.contains(words) { Ok(status) } else { Err(status) }
+        })
+    };
+    demo.does(&["link", "pause", "west"]);
+    run_suggested(&status_with("is paused"), "flotilla link resume");
+
+    let create = ["namespace", "create", "jobs", "--cluster", "west", "--replicas", "1"];
+    demo.does(&create);
+    let refused = said(&demo.tool(&[&create[..], &["--partitions", "3"]].concat()));
+    assert!(run_suggested(&refused, "flotilla namespace drop").contains("from cluster `west`"));
+
+    let unknown = said(&demo.tool(&["link", "add", "north", "--cluster", "east"]));
+    assert!(unknown.contains("pass the id of `north` with --id"), "{unknown}");
+    let rpc = demo.cluster("east")["pd"][0]["rpc"].as_str().unwrap().to_owned();
+    let wrong_port = said(&flotilla(&["status", "--pd", &rpc]));
+    assert!(wrong_port.contains("`listen.http` port"), "{wrong_port}");
+
+    demo.ctl(&["kill", "west-syncer"]);
+    let removed = run_suggested(&status_with("flotilla member remove"), "flotilla member remove");
+    assert!(removed.contains("removed `west-syncer` from cluster `west`"), "{removed}");
+}
