@@ -4,14 +4,15 @@
 //! leaderships were handed over: a transfer may fail on a busy node, and a former leader learns the
 //! outcome of its last entries only from its successor.
 
-use crate::router::Places;
+use crate::router::{FORWARD_DEADLINE, Places};
 use flotilla_net::transport::Server;
 use flotilla_topology::ids::LogId;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long all replicas together may take to apply the entries that they have.
-const APPLY_MAX: Duration = Duration::from_secs(2);
+/// How long all replicas together may take to apply the entries that they have. After this long
+/// their proposals end as unknown anyway.
+const APPLY_MAX: Duration = Duration::from_secs(5);
 
 /// Closes the RPC port once the requests that it has accepted are answered. Later ones are refused,
 /// so their senders retry them elsewhere.
@@ -19,9 +20,17 @@ pub async fn close_rpc(places: &Places, rpc: Server) {
     // First, because a former leader hears from its successor through this port. A group that still
     // leads needs only its outgoing connections.
     let deadline = Instant::now() + APPLY_MAX;
-    for group in places.groups().iter().filter(|group| !group.leads()) {
+    let (led, followed): (Vec<_>, Vec<_>) = places
+        .groups()
+        .into_iter()
+        .partition(|group| group.leads() && !group.raft.has_handed_over(group.term()));
+    for group in followed {
         let last = LogId { term: group.term(), index: group.raft.last_index() };
         group.raft.wait_applied(last, deadline.saturating_duration_since(Instant::now())).await;
     }
-    rpc.shutdown().await;
+    match led.is_empty() {
+        true => rpc.shutdown().await,
+        // It is too busy to have transferred them, so its writes may take as long as senders wait.
+        false => rpc.shutdown_within(FORWARD_DEADLINE).await,
+    }
 }

@@ -423,7 +423,9 @@ fn links_of_a_silent_syncer_are_not_shown_as_live() {
     let links = Some(vec![link.clone()]);
     let beat = PdRequest::SyncerHeartbeat { name: "s1".into(), links, views: vec![] };
     world.ask(beat);
-    assert_eq!(world.state.status().links, vec![link]);
+    // No leader has confirmed that the syncer has seen all writes.
+    let expected = LinkStatus { lag_unknown: true, peer_incarnation: Some(Incarnation(0)), ..link };
+    assert_eq!(world.state.status().links, vec![expected]);
     world.pass(SILENCE_MS + 500, &["n1", "n2", "n3"], &[]);
     let shown = &world.state.status().links[0];
     assert_eq!(shown.state, LinkState::Disconnected);

@@ -94,11 +94,11 @@ fn answer(args: &OkToStopArgs, answers: &Answers) -> anyhow::Result<Decision> {
     let mut found = Vec::new();
     for status in statuses {
         let Some(health) = &status.health else {
-            anyhow::bail!(
+            return Err(Exit::usage(format!(
                 "the PD of cluster `{}` runs a release that cannot answer this: upgrade the PDs \
                  first, or choose another cluster with --cluster",
                 status.map.name
-            );
+            )));
         };
         let has_role = |it: &&MemberHealth| args.role.is_none_or(|role| role.role() == it.role);
         let named = health.members.iter().filter(|it| it.name == args.name).filter(has_role);

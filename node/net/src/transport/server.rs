@@ -112,9 +112,14 @@ impl Server {
     /// Stops accepting, tells every peer, waits up to [`DRAIN_MAX`] for the answers that are owed,
     /// and closes. Requests that arrive meanwhile are refused as not delivered.
     pub async fn shutdown(self) {
+        self.shutdown_within(DRAIN_MAX).await;
+    }
+
+    /// As [`Server::shutdown`], waiting up to `limit` for the answers.
+    pub async fn shutdown_within(self, limit: std::time::Duration) {
         self.shared.drain.cancel();
         self.tasks.close();
-        if tokio::time::timeout(DRAIN_MAX, self.tasks.wait()).await.is_err() {
+        if tokio::time::timeout(limit, self.tasks.wait()).await.is_err() {
             self.shared.cut.cancel();
             self.tasks.wait().await;
         }
