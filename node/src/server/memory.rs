@@ -90,7 +90,7 @@ impl Budget {
     }
 }
 
-/// The charge for replies that are being gathered, until their connection's [`Charge`] covers them.
+/// The charge for replies that are being gathered, until their connection's `Charge` covers them.
 /// One task uses it at a time.
 #[derive(Debug)]
 pub struct ReplyMemory {
