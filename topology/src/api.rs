@@ -17,6 +17,7 @@ pub use links::{
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, LogId, NamespaceId, ReplicaId};
+use crate::policy::{FormatLevel, NamespaceOptions};
 use crate::slot::SlotRange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -102,6 +103,9 @@ pub struct NamespaceInfo {
     /// It was born unsynced, and sync was switched on later: each group's log says where.
     #[serde(default)]
     pub switched: bool,
+    /// Its settings beyond the spec.
+    #[serde(default, skip_serializing_if = "NamespaceOptions::is_default")]
+    pub options: NamespaceOptions,
 }
 
 impl NamespaceInfo {
@@ -202,6 +206,12 @@ pub struct ClusterMap {
     /// The number of each node's data directory, by name: a PD that lost its store learns them from here.
     #[serde(default)]
     pub directories: BTreeMap<String, u64>,
+    /// The format level that all members have reached. It never falls.
+    #[serde(default, skip_serializing_if = "FormatLevel::is_default")]
+    pub level: FormatLevel,
+    /// The format levels of peer clusters. A peer that has never been heard from is absent.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub peer_levels: BTreeMap<ClusterId, FormatLevel>,
 }
 
 impl ClusterMap {
@@ -222,6 +232,8 @@ impl ClusterMap {
             backlog: BacklogBudget::default(),
             next_group: GroupId(0),
             directories: BTreeMap::new(),
+            level: FormatLevel::CURRENT,
+            peer_levels: BTreeMap::new(),
         }
     }
 }

@@ -13,6 +13,8 @@ pub mod stamp;
 
 pub mod api;
 
+pub mod policy;
+
 pub mod duration;
 
 pub mod units;

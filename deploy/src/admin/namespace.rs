@@ -240,7 +240,12 @@ mod tests {
         assert_eq!(what_goes(&map, "jobs"), None);
         let spec = NamespaceSpec { name: "jobs".into(), partitions: 4, replicas: 3, synced: true };
         let id = flotilla_topology::ids::NamespaceId(1);
-        map.namespaces.push(NamespaceInfo { id, spec, switched: false });
+        map.namespaces.push(NamespaceInfo {
+            id,
+            spec,
+            switched: false,
+            options: Default::default(),
+        });
         let alone = what_goes(&map, "jobs").unwrap();
         assert!(alone.len() == 1 && alone[0].contains("jobs, 4 groups"), "{alone:?}");
         map.peers.push(PeerCluster { name: "west".into(), ..PeerCluster::default() });
@@ -253,7 +258,7 @@ mod tests {
             |synced| NamespaceSpec { name: "jobs".into(), partitions: 4, replicas: 3, synced };
         let said = |synced, switched| {
             let id = flotilla_topology::ids::NamespaceId(1);
-            line(&NamespaceInfo { id, spec: spec(synced), switched })
+            line(&NamespaceInfo { id, spec: spec(synced), switched, options: Default::default() })
         };
         assert_eq!(said(false, false), "jobs, 4 groups, 3 replicas, not synced");
         assert_eq!(said(true, false), "jobs, 4 groups, 3 replicas, synced");

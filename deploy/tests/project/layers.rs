@@ -14,13 +14,14 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/model", "base"),
     ("node/engine", "base model raft"),
     ("node/protocol", "base"),
+    ("node/script", "base protocol"),
     ("node/eval", "base model protocol"),
-    ("node/group", "base net raft model engine protocol eval"),
-    ("node", "base net raft model engine protocol eval group"),
-    ("syncer", "base net raft model engine protocol eval group"),
+    ("node/group", "base net raft model engine protocol script eval"),
+    ("node", "base net raft model engine protocol script eval group"),
+    ("syncer", "base net raft model engine protocol script eval group"),
     ("pd", "base net"),
     ("chaos", "net"),
-    ("deploy", "base net raft model engine protocol eval group node syncer pd chaos"),
+    ("deploy", "base net raft model engine protocol script eval group node syncer pd chaos"),
 ];
 
 type Graph = BTreeMap<String, BTreeSet<String>>;

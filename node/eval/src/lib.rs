@@ -16,6 +16,7 @@
 //!
 //! Replies and errors match Redis 7.0, which a differential test checks.
 
+pub mod admission;
 mod commands;
 mod gc;
 mod limits;

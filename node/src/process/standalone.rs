@@ -38,7 +38,12 @@ pub fn map(config: &Config, addresses: &NodeAddresses, partitions: u32) -> Clust
     };
     ClusterMap {
         nodes: vec![node],
-        namespaces: vec![NamespaceInfo { id: NamespaceId(1), spec, switched: false }],
+        namespaces: vec![NamespaceInfo {
+            id: NamespaceId(1),
+            spec,
+            switched: false,
+            options: Default::default(),
+        }],
         groups: (0..partitions).map(group).collect(),
         ..ClusterMap::new(config.cluster, &config.name)
     }

@@ -323,6 +323,7 @@ mod tests {
             id: NamespaceId(id),
             spec: NamespaceSpec { name: format!("n{id}"), partitions: 2, replicas: 1, synced },
             switched: false,
+            options: Default::default(),
         };
         let group = |id: u32| GroupInfo {
             former: Vec::new(),

@@ -535,5 +535,7 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
         backlog: settings.backlog(),
         next_group: GroupId(durable.counters.group),
         directories: directories.collect(),
+        level: Default::default(),
+        peer_levels: Default::default(),
     }
 }

@@ -148,7 +148,12 @@ impl State {
     fn write_namespace(&mut self, spec: NamespaceSpec, placed: Vec<Placed>) -> NamespaceInfo {
         let durable = self.durable_mut();
         let counters = &mut durable.counters;
-        let info = NamespaceInfo { id: NamespaceId(counters.namespace), spec, switched: false };
+        let info = NamespaceInfo {
+            id: NamespaceId(counters.namespace),
+            spec,
+            switched: false,
+            options: Default::default(),
+        };
         counters.namespace += 1;
         if info.spec.name == DEFAULT_NAMESPACE {
             counters.bootstrapped = true;

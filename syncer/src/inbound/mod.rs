@@ -344,7 +344,12 @@ mod tests {
             leader: None,
         };
         ClusterMap {
-            namespaces: vec![NamespaceInfo { id: NamespaceId(1), spec, switched: false }],
+            namespaces: vec![NamespaceInfo {
+                id: NamespaceId(1),
+                spec,
+                switched: false,
+                options: Default::default(),
+            }],
             groups: (0..partitions).map(group).collect(),
             ..ClusterMap::new(ClusterId(1), "east")
         }

@@ -105,6 +105,10 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Family::Server if command.spec.id == Id::Flotilla => {
             keys::conflicts::conflicts(txn, &command.args)
         }
+        Family::Stream => Err(no_handler(command)),
+        // Scripts are evaluated by the group's leader, which passes their inner commands here.
+        Family::Scripting => Err(no_handler(command)),
+        Family::PubSub => Err(no_handler(command)),
         Family::Server | Family::Transaction | Family::Connection => Err(no_handler(command)),
     }
 }

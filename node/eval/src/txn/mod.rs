@@ -29,6 +29,7 @@ use flotilla_model::{
     decode_head_since, encode_head,
 };
 use flotilla_topology::ids::Origin;
+use flotilla_topology::policy::Policy;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::cell::Cell;
@@ -68,6 +69,7 @@ pub struct Txn<'a> {
     pub(crate) context: EvalContext,
     /// Where scans of this replica stand, if it remembers.
     pub(crate) marks: Option<&'a ScanMarks>,
+    pub(crate) policy: &'a Policy,
     needs_tick: Cell<bool>,
     wrote: bool,
 }
@@ -116,7 +118,18 @@ pub(crate) fn corrupt(error: DecodeError) -> io::Error {
 impl<'a> Txn<'a> {
     /// Starts one command on a view.
     pub fn new(view: View<'a>, context: EvalContext) -> Txn<'a> {
-        Txn { view, context, marks: None, needs_tick: Cell::new(false), wrote: false }
+        let policy = &Policy::UNRESTRICTED;
+        Txn { view, context, marks: None, policy, needs_tick: Cell::new(false), wrote: false }
+    }
+
+    /// The same under a group's policy, instead of [`Policy::UNRESTRICTED`].
+    pub fn with_policy(self, policy: &'a Policy) -> Txn<'a> {
+        Txn { policy, ..self }
+    }
+
+    /// What the command may do.
+    pub fn policy(&self) -> &Policy {
+        self.policy
     }
 
     /// The same with a memory of where scans stand: without it each step looks for its place.

@@ -32,6 +32,7 @@ use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_protocol::command::Command;
+use flotilla_topology::policy::Policy;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 use std::sync::Arc;
@@ -147,6 +148,8 @@ pub struct Leader {
     context: Arc<GroupContext>,
     /// The current proposer.
     pub run: Run,
+    /// What commands may do.
+    pub policy: Policy,
     proposals: Vec<Proposal>,
     pub(crate) upkeep: Upkeep,
     /// Clients blocked on keys.
@@ -158,7 +161,15 @@ impl Leader {
     /// Evaluates through `run`.
     pub fn new(context: Arc<GroupContext>, run: Run) -> Leader {
         let (upkeep, room) = (Upkeep::default(), Room::default());
-        Leader { context, run, proposals: Vec::new(), upkeep, room, history: Default::default() }
+        Leader {
+            context,
+            run,
+            policy: Policy::UNRESTRICTED,
+            proposals: Vec::new(),
+            upkeep,
+            room,
+            history: Default::default(),
+        }
     }
 
     /// Entries to propose, in this order, since this was last asked.
@@ -276,7 +287,7 @@ impl Leader {
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let (run, stamp) = (&mut self.run, at.stamp);
         let rows = MeteredRows::new(rows);
-        let mut txn = Txn::new(View::new(&rows, &mut run.overlay), at);
+        let mut txn = Txn::new(View::new(&rows, &mut run.overlay), at).with_policy(&self.policy);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());

@@ -79,6 +79,8 @@ impl Spec {
         add(self.family == Family::Bitmap, "@bitmap");
         add(self.family == Family::HyperLogLog, "@hyperloglog");
         add(self.family == Family::Geo, "@geo");
+        add(self.family == Family::Stream, "@stream");
+        add(self.family == Family::PubSub, "@pubsub");
         add(self.flags.has(Flags::FAST), "@fast");
         add(!self.flags.has(Flags::FAST), "@slow");
         add(self.flags.has(Flags::BLOCKING), "@blocking");
@@ -86,6 +88,7 @@ impl Spec {
         let connection = self.family == Family::Connection && self.id != Id::Client;
         add(connection || self.id == Id::Command, "@connection");
         add(self.family == Family::Transaction, "@transaction");
+        add(self.family == Family::Scripting, "@scripting");
         add(sorts || matches!(self.id, Id::Info | Id::Keys | Id::Restore), "@dangerous");
         categories
     }
@@ -98,7 +101,7 @@ pub(super) fn arity_fits(arity: i16, args: usize) -> bool {
 
 /// A set of COMMAND's flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Flags(u16);
+pub struct Flags(u32);
 
 impl Flags {
     /// No flags.
@@ -129,18 +132,36 @@ impl Flags {
     pub const ADMIN: Flags = Flags(1 << 11);
     /// Waits, if there is nothing to do, until there is or its time is up.
     pub const BLOCKING: Flags = Flags(1 << 12);
+    /// Belongs to pub/sub.
+    pub const PUBSUB: Flags = Flags(1 << 13);
+    /// Not shown by MONITOR.
+    pub const SKIP_MONITOR: Flags = Flags(1 << 14);
+    /// May be called without keys.
+    pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 15);
+    /// Not allowed in a transaction.
+    pub const NO_MULTI: Flags = Flags(1 << 16);
+    /// May write to the log, although it is not flagged as a write. COMMAND does not report it.
+    pub const MAY_REPLICATE: Flags = Flags(1 << 17);
+    /// Needs format level 2 in this cluster. COMMAND does not report it.
+    pub const LEVEL_2: Flags = Flags(1 << 30);
+    /// Writes rows that peer clusters can read only at format level 2. Implies [`Flags::LEVEL_2`].
+    pub const SHIPS_LEVEL_2: Flags = Flags(1 << 31 | 1 << 30);
 
-    const NAMES: [(Flags, &'static str); 13] = [
+    const NAMES: [(Flags, &'static str); 17] = [
         (Flags::WRITE, "write"),
         (Flags::READONLY, "readonly"),
         (Flags::DENYOOM, "denyoom"),
         (Flags::ADMIN, "admin"),
+        (Flags::PUBSUB, "pubsub"),
         (Flags::NOSCRIPT, "noscript"),
         (Flags::BLOCKING, "blocking"),
         (Flags::LOADING, "loading"),
         (Flags::STALE, "stale"),
+        (Flags::SKIP_MONITOR, "skip_monitor"),
         (Flags::FAST, "fast"),
         (Flags::NO_AUTH, "no_auth"),
+        (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),
+        (Flags::NO_MULTI, "no_multi"),
         (Flags::ALLOW_BUSY, "allow_busy"),
         (Flags::MOVABLE_KEYS, "movablekeys"),
         (Flags::SKIP_SLOWLOG, "skip_slowlog"),
@@ -277,6 +298,12 @@ pub enum Family {
     Connection,
     /// The server and its cluster.
     Server,
+    /// Streams.
+    Stream,
+    /// Channels and their subscribers.
+    PubSub,
+    /// Lua scripts and functions.
+    Scripting,
 }
 
 impl Family {
@@ -295,6 +322,9 @@ impl Family {
             Family::Transaction => "transactions",
             Family::Connection => "connection",
             Family::Server => "server",
+            Family::Stream => "stream",
+            Family::PubSub => "pubsub",
+            Family::Scripting => "scripting",
         }
     }
 }

@@ -121,8 +121,8 @@ subcommands! {
 
 /// Whether a command has any. Asked of each that a client sends, so it does not search.
 pub fn is_container(id: Id) -> bool {
-    const CONTAINERS: [bool; 256] = {
-        let (mut all, mut at) = ([false; 256], 0);
+    const CONTAINERS: [bool; 512] = {
+        let (mut all, mut at) = ([false; 512], 0);
         while at < SUBCOMMANDS.len() {
             all[SUBCOMMANDS[at].container as usize] = true;
             at += 1;

@@ -206,7 +206,12 @@ pub(super) fn map() -> ClusterMap {
         epoch: Epoch(5),
         revision: 9,
         nodes: vec![node("n1", 7000), node("n2", 7010), node("n3", 7020)],
-        namespaces: vec![NamespaceInfo { id: NamespaceId(1), spec, switched: false }],
+        namespaces: vec![NamespaceInfo {
+            id: NamespaceId(1),
+            spec,
+            switched: false,
+            options: Default::default(),
+        }],
         groups: vec![
             group(2, SlotRange::partition(1, 2), "n2", "n3"),
             group(1, SlotRange::partition(0, 2), "n1", "n2"),

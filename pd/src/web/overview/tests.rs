@@ -67,6 +67,7 @@ fn status(id: ClusterId, peer: ClusterId, links: Vec<LinkStatus>) -> ClusterStat
                     synced: true,
                 },
                 switched: false,
+                options: Default::default(),
             }],
             groups: vec![group(1), group(2)],
             peers: vec![PeerCluster {

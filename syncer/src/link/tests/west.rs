@@ -128,7 +128,12 @@ fn west_map(rpc: SocketAddr, partitions: u32) -> ClusterMap {
             advertise: Default::default(),
             alive: true,
         }],
-        namespaces: vec![NamespaceInfo { id: NamespaceId(1), spec, switched: false }],
+        namespaces: vec![NamespaceInfo {
+            id: NamespaceId(1),
+            spec,
+            switched: false,
+            options: Default::default(),
+        }],
         groups: (0..partitions).map(group).collect(),
         ..ClusterMap::new(WEST, "west")
     }

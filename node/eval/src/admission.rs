@@ -1,0 +1,57 @@
+//! Decides whether a command may run under a policy, whatever is stored.
+//!
+//! The router asks before it forwards a command, and the leader asks for each command of a script.
+
+use flotilla_protocol::command::{Command, Flags};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
+
+/// Checks a command against the format levels, the disk and the size limits.
+pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
+    let spec = command.spec;
+    if spec.flags.has(Flags::LEVEL_2) {
+        require_level_2(policy, spec.name, spec.flags.has(Flags::SHIPS_LEVEL_2))?;
+    }
+    if spec.is_write() && policy.disk != DiskRoom::Enough {
+        let grows = spec.flags.has(Flags::DENYOOM);
+        if grows || policy.disk == DiskRoom::None {
+            return Err(Reply::error(
+                "ERR the disk is nearly full: writes are refused until space is freed \
+                 (limits.disk_reserve)",
+            ));
+        }
+    }
+    command.keys().try_for_each(|key| admit_key(policy, key))?;
+    let value_max = policy.value_bytes_max;
+    match command.args.iter().find(|arg| arg.len() > value_max) {
+        None => Ok(()),
+        Some(arg) => Err(Reply::error(format!(
+            "ERR an argument of {} bytes is above limits.value_bytes_max ({value_max})",
+            arg.len()
+        ))),
+    }
+}
+
+/// Checks the length of a key.
+pub fn admit_key(policy: &Policy, key: &[u8]) -> Result<(), Reply> {
+    let (bytes, max) = (key.len(), policy.key_bytes_max);
+    if bytes <= max {
+        return Ok(());
+    }
+    Err(Reply::error(format!("ERR a key of {bytes} bytes is above limits.key_bytes_max ({max})")))
+}
+
+/// Refuses `what`, a command or an option, until this cluster is at format level 2. If `shipped`,
+/// the clusters that receive the namespace's writes must be at that level too.
+pub fn require_level_2(policy: &Policy, what: &str, shipped: bool) -> Result<(), Reply> {
+    let behind = if policy.level < FormatLevel::TWO {
+        "every member of this cluster"
+    } else if shipped && policy.shipped_level < FormatLevel::TWO {
+        "every linked cluster"
+    } else {
+        return Ok(());
+    };
+    Err(Reply::error(format!(
+        "ERR '{what}' needs format level 2: upgrade {behind} first (see flotilla status)"
+    )))
+}

@@ -1,0 +1,1 @@
+//! The Lua sandbox in which scripts and functions run.
