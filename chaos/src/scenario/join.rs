@@ -17,6 +17,9 @@ use std::time::{Duration, Instant};
 
 /// Pause between two looks at links and metrics.
 const PERIOD: Duration = Duration::from_millis(200);
+/// Long enough for a cluster that does not know the newcomer yet to delete keys and collect their
+/// tombstones.
+const BETWEEN_ADDS: Duration = Duration::from_secs(6);
 /// Keys that are read in the new cluster in the end.
 const SAMPLE: u64 = 20_000;
 /// Of ten keys so many are strings, the others hashes of two fields.
@@ -178,10 +181,14 @@ impl Joining<'_> {
         usual
     }
 
-    /// Every cluster is told of the newcomer, which knows them from its topology file.
+    /// Adds the newcomer to one cluster after the other, as an operator does. The newcomer knows
+    /// them from its topology file.
     async fn introduce(&self, trial: &mut Trial<'_>) {
         let new = &self.size.newcomer;
-        for cluster in &self.old {
+        for (place, cluster) in self.old.iter().enumerate() {
+            if place > 0 {
+                tokio::time::sleep(BETWEEN_ADDS).await;
+            }
             match trial.world.as_seen(cluster, new) {
                 Ok(seen) => trial.operate(cluster, new, LinkOp::Add { peer: seen }).await,
                 Err(error) => trial.violated(format!(

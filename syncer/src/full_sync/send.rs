@@ -159,7 +159,7 @@ pub async fn cut(
     Err(format!("cannot snapshot group {}: {last}", route.group))
 }
 
-async fn ask(
+pub(crate) async fn ask(
     leaders: &Leaders,
     node: &str,
     request: SourceRequest,

@@ -65,6 +65,7 @@ fn messages() -> Target {
         Message::AskHistories { namespace: "default".into(), slots },
         Message::Histories(vec![flotilla_group::fuzz::sample_history(); 2]),
         Message::Receiving,
+        Message::MeshApplied { mesh: 300 },
     ];
     target("link message", all)
 }

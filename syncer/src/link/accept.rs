@@ -5,6 +5,7 @@ use super::dial::check_hello;
 use super::handshake_limit::{Doorstep, Handshake, Reception};
 use super::stream::Wire;
 use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, GREETING_TIMEOUT, LinkError, peer_of};
+use crate::wire::MESH_APPLIED_VERSION;
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::MergeMessage;
 use crate::wire::{HISTORY_VERSION, Hello, Message};
@@ -41,6 +42,10 @@ pub trait Host: Send + Sync + 'static {
     fn knows(&self) -> Vec<(ClusterId, View)>;
     /// The version of what it knows; 0 is not told.
     fn mesh_version(&self) -> u64 {
+        0
+    }
+    /// The highest mesh version that all synced groups here have applied.
+    fn mesh_applied(&self) -> u64 {
         0
     }
     /// Whether a cluster may link with this one, now; if not, why.
@@ -126,6 +131,7 @@ async fn serve(
     let (theirs, mut control) = greeted.await.map_err(LinkError::lost)??;
     let origin = Origin { cluster: peer.cluster, incarnation: theirs.incarnation };
     tracing::info!(%peer, at = %connection.remote_address(), "accepted a link");
+    let mut reported_applied = 0;
     loop {
         tokio::select! {
             message = control.next() => match message? {
@@ -135,6 +141,11 @@ async fn serve(
                         // Before the streams end, so that it is the first thing that they hear.
                         connection.close(1u32.into(), reason.as_bytes());
                         return Err(LinkError::Identity(reason));
+                    }
+                    let applied = host.mesh_applied();
+                    if theirs.newest >= MESH_APPLIED_VERSION && applied > reported_applied {
+                        reported_applied = applied;
+                        control.send(Message::MeshApplied { mesh: applied });
                     }
                     let (wall_ms, knows) = (clock::wall_ms(), host.knows());
                     let mesh = if theirs.newest > 1 { host.mesh_version() } else { 0 };

@@ -40,6 +40,8 @@ pub struct Link {
     pub knows: Mutex<Option<Vec<(ClusterId, View)>>>,
     /// The peer's mesh version, as it told last; 0 if it did not.
     pub mesh: AtomicU64,
+    /// The highest mesh version that all the peer's synced groups have applied.
+    pub mesh_applied: AtomicU64,
     /// The peer's life when it was greeted.
     pub life: Incarnation,
     /// The newest wire version that the peer reads.
@@ -164,9 +166,20 @@ impl Dialer {
         }
         let (control, Hello { incarnation: life, newest: version, .. }) = result?;
         let (clock, knows, mesh) = Default::default();
+        let mesh_applied = AtomicU64::default();
         let served = Served::new(std::time::Instant::now(), kept_for);
         Ok((
-            Arc::new(Link { connection, clock, knows, mesh, life, version, meter, served }),
+            Arc::new(Link {
+                connection,
+                clock,
+                knows,
+                mesh,
+                mesh_applied,
+                life,
+                version,
+                meter,
+                served,
+            }),
             control,
         ))
     }
@@ -260,6 +273,7 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
                     *link.knows.lock() = Some(knows);
                     link.clock.lock().ping(sent_ms, wall_ms, clock::wall_ms());
                 }
+                Ok(Message::MeshApplied { mesh }) => link.mesh_applied.store(mesh, Ordering::Relaxed),
                 Ok(Message::Refused { reason }) => return LinkError::Identity(reason),
                 Ok(other) => return LinkError::Protocol(format!("unexpected message: {other:?}")),
                 // The stream only says that it is gone.

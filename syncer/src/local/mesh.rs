@@ -5,6 +5,8 @@
 //! Every ping reply lists the clusters that its sender knows. A new cluster is admitted only once
 //! it and all unfenced peers know each other, as far as they have reported. An admitted cluster
 //! keeps replicating if a link is removed later, because stopping it would lose more.
+//!
+//! The sender of a cluster's first full sync checks more strictly: see [`waits_for_mesh`].
 
 use crate::local::leaders::Leaders;
 use flotilla_group::messages::sync::CursorsRequest;
@@ -30,6 +32,60 @@ pub struct Seen {
     pub life: Incarnation,
     /// The version of what it knows; 0 if it did not tell.
     pub mesh: u64,
+    /// Whether all its synced groups have applied what it knows. Assumed of a peer whose release
+    /// does not report that.
+    pub applied: bool,
+    /// Whether it was added to a running cluster, or has had a full sync requested since.
+    pub added: bool,
+}
+
+/// Why the first stream of a cluster is refused, if it is. The clusters of a new mesh may start in
+/// any order, but one that is added later must be counted everywhere before its data is accepted:
+/// its keys could be deleted here, and the tombstones collected elsewhere before the keys arrive.
+pub fn refusal(seen: &[Seen], cluster: ClusterId) -> Option<String> {
+    let added = seen.iter().any(|peer| peer.id == cluster && peer.added);
+    gap(seen, cluster).or_else(|| waits_for_mesh(seen, cluster).filter(|_| added))
+}
+
+/// Why a cluster that is joining or rejoining must not be sent a sync snapshot yet, if it must not.
+///
+/// A snapshot may be taken only after every live cluster counts the newcomer. Otherwise another
+/// cluster could delete a key that is in the snapshot and collect the tombstone, and neither its
+/// own snapshot nor its log would bring the delete to the newcomer. Likewise the newcomer must know
+/// every live cluster, or it could collect a tombstone from this snapshot before a lagging cluster
+/// sends it the deleted value. A cluster that has not been heard from proves neither.
+pub fn waits_for_mesh(seen: &[Seen], newcomer: ClusterId) -> Option<String> {
+    let new = seen.iter().find(|peer| peer.id == newcomer)?;
+    let mut others = seen.iter().filter(|peer| peer.counts && peer.id != newcomer);
+    others.find_map(|other| lacks(other, new, true).or_else(|| lacks(new, other, false)))
+}
+
+/// Why the groups of `by` may be collecting tombstones without regard to `of`, if they may.
+fn lacks(by: &Seen, of: &Seen, must_count: bool) -> Option<String> {
+    let (name, other) = (&by.name, &of.name);
+    let Some(knows) = &by.knows else {
+        return Some(format!(
+            "waiting for `{name}` to confirm that it knows `{other}`: it has not answered. If it is \
+             lost, run `flotilla link fence {name}`"
+        ));
+    };
+    match knows.iter().find(|(known, _)| *known == of.id) {
+        None => Some(partial(by, of)),
+        Some((_, View::Fenced)) if must_count => {
+            Some(format!("`{name}` has fenced `{other}`: run `flotilla link return {other}` there"))
+        }
+        Some(_) if !by.applied => {
+            Some(format!("waiting for the groups of `{name}` to count `{other}`"))
+        }
+        Some(_) => None,
+    }
+}
+
+fn partial(by: &Seen, of: &Seen) -> String {
+    format!(
+        "partial mesh: `{}` does not know `{}` (cluster {}): run `flotilla link add {}` there",
+        by.name, of.name, of.id, of.name
+    )
 }
 
 /// What is missing between a cluster and the others that count, if anything; one line.
@@ -41,12 +97,7 @@ pub fn gap(seen: &[Seen], cluster: ClusterId) -> Option<String> {
     let others = || seen.iter().filter(|peer| peer.counts && peer.id != cluster);
     let there = others().map(|other| (other, new));
     let back = others().map(|other| (new, other));
-    there.chain(back).find(|(who, whom)| lacks(who, whom)).map(|(who, whom)| {
-        format!(
-            "partial mesh: `{}` does not know `{}` (cluster {}): run `flotilla link add {}` there",
-            who.name, whom.name, whom.id, whom.name
-        )
-    })
+    there.chain(back).find(|(who, whom)| lacks(who, whom)).map(|(who, whom)| partial(who, whom))
 }
 
 /// Tells of a cluster what is missing between it and the others.
@@ -89,7 +140,41 @@ mod tests {
     fn seen(id: u8, counts: bool, knows: Option<&[u8]>) -> Seen {
         let knows = knows.map(|ids| ids.iter().map(|id| (ClusterId(*id), View::Counts)).collect());
         let (id, name, life) = (ClusterId(id), format!("c{id}"), Incarnation(1));
-        Seen { id, name, counts, knows, life, mesh: 1 }
+        Seen { id, name, counts, knows, life, mesh: 1, applied: true, added: false }
+    }
+
+    #[test]
+    fn a_silent_cluster_delays_only_a_cluster_that_was_added() {
+        let of = |added| {
+            let new = Seen { added, ..seen(3, true, Some(&[1, 2])) };
+            refusal(&[seen(2, true, None), new], ClusterId(3))
+        };
+        assert_eq!(of(false), None);
+        assert!(of(true).is_some_and(|reason| reason.contains("waiting for `c2`")));
+    }
+
+    #[test]
+    fn a_newcomer_gets_no_snapshot_before_every_live_cluster_counts_it() {
+        let waits = |other: Seen, new: Seen| waits_for_mesh(&[other, new], ClusterId(3));
+        let (other, new) = (|| seen(2, true, Some(&[1, 3])), || seen(3, true, Some(&[1, 2])));
+        assert_eq!(waits(other(), new()), None);
+        assert_eq!(waits_for_mesh(&[seen(3, true, None)], ClusterId(3)), None, "two clusters");
+        assert_eq!(waits(seen(2, false, None), seen(3, true, None)), None, "the other is fenced");
+
+        let fencing = |cluster| Some(vec![(ClusterId(cluster), View::Fenced)]);
+        assert_eq!(waits(other(), Seen { knows: fencing(2), ..new() }), None);
+        for (other, new, reason) in [
+            (seen(2, true, None), new(), "waiting for `c2` to confirm"),
+            (other(), seen(3, true, None), "waiting for `c3` to confirm"),
+            (seen(2, true, Some(&[1])), new(), "`c2` does not know `c3`"),
+            (other(), seen(3, true, Some(&[1])), "`c3` does not know `c2`"),
+            (Seen { knows: fencing(3), ..other() }, new(), "flotilla link return c3"),
+            (Seen { applied: false, ..other() }, new(), "the groups of `c2`"),
+            (other(), Seen { applied: false, ..new() }, "the groups of `c3`"),
+        ] {
+            let found = waits(other, new).unwrap_or_default();
+            assert!(found.contains(reason), "{reason}: {found}");
+        }
     }
 
     #[test]

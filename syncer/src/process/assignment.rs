@@ -7,14 +7,16 @@
 
 use crate::audit::Audits;
 use crate::audit::run::{Audit, run as run_audit};
-use crate::full_sync::{pin, send};
+use crate::full_sync::{Unmerged, pin, send};
 use crate::learner::backpressure::{Door, Gate};
 use crate::learner::following::Following;
 use crate::learner::learned::Position;
 use crate::learner::{Outlets, Tap, seed_position};
 use crate::link::dial::LinkStatus as Connection;
 use crate::local::leaders::Leaders;
+use crate::local::mesh;
 use crate::outbound::{Begin, Merger, Merges, Outbound, SHED_AFTER, Window};
+use crate::process::peers::Peers;
 use crate::process::poll;
 use crate::process::ports::Doors;
 use crate::route::{Peer, Route};
@@ -22,7 +24,7 @@ use flotilla_group::messages::sync::{LinkFloor, Seed, SeedRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
 use flotilla_raft::{RaftGroup, RaftGroups, RaftRole, Settings, Start};
-use flotilla_topology::api::{Assignment, LinkStatus, Standing};
+use flotilla_topology::api::{Assignment, LinkStatus, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
 use parking_lot::Mutex;
@@ -65,6 +67,8 @@ pub struct Context {
     pub runtime: Handle,
     /// How groups are compared with those of peers.
     pub audits: Audits,
+    /// The peer clusters, and what each of them knows.
+    pub peers: Arc<Peers>,
 }
 
 /// What a tenure is for.
@@ -196,12 +200,19 @@ impl Drop for Guard {
     }
 }
 
-/// Merges full states as this cluster can.
+/// Runs full syncs. A peer that is joining or rejoining first waits until the mesh is complete.
 fn merger(context: &Context) -> Merger {
-    let leaders = context.leaders.clone();
+    let (leaders, peers) = (context.leaders.clone(), Arc::clone(&context.peers));
     Arc::new(move |route, link, order, progress| {
-        let leaders = leaders.clone();
-        Box::pin(send::run(route, link, leaders, order, progress))
+        let is_returning =
+            |peer: &PeerCluster| peer.id == route.peer && peer.standing == Standing::Returning;
+        let returns = leaders.map().is_some_and(|map| map.peers.iter().any(is_returning));
+        if (returns || order.after.index == 0)
+            && let Some(reason) = mesh::waits_for_mesh(&peers.seen(), route.peer)
+        {
+            return Box::pin(std::future::ready(Err(Unmerged::here(reason))));
+        }
+        Box::pin(send::run(route, link, leaders.clone(), order, progress))
     })
 }
 

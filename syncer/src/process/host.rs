@@ -9,6 +9,7 @@ use crate::{audit, divergence, full_sync, inbound};
 use flotilla_topology::api::{PeerView, Standing, View};
 use flotilla_topology::ids::ClusterId;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl Host for Shared {
     fn hello(&self) -> Hello {
@@ -44,6 +45,10 @@ impl Host for Shared {
         self.map.borrow().as_ref().map_or(0, |map| map.mesh_version)
     }
 
+    fn mesh_applied(&self) -> u64 {
+        self.mesh_applied.load(Ordering::Acquire)
+    }
+
     fn opened(&self, stream: Opened) {
         let (leaders, map) = (self.leaders.clone(), self.map.clone());
         tokio::spawn(inbound::run(stream, leaders, map, self.mesh(), self.budget.clone()));
@@ -76,6 +81,6 @@ impl Shared {
 
     fn mesh(&self) -> Mesh {
         let peers = Arc::clone(&self.peers);
-        Mesh::new(move |cluster| mesh::gap(&peers.seen(), cluster))
+        Mesh::new(move |cluster| mesh::refusal(&peers.seen(), cluster))
     }
 }

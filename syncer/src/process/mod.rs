@@ -4,6 +4,7 @@
 //! It persists only the last cluster map, so that it can start without PD. PD decides which syncer
 //! ships which group; it is harmless if two syncers ship the same group for a while.
 
+mod applied_mesh;
 pub(crate) mod assignment;
 pub mod config;
 mod host;
@@ -39,6 +40,7 @@ use quinn::Endpoint;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -80,6 +82,8 @@ struct Shared {
     endpoint: Endpoint,
     config: Config,
     peers: Arc<Peers>,
+    /// The highest mesh version that all synced groups have applied.
+    mesh_applied: Arc<AtomicU64>,
     tenures: Mutex<BTreeMap<GroupId, KeptTenure>>,
     raft: tokio::runtime::Handle,
 }
@@ -130,6 +134,7 @@ impl Syncer {
             endpoint,
             config,
             peers: Arc::default(),
+            mesh_applied: Arc::default(),
             tenures: Mutex::default(),
             raft,
         });
@@ -139,6 +144,8 @@ impl Syncer {
         tasks.spawn(accept::run(shared.endpoint.clone(), Arc::clone(&shared) as Arc<dyn Host>));
         tasks.spawn(Arc::clone(&shared).follow_map());
         tasks.spawn(Arc::clone(&shared).serve_pd());
+        let (leaders, applied) = (shared.leaders.clone(), Arc::clone(&shared.mesh_applied));
+        tasks.spawn(applied_mesh::follow(leaders, shared.map.clone(), applied));
         let (rpc, http) = (Some(rpc), Some(http));
         Ok(Syncer { shared, rpc, http, tasks, addresses, _threads: threads })
     }
@@ -405,6 +412,7 @@ impl Shared {
             doors: Arc::clone(&self.doors),
             runtime: self.raft.clone(),
             audits: self.audits.clone(),
+            peers: Arc::clone(&self.peers),
         };
         let (windows, assignment) = (Windows::default(), task.assignment.clone());
         let (shared, shown) = (Arc::clone(self), Arc::clone(&windows));

@@ -6,6 +6,7 @@
 use crate::link::dial::{Dialer, LinkStatus as Connection};
 use crate::local::mesh::Seen;
 use crate::route::{Peer, Turns, turns};
+use crate::wire::MESH_APPLIED_VERSION;
 use flotilla_topology::api::{ClusterMap, PeerCluster};
 use flotilla_topology::ids::ClusterId;
 use parking_lot::Mutex;
@@ -94,13 +95,27 @@ impl Peers {
     pub fn seen(&self) -> Vec<Seen> {
         let seen = |(id, kept): (&ClusterId, &KeptPeer)| {
             let told = kept.told.borrow();
-            let (knows, life, mesh) = match &*kept.link.borrow() {
+            let (knows, life, mesh, applied) = match &*kept.link.borrow() {
                 Connection::Up(link) => {
-                    (link.knows.lock().clone(), link.life, link.mesh.load(Ordering::Relaxed))
+                    // In this order: the version is then at least that of the list.
+                    let knows = link.knows.lock().clone();
+                    let mesh = link.mesh.load(Ordering::Relaxed);
+                    let applied = link.version < MESH_APPLIED_VERSION
+                        || link.mesh_applied.load(Ordering::Relaxed) >= mesh;
+                    (knows, link.life, mesh, applied)
                 }
                 Connection::Down(_) => Default::default(),
             };
-            Seen { id: *id, name: told.name.clone(), counts: told.counts(), knows, life, mesh }
+            Seen {
+                id: *id,
+                name: told.name.clone(),
+                counts: told.counts(),
+                knows,
+                life,
+                mesh,
+                applied,
+                added: told.merge_epoch > 0,
+            }
         };
         self.kept.lock().peers.iter().map(seen).collect()
     }

@@ -27,9 +27,11 @@ use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
 /// Newest wire version that this code reads. Each frame has the lowest version that can express it.
-pub const LINK_VERSION: u8 = 3;
+pub const LINK_VERSION: u8 = 4;
 /// The version that added history checks and progress reports. Older peers are sent neither.
 pub const HISTORY_VERSION: u8 = 3;
+/// The version that added [`Message::MeshApplied`].
+pub const MESH_APPLIED_VERSION: u8 = 4;
 /// Effects of one batch, before compression, unless a single entry is larger: enough to fill a
 /// path, and less than a stream's window of 2 MiB.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -125,6 +127,11 @@ pub enum Message {
         /// The smallest cursor of the groups that own its slots there.
         cursor: LogId,
     },
+    /// Every synced group of the speaker has applied this version of its mesh. Control stream.
+    MeshApplied {
+        /// The mesh version.
+        mesh: u64,
+    },
     /// Entries.
     Batch(Batch),
     /// The receiver has committed everything up to `cursor`.
@@ -189,6 +196,7 @@ const KIND_AUDIT: u8 = 12;
 const KIND_ASK_HISTORIES: u8 = 13;
 const KIND_HISTORIES: u8 = 14;
 const KIND_RECEIVING: u8 = 15;
+const KIND_MESH_APPLIED: u8 = 16;
 
 const BODY_PLAIN: u8 = 0;
 const BODY_ZSTD: u8 = 1;
@@ -203,6 +211,7 @@ impl Message {
             Message::AskHistories { .. } | Message::Histories(_) | Message::Receiving => {
                 HISTORY_VERSION
             }
+            Message::MeshApplied { .. } => MESH_APPLIED_VERSION,
             _ => 1,
         });
         self.put(&mut out);
@@ -271,6 +280,10 @@ impl Message {
                 all.iter().for_each(|history| history.put(out));
             }
             Message::Receiving => out.put_u8(KIND_RECEIVING),
+            Message::MeshApplied { mesh } => {
+                out.put_u8(KIND_MESH_APPLIED);
+                out.put_varint(*mesh);
+            }
             Message::Refused { reason } => {
                 out.put_u8(KIND_REFUSED);
                 out.put_text(clip(reason));
@@ -326,6 +339,7 @@ impl Message {
                 Message::Histories(all.collect::<Decoded<_>>()?)
             }
             KIND_RECEIVING => Message::Receiving,
+            KIND_MESH_APPLIED => Message::MeshApplied { mesh: from.varint()? },
             _ => return Err(error),
         };
         from.finish()?;
