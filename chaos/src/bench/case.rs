@@ -17,6 +17,12 @@ const MEMBERS: u32 = 100;
 const LIST_FILL: usize = 100;
 /// Keys of MGET and MSET, members of ZRANGE.
 const SEVERAL: usize = 10;
+/// The script of EVALSHA, a rate limiter, and its SHA-1 digest.
+const SCRIPT: &str = "local n = redis.call('INCR', KEYS[1]) \
+                      if n == 1 then redis.call('EXPIRE', KEYS[1], 3600) end return n";
+const SCRIPT_DIGEST: &str = "3cd80106763141b00812375402c7e40c08a71d9d";
+/// The channel of PUBLISH.
+pub(super) const CHANNEL: &str = "bench:channel";
 
 /// A command to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,6 +54,10 @@ pub enum Command {
     Mset,
     /// One of the five of a mixed load, by chance.
     Mixed,
+    /// EVALSHA of a script that increments one key and gives a new one an expiry.
+    EvalSha,
+    /// PUBLISH of a value to a channel with one subscriber.
+    Publish,
 }
 
 /// What a mixed load asks, each as often as the number says.
@@ -90,6 +100,8 @@ impl Command {
             Command::Mget => "MGET",
             Command::Mset => "MSET",
             Command::Mixed => "MIXED",
+            Command::EvalSha => "EVALSHA",
+            Command::Publish => "PUBLISH",
         }
     }
 
@@ -200,6 +212,10 @@ pub(super) fn append(
             }
             &mut words
         }
+        Command::EvalSha => {
+            words.head(4, command).word(SCRIPT_DIGEST).word("1").word(format!("bench:r:{first:08}"))
+        }
+        Command::Publish => words.head(3, command).word(CHANNEL).word(with.value()),
         // Chosen above, and no part of the mix.
         Command::Mixed => &mut words,
     };
@@ -252,6 +268,7 @@ pub(super) fn before(command: Command, value_bytes: usize) -> Vec<Vec<Vec<u8>>> 
             let member = |number: u32| [number.to_string().into(), format!("m{number:02}").into()];
             (0..MEMBERS).flat_map(member).collect()
         }),
+        Command::EvalSha => vec![vec!["SCRIPT".into(), "LOAD".into(), SCRIPT.into()]],
         _ => vec![],
     }
 }

@@ -38,6 +38,7 @@ mod report;
 mod sample;
 mod servers;
 mod session;
+mod subscriber;
 mod table;
 mod timeline;
 mod usage;

@@ -6,6 +6,7 @@ use super::keys::{Keys, Zipf};
 use super::kind::Kind;
 use super::open::Schedule;
 use super::sample::{Sample, Samples};
+use super::subscriber::Subscriber;
 use super::{Config, Fleet, Server, canary, idle, peers, servers, usage};
 use crate::process::Runner;
 use crate::processors::Processors;
@@ -196,6 +197,12 @@ async fn one(
     prepare(server, load).await?;
     let dir = config.dir.clone();
     let canary = tokio::task::spawn_blocking(move || canary::ask(&dir)).await??;
+    let subscriber = match (load.case.command, server.targets.last()) {
+        (case::Command::Publish, Some(target)) => {
+            Some(Subscriber::start(&target.address, load.value_bytes).await?)
+        }
+        _ => None,
+    };
     let before = usage::seconds_of_all(&server.processes)?;
     let written = usage::written_to_disk_of(&config.dir).ok();
     let mut processors = Processors::new();
@@ -203,6 +210,10 @@ async fn one(
     let shares = processors.look();
     let after = usage::seconds_of_all(&server.processes)?;
     let written_then = usage::written_to_disk_of(&config.dir).ok();
+    let missed = match subscriber {
+        Some(subscriber) => subscriber.missed(measured.operations).await,
+        None => 0,
+    };
     let Measured { latency, took, .. } = &measured;
     let times = before.iter().zip(after);
     let processes = server.processes.iter().zip(times);
@@ -217,7 +228,7 @@ async fn one(
         operations: measured.operations,
         unsent: measured.unsent,
         errors: measured.errors,
-        nothing: measured.nothing,
+        nothing: measured.nothing + missed,
         p50_us: latency.value_at_quantile(0.5) as f64,
         p99_us: latency.value_at_quantile(0.99) as f64,
         p999_us: latency.value_at_quantile(0.999) as f64,

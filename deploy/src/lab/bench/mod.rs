@@ -87,6 +87,9 @@ pub struct BenchArgs {
     /// Matrix: one command from each family, from INCR to a ten-key MSET.
     #[arg(long)]
     families: bool,
+    /// Matrix: a Lua script that writes one key, and PUBLISH with one subscriber.
+    #[arg(long)]
+    scripts: bool,
     /// Check flotilla-one against its performance targets: run the cases they need and print which
     /// are met.
     #[arg(long)]

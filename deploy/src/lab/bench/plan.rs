@@ -185,6 +185,11 @@ fn matrices(args: &BenchArgs, kinds: &[Kind]) -> Vec<Matrix> {
         let variations = vec![variation("", families, &kinds, args.keys)];
         add("One command per family", "", false, variations);
     }
+    if args.scripts {
+        let both = cases(&[Command::EvalSha, Command::Publish], &[CONNECTIONS], &[1, 16]);
+        let variations = vec![variation("", both, &only(Kind::takes_all), args.keys)];
+        add("Scripts and pub/sub", "", false, variations);
+    }
     if !args.values.is_empty() {
         let kinds = only(|kind| kind != Kind::FlotillaCluster);
         let of = |bytes: &u32| {
@@ -301,6 +306,16 @@ mod tests {
             groups.variations[0].kinds,
             [Kind::Redis, Kind::FlotillaCluster, Kind::FlotillaOne]
         );
+    }
+
+    #[test]
+    fn scripts_and_messages_are_measured_beside_redis() {
+        let plan = plan("--scripts");
+        let [matrix] = plan.matrices.as_slice() else { panic!() };
+        let Variation { cases, kinds, .. } = &matrix.variations[0];
+        assert_eq!(kinds, &[Kind::Redis, Kind::FlotillaOne]);
+        let names: Vec<&str> = cases.iter().map(|case| case.command.name()).collect();
+        assert_eq!(names, ["EVALSHA", "EVALSHA", "PUBLISH", "PUBLISH"]);
     }
 
     #[test]
