@@ -19,7 +19,7 @@ export FLOTILLA_BIN := $(BINARY)
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 4)))
 
 DEMO_ARGS ?=
-BENCH_ARGS ?=
+BENCH_ARGS ?= --scripts
 MINUTES ?= 30
 SEED ?=
 SEEDS ?= 100000
@@ -42,6 +42,7 @@ setup: ## installs missing system packages (apt, with sudo if not root)
 setup-test: ## also installs the servers (apt) and client libraries (pip, npm) that tests use
 	@./.ci/setup test
 	@./.ci/setup-clients
+	@./.ci/setup-frameworks
 
 sources:
 	@.ci/checkout '$(CARGO_TARGET_DIR)'
@@ -140,9 +141,10 @@ profile: setup ## records the PGO profile; commit .ci/rustc-*.profdata.gz
 fmt: ## formats the code
 	cargo fmt --all
 
-lint: setup-test sources ## checks formatting, and runs shellcheck, clippy and rustdoc
+lint: setup-test sources ## checks formatting, and runs shellcheck, ruff, ESLint, clippy and rustdoc
 	cargo fmt --all --check
-	shellcheck .ci/package .ci/quick .ci/test-package
+	shellcheck .ci/package .ci/quick .ci/test-package .ci/setup-frameworks .ci/lint-scripts
+	.ci/lint-scripts
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	cargo clippy $(PACKAGED) -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps

@@ -37,7 +37,7 @@ fn waiting(demo: &Demo, cluster: &str, node: usize) -> usize {
 }
 
 /// The node that leads the group of a key.
-fn leader_of(demo: &Demo, cluster: &str, key: &str) -> usize {
+pub fn leader_of(demo: &Demo, cluster: &str, key: &str) -> usize {
     eventually("a node leads", || {
         let leads = |node: &usize| {
             let mut door = Redis::new(&address(demo, cluster, *node, "cluster_resp"));

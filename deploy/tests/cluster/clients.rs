@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Where `.ci/setup-clients` puts the libraries.
-fn libraries() -> PathBuf {
+pub fn libraries() -> PathBuf {
     let from_env = |name: &str| std::env::var_os(name).map(PathBuf::from);
     from_env("FLOTILLA_CLIENTS").unwrap_or_else(|| {
         let cache = from_env("XDG_CACHE_HOME")

@@ -9,6 +9,7 @@ mod clock_jump;
 mod conflicts;
 mod damage;
 mod demo_load;
+mod frameworks;
 mod full_state;
 mod handover;
 mod hangup;

@@ -4,13 +4,13 @@ use crate::harness::{Process, Redis, alone, eventually, flotilla, free_ports, sa
 use std::path::Path;
 use std::process::Command;
 
-struct Standalone {
+pub struct Standalone {
     process: Process,
-    port: u16,
+    pub port: u16,
 }
 
 impl Standalone {
-    fn start(dir: &Path, log: &Path) -> Standalone {
+    pub fn start(dir: &Path, log: &Path) -> Standalone {
         let port = free_ports(3);
         let (dir, number) = (dir.display().to_string(), port.to_string());
         let args = ["node", "--standalone", "--dir", &dir, "--port", &number];
@@ -23,7 +23,7 @@ impl Standalone {
         Redis::new(&format!("127.0.0.1:{}", self.port))
     }
 
-    fn write(&self, key: &str) {
+    pub fn write(&self, key: &str) {
         let mut redis = self.redis();
         eventually("a write is acknowledged", || redis.try_call(&["SET", key, key]));
     }
