@@ -26,6 +26,7 @@ impl Engine {
     /// waits: see [`Engine::is_full`].
     pub fn write_rows(self: &Arc<Engine>, group: GroupId, meta: &GroupMeta, changes: &[Change]) {
         let gathered = self.rows.write(changes, || self.stage.add(group, meta, changes));
+        self.note_buffered(changes);
         let due = match self.stage.bytes() < self.write_buffer_bytes * STAGED_BUFFERS {
             true => self.write_buffer_bytes / TABLET_PART,
             false => 0,

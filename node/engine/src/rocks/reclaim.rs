@@ -7,7 +7,7 @@
 use super::{DATA, Engine, EngineError};
 use crate::garbage::{Ledger, Probes, SECTION_BYTES, SLOT_BYTES, Sample, range_of};
 use crate::reclaim_plan::{File, Load, Plan, Planner};
-use crate::tablet::TabletId;
+use crate::tablet::{Change, TabletId};
 use flotilla_base::threads::may_block;
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadOptions, WriteBatch};
@@ -29,6 +29,8 @@ const RANGE_PROBES_MAX: usize = 64;
 const SLOT_TOMBSTONES_MIN: u64 = 64;
 /// Between two plans.
 const PLAN_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a steady stream of puts may stay in the write-behind buffer, unaccounted.
+const BUFFERED_MAX: Duration = Duration::from_secs(60);
 /// While garbage grows by more than one part in this many per step, a mass delete is in progress
 /// and planning waits for more of it. At a steady rate that ends after this many steps.
 const GROWTH_PARTS: u64 = 16;
@@ -80,9 +82,14 @@ struct Progress {
     allowance_bytes: u64,
     /// Garbage bytes plus tombstones at the previous step.
     garbage: u64,
+    /// Bytes in the write-behind buffer after the previous step.
+    buffered_bytes: usize,
+    settled_at: Instant,
 }
 
 pub(super) struct Reclaimer {
+    /// Whether a delete has entered the write-behind buffer since the previous step.
+    deleted: AtomicBool,
     accounts: Mutex<Accounts>,
     rows_written: AtomicU64,
     reclaimed_bytes: AtomicU64,
@@ -106,12 +113,15 @@ impl Default for Reclaimer {
             }),
             rows_written: AtomicU64::new(0),
             reclaimed_bytes: AtomicU64::new(0),
+            deleted: AtomicBool::new(false),
             activity: Mutex::new(Activity { rows: 0, at: now, is_busy: false }),
             progress: Mutex::new(Progress {
                 plan: None,
                 planned_at: now,
                 allowance_bytes: ALLOWANCE_BYTES_MAX,
                 garbage: 0,
+                buffered_bytes: 0,
+                settled_at: now,
             }),
             compacting: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
@@ -184,6 +194,13 @@ impl Engine {
         }
     }
 
+    /// Notes changes that have entered the write-behind buffer.
+    pub(super) fn note_buffered(&self, changes: &[Change]) {
+        if changes.iter().any(|(_, value)| value.is_none()) {
+            self.reclaimer.deleted.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Schedules the deletion of a tablet's files. Its range tombstone must have been written.
     pub(super) fn account_drop(&self, tablet: TabletId) {
         let sequence = self.db.latest_sequence_number();
@@ -244,8 +261,7 @@ impl Engine {
         disk: DiskSpace,
         now: Instant,
     ) -> Result<(), EngineError> {
-        // The last deletes before a node goes idle would otherwise stay in the write-behind buffer.
-        self.settle_from(0)?;
+        self.settle_garbage(progress, now)?;
         self.delete_dropped_files()?;
         let total = self.reclaimer.accounts.lock().ledger.total();
         metrics::gauge!("flotilla_storage_garbage_bytes").set(total.bytes as f64);
@@ -277,6 +293,20 @@ impl Engine {
             self.reclaimer.reclaimed_bytes.fetch_add(plan.garbage_bytes, Ordering::Relaxed);
             progress.plan = None;
         }
+        Ok(())
+    }
+
+    /// Rows are accounted when they leave the write-behind buffer, so deletes and the last writes
+    /// before a pause must not linger there. A steady stream of puts may: the buffer absorbs
+    /// overwrites, and emptying it at every step would insert each hot row into RocksDB again.
+    fn settle_garbage(&self, progress: &mut Progress, now: Instant) -> Result<(), EngineError> {
+        let deleted = self.reclaimer.deleted.swap(false, Ordering::Relaxed);
+        let paused = self.stage.bytes() == progress.buffered_bytes;
+        if deleted || paused || now >= progress.settled_at + BUFFERED_MAX {
+            progress.settled_at = now;
+            self.settle_from(0)?;
+        }
+        progress.buffered_bytes = self.stage.bytes();
         Ok(())
     }
 

@@ -106,6 +106,23 @@ fn deleted_and_shrunken_values_are_freed_on_an_idle_store() {
 }
 
 #[test]
+fn steady_overwrites_stay_in_the_buffer_but_deletes_and_the_last_writes_do_not() {
+    let mut store = Store::new();
+    let mut buffered_after = |bytes| {
+        store.write(HEAD, 0..10, bytes);
+        store.pass(1, ROOMY);
+        store.engine.stage.bytes() > 0
+    };
+    let seconds = BUFFERED_MAX.as_secs();
+    assert!((1..seconds).all(|_| buffered_after(Some(10))));
+    assert!(!buffered_after(Some(10)), "they have been there for too long");
+    assert!(!buffered_after(None), "deletes");
+    assert!(buffered_after(Some(10)));
+    store.pass(1, ROOMY);
+    assert_eq!(store.engine.stage.bytes(), 0, "the writes have paused");
+}
+
+#[test]
 fn a_few_large_values_among_many_small_ones_are_freed() {
     let mut store = Store::new();
     store.write(HEAD, 0..20_000, Some(10));
