@@ -143,7 +143,7 @@ fmt: ## formats the code
 
 lint: setup-test sources ## checks formatting, and runs shellcheck, ruff, ESLint, clippy and rustdoc
 	cargo fmt --all --check
-	shellcheck .ci/package .ci/quick .ci/test-package .ci/setup-frameworks .ci/lint-scripts
+	shellcheck .ci/package .ci/quick .ci/released-binary .ci/test-package .ci/setup-frameworks .ci/lint-scripts
 	.ci/lint-scripts
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	cargo clippy $(PACKAGED) -- -D warnings

@@ -11,6 +11,7 @@ use crate::state::{Assigned, Input, Settings, State};
 use crate::store::{Reign, Store, StoreError};
 use bytes::Bytes;
 use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse};
+use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -105,7 +106,9 @@ impl Door {
 
     /// Asks anything but watches, for this process itself. `None` when too many wait.
     pub async fn ask(&self, request: PdRequest) -> Option<PdResponse> {
-        self.tell(Input::Request { process: 0, certificate_seconds_left: None, request }).await
+        let level = FormatLevel::CURRENT;
+        self.tell(Input::Request { process: 0, certificate_seconds_left: None, level, request })
+            .await
     }
 
     /// The same with what others ask, and with what is no request, but answered.
@@ -233,6 +236,9 @@ impl Driver {
             let step = state.step(self.now_ms(), input);
             if let (None, Some(reason)) = (state.behind(), step.state.behind()) {
                 tracing::error!("{reason}");
+            }
+            if step.state.map().level > state.map().level {
+                tracing::info!("raising the format level to {}", step.state.map().level);
             }
             let changed = !step.changes.is_empty();
             if changed {

@@ -10,6 +10,7 @@ use flotilla_net::tls::{Tls, certificate_seconds_left};
 use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
 use flotilla_topology::api::{PdCall, PdRequest, PdResponse};
 use flotilla_topology::ids::{Epoch, Role};
+use flotilla_topology::policy::FormatLevel;
 use futures::TryFutureExt;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -88,6 +89,7 @@ impl Heartbeat {
             seen_epoch: Epoch(0),
             process: 0,
             certificate_seconds_left: certificate_seconds_left(),
+            level: FormatLevel::CURRENT,
             request: PdRequest::PdHeartbeat { name: me.name.clone() },
         };
         let failed = |error: &dyn std::fmt::Display| format!("the leading PD at {leader}: {error}");

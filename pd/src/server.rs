@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_topology::api::{PdCall, PdRequest, PdResponse};
 use flotilla_topology::ids::{ClusterId, Epoch, Identity, Role};
+use flotilla_topology::policy::FormatLevel;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -66,7 +67,7 @@ impl Service for PdService {
                 return reply.send(Err(RpcRefused::new(MALFORMED, message)));
             }
         };
-        let PdCall { seen_epoch, process, certificate_seconds_left, request } = call;
+        let PdCall { seen_epoch, process, certificate_seconds_left, level, request } = call;
         let method = method(&request);
         metrics::counter!("flotilla_pd_requests_total", "method" => method).increment(1);
         let (allowed, seen_epoch) = if peer.cluster == self.cluster {
@@ -95,7 +96,7 @@ impl Service for PdService {
         }
         tokio::spawn(serve(
             door,
-            (process, certificate_seconds_left, request),
+            (process, certificate_seconds_left, level, request),
             reply,
             permit,
             stop,
@@ -105,7 +106,7 @@ impl Service for PdService {
 
 async fn serve(
     door: Door,
-    (process, certificate_seconds_left, request): (u64, Option<i64>, PdRequest),
+    (process, certificate_seconds_left, level, request): (u64, Option<i64>, FormatLevel, PdRequest),
     reply: ReplyTo,
     _permit: OwnedSemaphorePermit,
     stop: CancellationToken,
@@ -117,7 +118,7 @@ async fn serve(
             Some(watch_assignments(&door, &name, version, stop).await)
         }
         request => door
-            .tell(Input::Request { process, certificate_seconds_left, request })
+            .tell(Input::Request { process, certificate_seconds_left, level, request })
             .await
             .map(|answer| {
                 if let PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } = &answer {

@@ -1,6 +1,7 @@
 //! The two ends of an outbound stream: a local group and a peer cluster.
 
-use crate::link::dial::LinkStatus as Connection;
+use crate::link::dial::{Link, LinkStatus as Connection};
+use crate::wire::{LEVEL_VERSION, Shape};
 use flotilla_topology::api::PeerCluster;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
@@ -18,6 +19,8 @@ pub struct Route {
     pub namespace: String,
     pub group: GroupId,
     pub slots: SlotRange,
+    /// The shape of the namespace.
+    pub shape: Shape,
     /// Number of the group's assignment; it rises with each new one.
     pub tenure: u64,
     /// The receiving cluster.
@@ -26,6 +29,20 @@ pub struct Route {
     /// Backlog above which a disconnected peer is detached. At twice this size the learner is held
     /// back. `None` if no other peer would have to wait.
     pub shed_bytes: Option<usize>,
+}
+
+impl Route {
+    /// Refuses a link to a syncer that could not decode the shape of the namespace.
+    pub fn check_shape(&self, link: &Link) -> Result<(), String> {
+        if self.shape.is_plain() || link.version >= LEVEL_VERSION {
+            return Ok(());
+        }
+        Err(format!(
+            "namespace `{0}` is colocated, which needs format level 2 in cluster `{1}`: upgrade \
+             that cluster, or run `flotilla namespace colocate {0} --off`",
+            self.namespace, self.peer_name
+        ))
+    }
 }
 
 /// A cluster to ship to.

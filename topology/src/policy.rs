@@ -1,9 +1,10 @@
 //! Format levels, namespace options, and the policy that a group derives from them.
 
-use crate::api::{ClusterMap, Standing};
+use crate::api::ClusterMap;
 use crate::ids::NamespaceId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The set of stored and transmitted formats that a release can read. A cluster uses a format only
 /// once all its members have reached that format's level.
@@ -50,7 +51,7 @@ pub enum PublishScope {
 
 /// The settings of a namespace that need format level 2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NamespaceOptions {
     /// The namespace has one group in every cluster, so any of its keys may be used together.
@@ -81,6 +82,27 @@ pub enum DiskRoom {
     None,
 }
 
+impl DiskRoom {
+    /// The room on a disk with `free` bytes. Deletes may use half of the reserve; the rest is for
+    /// the node's own writes.
+    pub fn of(free: u64, reserve: u64) -> DiskRoom {
+        match free {
+            free if free >= reserve => DiskRoom::Enough,
+            free if free >= reserve / 2 => DiskRoom::ForDeletes,
+            _ => DiskRoom::None,
+        }
+    }
+}
+
+/// Which keyspace notifications a group publishes. `flotilla_eval::notify` defines the flags.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct KeyspaceEvents {
+    /// One bit for each letter of `notify-keyspace-events`; 0 turns notifications off.
+    pub flags: u16,
+    /// The database number in the names of the channels.
+    pub database: u32,
+}
+
 /// What the commands of one namespace may do. It follows the cluster map and the node's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -98,6 +120,9 @@ pub struct Policy {
     pub value_bytes_max: usize,
     /// The room on this node's disk.
     pub disk: DiskRoom,
+    /// The keyspace notifications to publish. A group stores this setting in its rows, so only
+    /// the policy of its leader has it.
+    pub events: KeyspaceEvents,
 }
 
 impl Policy {
@@ -109,21 +134,157 @@ impl Policy {
         key_bytes_max: usize::MAX,
         value_bytes_max: usize::MAX,
         disk: DiskRoom::Enough,
+        events: KeyspaceEvents { flags: 0, database: 0 },
     };
 }
 
+/// A policy that is shared between threads and read without a lock. It does not hold
+/// [`Policy::events`].
+#[derive(Debug, Default)]
+pub struct SharedPolicy {
+    /// The levels, the options and the disk room, one byte each, so that they change together.
+    packed: AtomicU64,
+    key_bytes_max: AtomicUsize,
+    value_bytes_max: AtomicUsize,
+}
+
+impl SharedPolicy {
+    /// Starts with `policy`.
+    pub fn new(policy: Policy) -> SharedPolicy {
+        let shared = SharedPolicy::default();
+        shared.set(policy);
+        shared
+    }
+
+    /// Replaces the policy.
+    pub fn set(&self, policy: Policy) {
+        let NamespaceOptions { colocated, publish } = policy.options;
+        let (level, shipped, disk) = (policy.level.0, policy.shipped_level.0, policy.disk as u8);
+        let packed = [level, shipped, u8::from(colocated), publish as u8, disk, 0, 0, 0];
+        self.key_bytes_max.store(policy.key_bytes_max, Ordering::Relaxed);
+        self.value_bytes_max.store(policy.value_bytes_max, Ordering::Relaxed);
+        self.packed.store(u64::from_le_bytes(packed), Ordering::Release);
+    }
+
+    /// The current policy.
+    #[inline]
+    pub fn get(&self) -> Policy {
+        let packed = self.packed.load(Ordering::Acquire);
+        let [level, shipped, colocated, publish, disk, ..] = packed.to_le_bytes();
+        let publish = if publish == 0 { PublishScope::Local } else { PublishScope::Mesh };
+        Policy {
+            level: FormatLevel(level),
+            shipped_level: FormatLevel(shipped),
+            options: NamespaceOptions { colocated: colocated != 0, publish },
+            key_bytes_max: self.key_bytes_max.load(Ordering::Relaxed),
+            value_bytes_max: self.value_bytes_max.load(Ordering::Relaxed),
+            disk: match disk {
+                0 => DiskRoom::Enough,
+                1 => DiskRoom::ForDeletes,
+                _ => DiskRoom::None,
+            },
+            events: KeyspaceEvents::default(),
+        }
+    }
+}
+
 impl ClusterMap {
+    /// The lowest level among the peers that count and have been heard from, if there are any.
+    pub fn lowest_peer_level(&self) -> Option<FormatLevel> {
+        let counting = self.peers.iter().filter(|peer| peer.counts());
+        counting.filter_map(|peer| self.peer_levels.get(&peer.id).copied()).min()
+    }
+
+    /// Why this release must not use the map, if the cluster is at a later level. Such a map may
+    /// have fields that were dropped when it was decoded.
+    pub fn check_level(&self) -> Result<(), String> {
+        if self.level <= FormatLevel::CURRENT {
+            return Ok(());
+        }
+        Err(format!(
+            "cluster `{}` is at format level {}, but this release supports up to {}: use a newer \
+             flotilla",
+            self.name,
+            self.level,
+            FormatLevel::CURRENT
+        ))
+    }
+
     /// The part of a namespace's policy that the map decides. A node adds its own limits.
     pub fn policy(&self, namespace: NamespaceId) -> Policy {
         let info = self.namespaces.iter().find(|info| info.id == namespace);
         let synced = info.is_some_and(|info| info.spec.synced);
-        let readers = self.peers.iter().filter(|peer| synced && peer.standing != Standing::Fenced);
-        let levels = readers.filter_map(|peer| self.peer_levels.get(&peer.id).copied());
+        let peers = self.lowest_peer_level().filter(|_| synced);
         Policy {
             level: self.level,
-            shipped_level: levels.fold(self.level, FormatLevel::min),
+            shipped_level: peers.map_or(self.level, |peers| peers.min(self.level)),
             options: info.map(|info| info.options).unwrap_or_default(),
             ..Policy::UNRESTRICTED
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::{NamespaceInfo, NamespaceSpec, PeerCluster, Standing};
+    use crate::ids::ClusterId;
+
+    #[test]
+    fn half_of_the_disk_reserve_is_for_deletes() {
+        let rooms = [100, 99, 50, 49, 0].map(|free| DiskRoom::of(free, 100));
+        let (deletes, none) = (DiskRoom::ForDeletes, DiskRoom::None);
+        assert_eq!(rooms, [DiskRoom::Enough, deletes, deletes, none, none]);
+        assert_eq!(DiskRoom::of(0, 0), DiskRoom::Enough, "no reserve, no refusal");
+    }
+
+    #[test]
+    fn a_shared_policy_returns_what_was_set() {
+        let shared = SharedPolicy::new(Policy::UNRESTRICTED);
+        assert_eq!(shared.get(), Policy::UNRESTRICTED);
+        for disk in [DiskRoom::ForDeletes, DiskRoom::None] {
+            let policy = Policy {
+                shipped_level: FormatLevel::ONE,
+                options: NamespaceOptions { colocated: true, publish: PublishScope::Mesh },
+                key_bytes_max: 7,
+                value_bytes_max: 9,
+                disk,
+                ..Policy::UNRESTRICTED
+            };
+            shared.set(policy);
+            assert_eq!(shared.get(), policy);
+        }
+    }
+
+    #[test]
+    fn only_counting_peers_that_were_heard_hold_back_a_synced_namespace() {
+        let namespace = |id, synced| NamespaceInfo {
+            id: NamespaceId(id),
+            spec: NamespaceSpec { name: id.to_string(), partitions: 1, replicas: 1, synced },
+            switched: false,
+            options: NamespaceOptions::default(),
+        };
+        let mut map = ClusterMap::new(ClusterId(1), "east");
+        map.namespaces = vec![namespace(1, true), namespace(2, false)];
+        map.peers = vec![PeerCluster { id: ClusterId(2), ..PeerCluster::default() }];
+        let shipped =
+            |map: &ClusterMap| [1, 2].map(|id| map.policy(NamespaceId(id)).shipped_level.0);
+        assert_eq!(shipped(&map), [2, 2]);
+        map.peer_levels.insert(ClusterId(2), FormatLevel::ONE);
+        assert_eq!(shipped(&map), [1, 2]);
+        map.peers[0].standing = Standing::Fenced;
+        assert_eq!(shipped(&map), [2, 2]);
+        map.level = FormatLevel::ONE;
+        assert_eq!(shipped(&map), [1, 1]);
+    }
+
+    #[test]
+    fn a_later_level_and_an_unknown_option_are_errors() {
+        let mut map = ClusterMap::new(ClusterId(1), "east");
+        assert_eq!(map.check_level(), Ok(()));
+        map.level.0 += 1;
+        assert!(map.check_level().unwrap_err().contains("use a newer flotilla"));
+        let error = serde_json::from_str::<NamespaceOptions>(r#"{"routing": "prefix"}"#);
+        assert!(error.unwrap_err().to_string().contains("routing"));
     }
 }

@@ -71,12 +71,13 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
     let map = &status.map;
     writeln!(
         out,
-        "cluster {} (id {}): {} nodes, {} groups, map epoch {}",
+        "cluster {} (id {}): {} nodes, {} groups, map epoch {}, format level {}",
         map.name,
         map.cluster,
         map.nodes.len(),
         map.groups.len(),
-        map.epoch
+        map.epoch,
+        map.level
     )?;
     for node in &map.nodes {
         writeln!(out, "  {}", node_line(status, node))?;
@@ -114,6 +115,9 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
     }
     for notice in status.health.iter().flat_map(|health| &health.notices) {
         writeln!(out, "  note: {notice}")?;
+    }
+    if status.health.is_none() {
+        writeln!(out, "  note: PD runs release 0.1.0, which holds the format level at 1")?;
     }
     if status.problems.is_empty() {
         writeln!(out, "  healthy")?;

@@ -96,8 +96,13 @@ pub struct Process {
 impl Process {
     /// Starts `flotilla` with its output in a file.
     pub fn start(args: &[&str], log: &Path) -> Process {
+        Process::start_program(Path::new(FLOTILLA), args, log)
+    }
+
+    /// The same with another binary.
+    pub fn start_program(program: &Path, args: &[&str], log: &Path) -> Process {
         let open = || std::fs::File::options().create(true).append(true).open(log);
-        let child = Command::new(FLOTILLA)
+        let child = Command::new(program)
             .args(args)
             .stdin(Stdio::null())
             .stdout(open().expect("log opens"))
@@ -160,13 +165,18 @@ impl Demo {
 
     /// Starts one on the data in the folder `demo` of `dir`.
     pub fn start_in(dir: TempDir, args: &[&str]) -> Demo {
+        Demo::start_program(Path::new(FLOTILLA), dir, args)
+    }
+
+    /// The same with another binary.
+    pub fn start_program(program: &Path, dir: TempDir, args: &[&str]) -> Demo {
         let path = |name: &str| dir.path().join(name).display().to_string();
         let (demo_dir, state) = (path("demo"), path("state.json"));
         let port = free_ports(300).to_string();
         let mut all = vec!["demo", "--no-prompt", "--port", &port, "--dir", &demo_dir];
         all.extend(["--state", &state]);
         all.extend(args);
-        let mut process = Process::start(&all, &dir.path().join("output"));
+        let mut process = Process::start_program(program, &all, &dir.path().join("output"));
         eventually("the demo is ready", || {
             if let Some(status) = process.ended() {
                 panic!("the demo ended, {status}: {}", process.output());

@@ -36,4 +36,5 @@ mod syncs;
 mod takeover;
 mod transactions;
 mod two_datacenters;
+mod upgrade;
 mod usage;

@@ -7,6 +7,7 @@ use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
 
 /// Checks a command against the format levels, the disk and the size limits.
+#[inline]
 pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
     let spec = command.spec;
     if spec.flags.has(Flags::LEVEL_2) {
@@ -32,7 +33,15 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
     }
 }
 
+/// Whether the format levels allow a command.
+pub fn has_level_for(policy: &Policy, command: &Command) -> bool {
+    let flags = command.spec.flags;
+    let level = if flags.has(Flags::SHIPS_LEVEL_2) { policy.shipped_level } else { policy.level };
+    !flags.has(Flags::LEVEL_2) || level >= FormatLevel::TWO
+}
+
 /// Checks the length of a key.
+#[inline]
 pub fn admit_key(policy: &Policy, key: &[u8]) -> Result<(), Reply> {
     let (bytes, max) = (key.len(), policy.key_bytes_max);
     if bytes <= max {

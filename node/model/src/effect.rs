@@ -40,7 +40,8 @@ pub enum Effect {
 const KIND_HEAD: u8 = 1;
 const KIND_ELEMENT: u8 = 2;
 
-/// The effect of a row write in an entry of `origin`, or none if it was local upkeep.
+/// The effect of a row write in an entry of `origin`, or none if it was local upkeep. Parts or
+/// row kinds that this release cannot ship are an error: skipping them would lose the write.
 pub fn effect_of(
     origin: Origin,
     row_key: &[u8],
@@ -49,6 +50,10 @@ pub fn effect_of(
 ) -> Result<Option<Effect>, DecodeError> {
     if parts.is_none() {
         return Ok(None);
+    }
+    let unknown = |expected| Err(DecodeError { expected, offset: 0 });
+    if !Parts::ALL.contains(parts) {
+        return unknown("parts of a row that this release knows");
     }
     Ok(match keys::decode(row_key)? {
         RowKey::Head { slot, key } => {
@@ -59,7 +64,7 @@ pub fn effect_of(
             let element = cut_element(decode_element(row_value)?, origin, parts);
             (!element.is_empty()).then_some(Effect::Element { slot, key, ty, name, element })
         }
-        _ => None,
+        _ => return unknown("a kind of row that this release can ship"),
     })
 }
 

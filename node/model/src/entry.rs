@@ -16,11 +16,13 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::ids::Origin;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 
-/// Newest format that this code writes and reads.
-pub const ENTRY_VERSION: u8 = 1;
+/// Newest format that this code writes and reads. An entry's version is the format level of the
+/// leader that wrote it.
+pub const ENTRY_VERSION: u8 = FormatLevel::CURRENT.0;
 /// Largest entry in bytes. A whole value and its key fit; transports and the log allow this much.
 pub const ENTRY_BYTES_MAX: usize = 24 * 1024 * 1024;
 /// Longest row key or row value.
@@ -206,10 +208,21 @@ impl Entry {
             && input.u8() == Ok(OP_DELETE_RANGE)
     }
 
-    /// Its bytes: version, header, operations, crc32c.
+    /// The format level of an encoded entry.
+    pub fn level_of(entry: &[u8]) -> FormatLevel {
+        entry.first().map_or(FormatLevel::ONE, |version| FormatLevel(*version))
+    }
+
+    /// Its bytes at format level 1.
     pub fn encode(&self) -> Bytes {
+        self.encode_at(FormatLevel::ONE)
+    }
+
+    /// Its bytes: version, header, operations, crc32c. The version is `level` whatever the entry
+    /// holds, so that an earlier release stops at it instead of misreading its rows.
+    pub fn encode_at(&self, level: FormatLevel) -> Bytes {
         let mut out = Encoder::with_capacity(128 + self.ops.len() * 64);
-        out.put_u8(ENTRY_VERSION);
+        out.put_u8(level.0);
         self.header.encode(&mut out);
         out.put_varint(self.ops.len() as u64);
         for op in &self.ops {
@@ -272,6 +285,15 @@ mod tests {
         assert_eq!(hex, include_str!("entry.v1.hex").trim());
         assert_eq!(Entry::decode(&entry().encode()).unwrap(), entry());
         assert_eq!(Header::peek(&entry().encode()).unwrap(), entry().header);
+    }
+
+    #[test]
+    fn version_2_differs_in_its_version_byte_and_a_later_one_is_refused() {
+        let (one, two) = (entry().encode(), entry().encode_at(FormatLevel::TWO));
+        assert_eq!((two[0], &two[1..two.len() - 4]), (2, &one[1..one.len() - 4]));
+        assert_eq!(Entry::level_of(&two), FormatLevel::TWO);
+        assert_eq!(Entry::decode(&two).unwrap(), entry());
+        assert!(Entry::decode(&entry().encode_at(FormatLevel(ENTRY_VERSION + 1))).is_err());
     }
 
     #[test]

@@ -124,6 +124,8 @@ impl Parts {
     pub const REGISTER: Parts = Parts(8);
     /// The sum of the entry's own origin.
     pub const SUM: Parts = Parts(16);
+    /// All parts that this release knows.
+    pub const ALL: Parts = Parts(31);
 
     /// Whether all of `other` is in here.
     pub fn contains(self, other: Parts) -> bool {

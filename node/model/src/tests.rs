@@ -279,3 +279,13 @@ fn a_counter_saturates_when_read() {
     text.add(origin(2, 1), stamp(2, 2), 1, Floor::NONE);
     assert_eq!(text.value(Floor::NONE), Some(Bytes::from_static(b"text")));
 }
+
+#[test]
+fn a_write_that_cannot_be_shipped_is_an_error() {
+    let (head, row) = (keys::head(Slot(1), b"k"), encode_head(&Head::default()));
+    let error = effect_of(origin(1, 1), &head, &row, Parts(1 << 15)).unwrap_err();
+    assert!(error.to_string().contains("parts"), "{error}");
+    let error = effect_of(origin(1, 1), &[0x2F, 0, 1], &row, Parts::REGISTER).unwrap_err();
+    assert!(error.to_string().contains("kind of row"), "{error}");
+    assert_eq!(effect_of(origin(1, 1), &[0x2F, 0, 1], &row, Parts::NONE), Ok(None));
+}

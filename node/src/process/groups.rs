@@ -6,6 +6,7 @@
 
 mod damaged;
 mod dropped;
+mod format;
 mod join;
 mod members;
 
@@ -77,6 +78,7 @@ pub struct GroupKeeper {
     not_started: parking_lot::Mutex<BTreeSet<GroupId>>,
     /// The node stops in good order: groups that stop now were told to.
     stopping: AtomicBool,
+    format: tokio::sync::Mutex<Option<format::DirectoryFormat>>,
 }
 
 impl GroupKeeper {
@@ -107,6 +109,7 @@ impl GroupKeeper {
             swept: Default::default(),
             not_started: Default::default(),
             stopping: AtomicBool::new(false),
+            format: Default::default(),
         })
     }
 
@@ -135,6 +138,7 @@ impl GroupKeeper {
 
     async fn reconcile(&self, map: &ClusterMap) {
         self.mind_life(map);
+        self.follow_level().await;
         self.reconcile_but(map, |_| false).await;
         self.drop_gone(map).await;
     }
@@ -222,7 +226,8 @@ impl GroupKeeper {
         });
         let (engine, clocks) = (self.engine.clone(), self.places.clone());
         let (raft, workers) = ((raft, completions), &self.places.workers);
-        let group = Group::start(context, engine, replica.id, raft, applied, clocks, workers);
+        let context = (context, self.places.policy(map, info.namespace));
+        let group = Group::start_under(context, engine, replica.id, raft, applied, clocks, workers);
         let may_initialize = integrity.is_none_or(|it| it.may_initialize(info, replica.id));
         if may_initialize
             && group.is_unborn()

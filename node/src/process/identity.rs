@@ -1,18 +1,22 @@
-//! The data directory's identity file, written once and verified at every start.
+//! The data directory's identity file, which is verified at every start.
 //!
 //! A directory that belongs to another node or cluster, or has a newer format, is rejected: a
 //! replica started on another replica's log would vote twice.
+//!
+//! A directory has format 1 until its node sees the cluster at a higher format level. Until then an
+//! earlier release can open it.
 //!
 //! A second file holds the same with a checksum. Each of the two is restored from the other.
 
 use crate::process::integrity::state::parse;
 use flotilla_base::{checked_json, files};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
 /// Newest layout of a data directory that this code writes and opens.
-pub const FORMAT: u32 = 1;
+pub const FORMAT: u32 = FormatLevel::CURRENT.0 as u32;
 /// Groups of a standalone node that was not told how many: enough to use two cores, few enough to stay
 /// small.
 pub const PARTITIONS_DEFAULT: u32 = 4;
@@ -38,6 +42,12 @@ pub struct DirectoryIdentity {
 }
 
 impl DirectoryIdentity {
+    /// The format level at which the node has seen its cluster.
+    pub fn level(&self) -> FormatLevel {
+        // `open` has refused any format above this release's.
+        u8::try_from(self.format).map_or(FormatLevel::CURRENT, FormatLevel)
+    }
+
     /// Groups of a standalone node.
     pub fn partitions(&self) -> u32 {
         self.partitions.unwrap_or(PARTITIONS_DEFAULT)
@@ -87,7 +97,7 @@ pub fn open(
                 return Err(foreign(problem.to_owned()));
             }
             let identity = DirectoryIdentity {
-                format: FORMAT,
+                format: u32::from(FormatLevel::ONE.0),
                 cluster,
                 node: node.to_owned(),
                 directory: rand::random::<u64>() >> 11, // exact in JSON numbers of any reader
@@ -139,6 +149,16 @@ pub fn open_existing(
         return Err(IdentityError::Foreign { dir: dir.display().to_string(), problem });
     }
     open(dir, cluster, node, None)
+}
+
+/// Raises the format of an open directory to `level`, so that earlier releases refuse it.
+pub fn raise_format(dir: &Path, level: FormatLevel) -> std::io::Result<()> {
+    restore_from_copy(dir)?;
+    let mut identity: DirectoryIdentity = serde_json::from_slice(&std::fs::read(dir.join(FILE))?)?;
+    identity.format = identity.format.max(u32::from(level.0));
+    // The copy comes last: `open` rewrites one that differs from an intact identity file.
+    files::replace(&dir.join(FILE), &serde_json::to_vec_pretty(&identity)?)?;
+    write_copy(dir, &identity)
 }
 
 /// Returns the copy if it is intact, after restoring the identity file from it if that is missing,
@@ -197,6 +217,22 @@ mod tests {
         std::fs::write(dir.join(FILE), serde_json::to_string(&newer).unwrap()).unwrap();
         let error = open(&dir, ClusterId(1), "n1", None).unwrap_err().to_string();
         assert!(error.contains("newer release"), "{error}");
+    }
+
+    #[test]
+    fn the_format_stays_1_until_it_is_raised_and_then_never_falls() {
+        let dir = tempfile::tempdir().unwrap();
+        let reopen = || open(dir.path(), ClusterId(1), "n1", None).unwrap();
+        let made = reopen();
+        assert_eq!((made.format, reopen().format), (1, 1));
+        let old_copy = std::fs::read(dir.path().join(COPY)).unwrap();
+        raise_format(dir.path(), FormatLevel::TWO).unwrap();
+        raise_format(dir.path(), FormatLevel::ONE).unwrap();
+        // As after a crash between the two files.
+        std::fs::write(dir.path().join(COPY), old_copy).unwrap();
+        assert_eq!(reopen(), DirectoryIdentity { format: 2, ..made });
+        std::fs::remove_file(dir.path().join(FILE)).unwrap();
+        assert_eq!(reopen().level(), FormatLevel::TWO);
     }
 
     #[test]

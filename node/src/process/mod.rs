@@ -169,6 +169,7 @@ impl Node {
         raft.park_idle(&raft_handle, stop.clone());
         let keeper = GroupKeeper::new(&config, places.clone(), raft, engine, logs, raft_handle);
         keeper.integrity.get_or_init(|| integrity.clone());
+        keeper.keep_format(config.dir.clone(), identity.level()).await;
         integrity.clone().scrub(places.clone(), stop.clone());
         let health = keeper.clone();
         let ready = keeper.clone();

@@ -1,7 +1,7 @@
 //! What the router contributes to the node's health report: failed requests and refused writes.
 
-use crate::router::{Room, Router};
-use std::sync::atomic::Ordering;
+use crate::router::Router;
+use flotilla_topology::policy::DiskRoom;
 
 impl Router {
     /// Requests that no leader completed, since the process started.
@@ -11,6 +11,6 @@ impl Router {
 
     /// Whether writes are refused because the disk is nearly full.
     pub(crate) fn is_disk_full(&self) -> bool {
-        self.room.load(Ordering::Relaxed) != Room::Enough as u8
+        self.places.common_policy().disk != DiskRoom::Enough
     }
 }

@@ -23,6 +23,7 @@ mod failures;
 mod keyspace;
 mod leaders;
 mod leases;
+mod policies;
 mod routes;
 mod split;
 #[cfg(test)]
@@ -35,23 +36,26 @@ pub use leaders::FORWARD_DEADLINE;
 pub use routes::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 
-use crate::config::{Config, Limits};
+use crate::config::Config;
 use crate::router::barrier::Barriers;
 use crate::router::count::KeyCount;
 use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
+use crate::router::transact::no_map;
 use crate::router::write_batching::Waves;
 use crate::server::{Backend, Budget, Deadline, Door, Executed, Patience, RunLimits, SessionView};
 use bytes::Bytes;
+use flotilla_eval::admission;
 use flotilla_group::messages::transaction::{Transaction, Watch};
-use flotilla_protocol::command::{Command, Flags, Place};
+use flotilla_protocol::command::{Command, Place};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::policy::DiskRoom;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 /// Commands that were not applied are tried again for so long before the client hears of it.
@@ -61,30 +65,9 @@ pub const RETRY_PAUSE_MIN: Duration = Duration::from_millis(2);
 /// Longest pause between two tries: an election takes a few of these.
 pub const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// How much room the disk has for what clients write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Room {
-    Enough,
-    /// Only for what makes room: a log entry is small beside what it deletes.
-    ForDeletes,
-    None,
-}
-
-impl Room {
-    /// Deletes have half of the reserve; the rest is the node's own.
-    fn of(free: u64, reserve: u64) -> Room {
-        match free {
-            free if free >= reserve => Room::Enough,
-            free if free >= reserve / 2 => Room::ForDeletes,
-            _ => Room::None,
-        }
-    }
-}
-
 /// Carries out data commands.
 pub struct Router {
     places: Arc<Places>,
-    limits: Limits,
     reply_deadline: Option<Duration>,
     /// What CONFIG GET and INFO show of the node's configuration.
     settings: Vec<(String, String)>,
@@ -93,8 +76,6 @@ pub struct Router {
     leaders: Leaders,
     /// Whether voters are in one datacenter.
     is_near: bool,
-    /// What clients may write as long as the disk is as full as it is: a [`Room`].
-    room: AtomicU8,
     /// Which group RANDOMKEY asks first.
     turn: AtomicUsize,
     /// Polls of clients that wait, in the hands of other nodes.
@@ -105,34 +86,34 @@ pub struct Router {
 impl Router {
     /// A router over the groups and nodes of `places`.
     pub fn new(places: Arc<Places>, config: &Config) -> Arc<Router> {
-        let (limits, settings) = (config.limits.clone(), config.settings());
+        let (limits, settings) = (&config.limits, config.settings());
+        places.set_limits(limits);
         places.set_clients_memory(Budget::new(limits.clients_memory_max));
         let barriers = Barriers::new(places.clone(), config.read_lease());
         let leaders = Leaders::new(places.clone());
         let wave_wait = Duration::from_millis(config.wave_wait_ms());
         let waves = Waves::new(leaders.clone(), places.workers.clone(), wave_wait);
-        let (room, turn) = (AtomicU8::new(Room::Enough as u8), AtomicUsize::new(0));
+        let turn = AtomicUsize::new(0);
         let (polls_forwarded, keys) = (AtomicUsize::new(0), Arc::default());
         Arc::new(Router {
             places,
-            limits,
             reply_deadline: config.reply_deadline(),
             settings,
             barriers,
             waves,
             leaders,
             is_near: config.raft.is_near(),
-            room,
             turn,
             polls_forwarded,
             keys,
         })
     }
 
-    /// The disk has so many bytes left, of which `reserve` are not for what clients write.
+    /// The disk has `free` bytes left, of which `reserve` are not for client writes.
     pub fn set_disk_free(&self, free: u64, reserve: u64) {
-        let room = Room::of(free, reserve);
-        if self.room.swap(room as u8, Ordering::Relaxed) != room as u8 {
+        let room = DiskRoom::of(free, reserve);
+        if self.places.common_policy().disk != room {
+            self.places.set_disk_room(room);
             tracing::warn!(
                 free,
                 reserve,
@@ -142,36 +123,22 @@ impl Router {
         }
     }
 
-    /// Refuses what no group may see.
-    fn admit(&self, command: &Command) -> Result<(), Reply> {
-        let room = self.room.load(Ordering::Relaxed);
-        if command.spec.is_write() && room != Room::Enough as u8 {
-            let grows = command.spec.flags.has(Flags::DENYOOM);
-            if grows || room == Room::None as u8 {
-                return Err(Reply::error(
-                    "ERR the disk is nearly full: writes are refused until space is freed \
-                     (limits.disk_reserve)",
-                ));
-            }
-        }
-        command.keys().try_for_each(|key| self.admit_key(key))?;
-        let value_max = self.limits.value_bytes_max;
-        if let Some(arg) = command.args.iter().find(|arg| arg.len() > value_max) {
-            return Err(Reply::error(format!(
-                "ERR an argument of {} bytes is above limits.value_bytes_max ({value_max})",
-                arg.len()
-            )));
-        }
-        Ok(())
+    /// Refuses a command that the policy of the namespace does not allow.
+    #[inline]
+    fn admit(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
+        admission::admit(&self.places.common_policy(), command)
+            .or_else(|_| self.admit_in_namespace(namespace, command))
+    }
+
+    /// An unsynced namespace allows more than the others while a peer is at a lower level.
+    #[cold]
+    fn admit_in_namespace(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
+        let map = self.places.map().ok_or_else(no_map)?;
+        admission::admit(&self.places.policy(&map, namespace), command)
     }
 
     fn admit_key(&self, key: &Bytes) -> Result<(), Reply> {
-        let (bytes, max) = (key.len(), self.limits.key_bytes_max);
-        if bytes <= max {
-            return Ok(());
-        }
-        let line = format!("ERR a key of {bytes} bytes is above limits.key_bytes_max ({max})");
-        Err(Reply::error(line))
+        admission::admit_key(&self.places.common_policy(), key)
     }
 
     /// The group of a command that is alone in its run and all in one group, as most are: there is nothing to
@@ -185,7 +152,7 @@ impl Router {
         if command.spec.place == Place::EveryGroup {
             return None;
         }
-        self.admit(command).ok()?;
+        self.admit(session.namespace, command).ok()?;
         split::place(map, session, command.keys()).ok().map(|(group, _)| group)
     }
 
@@ -211,9 +178,7 @@ impl Router {
         limits: RunLimits,
     ) -> Executed {
         let Some(map) = self.places.map() else {
-            let reply =
-                Reply::error("TRYAGAIN this node has no partition map yet: is PD reachable?");
-            return limits.finish(vec![reply; commands.len()], || commands);
+            return limits.finish(vec![no_map(); commands.len()], || commands);
         };
         if let [command] = &commands[..]
             && let Some(group) = self.sole_group(&map, session, command)
@@ -235,7 +200,7 @@ impl Router {
         let mut plan = Plan::new(commands.len());
         let mut whole = Vec::new();
         for (index, command) in commands.into_iter().enumerate() {
-            if let Err(reply) = self.admit(&command) {
+            if let Err(reply) = self.admit(session.namespace, &command) {
                 plan.answer(index, reply);
                 plan.keep(index, command);
             } else if command.spec.place == Place::EveryGroup {

@@ -1,5 +1,6 @@
 //! Routing state: the partition map, the local groups, and connections to the other nodes.
 
+use crate::router::policies::Policies;
 use crate::server::{Budget, ReplyMemory};
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;
@@ -44,6 +45,7 @@ pub struct Places {
     catch_up: Pace,
     lease_waits: LeaseWaits,
     map: ArcSwapOption<ClusterMap>,
+    pub(super) policies: Policies,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
     clients_memory: OnceLock<Arc<Budget>>,
@@ -72,6 +74,7 @@ impl Places {
             catch_up,
             lease_waits: LeaseWaits::default(),
             map: ArcSwapOption::empty(),
+            policies: Policies::default(),
             groups: RwLock::default(),
             clients: Mutex::default(),
             clients_memory: OnceLock::new(),
@@ -100,7 +103,7 @@ impl Places {
 
     /// Takes a newer map.
     pub fn set_map(&self, map: Arc<ClusterMap>) {
-        self.map.store(Some(map));
+        self.update_policies(|_| self.map.store(Some(map)));
     }
 
     /// A group on this node.
@@ -115,7 +118,8 @@ impl Places {
 
     /// A group was started here.
     pub fn add_group(&self, group: Arc<Group>) {
-        self.groups.write().insert(group.context.group, group);
+        self.groups.write().insert(group.context.group, group.clone());
+        self.update_policy_of(&group);
     }
 
     /// A group is no longer here.
@@ -184,6 +188,7 @@ impl Places {
                     ("cluster_id", self.cluster.to_string()),
                     ("incarnation", map.map_or(0, |map| map.incarnation.0).to_string()),
                     ("epoch", map.map_or(0, |map| map.epoch.0).to_string()),
+                    ("format_level", self.level().to_string()),
                     ("groups", groups.len().to_string()),
                     ("groups_led", leads.to_string()),
                     ("groups_parked", parked.to_string()),

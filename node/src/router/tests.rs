@@ -49,14 +49,6 @@ fn command(line: &str) -> Command {
     Command::parse(words.collect()).expect("a command")
 }
 
-#[test]
-fn half_of_the_reserve_is_for_deletes() {
-    let rooms = [100, 99, 50, 49, 0].map(|free| Room::of(free, 100));
-    let (deletes, none) = (Room::ForDeletes, Room::None);
-    assert_eq!(rooms, [Room::Enough, deletes, deletes, none, none]);
-    assert_eq!(Room::of(0, 0), Room::Enough, "no reserve, no refusal");
-}
-
 /// Its client may be gone by the time that somebody leads, and the element with it.
 #[tokio::test]
 async fn what_may_wait_does_not_wait_for_a_leader_unseen() {

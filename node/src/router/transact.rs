@@ -21,7 +21,7 @@ use std::time::Instant;
 impl Router {
     /// Whether a command may be queued, as far as that is known now. The error is its answer.
     pub(super) fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
-        self.admit(command)?;
+        self.admit(session.namespace, command)?;
         let map = self.places.map().ok_or_else(no_map)?;
         let (group, slot) = place(&map, session, command.keys())?;
         match (session.door, self.places.leader(&map, group, None)) {
@@ -60,7 +60,7 @@ impl Router {
         transaction: Transaction,
     ) -> Result<Reply, Reply> {
         let map = self.places.map().ok_or_else(no_map)?;
-        transaction.commands().try_for_each(|command| self.admit(command))?;
+        transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
         for condition in &transaction.conditions {
             self.admit_key(&condition.key)?;
         }
@@ -139,6 +139,6 @@ fn moved(slot: Slot, to: &str) -> Reply {
     Reply::error(format!("MOVED {slot} {to}"))
 }
 
-fn no_map() -> Reply {
+pub(super) fn no_map() -> Reply {
     Reply::error("TRYAGAIN this node has no partition map yet: is PD reachable?")
 }

@@ -16,8 +16,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Version of the records' layout. A store with a higher one is refused.
-pub const FORMAT: u32 = 1;
+/// Newest version of the records' layout. A store with a higher one is refused. A store's format is
+/// its cluster's format level; see `levels`.
+pub const FORMAT: u32 = flotilla_topology::policy::FormatLevel::CURRENT.0 as u32;
 
 /// Groups per record. A record is then some 13 KB: small enough to rewrite for one learner, and
 /// 1,024 partitions are 32 records, well within one transaction.

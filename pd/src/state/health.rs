@@ -98,6 +98,11 @@ impl State {
         });
     }
 
+    /// Whether this PD has that name.
+    pub(super) fn is_this_pd(&self, name: &str) -> bool {
+        self.live.reports.own_name.as_deref() == Some(name)
+    }
+
     /// The last report of a node, if the node is alive and sends reports.
     pub(super) fn report_of(&self, node: &str) -> Option<&NodeReport> {
         let health = self.live.reports.nodes.get(node)?;
@@ -171,6 +176,7 @@ impl State {
                 member.unreachable.join("`, `")
             ));
         }
+        self.level_notices(&mut notices);
         ClusterHealth {
             pd_term: self.durable.counters.life,
             store_lost: self.behind().is_some(),

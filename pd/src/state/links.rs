@@ -19,6 +19,7 @@ use super::durable::{Durable, LoadError};
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,6 +45,9 @@ pub struct PeerRecord {
     /// The last of its lives that was heard of; 0 if none was.
     #[serde(default)]
     pub life: Incarnation,
+    /// Its format level; `None` until a syncer has heard from it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<FormatLevel>,
 }
 
 /// Why a cluster is no peer any more.

@@ -105,6 +105,8 @@ pub(super) struct Live {
     pub storage: BTreeMap<String, super::schedule::rebuild::Reported>,
     /// What members report about their health.
     pub reports: Reports,
+    /// The format levels that members have reported.
+    pub levels: super::levels::Reported,
     /// Nodes that cannot reach each other.
     pub cuts: Cuts,
     /// Groups whose syncers do not follow them yet.

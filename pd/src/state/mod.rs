@@ -27,6 +27,8 @@ mod speakers;
 
 mod links;
 
+mod levels;
+
 mod health;
 
 mod problems;
@@ -42,6 +44,7 @@ use flotilla_topology::api::{
     LinkStatus, NamespaceInfo, PdRequest, PdResponse, PeerCluster, ReplicaStatus,
 };
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Identity, Incarnation};
+use flotilla_topology::policy::FormatLevel;
 use live::Live;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,6 +114,8 @@ pub enum Input {
         process: u64,
         /// Time until the caller's certificate expires, if it reports that.
         certificate_seconds_left: Option<i64>,
+        /// The format level of the caller's release.
+        level: FormatLevel,
         /// The request to handle.
         request: PdRequest,
     },
@@ -213,7 +218,7 @@ impl State {
             check_owner(&stored.meta, &settings)?;
         }
         durable.meta = Meta {
-            format: FORMAT,
+            format: if records.is_empty() { FORMAT } else { stored.meta.format },
             cluster: settings.cluster,
             name: settings.name.clone(),
             incarnation: settings.incarnation.max(stored.meta.incarnation),
@@ -221,9 +226,11 @@ impl State {
             pds: stored.meta.pds.clone(),
         };
         durable.peers = links::merged(&stored.peers, &settings.peers, records.is_empty())?;
+        levels::assume_old_peers(&mut durable);
         durable.counters.mesh = links::mesh_version(&stored, &durable);
         durable.counters.life += 1;
-        let same_peers = stored.present_peers().eq(durable.present_peers());
+        let same_peers = stored.present_peers().eq(durable.present_peers())
+            && stored.peer_levels() == durable.peer_levels();
         let same_mesh = stored.counters.mesh == durable.counters.mesh;
         if stored.meta != durable.meta || !same_peers || !same_mesh {
             durable.counters.epoch.0 += 1;
@@ -264,9 +271,9 @@ impl State {
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
                 Ok(Some(next.own_heartbeat(name, certificate_seconds_left, shared)))
             }
-            Input::Request { process, certificate_seconds_left, request } => {
+            Input::Request { process, certificate_seconds_left, level, request } => {
                 next.count_heartbeat(&request, certificate_seconds_left);
-                next.request(process, request).map(Some)
+                next.request_at_level(process, level, request).map(Some)
             }
         };
         if outcome.is_err() {
@@ -402,6 +409,8 @@ impl State {
         if self.behind().is_some() {
             return;
         }
+        self.raise_level();
+        self.follow_peer_levels();
         if !self.listens() {
             self.bootstrap();
         }
@@ -535,7 +544,7 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
         backlog: settings.backlog(),
         next_group: GroupId(durable.counters.group),
         directories: directories.collect(),
-        level: Default::default(),
-        peer_levels: Default::default(),
+        level: durable.level(),
+        peer_levels: durable.peer_levels(),
     }
 }

@@ -5,7 +5,7 @@
 //! derived must be reported again. The exception is the next group id, which the map records
 //! exactly, because nodes use it to decide which groups to drop.
 
-use super::durable::{Counters, Durable, FORMAT, GroupRecord, Meta, NamespaceRecord, NodeRecord};
+use super::durable::{Counters, Durable, GroupRecord, Meta, NamespaceRecord, NodeRecord};
 use super::durable::{LoadError, SyncerRecord};
 use super::links::{Gone, PeerRecord};
 use super::{REVISIONS_PER_LIFE, Settings};
@@ -30,13 +30,14 @@ pub fn recovered(
             configured: settings.cluster,
         });
     }
+    map.check_level().map_err(LoadError::Map)?;
     if map.next_group == GroupId(0) {
         let why = "it was written by an older release, which did not record the next group id";
         return Err(LoadError::Map(why.to_owned()));
     }
     let durable = Durable {
         meta: Meta {
-            format: FORMAT,
+            format: u32::from(map.level.0),
             cluster: map.cluster,
             name: map.name.clone(),
             incarnation: map.incarnation,
@@ -149,6 +150,7 @@ fn peers(map: &ClusterMap, settings: &Settings) -> BTreeMap<ClusterId, PeerRecor
     let present = map.peers.iter().map(|peer| PeerRecord {
         peer: PeerCluster { overdue: false, ..peer.clone() },
         added: !listed(peer.id),
+        level: map.peer_levels.get(&peer.id).copied(),
         ..PeerRecord::default()
     });
     let removed = settings.peers.iter().filter(|peer| !known(peer.id)).map(|peer| PeerRecord {

@@ -19,6 +19,8 @@ mod health;
 
 mod laws;
 
+mod levels;
+
 mod namespaces;
 
 mod peers;
@@ -115,7 +117,8 @@ impl World {
     }
 
     fn ask_as(&mut self, process: u64, request: PdRequest) -> PdResponse {
-        self.input(Input::Request { process, certificate_seconds_left: None, request })
+        let level = FormatLevel::CURRENT;
+        self.input(Input::Request { process, certificate_seconds_left: None, level, request })
             .expect("requests are answered")
     }
 

@@ -165,6 +165,7 @@ async fn ask_one(pd: &Client) -> Result<ClusterStatus, String> {
         seen_epoch: Epoch(0),
         process: 0,
         certificate_seconds_left: None,
+        level: flotilla_topology::policy::FormatLevel::CURRENT,
         request: PdRequest::Status,
     };
     let call = serde_json::to_vec(&call).map_err(|error| failed(&error))?;

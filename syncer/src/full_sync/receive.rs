@@ -31,9 +31,9 @@ const PARKED_WAIT_MS: (u64, u64) = (100, 1000);
 
 /// Serves a merge until it ends.
 pub async fn run(opened: OpenedMerge, leaders: Leaders, map: MapWatch, mesh: Mesh) {
-    let OpenedMerge { origin, from, namespace, id, cut, wire } = opened;
+    let OpenedMerge { origin, from, namespace, id, cut, shape, wire } = opened;
     let (group, slots) = (cut.group, cut.slots);
-    let found = admit(&map, &leaders, &mesh, (&namespace, slots), (origin, group)).await;
+    let found = admit(&map, &leaders, &mesh, (&namespace, slots, shape), (origin, group)).await;
     let found = found.and_then(|found| match cut.origin == origin {
         true => Ok(found),
         false => Err(format!("a snapshot of {} arrived on the link from {origin}", cut.origin)),

@@ -76,6 +76,7 @@ pub async fn run(
     order: Order,
     progress: watch::Sender<MergeProgress>,
 ) -> Result<(), Unmerged> {
+    route.check_shape(&link).map_err(Unmerged::there)?;
     divergence::check(&link, &route, &leaders).await?;
     let mut after = order.after;
     for _ in 0..CUT_TRIES {
@@ -303,7 +304,10 @@ impl Sending<'_> {
         let slots = state.slots;
         let id = merge_id(self.route.tenure, ATTEMPTS.fetch_add(1, Ordering::Relaxed));
         let namespace = self.route.namespace.clone();
-        match self.ask(MergeMessage::Open { namespace, id, cut: state }).await? {
+        match self
+            .ask(MergeMessage::Open { namespace, id, cut: state, shape: self.route.shape })
+            .await?
+        {
             MergeMessage::Opened { covers } => {
                 (self.covers, self.taken) = (covers, Some(self.link.served.merge()));
             }

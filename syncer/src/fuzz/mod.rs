@@ -14,6 +14,8 @@ use flotilla_topology::api::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
 
+const COLOCATED: crate::wire::Shape = crate::wire::Shape { colocated: true };
+
 pub use fuzz::{Finding, Fuzzer, Report, Tally};
 
 /// Over all formats. The error is a valid encoding that is not read as what it is.
@@ -55,8 +57,10 @@ fn messages() -> Target {
             wall_ms: 301,
             knows: vec![(ClusterId(2), View::Counts), (ClusterId(3), View::Fenced)],
             mesh: 300,
+            level: flotilla_topology::policy::FormatLevel::TWO,
         },
-        Message::Open { namespace: "default".into(), group, slots },
+        Message::Open { namespace: "default".into(), group, slots, shape: Default::default() },
+        Message::Open { namespace: "default".into(), group, slots, shape: COLOCATED },
         Message::Cursor { group, cursor },
         Message::Ack { group, cursor, received_ms: 1, committed_ms: 2 },
         Message::Gap { group, cursor },
@@ -107,7 +111,12 @@ fn merges() -> Target {
     let rows = |stretch: &Stretch, effects| StretchRows { stretch: stretch.clone(), effects };
     let keys = vec![KeyState { key: 1, sum: 2 }; 2];
     let all = vec![
-        MergeMessage::Open { namespace: "default".into(), id: 9, cut: sample::cut() },
+        MergeMessage::Open {
+            namespace: "default".into(),
+            id: 9,
+            cut: sample::cut(),
+            shape: COLOCATED,
+        },
         MergeMessage::Opened { covers: true },
         MergeMessage::Older { cursor: AT },
         MergeMessage::States(vec![state(&whole), state(&part)]),

@@ -10,12 +10,13 @@ use crate::link::stream::Wire;
 use crate::local::Failure;
 use crate::local::leaders::{Leaders, MapWatch};
 use crate::local::mesh::Mesh;
-use crate::wire::{Batch, Message};
+use crate::wire::{Batch, Message, Shape};
 use flotilla_base::clock;
 use flotilla_group::messages::sync::{CursorsRequest, RemoteBatch, Verdict};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, LogId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -111,6 +112,23 @@ fn targets(
     Ok(found)
 }
 
+/// Refuses a source whose entries this cluster could not merge atomically.
+fn check_shape(map: &ClusterMap, namespace: &str, shape: Shape) -> Result<(), String> {
+    let info = map.namespaces.iter().find(|info| info.spec.name == namespace);
+    let Some(info) = info.filter(|_| shape.colocated) else { return Ok(()) };
+    let remedy = match info.spec.partitions {
+        _ if map.level < FormatLevel::TWO => {
+            "the receiver is at format level 1: upgrade all its members".to_owned()
+        }
+        1 => return Ok(()),
+        count => format!("has {count} partitions at the receiver: create it colocated there"),
+    };
+    Err(format!(
+        "namespace `{namespace}` is colocated at the sender, but {remedy}, or run \
+         `flotilla namespace colocate {namespace} --off` at the sender"
+    ))
+}
+
 /// As [`targets`], by the map of now.
 pub fn owners(
     map: &MapWatch,
@@ -126,10 +144,11 @@ pub async fn admit(
     map: &MapWatch,
     leaders: &Leaders,
     mesh: &Mesh,
-    (namespace, slots): (&str, SlotRange),
+    (namespace, slots, shape): (&str, SlotRange, Shape),
     source: (Origin, GroupId),
 ) -> Result<Vec<(GroupId, SlotRange)>, String> {
     let found = owners(map, namespace, slots)?;
+    map.borrow().iter().try_for_each(|map| check_shape(map, namespace, shape))?;
     match mesh.refuses(leaders, source, &found).await {
         Some(reason) => Err(reason),
         None => Ok(found),
@@ -140,7 +159,8 @@ pub async fn admit(
 /// came back before we noticed that it was gone); leaders skip what they have.
 pub async fn run(opened: Opened, leaders: Leaders, map: MapWatch, mesh: Mesh, budget: Budget) {
     let source = (opened.origin, opened.group);
-    let admitted = admit(&map, &leaders, &mesh, (&opened.namespace, opened.slots), source).await;
+    let wanted = (opened.namespace.as_str(), opened.slots, opened.shape);
+    let admitted = admit(&map, &leaders, &mesh, wanted, source).await;
     let targets = match admitted {
         Ok(targets) => targets,
         Err(reason) => {
@@ -366,6 +386,21 @@ mod tests {
         assert_eq!(ids(&map, 0, 2), [10, 11]);
         assert_eq!(ids(&map, 1, 2), [11, 12]);
         assert_eq!(ids(&map, 1, 3), [11]);
+    }
+
+    #[test]
+    fn a_colocated_source_needs_one_group_and_level_2() {
+        let (plain, colocated) = (Shape::default(), Shape { colocated: true });
+        assert_eq!(check_shape(&map(1, true), "default", colocated), Ok(()));
+        let old = ClusterMap { level: FormatLevel::ONE, ..map(1, true) };
+        for (map, cause) in [(map(4, true), "has 4 partitions"), (old, "format level 1")] {
+            assert_eq!(check_shape(&map, "default", plain), Ok(()));
+            let reason = check_shape(&map, "default", colocated).unwrap_err();
+            assert!(
+                reason.contains(cause) && reason.contains("colocate default --off"),
+                "{reason}"
+            );
+        }
     }
 
     #[test]

@@ -8,11 +8,12 @@ use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, GREETING_TIMEOUT, LinkError, peer
 use crate::wire::MESH_APPLIED_VERSION;
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::MergeMessage;
-use crate::wire::{HISTORY_VERSION, Hello, Message};
+use crate::wire::{HISTORY_VERSION, Hello, LEVEL_VERSION, Message, Shape};
 use flotilla_base::clock;
 use flotilla_group::sync::full::import_request::StateCut;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Identity, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use quinn::{Connection, Endpoint, Incoming};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ pub struct Opened {
     pub group: GroupId,
     /// Its slots.
     pub slots: SlotRange,
+    /// The shape of the namespace in the sending cluster.
+    pub shape: Shape,
     pub wire: Wire,
 }
 
@@ -47,6 +50,10 @@ pub trait Host: Send + Sync + 'static {
     /// The highest mesh version that all synced groups here have applied.
     fn mesh_applied(&self) -> u64 {
         0
+    }
+    /// This cluster's format level.
+    fn level(&self) -> FormatLevel {
+        FormatLevel::ONE
     }
     /// Whether a cluster may link with this one, now; if not, why.
     fn admits(&self, cluster: ClusterId) -> Result<(), String>;
@@ -149,7 +156,9 @@ async fn serve(
                     }
                     let (wall_ms, knows) = (clock::wall_ms(), host.knows());
                     let mesh = if theirs.newest > 1 { host.mesh_version() } else { 0 };
-                    control.send(Message::Pong { sent_ms, wall_ms, knows, mesh });
+                    let reads_level = theirs.newest >= LEVEL_VERSION;
+                    let level = if reads_level { host.level() } else { FormatLevel::ONE };
+                    control.send(Message::Pong { sent_ms, wall_ms, knows, mesh, level });
                 }
                 other => {
                     return Err(LinkError::Protocol(format!("unexpected message: {other:?}")));
@@ -194,11 +203,11 @@ async fn hand_on(
     host: Arc<dyn Host>,
 ) {
     match wire.next_unless_silent(GREETING_TIMEOUT).await {
-        Ok(Message::Open { namespace, group, slots }) => {
-            host.opened(Opened { origin, from, namespace, group, slots, wire });
+        Ok(Message::Open { namespace, group, slots, shape }) => {
+            host.opened(Opened { origin, from, namespace, group, slots, shape, wire });
         }
-        Ok(Message::Merge(MergeMessage::Open { namespace, id, cut })) => {
-            host.merges(OpenedMerge { origin, from, namespace, id, cut, wire });
+        Ok(Message::Merge(MergeMessage::Open { namespace, id, cut, shape })) => {
+            host.merges(OpenedMerge { origin, from, namespace, id, cut, shape, wire });
         }
         Ok(Message::Audit(AuditMessage::Open { namespace })) => {
             host.audits(OpenedAudit { from, namespace, wire });
@@ -235,6 +244,8 @@ pub struct OpenedMerge {
     pub id: u64,
     /// What will be merged.
     pub cut: StateCut,
+    /// The shape of the namespace in the sending cluster.
+    pub shape: Shape,
     pub wire: Wire,
 }
 

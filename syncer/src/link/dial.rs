@@ -15,6 +15,7 @@ use flotilla_base::clock;
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::{PeerCluster, View};
 use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use quinn::{Connection, Endpoint};
 use std::net::SocketAddr;
@@ -42,6 +43,8 @@ pub struct Link {
     pub mesh: AtomicU64,
     /// The highest mesh version that all the peer's synced groups have applied.
     pub mesh_applied: AtomicU64,
+    /// The peer's format level; valid once `knows` is set.
+    pub level: Mutex<FormatLevel>,
     /// The peer's life when it was greeted.
     pub life: Incarnation,
     /// The newest wire version that the peer reads.
@@ -165,8 +168,7 @@ impl Dialer {
             connection.close(1u32.into(), error.to_string().as_bytes());
         }
         let (control, Hello { incarnation: life, newest: version, .. }) = result?;
-        let (clock, knows, mesh) = Default::default();
-        let mesh_applied = AtomicU64::default();
+        let (clock, knows, mesh, mesh_applied, level) = Default::default();
         let served = Served::new(std::time::Instant::now(), kept_for);
         Ok((
             Arc::new(Link {
@@ -175,6 +177,7 @@ impl Dialer {
                 knows,
                 mesh,
                 mesh_applied,
+                level,
                 life,
                 version,
                 meter,
@@ -266,10 +269,11 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
                 publish(peer, link);
             }
             message = control.next() => match message {
-                Ok(Message::Pong { sent_ms, wall_ms, knows, mesh }) => {
+                Ok(Message::Pong { sent_ms, wall_ms, knows, mesh, level }) => {
                     (heard, answered) = (Instant::now(), Instant::now());
                     unanswered = unanswered.saturating_sub(1);
                     link.mesh.store(mesh, Ordering::Relaxed);
+                    *link.level.lock() = level;
                     *link.knows.lock() = Some(knows);
                     link.clock.lock().ping(sent_ms, wall_ms, clock::wall_ms());
                 }

@@ -278,7 +278,12 @@ async fn throughput(link: &Link, arrived: &AtomicUsize, bytes: usize) -> f64 {
         let (send, receive) = link.connection.open_bi().await.unwrap();
         let wire = super::stream::Wire::start(send, receive, |_| {});
         let group = GroupId(group);
-        wire.send(Message::Open { namespace: "default".into(), group, slots: SlotRange::ALL });
+        wire.send(Message::Open {
+            namespace: "default".into(),
+            group,
+            slots: SlotRange::ALL,
+            shape: Default::default(),
+        });
         for index in 1..=(bytes / 4 / body.len()) as u64 {
             wire.send(Message::Batch(batch(group, index, body.clone())));
         }
@@ -350,6 +355,7 @@ fn route() -> Route {
         namespace: "default".into(),
         group: GroupId(77),
         slots: SlotRange::ALL,
+        shape: Default::default(),
         tenure: 1,
         peer: WEST,
         peer_name: "west".into(),

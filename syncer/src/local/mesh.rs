@@ -13,6 +13,7 @@ use flotilla_group::messages::sync::CursorsRequest;
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub struct Seen {
     pub applied: bool,
     /// Whether it was added to a running cluster, or has had a full sync requested since.
     pub added: bool,
+    /// Its format level; valid once `knows` is set.
+    pub level: FormatLevel,
 }
 
 /// Why the first stream of a cluster is refused, if it is. The clusters of a new mesh may start in
@@ -140,7 +143,17 @@ mod tests {
     fn seen(id: u8, counts: bool, knows: Option<&[u8]>) -> Seen {
         let knows = knows.map(|ids| ids.iter().map(|id| (ClusterId(*id), View::Counts)).collect());
         let (id, name, life) = (ClusterId(id), format!("c{id}"), Incarnation(1));
-        Seen { id, name, counts, knows, life, mesh: 1, applied: true, added: false }
+        Seen {
+            id,
+            name,
+            counts,
+            knows,
+            life,
+            mesh: 1,
+            applied: true,
+            added: false,
+            level: FormatLevel::CURRENT,
+        }
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub(super) async fn open(
     route: Route,
     leaders: Option<Leaders>,
 ) -> Result<(Wire, Message), Blocked> {
+    route.check_shape(&link).map_err(Blocked::Refused)?;
     let opened = async {
         timeout(OPEN_TIMEOUT, ask_for_cursor(&link, &route)).await.unwrap_or_else(|_| {
             link.served.waited_in_vain();
@@ -49,8 +50,8 @@ async fn ask_for_cursor(link: &Link, route: &Route) -> Result<(Wire, Message), B
     let bytes =
         metrics::counter!("flotilla_link_sent_bytes_total", "peer" => route.peer_name.clone());
     let mut wire = Wire::start(send, receive, move |sent| bytes.increment(sent as u64));
-    let Route { namespace, group, slots, .. } = route.clone();
-    wire.send(Message::Open { namespace, group, slots });
+    let Route { namespace, group, slots, shape, .. } = route.clone();
+    wire.send(Message::Open { namespace, group, slots, shape });
     let first = wire.next().await?;
     Ok((wire, first))
 }

@@ -20,6 +20,7 @@ use crate::process::peers::Peers;
 use crate::process::poll;
 use crate::process::ports::Doors;
 use crate::route::{Peer, Route};
+use crate::wire::Shape;
 use flotilla_group::messages::sync::{LinkFloor, Seed, SeedRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
@@ -80,6 +81,8 @@ pub struct Task {
     pub namespace: String,
     /// The group's slots.
     pub slots: SlotRange,
+    /// The shape of the namespace.
+    pub shape: Shape,
     /// All peers.
     pub peers: Vec<Peer>,
     /// Bytes that each peer may have unacknowledged.
@@ -223,6 +226,7 @@ fn route_to(context: &Context, task: &Task, peer: ClusterId) -> Route {
         namespace: task.namespace.clone(),
         group: task.assignment.group,
         slots: task.slots,
+        shape: task.shape,
         tenure: task.assignment.epoch,
         peer,
         peer_name: String::new(),

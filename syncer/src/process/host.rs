@@ -8,6 +8,7 @@ use crate::wire::{Hello, LINK_VERSION};
 use crate::{audit, divergence, full_sync, inbound};
 use flotilla_topology::api::{PeerView, Standing, View};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -49,6 +50,10 @@ impl Host for Shared {
         self.mesh_applied.load(Ordering::Acquire)
     }
 
+    fn level(&self) -> FormatLevel {
+        self.map.borrow().as_ref().map_or(FormatLevel::ONE, |map| map.level)
+    }
+
     fn opened(&self, stream: Opened) {
         let (leaders, map) = (self.leaders.clone(), self.map.clone());
         tokio::spawn(inbound::run(stream, leaders, map, self.mesh(), self.budget.clone()));
@@ -73,8 +78,8 @@ impl Shared {
     /// What peers say of each other.
     pub(super) fn views(&self) -> Vec<PeerView> {
         let views = |seen: Seen| {
-            let (by, life, mesh) = (seen.id, seen.life, seen.mesh);
-            seen.knows.map(|of| PeerView { by, of, life, mesh })
+            let (by, life, mesh, level) = (seen.id, seen.life, seen.mesh, seen.level);
+            seen.knows.map(|of| PeerView { by, of, life, mesh, level })
         };
         self.peers.seen().into_iter().filter_map(views).collect()
     }

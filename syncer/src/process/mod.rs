@@ -25,6 +25,7 @@ use crate::process::ports::{
     Doors, RpcDoor, StartError, bind_link, bind_rpc, check_identity, with_port,
 };
 use crate::route::Peer;
+use crate::wire::Shape;
 use flotilla_base::threads::RaftThreads;
 use flotilla_net::http::{Health, Http, ready_route};
 use flotilla_net::pd_client::{PdClient, PdError};
@@ -429,9 +430,20 @@ impl Shared {
                 // It cannot fail: the sender lives as long as we do.
                 let _ = peer_set.wait_for(|set| !set.is_subset(&known)).await;
             };
+            // A receiver checks the shape when a stream is opened.
+            let (mut maps, namespace, shape) =
+                (shared.map.clone(), task.namespace.clone(), task.shape);
+            let reshaped = async {
+                let is_reshaped = |map: &Option<Arc<ClusterMap>>| {
+                    let mut all = map.iter().flat_map(|map| &map.namespaces);
+                    all.any(|it| it.spec.name == namespace && Shape::of(it.options) != shape)
+                };
+                let _ = maps.wait_for(is_reshaped).await;
+            };
             let reason = tokio::select! {
                 reason = assignment::run(context, task, shown, ready) => reason,
                 () = somebody_new => "a cluster was added".to_owned(),
+                () = reshaped => "the colocation of the namespace changed".to_owned(),
             };
             tracing::warn!(
                 group = %assignment.group, %reason,
@@ -489,6 +501,7 @@ fn task_for(
         assignment: assignment.clone(),
         namespace: namespace.spec.name.clone(),
         slots: group.slots,
+        shape: Shape::of(namespace.options),
         peers: peers.to_vec(),
         memory,
     })

@@ -95,14 +95,14 @@ impl Peers {
     pub fn seen(&self) -> Vec<Seen> {
         let seen = |(id, kept): (&ClusterId, &KeptPeer)| {
             let told = kept.told.borrow();
-            let (knows, life, mesh, applied) = match &*kept.link.borrow() {
+            let (knows, life, mesh, applied, level) = match &*kept.link.borrow() {
                 Connection::Up(link) => {
                     // In this order: the version is then at least that of the list.
                     let knows = link.knows.lock().clone();
                     let mesh = link.mesh.load(Ordering::Relaxed);
                     let applied = link.version < MESH_APPLIED_VERSION
                         || link.mesh_applied.load(Ordering::Relaxed) >= mesh;
-                    (knows, link.life, mesh, applied)
+                    (knows, link.life, mesh, applied, *link.level.lock())
                 }
                 Connection::Down(_) => Default::default(),
             };
@@ -115,6 +115,7 @@ impl Peers {
                 mesh,
                 applied,
                 added: told.merge_epoch > 0,
+                level,
             }
         };
         self.kept.lock().peers.iter().map(seen).collect()

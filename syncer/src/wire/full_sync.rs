@@ -1,7 +1,7 @@
 //! The messages of a full sync. Requests flow in one direction, one at a time, except that several
 //! row chunks may be in flight.
 
-use crate::wire::{put_body, take_body};
+use crate::wire::{Shape, put_body, take_body};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_group::messages::sync::TEXT_BYTES_MAX;
 use flotilla_group::sync::full::compare::{Different, StretchKeys, StretchState, Wanted};
@@ -26,6 +26,8 @@ pub enum MergeMessage {
         id: u64,
         /// What will be merged.
         cut: StateCut,
+        /// The shape of the namespace in the sending cluster.
+        shape: Shape,
     },
     /// All targets have it open.
     Opened {
@@ -65,11 +67,12 @@ impl MergeMessage {
     /// Encodes the message.
     pub fn put(&self, out: &mut Encoder) {
         match self {
-            MergeMessage::Open { namespace, id, cut } => {
-                out.put_u8(1);
+            MergeMessage::Open { namespace, id, cut, shape } => {
+                out.put_u8(if shape.is_plain() { 1 } else { 13 });
                 out.put_text(namespace);
                 out.put_u64(*id);
                 cut.put(out);
+                shape.put(out);
             }
             MergeMessage::Opened { covers } => {
                 out.put_u8(2);
@@ -113,12 +116,13 @@ impl MergeMessage {
 
     /// Decodes a message.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<MergeMessage> {
-        let unknown = from.error("a full-sync message kind (1 to 12)");
+        let unknown = from.error("a full-sync message kind (1 to 13)");
         Ok(match from.u8()? {
-            1 => MergeMessage::Open {
+            kind @ (1 | 13) => MergeMessage::Open {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
                 id: from.u64()?,
                 cut: StateCut::take(from)?,
+                shape: if kind == 1 { Shape::default() } else { Shape::take(from)? },
             },
             2 => MergeMessage::Opened { covers: from.bool()? },
             3 => MergeMessage::Older { cursor: from.log_id()? },
@@ -170,9 +174,16 @@ mod tests {
         };
         let stretch = || Stretch::of_slot(Slot(7));
         let effects = vec![Bytes::from(vec![7; 3000]), Bytes::new()];
+        let open = |shape| MergeMessage::Open {
+            namespace: "default".into(),
+            id: 9,
+            cut: cut.clone(),
+            shape,
+        };
         let key = KeyState { key: 1, sum: 2 };
         vec![
-            MergeMessage::Open { namespace: "default".into(), id: 9, cut },
+            open(Shape::default()),
+            open(Shape { colocated: true }),
             MergeMessage::Opened { covers: true },
             MergeMessage::Older { cursor: LogId { term: 1, index: 2 } },
             MergeMessage::States(vec![StretchState { stretch: stretch(), sum: 1, rows: 2 }]),

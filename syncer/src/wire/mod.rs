@@ -23,6 +23,7 @@ use flotilla_model::entry::Fence;
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
+use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
@@ -32,6 +33,8 @@ pub const LINK_VERSION: u8 = 4;
 pub const HISTORY_VERSION: u8 = 3;
 /// The version that added [`Message::MeshApplied`].
 pub const MESH_APPLIED_VERSION: u8 = 4;
+/// The version that added the cluster's format level and the shape of a namespace.
+pub const LEVEL_VERSION: u8 = 4;
 /// Effects of one batch, before compression, unless a single entry is larger: enough to fill a
 /// path, and less than a stream's window of 2 MiB.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -89,6 +92,40 @@ pub struct Hello {
     pub layout: u64,
 }
 
+/// The settings of a namespace that its receivers must match.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Shape {
+    /// An entry may write any keys, so only a single group can merge it atomically.
+    pub colocated: bool,
+}
+
+impl Shape {
+    /// The shape of a namespace with these options.
+    pub fn of(options: NamespaceOptions) -> Shape {
+        Shape { colocated: options.colocated }
+    }
+
+    /// Whether it is the shape that needs no encoding and that every release understands.
+    pub fn is_plain(self) -> bool {
+        self == Shape::default()
+    }
+
+    fn put(self, out: &mut Encoder) {
+        if !self.is_plain() {
+            out.put_u8(SHAPE_COLOCATED);
+        }
+    }
+
+    /// Reads a shape that is not plain.
+    fn take(from: &mut Decoder<'_>) -> Decoded<Shape> {
+        let error = from.error("a namespace shape that this release knows");
+        match from.u8()? {
+            SHAPE_COLOCATED => Ok(Shape { colocated: true }),
+            _ => Err(error),
+        }
+    }
+}
+
 /// Everything that is said on a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
@@ -109,6 +146,8 @@ pub enum Message {
         knows: Vec<(ClusterId, View)>,
         /// Its mesh version, for who reads wire version 2; 0 for others.
         mesh: u64,
+        /// Its format level. Level 1 is not encoded, and is all that earlier peers are sent.
+        level: FormatLevel,
     },
     /// First on a group's stream, sender to receiver: what follows is this group's. Asks for its
     /// cursor.
@@ -119,6 +158,8 @@ pub enum Message {
         group: GroupId,
         /// Its slots.
         slots: SlotRange,
+        /// The shape of the namespace in the sending cluster.
+        shape: Shape,
     },
     /// Answer to `Open`: what the receiver has committed.
     Cursor {
@@ -198,6 +239,8 @@ const KIND_HISTORIES: u8 = 14;
 const KIND_RECEIVING: u8 = 15;
 const KIND_MESH_APPLIED: u8 = 16;
 
+const SHAPE_COLOCATED: u8 = 1;
+
 const BODY_PLAIN: u8 = 0;
 const BODY_ZSTD: u8 = 1;
 
@@ -207,6 +250,12 @@ impl Message {
         let mut out = Encoder::with_capacity(64);
         out.put_u32(0);
         out.put_u8(match self {
+            Message::Pong { level, .. } if !level.is_default() => LEVEL_VERSION,
+            Message::Open { shape, .. } | Message::Merge(MergeMessage::Open { shape, .. })
+                if !shape.is_plain() =>
+            {
+                LEVEL_VERSION
+            }
             Message::Pong { mesh: 1.., .. } => 2,
             Message::AskHistories { .. } | Message::Histories(_) | Message::Receiving => {
                 HISTORY_VERSION
@@ -229,7 +278,7 @@ impl Message {
                 out.put_u8(KIND_PING);
                 out.put_varint(*sent_ms);
             }
-            Message::Pong { sent_ms, wall_ms, knows, mesh } => {
+            Message::Pong { sent_ms, wall_ms, knows, mesh, level } => {
                 out.put_u8(KIND_PONG);
                 out.put_varint(*sent_ms);
                 out.put_varint(*wall_ms);
@@ -238,15 +287,19 @@ impl Message {
                     out.put_cluster(*cluster);
                     out.put_u8(*view as u8);
                 }
-                if *mesh > 0 {
+                if *mesh > 0 || !level.is_default() {
                     out.put_varint(*mesh);
                 }
+                if !level.is_default() {
+                    out.put_u8(level.0);
+                }
             }
-            Message::Open { namespace, group, slots } => {
+            Message::Open { namespace, group, slots, shape } => {
                 out.put_u8(KIND_OPEN);
                 out.put_text(namespace);
                 out.put_group(*group);
                 out.put_slots(*slots);
+                shape.put(out);
             }
             Message::Cursor { group, cursor } => put_position(out, KIND_CURSOR, *group, *cursor),
             Message::Batch(batch) => batch.put(out),
@@ -310,11 +363,21 @@ impl Message {
                         .collect::<Decoded<_>>()?
                 },
                 mesh: if version > 1 { from.varint()? } else { 0 },
+                level: if version >= LEVEL_VERSION {
+                    take_level(&mut from)?
+                } else {
+                    FormatLevel::ONE
+                },
             },
             KIND_OPEN => Message::Open {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
                 group: from.group()?,
                 slots: from.slots()?,
+                shape: if version >= LEVEL_VERSION {
+                    Shape::take(&mut from)?
+                } else {
+                    Shape::default()
+                },
             },
             KIND_CURSOR => Message::Cursor { group: from.group()?, cursor: from.log_id()? },
             KIND_BATCH => Message::Batch(Batch::take(&mut from)?),
@@ -351,6 +414,12 @@ fn put_position(out: &mut Encoder, kind: u8, group: GroupId, cursor: LogId) {
     out.put_u8(kind);
     out.put_group(group);
     out.put_log_id(cursor);
+}
+
+/// A peer may be at a level that this release does not know.
+fn take_level(from: &mut Decoder<'_>) -> Decoded<FormatLevel> {
+    let error = from.error("a format level above 1");
+    Some(FormatLevel(from.u8()?)).filter(|level| *level > FormatLevel::ONE).ok_or(error)
 }
 
 fn take_view(from: &mut Decoder<'_>) -> Decoded<View> {

@@ -39,8 +39,14 @@ fn messages() -> Vec<Message> {
             wall_ms: 301,
             knows: vec![(ClusterId(2), View::Counts), (ClusterId(3), View::Fenced)],
             mesh: 0,
+            level: FormatLevel::ONE,
         },
-        Message::Open { namespace: "default".into(), group, slots: SlotRange::ALL },
+        Message::Open {
+            namespace: "default".into(),
+            group,
+            slots: SlotRange::ALL,
+            shape: Shape::default(),
+        },
         Message::Cursor { group, cursor },
         Message::Batch(batch(vec![effect(5, b"ab".to_vec()), effect(6, vec![])])),
         Message::Ack { group, cursor, received_ms: 1, committed_ms: 2 },
@@ -76,7 +82,13 @@ fn what_was_written_is_read_back() {
 #[test]
 fn only_who_reads_version_2_is_told_the_version_of_the_mesh() {
     let knows = vec![(ClusterId(3), View::Fenced)];
-    let pong = |mesh| Message::Pong { sent_ms: 1, wall_ms: 2, knows: knows.clone(), mesh };
+    let pong = |mesh| Message::Pong {
+        sent_ms: 1,
+        wall_ms: 2,
+        knows: knows.clone(),
+        mesh,
+        level: FormatLevel::ONE,
+    };
     assert_eq!((payload(&pong(0))[0], payload(&pong(300))[0]), (1, 2));
     assert_eq!(Message::decode(&payload(&pong(300))), Ok(pong(300)));
 }
@@ -107,6 +119,32 @@ fn bytes_of_version_3_stay_as_they_are() {
         assert_eq!(hex, expected.replace(' ', ""));
         assert_eq!(Message::decode(&bytes), Ok(message));
     }
+}
+
+#[test]
+fn bytes_of_version_4_stay_as_they_are() {
+    let pong = |level| Message::Pong { sent_ms: 1, wall_ms: 2, knows: vec![], mesh: 0, level };
+    let (group, slots, shape) = (GroupId(7), SlotRange::ALL, Shape { colocated: true });
+    for (message, expected) in [
+        (pong(FormatLevel::TWO), "0403 01 02 00 00 02"),
+        (pong(FormatLevel(9)), "0403 01 02 00 00 09"),
+        (Message::Open { namespace: "a".into(), group, slots, shape }, "0404 0161 07 00003fff 01"),
+    ] {
+        let bytes = payload(&message);
+        let unsealed = bytes[..bytes.len() - 4].iter();
+        let hex: String = unsealed.map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, expected.replace(' ', ""));
+        assert_eq!(Message::decode(&bytes), Ok(message));
+    }
+}
+
+#[test]
+fn an_unknown_namespace_shape_is_refused() {
+    let mut out = Encoder::new();
+    out.put_raw(&[LEVEL_VERSION, KIND_OPEN, 1, b'a', 7, 0, 0, 0x3f, 0xff, 3]);
+    out.seal(0);
+    let error = Message::decode(&out.into_bytes()).unwrap_err();
+    assert!(error.to_string().contains("namespace shape"), "{error}");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::{
     NodeReport, PeerView, ReplicaStatus, SyncerInfo,
 };
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId};
+use crate::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 
 /// A request as it travels.
@@ -22,6 +23,9 @@ pub struct PdCall<R = PdRequest> {
     /// Time until the caller's certificate expires; `None` from release 0.1.0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_seconds_left: Option<i64>,
+    /// The format level of the caller's release.
+    #[serde(default, skip_serializing_if = "FormatLevel::is_default")]
+    pub level: FormatLevel,
     /// The request itself.
     #[serde(flatten)]
     pub request: R,
@@ -270,6 +274,7 @@ mod tests {
                 seen_epoch: Epoch(7),
                 process: 5,
                 certificate_seconds_left: Some(-3),
+                level: FormatLevel::CURRENT,
                 request: request.clone(),
             };
             let text = serde_json::to_string(&call).unwrap();
@@ -277,6 +282,7 @@ mod tests {
             assert_eq!(serde_json::from_str::<PdRequest>(&text).unwrap(), request, "an older PD");
         }
         let older: PdCall = serde_json::from_str(r#"{"method": "status"}"#).unwrap();
+        assert_eq!(older.level, FormatLevel::ONE);
         assert_eq!((older.seen_epoch, older.process), (Epoch(0), 0));
         assert_eq!((older.certificate_seconds_left, older.request), (None, PdRequest::Status));
         let beat = r#"{"method": "node_heartbeat", "name": "n1", "replicas": []}"#;

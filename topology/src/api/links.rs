@@ -2,6 +2,7 @@
 //! operations.
 
 use crate::ids::{ClusterId, GroupId, Incarnation, LogId};
+use crate::policy::FormatLevel;
 use crate::slot::Slot;
 use serde::{Deserialize, Serialize};
 
@@ -56,6 +57,9 @@ pub struct PeerView {
     /// Its mesh version: rises with every fence and return there. 0 if that was not told.
     #[serde(default)]
     pub mesh: u64,
+    /// Its format level.
+    #[serde(default, skip_serializing_if = "FormatLevel::is_default")]
+    pub level: FormatLevel,
 }
 
 /// A cluster on the other end of links, from the topology file or added while PD runs.

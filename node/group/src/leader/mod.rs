@@ -12,6 +12,7 @@
 pub mod blocking;
 mod history;
 pub mod maintenance;
+mod policy;
 pub(crate) mod transaction;
 
 use crate::context::{GroupContext, eval_context};

@@ -20,6 +20,7 @@ use flotilla_model::entry::{Entry, Evaluation, Fence, Header, RowOp};
 use flotilla_model::view::{Batch, Overlay, Rows, View};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{LogId, Origin};
+use flotilla_topology::policy::Policy;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::VecDeque;
@@ -135,6 +136,8 @@ pub struct Run {
     forgotten_ms: Option<u64>,
     /// What is known of it, see [`Run::synced`].
     pub(crate) synced: Option<Synced>,
+    /// A copy of the leader's policy. Its level is the version of the entries.
+    pub(crate) policy: Policy,
 }
 
 impl Run {
@@ -160,6 +163,7 @@ impl Run {
             stopped: false,
             forgotten_ms: None,
             synced: None,
+            policy: Policy::UNRESTRICTED,
         }
     }
 
@@ -328,7 +332,7 @@ impl Run {
             clock: self.clock,
             slots: slots_of(&batch),
         };
-        let bytes = Entry { header, ops: ops_of(batch) }.encode();
+        let bytes = Entry { header, ops: ops_of(batch) }.encode_at(self.policy.level);
         let since = Instant::now();
         self.flights.push_back(Flight { seq, tickets: open.tickets, since, bytes: bytes.len() });
         Some(Proposal { seq, bytes })

@@ -21,6 +21,7 @@ use flotilla_raft::{
     Applied, Body, Committed, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine,
 };
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use rocksdb::WriteBatch;
 use std::io;
@@ -45,6 +46,8 @@ pub struct AppliedState {
     pub since: Option<Stamp>,
     /// Bytes of entries that this process has applied.
     pub bytes: u64,
+    /// The highest format level among the entries that it has applied since the last snapshot.
+    pub level: FormatLevel,
 }
 
 /// The state machine of a replica with data.
@@ -124,6 +127,7 @@ fn state_of(meta: &GroupMeta, since: Option<Stamp>, bytes: u64) -> AppliedState 
         own: meta.own,
         since,
         bytes,
+        level: FormatLevel::ONE,
     }
 }
 
@@ -134,10 +138,12 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>> {
         let mut all = Vec::new();
+        let mut level = self.published.borrow().level;
         let mut outcomes = Vec::with_capacity(entries.len());
         for committed in entries {
             if let Body::Normal(bytes) = &committed.body {
                 self.bytes += bytes.len() as u64;
+                level = level.max(Entry::level_of(bytes));
             }
             let (outcome, ops) = self
                 .meta
@@ -151,7 +157,8 @@ impl StateMachine for Machine {
             outcomes.push(outcome);
         }
         self.write(all)?;
-        self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
+        let state = state_of(&self.meta, self.since, self.bytes);
+        self.published.send_replace(AppliedState { level, ..state });
         Ok(outcomes)
     }
 

@@ -20,6 +20,7 @@ use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
+use flotilla_topology::policy::{FormatLevel, SharedPolicy};
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use std::io;
@@ -46,6 +47,7 @@ type Confirmation = (u64, Unproposed, Verdict);
 
 pub(crate) struct Evaluator {
     context: Arc<GroupContext>,
+    policy: Arc<SharedPolicy>,
     engine: Arc<Engine>,
     raft: RaftGroup,
     status: watch::Receiver<RaftStatus>,
@@ -74,7 +76,7 @@ pub(crate) struct Evaluator {
 
 impl Evaluator {
     pub(crate) fn new(
-        context: Arc<GroupContext>,
+        (context, policy): (Arc<GroupContext>, Arc<SharedPolicy>),
         engine: Arc<Engine>,
         raft: RaftGroup,
         applied: watch::Receiver<AppliedState>,
@@ -89,6 +91,7 @@ impl Evaluator {
         let opened = Opened::now(raft.last_index());
         Evaluator {
             context,
+            policy,
             engine,
             raft,
             status,
@@ -190,9 +193,21 @@ impl Evaluator {
             let run = Run::start(term, state.fence, state.clock, self.context.origin);
             self.leader = Some(Leader::new(self.context.clone(), run));
             self.busy = Instant::now();
+            self.follow_policy();
             self.learn_clocks();
             tracing::info!(group = %self.context.group, term, "serving as leader");
         }
+    }
+
+    /// Passes the node's current policy to the leader.
+    fn follow_policy(&mut self) {
+        let Some(leader) = &mut self.leader else { return };
+        let mut policy = self.policy.get();
+        if policy.level < FormatLevel::CURRENT {
+            // An earlier leader may have had a newer map, and have written rows of its level.
+            policy.level = policy.level.max(self.applied.borrow().level);
+        }
+        leader.set_policy(policy);
     }
 
     /// Lets a new proposer record a cold start before it evaluates any work.
@@ -294,10 +309,14 @@ impl Evaluator {
     /// commands do.
     async fn take(&mut self, first: Queued) {
         tokio::task::yield_now().await;
+        self.follow_policy();
         let mut next = Some(first);
         while let Some(queued) = next.take() {
-            let run = self.leader.as_ref().map(|leader| &leader.run);
-            if run.is_none_or(|run| run.is_stopped() || run.is_stuck()) {
+            let can_evaluate = |leader: &Leader| {
+                let run = &leader.run;
+                !run.is_stopped() && !run.is_stuck() && leader.has_level_for(&queued.work)
+            };
+            if !self.leader.as_ref().is_some_and(can_evaluate) {
                 self.refuse(queued.work);
             } else if queued.is_shed(self.engine.throttle(), Instant::now()) {
                 metrics::counter!("flotilla_storage_shed_requests_total").increment(1);
@@ -419,6 +438,7 @@ impl Evaluator {
         if self.leader.is_none() {
             return;
         }
+        self.follow_policy();
         self.learn_clocks();
         let clock = self.clock();
         let is_stalled = self.is_stalled(clock.now);

@@ -55,6 +55,7 @@ use flotilla_raft::{
 };
 use flotilla_topology::api::PeerCluster;
 use flotilla_topology::ids::{ClusterId, ReplicaId};
+use flotilla_topology::policy::{Policy, SharedPolicy};
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
@@ -80,6 +81,8 @@ pub struct Group {
     /// The group's Raft replica.
     pub raft: RaftGroup,
     pub(crate) engine: Arc<Engine>,
+    /// What the commands of the group's namespace may do; the node keeps it current.
+    pub policy: Arc<SharedPolicy>,
     status: watch::Receiver<RaftStatus>,
     applied: watch::Receiver<AppliedState>,
     skew: Arc<Mutex<SkewLimit>>,
@@ -92,9 +95,23 @@ pub struct Group {
 }
 
 impl Group {
-    /// Puts the parts together and starts the evaluator.
+    /// As [`Group::start_under`] with [`Policy::UNRESTRICTED`].
     pub fn start(
         context: Arc<GroupContext>,
+        engine: Arc<Engine>,
+        replica: ReplicaId,
+        raft: (RaftGroup, Completions),
+        applied: watch::Receiver<AppliedState>,
+        clocks: Arc<dyn Clocks>,
+        workers: &Workers,
+    ) -> Arc<Group> {
+        let context = (context, Policy::UNRESTRICTED);
+        Group::start_under(context, engine, replica, raft, applied, clocks, workers)
+    }
+
+    /// Puts the parts together and starts the evaluator under a policy.
+    pub fn start_under(
+        (context, policy): (Arc<GroupContext>, Policy),
         engine: Arc<Engine>,
         replica: ReplicaId,
         (raft, completions): (RaftGroup, Completions),
@@ -105,8 +122,9 @@ impl Group {
         let (work, queue) = mpsc::channel(WORK_QUEUE_MAX);
         let (handovers, asked) = mpsc::channel(1);
         let skew = Arc::new(Mutex::new(SkewLimit::new(context.max_skew_ms)));
+        let policy = Arc::new(SharedPolicy::new(policy));
         let evaluator = Evaluator::new(
-            context.clone(),
+            (context.clone(), policy.clone()),
             engine.clone(),
             raft.clone(),
             applied.clone(),
@@ -122,6 +140,7 @@ impl Group {
             replica,
             raft,
             engine,
+            policy,
             status,
             applied,
             skew,

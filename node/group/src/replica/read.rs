@@ -133,6 +133,7 @@ impl Group {
         let mut overlay = Overlay::new();
         let mut replies = Vec::with_capacity(commands.len());
         let mut bytes = 0;
+        let policy = self.policy.get();
         for command in commands {
             if bytes > REPLY_BYTES_MAX {
                 break;
@@ -142,7 +143,7 @@ impl Group {
             context.chance = rand::random();
             let rows = MeteredRows::new(rows);
             let view = View::new(&rows, &mut overlay);
-            let mut txn = Txn::new(view, context).with_marks(&self.scans);
+            let mut txn = Txn::new(view, context).with_marks(&self.scans).with_policy(&policy);
             let mut reply = flotilla_eval::command(&mut txn, command)?;
             rows.detach(&mut reply);
             bytes += reply.size();

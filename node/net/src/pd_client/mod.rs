@@ -16,6 +16,7 @@ use bytes::Bytes;
 use flotilla_base::{checked_json, files};
 use flotilla_topology::api::{ClusterMap, PdCall, PdRequest, PdResponse};
 use flotilla_topology::ids::{Epoch, GroupId, Role};
+use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -214,6 +215,7 @@ impl Core {
             seen_epoch: self.seen_epoch(),
             process: *PROCESS,
             certificate_seconds_left: crate::tls::certificate_seconds_left(),
+            level: FormatLevel::CURRENT,
             request,
         };
         let payload = serde_json::to_vec(&call)
@@ -289,6 +291,9 @@ impl Core {
     }
 
     async fn accept(&self, answer: PdResponse) -> Result<PdResponse, PdError> {
+        if let PdResponse::Map { map } | PdResponse::Registered { map } = &answer {
+            map.check_level().map_err(PdError::Refused)?;
+        }
         match answer {
             PdResponse::Refused { reason } => Err(PdError::Refused(reason)),
             PdResponse::Map { map } => {
@@ -429,7 +434,9 @@ pub fn read_map(file: &Path) -> io::Result<ClusterMap> {
     }
     let bytes = std::fs::read(file)?;
     checked_json::verify(&bytes).map_err(io::Error::other)?;
-    serde_json::from_slice(&bytes).map_err(io::Error::from)
+    let map: ClusterMap = serde_json::from_slice(&bytes)?;
+    map.check_level().map_err(io::Error::other)?;
+    Ok(map)
 }
 
 fn write_map(file: &Path, map: &ClusterMap) -> io::Result<()> {

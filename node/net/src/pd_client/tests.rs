@@ -65,3 +65,19 @@ async fn a_pd_is_found_after_any_number_of_others_that_were_pointed_to_and_are_g
     leader.shutdown().await;
     follower.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_map_of_a_later_format_level_is_refused() {
+    let authority = Authority::create("test", 1).unwrap();
+    let later = |call: PdCall| {
+        let level = FormatLevel(call.level.0 + 1);
+        PdResponse::Map { map: Box::new(ClusterMap { level, ..map(7, 1, 2) }) }
+    };
+    let pd = play(&authority, later).await;
+    let addrs = vec![pd.local_addr().to_string()];
+    let client = PdClient::new(addrs, tls(&authority, Role::Node, "n1"));
+    let error = client.call(PdRequest::WatchMap { revision: 0 }).await.unwrap_err();
+    assert!(error.to_string().contains("use a newer flotilla"), "{error}");
+    assert_eq!(client.map(), None);
+    pd.shutdown().await;
+}

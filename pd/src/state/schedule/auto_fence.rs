@@ -115,7 +115,7 @@ impl State {
         self.views(peer).map(|view| view.mesh).max().unwrap_or_default()
     }
 
-    fn views(&self, by: ClusterId) -> impl Iterator<Item = &PeerView> {
+    pub(in crate::state) fn views(&self, by: ClusterId) -> impl Iterator<Item = &PeerView> {
         let syncers = &self.live.syncers;
         let alive = syncers.iter().filter(|(name, _)| self.live.shown.syncers.contains(*name));
         alive.flat_map(|(_, syncer)| syncer.views.iter()).filter(move |view| view.by == by)

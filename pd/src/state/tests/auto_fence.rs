@@ -91,7 +91,13 @@ impl Three {
                 let stranger = view.is_none() && self.strangers;
                 let of = stranger.then(Vec::new).or_else(|| Some(vec![(of, view?)]))?;
                 let of = [vec![of_us], of].concat();
-                Some(PeerView { by, of, life: self.life, mesh: self.mesh })
+                Some(PeerView {
+                    by,
+                    of,
+                    life: self.life,
+                    mesh: self.mesh,
+                    level: FormatLevel::CURRENT,
+                })
             };
             let views = pairs.filter_map(view).collect();
             let name = "s1".into();

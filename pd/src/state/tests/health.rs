@@ -381,6 +381,7 @@ fn a_certificate_is_a_notice_in_its_last_month_and_a_problem_in_its_last_week() 
         cluster.world.input(Input::Request {
             process: 0,
             certificate_seconds_left: Some(seconds),
+            level: FormatLevel::CURRENT,
             request,
         });
         (cluster.world.state.health().notices.join("\n"), cluster.problems())

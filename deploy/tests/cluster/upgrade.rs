@@ -1,0 +1,297 @@
+//! A rolling upgrade of two linked clusters from release 0.1.0, under load.
+
+use crate::harness::{
+    Demo, FLOTILLA, Process, Redis, alone, eventually, free_ports, runs, said, show, signal,
+};
+use flotilla_chaos::resp::Value;
+use serde_json::Value as Json;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+const CLUSTERS: [&str; 2] = ["east", "west"];
+/// Writes that every writer must complete between two restarts.
+const WRITES_PER_STEP: u64 = 10;
+/// Keeps the writers from taking the cores that the two clusters need.
+const WRITE_PAUSE: Duration = Duration::from_millis(10);
+
+const SCRIPT: &[&str] = &["EVAL", "return redis.call('SET', KEYS[1], 'v')", "1", "scripted"];
+const STREAM: &[&str] = &["XADD", "stream", "*", "field", "value"];
+const THIS_CLUSTER: &str = "upgrade every member of this cluster";
+const LINKED_CLUSTERS: &str = "upgrade every linked cluster";
+
+/// The binary of release 0.1.0.
+fn released_binary() -> PathBuf {
+    let output = Command::new("../.ci/released-binary").stderr(Stdio::inherit()).output();
+    let output = output.expect("the script starts");
+    assert!(output.status.success(), "{}", said(&output));
+    PathBuf::from(String::from_utf8(output.stdout).expect("a path").trim_end())
+}
+
+/// A demo of the released binary, whose processes are restarted from a path that the test controls.
+struct Installation {
+    demo: Demo,
+    program: PathBuf,
+    data: PathBuf,
+}
+
+/// Replaces `program` without touching the file that running processes execute.
+fn install(binary: &Path, program: &Path) {
+    let staged = program.with_extension("new");
+    // A child that is forked meanwhile would keep a file of this process open for writing, and
+    // the file could then not be executed.
+    let copied = Command::new("cp").arg(binary).arg(&staged).status().expect("cp starts");
+    assert!(copied.success(), "cannot copy {}", binary.display());
+    std::fs::rename(&staged, program).expect("the binary is replaced");
+}
+
+impl Installation {
+    fn start(released: &Path) -> Installation {
+        let dir = tempfile::tempdir().unwrap();
+        let (program, data) = (dir.path().join("flotilla"), dir.path().join("demo/data"));
+        install(released, &program);
+        let demo = Demo::start_program(&program, dir, &["--rtt", "10ms"]);
+        Installation { demo, program, data }
+    }
+
+    /// The names of a cluster's `pd`, `nodes` or `syncers`.
+    fn members(&self, cluster: &str, kind: &str) -> Vec<String> {
+        let cluster = self.demo.cluster(cluster);
+        let members = cluster[kind].as_array().expect("members").iter();
+        members.map(|member| member["name"].as_str().expect("a name").to_owned()).collect()
+    }
+
+    fn terminate(&self, name: &str) {
+        let pid = self.demo.pid(name);
+        signal("-TERM", pid);
+        eventually("it exits", || if runs(pid) { Err(self.demo.log(name)) } else { Ok(()) });
+    }
+
+    /// Restarts a member from the installed binary.
+    fn restart(&self, name: &str) {
+        self.terminate(name);
+        eventually("the demo restarts it", || {
+            let output = self.demo.try_ctl(&["restart", name]);
+            output.status.success().then_some(()).ok_or_else(|| said(&output))
+        });
+        self.demo.wait_healthy();
+    }
+
+    fn directory_format(&self, node: &str) -> u64 {
+        let identity = std::fs::read(self.data.join(node).join("identity.json")).unwrap();
+        serde_json::from_slice::<Json>(&identity).unwrap()["format"].as_u64().expect("a format")
+    }
+
+    fn status_says(&self, words: &str) {
+        eventually(&format!("the status says: {words}"), || {
+            let status = said(&self.demo.tool(&["status"]));
+            status.contains(words).then_some(()).ok_or(status)
+        });
+    }
+}
+
+/// Adds members to a set and increments a counter through one node, and records the outcomes.
+struct Writer {
+    cluster: &'static str,
+    node: usize,
+    acknowledged: AtomicU64,
+}
+
+/// What a writer's keys must hold.
+struct Written {
+    members: Vec<String>,
+    /// An increment without a reply may have been applied.
+    counter: Range<u64>,
+}
+
+impl Writer {
+    fn key(&self, kind: &str) -> String {
+        format!("{kind}:{}:{}", self.cluster, self.node)
+    }
+
+    fn run(&self, demo: &Demo, stop: &AtomicBool) -> Written {
+        let mut redis = demo.redis(self.cluster, self.node);
+        let mut succeeds = |args: &[&str]| match redis.send(args) {
+            Ok(reply @ Value::Error(_)) => {
+                // A released node may fail the writes that are in flight as it stops.
+                let error = show(&reply);
+                let passes =
+                    ["LOADING", "TRYAGAIN", "UNKNOWN"].iter().any(|it| error.starts_with(it));
+                assert!(passes, "{args:?}: {error}");
+                false
+            }
+            reply => reply.is_ok(),
+        };
+        let mut written = Written { members: Vec::new(), counter: 0..1 };
+        for n in (0u64..).take_while(|_| !stop.load(Ordering::SeqCst)) {
+            std::thread::sleep(WRITE_PAUSE);
+            if !succeeds(&["SADD", &self.key("set"), &n.to_string()]) {
+                continue;
+            }
+            written.members.push(n.to_string());
+            written.counter.start += u64::from(succeeds(&["INCR", &self.key("counter")]));
+            written.counter.end += 1;
+            self.acknowledged.fetch_add(1, Ordering::SeqCst);
+        }
+        written
+    }
+
+    fn makes_progress(&self) {
+        let goal = self.acknowledged.load(Ordering::SeqCst) + WRITES_PER_STEP;
+        eventually("a client writes", || match self.acknowledged.load(Ordering::SeqCst) {
+            count if count >= goal => Ok(()),
+            count => Err(format!("{count} of {goal} through {}", self.key("node"))),
+        });
+    }
+
+    fn lost_nothing(&self, written: &Written, redis: &mut Redis) {
+        let members = redis.call(&["SMEMBERS", &self.key("set")]);
+        let members: std::collections::BTreeSet<&str> = members.split(' ').collect();
+        let lost: Vec<_> = written.members.iter().filter(|it| !members.contains(&***it)).collect();
+        assert!(lost.is_empty(), "{} lacks {lost:?}", self.key("set"));
+        let counter: u64 = redis.call(&["GET", &self.key("counter")]).parse().expect("a number");
+        assert!(written.counter.contains(&counter), "{counter} is not in {:?}", written.counter);
+    }
+}
+
+/// Stops the writers when the test ends, also by a panic.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+/// The command is refused with this remedy, alone and in both kinds of transaction.
+fn is_refused(redis: &mut Redis, command: &[&str], remedy: &str) {
+    let refusal = |reply: Result<Value, String>| match reply {
+        Err(error) if error.contains("needs format level 2") && error.contains(remedy) => Ok(()),
+        other => Err(format!("{command:?}: {other:?}")),
+    };
+    eventually("the node has the map", || refusal(redis.try_call(command)));
+    redis.call(&["MULTI"]);
+    refusal(redis.try_call(command)).unwrap();
+    assert!(redis.try_call(&["EXEC"]).unwrap_err().starts_with("EXECABORT"));
+    let key = if command[0] == "EVAL" { command[3] } else { command[1] };
+    let (length, txn) = (command.len().to_string(), ["TXN", "IF", key, "NOTEXISTS", "THEN"]);
+    refusal(redis.try_call(&[&txn[..], &[&length], command].concat())).unwrap();
+}
+
+/// The released binary exits instead of running as that member.
+fn released_binary_refuses(released: &Path, args: &[&str], error: &str) {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let mut process = Process::start_program(released, args, log.path());
+    let status =
+        eventually("the release exits", || process.ended().ok_or_else(|| process.output()));
+    assert!(!status.success() && process.output().contains(error), "{}", process.output());
+}
+
+fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
+    let (nodes, syncer) = (site.members("east", "nodes"), &site.members("east", "syncers")[0]);
+    let pd = &site.members("east", "pd")[0];
+    site.status_says("PD runs release 0.1.0");
+    restart(pd);
+    restart(&nodes[0]);
+    let mut redis = site.demo.redis("east", 0);
+    is_refused(&mut redis, SCRIPT, THIS_CLUSTER);
+    site.status_says(&format!("held back by node `{}`, node `{}`, syncer", nodes[1], nodes[2]));
+
+    install(released, &site.program);
+    restart(&nodes[0]);
+    restart(pd);
+    install(Path::new(FLOTILLA), &site.program);
+    restart(pd);
+    site.status_says(&format!("held back by node `{}`, ", nodes[0]));
+
+    nodes.iter().for_each(|node| restart(node));
+    site.status_says(&format!("held back by syncer `{syncer}`:"));
+    is_refused(&mut site.demo.redis("east", 0), STREAM, THIS_CLUSTER);
+    assert!(nodes.iter().all(|node| site.directory_format(node) == 1));
+    restart(syncer);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
+    let released = released_binary();
+    let _alone = alone();
+    let site = Installation::start(&released);
+    let demo = &site.demo;
+    let writer = |cluster, node| Writer { cluster, node, acknowledged: AtomicU64::new(0) };
+    let writers = [writer("east", 0), writer("east", 1), writer("west", 1), writer("west", 2)];
+    let stop = AtomicBool::new(false);
+    let restart = |name: &str| {
+        site.restart(name);
+        writers.iter().for_each(Writer::makes_progress);
+    };
+    let written = std::thread::scope(|scope| {
+        let stopper = StopOnDrop(&stop);
+        let running = writers.each_ref().map(|writer| scope.spawn(|| writer.run(demo, &stop)));
+        writers.iter().for_each(Writer::makes_progress);
+        install(Path::new(FLOTILLA), &site.program);
+        upgrade_east(&site, &released, &restart);
+
+        site.status_says("cluster `west` is at format level 1");
+        let mut east = demo.redis("east", 0);
+        east.becomes(SCRIPT, "OK");
+        is_refused(&mut east, STREAM, LINKED_CLUSTERS);
+        let error =
+            east.try_call(&["EVAL", "redis.call('XADD', KEYS[1], '*', 'f', 'v')", "1", "s"]);
+        assert!(error.unwrap_err().contains(LINKED_CLUSTERS));
+        demo.redis("west", 0).becomes(&["GET", "scripted"], "v");
+
+        for kind in ["pd", "nodes", "syncers"] {
+            site.members("west", kind).iter().for_each(|name| restart(name));
+        }
+        for cluster in CLUSTERS {
+            let mut redis = demo.redis(cluster, 0);
+            eventually("streams are allowed", || redis.try_call(STREAM));
+        }
+        drop(stopper);
+        running.map(|writer| writer.join().unwrap())
+    });
+
+    demo.verify_equal();
+    for cluster in CLUSTERS {
+        let mut redis = demo.redis(cluster, 0);
+        assert_eq!(redis.call(&["XLEN", "stream"]), "2");
+        writers
+            .iter()
+            .zip(&written)
+            .for_each(|(one, written)| one.lost_nothing(written, &mut redis));
+    }
+    assert!(!demo.does(&["status"]).contains("format level 1"));
+
+    let (node, pd) = (&site.members("east", "nodes")[0], &site.members("east", "pd")[0]);
+    for (role, name) in [("node", node), ("pd", pd)] {
+        site.terminate(name);
+        let config = demo.config(name).display().to_string();
+        released_binary_refuses(&released, &[role, "--config", &config], "format 2");
+    }
+    site.demo.stop();
+}
+
+#[test]
+#[ignore = "needs the released binary: run by make test-extra"]
+fn a_standalone_node_is_at_level_2_at_once() {
+    let released = released_binary();
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());
+    let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
+    let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
+
+    let mut node = Process::start_program(&released, &args, &temp.path().join("log"));
+    redis.becomes(&["SET", "key", "old"], "OK");
+    assert!(node.terminate().success(), "{}", node.output());
+
+    let mut node = Process::start(&args, &temp.path().join("log"));
+    redis.becomes(&["GET", "key"], "old");
+    assert_eq!(redis.call(SCRIPT), "OK");
+    redis.call(STREAM);
+    assert!(node.terminate().success(), "{}", node.output());
+    released_binary_refuses(&released, &args, "format 2");
+}

@@ -1,0 +1,100 @@
+//! Derives the policy of each namespace from the map, the node's limits and its disk, and passes
+//! it to the router and to the local groups whenever one of these changes.
+//!
+//! Invariants:
+//! * The node's format level never falls, even if PD is recovered from an older map.
+//! * Local groups get a new policy before the router does, so they accept what it admits.
+
+use crate::config::Limits;
+use crate::router::Places;
+use flotilla_group::replica::Group;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy, SharedPolicy};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+
+/// The node's share of all policies.
+pub(super) struct Policies {
+    /// The node's level, limits and disk room. Locked while policies are passed on, so that an
+    /// older one never overwrites a newer one.
+    node: Mutex<Policy>,
+    /// What every namespace allows.
+    common: SharedPolicy,
+}
+
+impl Default for Policies {
+    fn default() -> Policies {
+        let mut node = Policy::UNRESTRICTED;
+        (node.level, node.shipped_level) = (FormatLevel::ONE, FormatLevel::ONE);
+        Policies { node: Mutex::new(node), common: SharedPolicy::new(node) }
+    }
+}
+
+fn of_namespace(mut policy: Policy, map: &ClusterMap, namespace: NamespaceId) -> Policy {
+    let of_map = map.policy(namespace);
+    policy.level = policy.level.max(of_map.level);
+    (policy.shipped_level, policy.options) = (of_map.shipped_level, of_map.options);
+    policy
+}
+
+impl Places {
+    /// The policy of a namespace. This searches the map.
+    pub fn policy(&self, map: &ClusterMap, namespace: NamespaceId) -> Policy {
+        of_namespace(self.common_policy(), map, namespace)
+    }
+
+    /// What every namespace allows: the policy of a synced namespace without options. This takes
+    /// no lock and searches nothing.
+    #[inline]
+    pub fn common_policy(&self) -> Policy {
+        self.policies.common.get()
+    }
+
+    /// The highest format level at which this node has seen its cluster.
+    pub fn level(&self) -> FormatLevel {
+        self.common_policy().level
+    }
+
+    /// Records evidence other than the map that the cluster has reached `level`.
+    pub(crate) fn raise_level(&self, level: FormatLevel) {
+        self.update_policies(|node| node.level = node.level.max(level));
+    }
+
+    pub(super) fn set_limits(&self, limits: &Limits) {
+        self.update_policies(|node| {
+            node.key_bytes_max = limits.key_bytes_max;
+            node.value_bytes_max = limits.value_bytes_max;
+        });
+    }
+
+    pub(super) fn set_disk_room(&self, room: DiskRoom) {
+        self.update_policies(|node| node.disk = room);
+    }
+
+    /// Changes the node's share, and derives all policies again from the current map.
+    pub(super) fn update_policies(&self, change: impl FnOnce(&mut Policy)) {
+        let mut node = self.policies.node.lock();
+        change(&mut node);
+        if let Some(map) = self.map() {
+            node.level = node.level.max(map.level);
+            node.shipped_level = map.lowest_peer_level().map_or(map.level, |it| it.min(map.level));
+            let mut derived = BTreeMap::new();
+            for info in &map.groups {
+                let Some(group) = self.group(info.id) else { continue };
+                let derive = || of_namespace(*node, &map, info.namespace);
+                group.policy.set(*derived.entry(info.namespace).or_insert_with(derive));
+            }
+        }
+        self.policies.common.set(*node);
+    }
+
+    /// Brings the policy of a group up to date that has just been added.
+    pub(super) fn update_policy_of(&self, group: &Group) {
+        let node = self.policies.node.lock();
+        let Some(map) = self.map() else { return };
+        if let Some(info) = map.groups.iter().find(|info| info.id == group.context.group) {
+            group.policy.set(of_namespace(*node, &map, info.namespace));
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Format levels: raises the cluster's level once every member has reached it, refuses members
+//! below it, and records the levels of peer clusters.
+//!
+//! Invariants:
+//! * The cluster's level is the format of the store, so a PD of an earlier release refuses the
+//!   store from the commit that raises the level. It never falls. A new store starts at the level
+//!   of this release.
+//! * A member's level is not stored. An earlier PD would keep such a record although the member
+//!   was downgraded under it. So a member holds the level back until this PD has heard from it.
+//! * A peer's level falls only when the peer begins a new incarnation.
+
+use super::durable::{Durable, FORMAT};
+use super::links::PeerRecord;
+use super::{Done, Refusal, State, refuse};
+use flotilla_topology::api::PdRequest;
+use flotilla_topology::ids::{ClusterId, Role};
+use flotilla_topology::policy::FormatLevel;
+use std::collections::BTreeMap;
+
+/// Members that a notice names at most.
+const NAMED_MAX: usize = 16;
+
+/// The level that each member reported last. Empty once the cluster is at this release's level.
+pub(super) type Reported = BTreeMap<(Role, String), FormatLevel>;
+
+impl Durable {
+    /// The format level that all members have reached.
+    pub fn level(&self) -> FormatLevel {
+        // Loading has refused any format above this release's.
+        u8::try_from(self.meta.format).map_or(FormatLevel::CURRENT, FormatLevel)
+    }
+
+    /// The levels of the peers that have one.
+    pub(super) fn peer_levels(&self) -> BTreeMap<ClusterId, FormatLevel> {
+        let present = self.peers.values().filter(|record| record.gone.is_none());
+        present.filter_map(|record| Some((record.peer.id, record.level?))).collect()
+    }
+}
+
+/// The peers of a level-1 store may run the first release and be unreachable now, so they count
+/// as level 1 until they report more.
+pub(super) fn assume_old_peers(durable: &mut Durable) {
+    if durable.level() == FormatLevel::ONE {
+        for record in durable.peers.values_mut() {
+            record.level.get_or_insert(FormatLevel::ONE);
+        }
+    }
+}
+
+/// The member that a registration or a heartbeat comes from.
+fn member_of(request: &PdRequest) -> Option<(Role, &String)> {
+    match request {
+        PdRequest::RegisterNode { node, .. } => Some((Role::Node, &node.name)),
+        PdRequest::NodeHeartbeat { name, .. } => Some((Role::Node, name)),
+        PdRequest::RegisterSyncer { syncer } => Some((Role::Syncer, &syncer.name)),
+        PdRequest::SyncerHeartbeat { name, .. } => Some((Role::Syncer, name)),
+        PdRequest::PdHeartbeat { name } => Some((Role::Pd, name)),
+        _ => None,
+    }
+}
+
+impl State {
+    /// Handles a request from a process whose release has this `level`.
+    pub(super) fn request_at_level(
+        &mut self,
+        process: u64,
+        level: FormatLevel,
+        request: PdRequest,
+    ) -> Result<Done, Refusal> {
+        let cluster = self.durable.level();
+        let member = member_of(&request).filter(|_| self.behind().is_none());
+        if let Some((role, name)) = member.filter(|_| level < cluster) {
+            refuse!(
+                "{} `{name:.80}` runs a release of format level {level}, but cluster `{}` is at \
+                 level {cluster} and cannot go back: start it with a newer flotilla",
+                role.as_str(),
+                self.settings.name
+            );
+        }
+        let member = member.filter(|_| cluster < FormatLevel::CURRENT);
+        let member = member.map(|(role, name)| (role, name.clone()));
+        let done = self.request(process, request)?;
+        // Any other outcome may mean that the caller does not own the member's name.
+        if let (Some(member), Done::Plain | Done::Registered) = (member, &done) {
+            self.live.levels.insert(member, level);
+        }
+        Ok(done)
+    }
+
+    /// The members, dead or alive, that are not known to have reached this release's level, with
+    /// the level that each has reported.
+    fn members_below_current(&self) -> Vec<(Role, &String, Option<FormatLevel>)> {
+        let durable = &self.durable;
+        let nodes = durable.nodes.keys().map(|name| (Role::Node, name));
+        let syncers = durable.syncers.keys().map(|name| (Role::Syncer, name));
+        let standbys = durable.meta.pds.iter().filter(|name| !self.is_this_pd(name));
+        (standbys.map(|name| (Role::Pd, name)).chain(nodes).chain(syncers))
+            .map(|(role, name)| (role, name, self.live.levels.get(&(role, name.clone())).copied()))
+            .filter(|(_, _, level)| level.is_none_or(|level| level < FormatLevel::CURRENT))
+            .collect()
+    }
+
+    pub(super) fn raise_level(&mut self) {
+        if self.durable.level() < FormatLevel::CURRENT && self.members_below_current().is_empty() {
+            self.durable_mut().meta.format = FORMAT;
+            self.live.levels.clear();
+        }
+    }
+
+    /// Records the levels that peers have reported to the syncers. Must run before their new
+    /// incarnations are recorded.
+    pub(super) fn follow_peer_levels(&mut self) {
+        let changed = |record: &PeerRecord| {
+            let id = record.peer.id;
+            // The syncers of a peer see its new level at different times.
+            let (life, heard) = self.views(id).map(|view| (view.life, view.level)).max()?;
+            let first_heard = record.life.0 == 0;
+            let level = match record.level {
+                _ if life < record.life => return None,
+                Some(known) if life == record.life || first_heard => known.max(heard),
+                _ => heard,
+            };
+            (record.level != Some(level)).then_some((id, level))
+        };
+        let changes: Vec<_> = self.durable.peers.values().filter_map(changed).collect();
+        for (id, level) in changes {
+            self.record_mut(id).level = Some(level);
+        }
+    }
+
+    /// Names what keeps the cluster from using this release's formats. These are notices rather
+    /// than problems, so that `flotilla status --wait` can pace a rolling upgrade.
+    pub(super) fn level_notices(&self, lines: &mut Vec<String>) {
+        let (level, current) = (self.durable.level(), FormatLevel::CURRENT);
+        if level < current {
+            let members = self.members_below_current();
+            let named = members.iter().take(NAMED_MAX).map(|(role, name, reported)| {
+                let silent = if reported.is_none() { " (not heard from yet)" } else { "" };
+                format!("{} `{name}`{silent}", role.as_str())
+            });
+            let more = members.get(NAMED_MAX..).filter(|more| !more.is_empty());
+            let named: Vec<String> =
+                named.chain(more.map(|more| format!("{} more", more.len()))).collect();
+            lines.push(format!(
+                "format level {current} is held back by {}: upgrade or remove each of them; until \
+                 then commands and options of that level are refused",
+                named.join(", ")
+            ));
+        }
+        let levels = self.durable.peer_levels();
+        for peer in self.durable.counting_peers() {
+            if let Some(theirs) = levels.get(&peer.id).filter(|theirs| **theirs < level) {
+                lines.push(format!(
+                    "cluster `{}` is at format level {theirs}: upgrade it; until then synced \
+                     namespaces refuse writes that it could not read",
+                    peer.name
+                ));
+            }
+        }
+    }
+}

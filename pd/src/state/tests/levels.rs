@@ -1,0 +1,153 @@
+//! Format levels of the cluster, its members and its peers.
+
+use super::super::recover::recovered;
+use super::*;
+use flotilla_topology::api::PeerView;
+use flotilla_topology::ids::NamespaceId;
+
+const OLD: FormatLevel = FormatLevel::ONE;
+const NEW: FormatLevel = FormatLevel::TWO;
+const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+impl World {
+    /// Three nodes and a syncer, in a store that the first release wrote.
+    fn upgraded() -> World {
+        let mut world = east();
+        world.register_syncer("s1");
+        let mut meta: Meta = serde_json::from_slice(&world.records["meta"]).unwrap();
+        meta.format = 1;
+        world.records.insert("meta".into(), serde_json::to_vec(&meta).unwrap());
+        world.restart();
+        world
+    }
+
+    fn ask_at(&mut self, level: FormatLevel, request: PdRequest) -> PdResponse {
+        let input = Input::Request { process: 0, certificate_seconds_left: None, level, request };
+        self.input(input).unwrap()
+    }
+
+    /// The syncer reports the incarnation and the level of the peer.
+    fn hear_peer(&mut self, life: u32, level: FormatLevel) {
+        let (by, life) = (ClusterId(2), Incarnation(life));
+        let views = vec![PeerView { by, of: Vec::new(), life, mesh: 1, level }];
+        self.ask(PdRequest::SyncerHeartbeat { name: "s1".into(), links: Some(vec![]), views });
+    }
+
+    /// The level in the map, and the format of the store.
+    fn levels(&self) -> (FormatLevel, u32) {
+        (self.state.map().level, Durable::load(&self.records).unwrap().meta.format)
+    }
+
+    fn shipped_level(&self) -> FormatLevel {
+        self.state.map().policy(NamespaceId(1)).shipped_level
+    }
+
+    fn level_notices(&self) -> String {
+        self.state.health().notices.join("\n")
+    }
+}
+
+fn heartbeat(name: &str) -> PdRequest {
+    PdRequest::NodeHeartbeat { name: name.into(), replicas: Vec::new(), report: None }
+}
+
+#[test]
+fn a_new_cluster_is_at_the_current_level_from_its_first_map() {
+    let world = World::new(settings(3, 3));
+    assert_eq!(world.levels(), (NEW, 2));
+    assert!(world.state.map().peer_levels.is_empty(), "a new peer counts once it is heard");
+    assert_eq!(world.level_notices(), "");
+}
+
+#[test]
+fn the_level_rises_with_the_last_member_and_dead_members_count() {
+    let mut world = World::upgraded();
+    world.ask_at(OLD, heartbeat("n3"));
+    world.ask_at(OLD, PdRequest::PdHeartbeat { name: "standby".into() });
+    world.pass(SILENCE_MS + 500, &["n1", "n2"], &[]);
+    assert_eq!(world.levels(), (OLD, 1));
+    let notices = world.level_notices();
+    let named = "held back by pd `standby`, node `n3`, syncer `s1` (not heard from yet):";
+    assert!(notices.contains(named), "{notices}");
+
+    world.beat(&NODES, &["s1"]);
+    assert_eq!(world.levels(), (OLD, 1));
+    let epoch = world.state.map().epoch;
+    world.ask(PdRequest::RemovePd { name: "standby".into() });
+    assert_eq!(world.levels(), (NEW, 2));
+    assert!(world.state.map().epoch > epoch, "nodes store only maps of a new epoch");
+    world.restart();
+    assert_eq!(world.levels(), (NEW, 2));
+}
+
+#[test]
+fn a_member_can_be_downgraded_until_the_level_rises() {
+    let mut world = World::upgraded();
+    world.beat(&NODES, &[]);
+    assert_eq!(world.ask_at(OLD, heartbeat("n1")), PdResponse::Done);
+    world.beat(&[], &["s1"]);
+    assert_eq!(world.levels(), (OLD, 1));
+    world.restart();
+    world.beat(&["n1"], &["s1"]);
+    assert_eq!(world.levels(), (OLD, 1), "the others may have been downgraded meanwhile");
+}
+
+#[test]
+fn a_member_below_the_level_is_refused() {
+    let mut world = east();
+    for request in [
+        PdRequest::RegisterNode { node: node("n4", "e1"), directory: 4 },
+        PdRequest::RegisterSyncer { syncer: syncer("s1") },
+        PdRequest::PdHeartbeat { name: "standby".into() },
+        heartbeat("n1"),
+    ] {
+        let answer = world.ask_at(OLD, request);
+        let PdResponse::Refused { reason } = answer else { panic!("{answer:?}") };
+        assert!(reason.contains("level 1, but cluster `east` is at level 2"), "{reason}");
+    }
+    let answer = world.ask_at(OLD, PdRequest::Status);
+    assert!(matches!(answer, PdResponse::Status { .. }), "an old command line works: {answer:?}");
+}
+
+#[test]
+fn peers_of_an_upgraded_store_start_at_level_1() {
+    let mut world = World::upgraded();
+    world.beat(&NODES, &["s1"]);
+    assert_eq!((world.state.map().level, world.shipped_level()), (NEW, OLD));
+    assert!(world.level_notices().contains("cluster `west` is at format level 1"));
+    world.hear_peer(1, NEW);
+    assert_eq!((world.shipped_level(), world.level_notices()), (NEW, String::new()));
+}
+
+#[test]
+fn the_level_of_a_peer_falls_only_with_a_new_incarnation() {
+    let mut world = east();
+    world.register_syncer("s1");
+    for (life, heard, expected) in [(1, OLD, OLD), (1, NEW, NEW), (1, OLD, NEW), (2, OLD, OLD)] {
+        world.hear_peer(life, heard);
+        assert_eq!(world.shipped_level(), expected);
+        world.restart();
+        assert_eq!(world.shipped_level(), expected);
+    }
+    world.hear_peer(1, NEW);
+    assert_eq!(world.shipped_level(), OLD, "a report about the former incarnation");
+}
+
+#[test]
+fn a_recovered_store_keeps_the_levels_of_the_map() {
+    let mut raised = World::upgraded();
+    raised.beat(&NODES, &["s1"]);
+    for (mut world, expected) in [(World::upgraded(), (OLD, 1)), (raised, (NEW, 2))] {
+        let mut lost = (**world.state.map()).clone();
+        let (durable, _) = recovered(&lost, &world.settings).unwrap();
+        world.records.clear();
+        store(&mut world.records, &Durable::default().changes(&durable));
+        world.restart();
+        assert_eq!(world.levels(), expected);
+        assert_eq!(world.state.map().peer_levels, BTreeMap::from([(ClusterId(2), OLD)]));
+
+        lost.level = FormatLevel(FormatLevel::CURRENT.0 + 1);
+        let error = recovered(&lost, &world.settings).unwrap_err().to_string();
+        assert!(error.contains("use a newer flotilla"), "{error}");
+    }
+}
