@@ -171,6 +171,12 @@ impl NodeService {
         Ok(encode_applied(&groups.into_iter().map(index).collect::<Vec<_>>()))
     }
 
+    fn key_counts(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let groups = decode_barriers_request(payload).map_err(|e| bad_payload(&e))?;
+        let places = self.places.clone();
+        Ok(Box::pin(async move { Ok(places.answer_key_counts(&groups)) }))
+    }
+
     /// Queues a batch at once, in the order of arrival.
     fn remote(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let batch = RemoteBatch::decode(payload).map_err(|e| bad_payload(&e))?;
@@ -376,6 +382,7 @@ impl Service for NodeService {
             REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
                 peer.role == Role::Syncer
             }
+            kinds::KEY_COUNTS => peer.role == Role::Node,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
             DIGEST | CENSUS => peer.role != Role::Node,
             _ => true,
@@ -406,6 +413,7 @@ impl Service for NodeService {
             LINK_FLOOR => self.floor(&payload),
             LINK_SEED => self.seed(&payload),
             kinds::LINK_HISTORY => self.history(&payload),
+            kinds::KEY_COUNTS => self.key_counts(&payload),
             DIGEST => self.digest(&payload),
             CENSUS => self.census(&payload),
             MERGE_STEP => self.merge_step(&payload),

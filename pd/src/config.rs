@@ -8,6 +8,7 @@ use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
 use flotilla_base::config::{ConfigError, read_toml};
 use flotilla_net::tls::TlsFiles;
 use flotilla_topology::Topology;
+use flotilla_topology::database::DATABASES;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -119,21 +120,49 @@ pub struct EtcdConfig {
     pub lease_seconds: u16,
 }
 
-/// When and how the namespace `default` is created.
+/// When and how the namespace `default` and the numbered databases are created.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields, default)]
+#[serde(from = "BootstrapKeys")]
 pub struct BootstrapConfig {
     /// Nodes that must have registered.
     pub nodes: usize,
-    /// How many groups it gets.
+    /// How many groups `default` gets. Default: 8, or 1 if it is colocated.
     pub partitions: u32,
     /// Replicas of each group: 1, 3 or 5. Default: 3, or 1 with fewer than 3 nodes.
     pub replicas: Option<u8>,
+    /// Whether `default` is colocated.
+    pub colocated: bool,
+    /// The number of databases, including `default`. Default: 1, or 16 if that is colocated.
+    pub databases: u8,
+}
+
+/// The table `bootstrap` as it is written, before the defaults that depend on `colocated`.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct BootstrapKeys {
+    nodes: Option<usize>,
+    partitions: Option<u32>,
+    replicas: Option<u8>,
+    colocated: bool,
+    databases: Option<u8>,
+}
+
+impl From<BootstrapKeys> for BootstrapConfig {
+    fn from(keys: BootstrapKeys) -> Self {
+        let BootstrapKeys { nodes, partitions, replicas, colocated, databases } = keys;
+        BootstrapConfig {
+            nodes: nodes.unwrap_or(NODES_DEFAULT),
+            partitions: partitions.unwrap_or(if colocated { 1 } else { PARTITIONS_DEFAULT }),
+            replicas,
+            colocated,
+            databases: databases.unwrap_or(if colocated { DATABASES } else { 1 }),
+        }
+    }
 }
 
 impl Default for BootstrapConfig {
     fn default() -> Self {
-        BootstrapConfig { nodes: NODES_DEFAULT, partitions: PARTITIONS_DEFAULT, replicas: None }
+        BootstrapKeys::default().into()
     }
 }
 
@@ -231,13 +260,22 @@ impl Config {
     }
 
     fn validate_bootstrap(&self, problems: &mut Vec<String>) {
-        let BootstrapConfig { nodes, partitions, replicas } = self.bootstrap;
+        let BootstrapConfig { nodes, partitions, replicas, colocated, databases } = self.bootstrap;
         if nodes == 0 {
             problems.push("bootstrap.nodes (0) must be at least 1".to_owned());
         }
         if !(1..=PARTITIONS_MAX).contains(&partitions) {
             problems
                 .push(format!("bootstrap.partitions ({partitions}) must be 1 to {PARTITIONS_MAX}"));
+        }
+        if colocated && partitions != 1 {
+            problems.push(format!(
+                "bootstrap.partitions ({partitions}) must be 1 with bootstrap.colocated: remove \
+                 one of the two"
+            ));
+        }
+        if !(1..=DATABASES).contains(&databases) {
+            problems.push(format!("bootstrap.databases ({databases}) must be 1 to {DATABASES}"));
         }
         let Some(replicas) = replicas else { return };
         if !matches!(replicas, 1 | 3 | 5) {
@@ -270,6 +308,8 @@ impl Config {
                 nodes: self.bootstrap.nodes,
                 partitions: self.bootstrap.partitions,
                 replicas: self.bootstrap.replicas(),
+                colocated: self.bootstrap.colocated,
+                databases: self.bootstrap.databases,
             },
             backlog_budget_bytes: self.backlog_budget_bytes,
             backlog_budget_seconds: self.backlog_budget_seconds,
@@ -363,12 +403,23 @@ mod tests {
         config.validate().unwrap();
         assert_eq!(config.store, StoreConfig::Embedded);
         let settings = config.settings().unwrap();
-        assert_eq!(settings.bootstrap, Bootstrap { nodes: 3, partitions: 8, replicas: 3 });
+        let released =
+            Bootstrap { nodes: 3, partitions: 8, replicas: 3, colocated: false, databases: 1 };
+        assert_eq!(settings.bootstrap, released);
         let lone = parse("[bootstrap]\nnodes = 1").unwrap();
         assert_eq!(lone.settings().unwrap().bootstrap.replicas, 1);
         let etcd = parse("[store.etcd]\nendpoints = [\"http://127.0.0.1:2379\"]").unwrap();
         etcd.validate().unwrap();
         assert!(matches!(etcd.store, StoreConfig::Etcd(EtcdConfig { lease_seconds: 5, .. })));
+    }
+
+    #[test]
+    fn a_colocated_cluster_has_one_partition_and_16_databases() {
+        let bootstrap = parse("[bootstrap]\ncolocated = true").unwrap().bootstrap;
+        assert_eq!((bootstrap.partitions, bootstrap.databases), (1, 16));
+        let text = problems("[bootstrap]\ncolocated = true\npartitions = 8\ndatabases = 17");
+        assert!(text.contains("bootstrap.partitions (8) must be 1 with bootstrap.colocated"));
+        assert!(text.contains("bootstrap.databases (17) must be 1 to 16"), "{text}");
     }
 
     #[test]

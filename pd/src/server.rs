@@ -123,6 +123,8 @@ async fn serve(
             .map(|answer| {
                 if let PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } = &answer {
                     metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
+                    // A reason may quote the caller, whose line break would forge a log line.
+                    let reason = reason.replace(char::is_control, "\u{fffd}");
                     tracing::info!(method, "refused: {reason}");
                 }
                 encode(&answer)
@@ -217,6 +219,8 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         // Any syncer of the cluster may have seen the last group of a merge.
         PdRequest::PeerLive { .. } if peer.role == Role::Syncer => return Ok(()),
         PdRequest::CreateNamespace { .. }
+        | PdRequest::CreateNamespaceWithOptions { .. }
+        | PdRequest::ConfigureNamespace { .. }
         | PdRequest::DropNamespace { .. }
         | PdRequest::SyncNamespace { .. }
         | PdRequest::ReplaceNode { .. }
@@ -261,6 +265,8 @@ fn method(request: &PdRequest) -> &'static str {
         PdRequest::PeerLive { .. } => "peer_live",
         PdRequest::Link { .. } => "link",
         PdRequest::CreateNamespace { .. } => "create_namespace",
+        PdRequest::CreateNamespaceWithOptions { .. } => "create_namespace_with_options",
+        PdRequest::ConfigureNamespace { .. } => "configure_namespace",
         PdRequest::DropNamespace { .. } => "drop_namespace",
         PdRequest::SyncNamespace { .. } => "sync_namespace",
         PdRequest::ReplaceNode { .. } => "replace_node",

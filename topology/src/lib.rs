@@ -15,6 +15,8 @@ pub mod api;
 
 pub mod policy;
 
+pub mod database;
+
 pub mod duration;
 
 pub mod units;

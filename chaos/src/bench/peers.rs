@@ -88,7 +88,7 @@ async fn standalone(runner: &Runner, config: &Config) -> Result<Server> {
     let (first, others) = ports_in_a_row()?;
     let number = first.port().to_string();
     let mut args: Vec<OsString> =
-        ["node", "--standalone", "--port", &number].map(Into::into).into();
+        ["node", "--standalone", "--partitions", "4", "--port", &number].map(Into::into).into();
     args.extend(["--dir".into(), dir.join("data").into_os_string()]);
     drop(others);
     serve(Kind::Standalone, config.flotilla.clone(), args, first, runner, config).await

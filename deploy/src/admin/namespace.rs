@@ -1,4 +1,4 @@
-//! `flotilla namespace`: lists, creates and drops namespaces, and enables sync on existing ones.
+//! `flotilla namespace`: lists, creates and drops namespaces, and changes their sync and options.
 //!
 //! `list` uses the read-only HTTP ports. The other subcommands change state: they call a PD's RPC
 //! port with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
@@ -8,10 +8,12 @@ use crate::admin::lag::columns;
 use crate::admin::link::{self, Operator};
 use crate::exit::Exit;
 use crate::serve;
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use flotilla_topology::api::{
     ClusterMap, ClusterStatus, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
 };
+use flotilla_topology::database::{database_number, join_names};
+use flotilla_topology::policy::{NamespaceOptions, PublishScope};
 use std::process::ExitCode;
 
 /// What `flotilla namespace` takes.
@@ -30,6 +32,11 @@ enum Command {
     /// Start replicating a namespace, including its existing data, with the other clusters. Cannot
     /// be undone.
     Sync(SyncArgs),
+    /// Let commands, transactions and scripts use any keys of a one-partition namespace together,
+    /// even if it is synced.
+    Colocate(ColocateArgs),
+    /// Choose whether published messages also reach subscribers in linked clusters.
+    Publish(PublishArgs),
     /// Delete a namespace and all its data in one cluster. Cannot be undone. Without --yes, only
     /// prints what would be deleted.
     Drop(DropArgs),
@@ -49,8 +56,14 @@ struct CreateArgs {
     /// Name of the namespace: 1 to 64 characters of `a-z A-Z 0-9 . _ -`.
     name: String,
     /// Number of Raft groups that its slots are split across, 1 to 1024.
-    #[arg(long, default_value_t = 8)]
+    #[arg(long, default_value_t = 8, default_value_if("colocated", "true", "1"))]
     partitions: u32,
+    /// Give it one partition, and let commands, transactions and scripts use any keys together.
+    #[arg(long)]
+    colocated: bool,
+    /// Where published messages are delivered.
+    #[arg(long, default_value = "local")]
+    publish: Scope,
     /// Replicas of each group: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: u8,
@@ -63,10 +76,49 @@ struct CreateArgs {
 
 #[derive(Debug, Args)]
 struct SyncArgs {
-    /// Name of the namespace.
-    name: String,
+    /// Names of the namespaces.
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
     #[command(flatten)]
     operator: Operator,
+}
+
+#[derive(Debug, Args)]
+struct ColocateArgs {
+    /// Name of the namespace.
+    name: String,
+    /// End the colocation.
+    #[arg(long)]
+    off: bool,
+    #[command(flatten)]
+    operator: Operator,
+}
+
+#[derive(Debug, Args)]
+struct PublishArgs {
+    /// Name of the namespace.
+    name: String,
+    /// Where published messages are delivered.
+    scope: Scope,
+    #[command(flatten)]
+    operator: Operator,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Scope {
+    /// To the subscribers of this cluster.
+    Local,
+    /// Also to the subscribers of linked clusters, at most once.
+    Mesh,
+}
+
+impl From<Scope> for PublishScope {
+    fn from(scope: Scope) -> PublishScope {
+        match scope {
+            Scope::Local => PublishScope::Local,
+            Scope::Mesh => PublishScope::Mesh,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -86,20 +138,34 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
         Command::List(args) => list(&args),
         Command::Create(args) => create(args),
         Command::Drop(args) => drop_it(args),
-        Command::Sync(args) => {
-            let SyncArgs { name, operator } = args;
-            let (addresses, files, hints) = operator.find(None)?;
-            let request = PdRequest::SyncNamespace { name, dry_run: operator.dry_run };
-            let asked = serve::block_on(link::ask(addresses, files, request));
-            let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
-            link::print_plan(&hints.complete_all(&lines), done);
+        Command::Sync(SyncArgs { names, operator }) => {
+            for name in names {
+                change(&operator, PdRequest::SyncNamespace { name, dry_run: operator.dry_run })?;
+            }
             Ok(ExitCode::SUCCESS)
+        }
+        Command::Colocate(ColocateArgs { name, off, operator }) => {
+            let (colocated, publish, dry_run) = (Some(!off), None, operator.dry_run);
+            change(&operator, PdRequest::ConfigureNamespace { name, colocated, publish, dry_run })
+        }
+        Command::Publish(PublishArgs { name, scope, operator }) => {
+            let (colocated, publish, dry_run) = (None, Some(scope.into()), operator.dry_run);
+            change(&operator, PdRequest::ConfigureNamespace { name, colocated, publish, dry_run })
         }
     }
 }
 
+/// Sends a request that PD answers with a plan, and prints the plan.
+fn change(operator: &Operator, request: PdRequest) -> anyhow::Result<ExitCode> {
+    let (addresses, files, hints) = operator.find(None)?;
+    let asked = serve::block_on(link::ask(addresses, files, request));
+    let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
+    link::print_plan(&hints.complete_all(&lines), done);
+    Ok(ExitCode::SUCCESS)
+}
+
 fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
-    let CreateArgs { name, partitions, replicas, synced, operator } = args;
+    let CreateArgs { name, partitions, colocated, publish, replicas, synced, operator } = args;
     if operator.dry_run {
         return Err(Exit::usage(format!(
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
@@ -107,7 +173,13 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     }
     let (addresses, files, hints) = operator.find(None)?;
     let spec = NamespaceSpec { name, partitions, replicas, synced };
-    let request = PdRequest::CreateNamespace { spec };
+    let mut options = NamespaceOptions::default();
+    (options.colocated, options.publish) = (colocated, publish.into());
+    // A PD of release 0.1.0 knows only the first request.
+    let request = match options.is_default() {
+        true => PdRequest::CreateNamespace { spec },
+        false => PdRequest::CreateNamespaceWithOptions { spec, options },
+    };
     let answer = serve::block_on(link::call(addresses, files, request));
     let answer = answer.map_err(|error| hints.complete_error(error))?;
     let PdResponse::Namespace { namespace } = answer else {
@@ -178,14 +250,15 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn table(all: &[&ClusterStatus]) -> String {
-    let head = ["cluster", "namespace", "groups", "replicas", "sync"];
+    let head = ["cluster", "namespace", "groups", "replicas", "sync", "options"];
     let mut rows = vec![head.map(str::to_owned)];
     for status in all {
         for namespace in &status.map.namespaces {
             let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
             let (groups, replicas) = (partitions.to_string(), replicas.to_string());
             let sync = sync_in_words(namespace).to_owned();
-            rows.push([status.map.name.clone(), name.clone(), groups, replicas, sync]);
+            let options = options_in_words(namespace).join(", ");
+            rows.push([status.map.name.clone(), name.clone(), groups, replicas, sync, options]);
         }
     }
     columns(&rows)
@@ -193,7 +266,35 @@ fn table(all: &[&ClusterStatus]) -> String {
 
 fn line(namespace: &NamespaceInfo) -> String {
     let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
-    format!("{name}, {partitions} groups, {replicas} replicas, {}", sync_in_words(namespace))
+    let words = [vec![sync_in_words(namespace)], options_in_words(namespace)].concat();
+    format!("{name}, {partitions} groups, {replicas} replicas, {}", words.join(", "))
+}
+
+/// The lines of `flotilla status` on namespaces. Neighbours with equal settings share a line if they
+/// are numbered databases.
+pub fn status_lines(map: &ClusterMap) -> Vec<String> {
+    let settings = |info: &NamespaceInfo| {
+        let NamespaceSpec { partitions, replicas, synced, .. } = info.spec;
+        let synced = if synced { "synced" } else { "not synced" };
+        let words = [vec![synced], options_in_words(info)].concat().join(", ");
+        let groups = if partitions == 1 { "group" } else { "groups" };
+        format!("{partitions} {groups} of {replicas} replicas, {words}")
+    };
+    let is_numbered =
+        |info: &NamespaceInfo| database_number(&info.spec.name).is_some_and(|n| n > 0);
+    let alike = |a: &_, b: &_| is_numbered(a) && is_numbered(b) && settings(a) == settings(b);
+    let line = |run: &[NamespaceInfo]| {
+        let names = join_names(run.iter().map(|info| info.spec.name.as_str()));
+        let noun = if run.len() == 1 { "namespace" } else { "namespaces" };
+        format!("{noun} {names}: {}", settings(&run[0]))
+    };
+    map.namespaces.chunk_by(alike).map(line).collect()
+}
+
+fn options_in_words(namespace: &NamespaceInfo) -> Vec<&'static str> {
+    let colocated = namespace.options.colocated.then_some("colocated");
+    let mesh = (namespace.options.publish == PublishScope::Mesh).then_some("publish mesh");
+    colocated.into_iter().chain(mesh).collect()
 }
 
 fn sync_in_words(namespace: &NamespaceInfo) -> &'static str {
@@ -218,6 +319,10 @@ mod tests {
             "create jobs --partitions 4 --replicas 1 --synced --state s.json --cluster east",
             "sync jobs --state s.json --cluster east --dry-run",
             "sync jobs --pd-rpc h:1 --ca a --cert b --key c",
+            "sync default 1 2 --state s.json",
+            "create jobs --colocated --publish mesh --state s.json",
+            "colocate jobs --off --dry-run --state s.json",
+            "publish jobs mesh --state s.json",
             "drop jobs --state s.json",
             "drop jobs --yes --state s.json --cluster east",
         ] {
@@ -227,6 +332,7 @@ mod tests {
             "sync",
             "sync jobs --pd-rpc h:1",
             "sync --state s.json",
+            "publish jobs everywhere --state s.json",
             "unsync jobs --state s.json",
             "drop jobs --yes --dry-run --state s.json",
         ] {
@@ -250,6 +356,25 @@ mod tests {
         assert!(alone.len() == 1 && alone[0].contains("jobs, 4 groups"), "{alone:?}");
         map.peers.push(PeerCluster { name: "west".into(), ..PeerCluster::default() });
         assert!(what_goes(&map, "jobs").unwrap()[1].contains("drop it at `west` too"));
+    }
+
+    #[test]
+    fn equal_databases_share_one_status_line() {
+        let mut map = ClusterMap::new(flotilla_topology::ids::ClusterId(1), "east");
+        for (id, name) in (1..).zip(["default", "1", "2", "3", "4", "jobs"]) {
+            let spec =
+                NamespaceSpec { name: name.into(), partitions: 1, replicas: 3, synced: id != 5 };
+            let (id, options) =
+                (flotilla_topology::ids::NamespaceId(id), NamespaceOptions::COLOCATED);
+            map.namespaces.push(NamespaceInfo { id, spec, switched: false, options });
+        }
+        let expected = [
+            "namespace default: 1 group of 3 replicas, synced, colocated",
+            "namespaces 1-3: 1 group of 3 replicas, synced, colocated",
+            "namespace 4: 1 group of 3 replicas, not synced, colocated",
+            "namespace jobs: 1 group of 3 replicas, synced, colocated",
+        ];
+        assert_eq!(status_lines(&map), expected);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! or 5 when `--wait` has timed out.
 
 use crate::admin::find::{self, Answers, Told, Where};
-use crate::admin::{fresh, link_summary};
+use crate::admin::{fresh, link_summary, namespace};
 use crate::{exit, serve};
 use clap::Args;
 use flotilla_topology::api::{ClusterStatus, NodeInfo};
@@ -91,14 +91,8 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
         let role = if pd.leads { "leader" } else { "standby" };
         writeln!(out, "  pd {}: {}, {role}", pd.name, up(pd.alive))?;
     }
-    for ns in &map.namespaces {
-        let spec = &ns.spec;
-        let synced = if spec.synced { "synced" } else { "not synced" };
-        writeln!(
-            out,
-            "  namespace {}: {} groups of {} replicas, {synced}",
-            spec.name, spec.partitions, spec.replicas
-        )?;
+    for line in namespace::status_lines(map) {
+        writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {
         writeln!(

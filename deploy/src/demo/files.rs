@@ -8,7 +8,7 @@
 //! DIR/clocks/       per-process clock offsets, if set
 //! ```
 
-use super::layout::{Cluster, Layout, Node, Pd, Syncer};
+use super::layout::{Cluster, Layout, Make, Node, PARTITIONS, Pd, Syncer};
 use super::roads::Roads;
 use crate::admin::state::ClientFiles;
 use crate::exit::Exit;
@@ -41,15 +41,43 @@ const MARK: &str = "demo.json";
 /// The name in the certificate of the command line.
 const CLIENT: &str = "demo";
 
+/// The namespaces of a demo in this directory: those that it was created with, or else colocated
+/// ones, unless a number of `partitions` is given.
+pub fn make_for(dir: &Path, partitions: Option<u32>) -> anyhow::Result<Make> {
+    let Ok(text) = std::fs::read_to_string(dir.join(MARK)) else {
+        return Ok(Make { partitions, colocated: partitions.is_none(), ..Make::default() });
+    };
+    let mark: Value = serde_json::from_str(&text).unwrap_or_default();
+    let make = Make {
+        partitions: mark["partitions"].as_u64().and_then(|number| number.try_into().ok()),
+        colocated: mark["colocated"] == true,
+        ..Make::default()
+    };
+    if partitions.is_some_and(|wanted| make.colocated || wanted != make.partitions()) {
+        return Err(Exit::usage(format!(
+            "--dir {} holds a demo with other partitions ({mark}): leave --partitions out, or \
+             choose another directory",
+            dir.display()
+        )));
+    }
+    Ok(make)
+}
+
 /// Makes the directory ready, or says why it cannot be used.
 pub fn prepare(dir: &Path, layout: &Layout) -> anyhow::Result<()> {
     let shown = dir.display();
     let mark = dir.join(MARK);
-    let mine = json!({ "shape": layout.shape() });
+    let mut mine = json!({ "shape": layout.shape() });
+    // A directory of release 0.1.0 has neither field.
+    if layout.make.colocated {
+        mine["colocated"] = json!(true);
+    } else if layout.make.partitions() != PARTITIONS {
+        mine["partitions"] = json!(layout.make.partitions());
+    }
     match std::fs::read_to_string(&mark) {
         Ok(text) => {
             let there: Value = serde_json::from_str(&text).unwrap_or_default();
-            if there != mine {
+            if there["shape"] != mine["shape"] {
                 return Err(Exit::usage(format!(
                     "--dir {shown} holds a demo with a different topology ({there}): choose \
                      another directory"
@@ -269,6 +297,9 @@ impl Writer<'_> {
                 "replicas": self.layout.make.replicas(cluster.nodes.len()),
             },
         });
+        if self.layout.make.colocated {
+            config["bootstrap"]["colocated"] = json!(true);
+        }
         if let Some(BacklogBudget { bytes, age_seconds }) = self.layout.backlog {
             config["backlog_budget_bytes"] = json!(bytes);
             config["backlog_budget_seconds"] = json!(age_seconds);
@@ -442,6 +473,24 @@ mod tests {
         assert!(data(dir, "c-n1").exists());
         take_data(dir, &layout.clusters[2]).unwrap();
         assert!(!data(dir, "c-n1").exists());
+    }
+
+    #[test]
+    fn a_new_demo_is_colocated_and_a_directory_keeps_its_partitions() {
+        for (partitions, groups) in [(None, 1), (Some(1), 1), (Some(4), 4), (Some(6), 6)] {
+            let dir = tempfile::tempdir().unwrap();
+            let dir = dir.path();
+            let make = make_for(dir, partitions).unwrap();
+            let layout = Layout::new(&Wish { make, ..Wish::default() }).unwrap();
+            prepare(dir, &layout).unwrap();
+            write(dir, &layout, &Roads::default(), Duration::ZERO).unwrap();
+            let bootstrap = flotilla_pd::Config::load(&config(dir, "east-pd")).unwrap().bootstrap;
+            let databases = if partitions.is_none() { 16 } else { 1 };
+            assert_eq!((bootstrap.partitions, bootstrap.databases), (groups, databases));
+            let again = make_for(dir, None).unwrap();
+            assert_eq!((again.partitions(), again.colocated), (groups, partitions.is_none()));
+            assert!(make_for(dir, partitions).is_ok() && make_for(dir, Some(9)).is_err());
+        }
     }
 
     #[test]

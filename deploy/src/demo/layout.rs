@@ -30,7 +30,7 @@ const SYNCER_PORTS: [usize; 6] = [81, 84, 87, 91, 94, 97];
 pub const SYNCERS_MAX: usize = SYNCER_PORTS.len();
 /// Ports of a datacenter.
 pub const PORTS: usize = 100;
-/// Groups of the namespace `default`: enough to spread leaders over some nodes.
+/// Groups of a partitioned namespace `default`: enough to spread leaders over some nodes.
 pub const PARTITIONS: u32 = 4;
 
 /// How the datacenters are joined.
@@ -67,11 +67,13 @@ pub struct Wish {
     pub program: Option<PathBuf>,
 }
 
-/// What clusters are made of, besides their processes; `None` is what the demo has.
+/// What clusters are made of, besides their processes; `None` stands for the usual value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Make {
     /// Groups of the namespace `default`.
     pub partitions: Option<u32>,
+    /// Whether `default` is colocated and the databases 1 to 15 exist. Overrides `partitions`.
+    pub colocated: bool,
     /// Replicas of each group.
     pub replicas: Option<u8>,
     /// Client connections that a node takes.
@@ -89,7 +91,7 @@ pub struct Make {
 impl Make {
     /// Groups of the namespace `default`.
     pub fn partitions(&self) -> u32 {
-        self.partitions.unwrap_or(PARTITIONS)
+        if self.colocated { 1 } else { self.partitions.unwrap_or(PARTITIONS) }
     }
 
     /// Replicas of each group in a cluster of so many nodes: 3 where that is possible.

@@ -52,6 +52,10 @@ pub struct DemoArgs {
     /// Syncers per linked cluster.
     #[arg(long, default_value_t = 1)]
     syncers: usize,
+    /// Split the namespace `default` across this many Raft groups, 1 to 64. Default: what the
+    /// directory has; a new one gets the colocated databases 0 to 15.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
+    partitions: Option<u32>,
     /// Round-trip time between any two datacenters.
     #[arg(long, default_value = "60ms", value_parser = parse_duration)]
     rtt: Duration,
@@ -106,15 +110,16 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     if args.rtt >= RTT_MAX {
         return Err(Exit::usage(format!("--rtt must be below {RTT_MAX:?}")));
     }
+    let place = Place::of(&args)?;
     let layout = Layout::new(&Wish {
         mode: args.mode,
         datacenters: args.datacenters.clone(),
         nodes: args.nodes,
         syncers: args.syncers,
         port: args.port,
+        make: files::make_for(&place.dir, args.partitions)?,
         ..Wish::default()
     })?;
-    let place = Place::of(&args)?;
     let result = serve::block_on(serve_demo(&args, layout, &place));
     place.clean(result.is_ok());
     result

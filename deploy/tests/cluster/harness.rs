@@ -158,8 +158,15 @@ pub struct Demo {
 }
 
 impl Demo {
-    /// Starts one and waits until it is ready.
+    /// Starts one whose only namespace has four groups, and waits until it is ready.
     pub fn start(args: &[&str]) -> Demo {
+        let partitions =
+            if args.contains(&"--partitions") { &[][..] } else { &["--partitions", "4"] };
+        Demo::start_colocated(&[args, partitions].concat())
+    }
+
+    /// Starts one with the defaults that users get: the colocated databases 0 to 15.
+    pub fn start_colocated(args: &[&str]) -> Demo {
         Demo::start_in(tempfile::tempdir().expect("a temporary directory"), args)
     }
 

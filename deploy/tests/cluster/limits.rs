@@ -47,7 +47,7 @@ impl Standalone {
     fn start(ulimit: &str) -> Standalone {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
         let data = dir.path().join("data").display().to_string();
-        let args = ["node", "--standalone", "--dir", &data, "--port", &port];
+        let args = ["node", "--standalone", "--partitions", "4", "--dir", &data, "--port", &port];
         let (process, address) = (Limited::start(ulimit, &args), format!("127.0.0.1:{port}"));
         Redis::new(&address).becomes(&["DBSIZE"], "0");
         Standalone { process, address, dir }

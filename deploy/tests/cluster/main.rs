@@ -8,6 +8,7 @@ mod clients;
 mod clock_jump;
 mod conflicts;
 mod damage;
+mod databases;
 mod demo_load;
 mod frameworks;
 mod full_state;

@@ -13,7 +13,16 @@ const VALUE_BYTES: usize = 10_000;
 /// Starts a standalone node on `dir`, with its output in `temp`.
 fn standalone(temp: &Path, dir: &Path) -> (Process, Redis) {
     let port = free_ports(3).to_string();
-    let args = ["node", "--standalone", "--dir", dir.to_str().unwrap(), "--port", &port];
+    let args = [
+        "node",
+        "--standalone",
+        "--partitions",
+        "4",
+        "--dir",
+        dir.to_str().unwrap(),
+        "--port",
+        &port,
+    ];
     let process = Process::start(&args, &temp.join("output"));
     let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
     redis.becomes(&["DBSIZE"], "0");
@@ -151,7 +160,7 @@ fn synced_and_dropped_namespaces_free_their_space_in_both_clusters() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().join("demo");
-    let demo = Demo::start_in(temp, &["--nodes", "1", "--rtt", "10ms"]);
+    let demo = Demo::start_in(temp, &["--nodes", "1", "--rtt", "10ms", "--partitions", "4"]);
     let data = ["east", "west"].map(|cluster| {
         let name = demo.cluster(cluster)["nodes"][0]["name"].as_str().unwrap().to_owned();
         let config: toml::Table =

@@ -17,6 +17,7 @@
 //! Replies and errors match Redis 7.0, which a differential test checks.
 
 pub mod admission;
+pub mod colocation;
 mod commands;
 mod gc;
 mod limits;
@@ -27,8 +28,10 @@ mod tests;
 mod txn;
 
 pub use commands::keys::conflicts::{CONFLICTS_MAX, ConflictOptions, LoserRow, newest_conflicts};
+pub use commands::keys::count::{KeyTally, count_keys};
 #[cfg(feature = "lab")]
 pub use commands::keys::dump::fuzz::target as fuzz_target;
+pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
 pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;
 pub use commands::shared::blocking::Awaited;

@@ -17,8 +17,7 @@ use std::path::Path;
 
 /// Newest layout of a data directory that this code writes and opens.
 pub const FORMAT: u32 = FormatLevel::CURRENT.0 as u32;
-/// Groups of a standalone node that was not told how many: enough to use two cores, few enough to stay
-/// small.
+/// Groups of a standalone node whose directory records no number, as release 0.1.0 created them.
 pub const PARTITIONS_DEFAULT: u32 = 4;
 const FILE: &str = "identity.json";
 const COPY: &str = "identity.copy.json";
@@ -138,13 +137,18 @@ pub fn open(
     Ok(found)
 }
 
+/// Whether a node has used the directory before.
+pub fn exists(dir: &Path) -> bool {
+    dir.join(FILE).exists() || dir.join(COPY).exists()
+}
+
 /// Opens a directory that a node has used before.
 pub fn open_existing(
     dir: &Path,
     cluster: ClusterId,
     node: &str,
 ) -> Result<DirectoryIdentity, IdentityError> {
-    if !dir.join(FILE).exists() && !dir.join(COPY).exists() {
+    if !exists(dir) {
         let problem = "is not the data directory of a node: it has no identity.json".to_owned();
         return Err(IdentityError::Foreign { dir: dir.display().to_string(), problem });
     }

@@ -132,8 +132,9 @@ impl Node {
         flotilla_net::http::install_metrics();
         host::warn_about_the_machine();
         let (config, open_files) = host::fit(config);
-        let identity =
-            identity::open(&config.dir, config.cluster, &config.name, config.partitions)?;
+        let partitions =
+            if standalone { standalone::partitions_wanted(&config) } else { config.partitions };
+        let identity = identity::open(&config.dir, config.cluster, &config.name, partitions)?;
         let tls = load_tls(&config, standalone)?;
         let integrity = open_checked(&config, standalone).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
@@ -186,6 +187,9 @@ impl Node {
         };
         if standalone {
             let map = standalone::map(&config, &addresses, identity.partitions());
+            integrity.admit_added(standalone::database_replicas()).map_err(|source| {
+                StartError::Directory { dir: config.dir.display().to_string(), source }
+            })?;
             standalone::serve(map, &places, &keeper, stop.clone());
         } else if let Some(tls) = &tls {
             let info = node_info(&config, &addresses);

@@ -2,16 +2,33 @@
 
 use crate::config::Config;
 use crate::process::groups::GroupKeeper;
+use crate::process::identity;
 use crate::router::Places;
 use flotilla_topology::api::{
     ClusterMap, GroupInfo, NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo, ReplicaInfo,
 };
+use flotilla_topology::database::{DATABASES, DEFAULT_NAMESPACE};
 use flotilla_topology::ids::{GroupId, NamespaceId, ReplicaId};
+use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// The map, with this many groups of the one namespace.
+/// Database `n` has the group and the replica with this id plus `n`, above those of `default`.
+const DATABASE_IDS: u32 = 1000;
+
+/// The number of partitions to open the directory with. A new directory must record its one group,
+/// because a directory without a number was created with four.
+pub fn partitions_wanted(config: &Config) -> Option<u32> {
+    config.partitions.or_else(|| (!identity::exists(&config.dir)).then_some(1))
+}
+
+/// The replicas of the databases 1 to 15.
+pub fn database_replicas() -> impl Iterator<Item = ReplicaId> {
+    (1..DATABASES).map(|number| ReplicaId(u64::from(DATABASE_IDS) + u64::from(number)))
+}
+
+/// The map: `default` with this many groups, and the databases 1 to 15.
 pub fn map(config: &Config, addresses: &NodeAddresses, partitions: u32) -> ClusterMap {
     let node = NodeInfo {
         name: config.name.clone(),
@@ -20,14 +37,31 @@ pub fn map(config: &Config, addresses: &NodeAddresses, partitions: u32) -> Clust
         advertise: config.advertise_to.clone(),
         alive: true,
     };
-    let spec = NamespaceSpec { name: "default".to_owned(), partitions, replicas: 1, synced: false };
-    let group = |index: u32| {
-        let replica =
-            ReplicaInfo { id: ReplicaId(u64::from(index) + 1), node: config.name.clone() };
+    let mut map = ClusterMap { nodes: vec![node], ..ClusterMap::new(config.cluster, &config.name) };
+    add_namespace(&mut map, config, DEFAULT_NAMESPACE.to_owned(), (1, partitions));
+    for number in 1..u32::from(DATABASES) {
+        add_namespace(&mut map, config, number.to_string(), (DATABASE_IDS + number, 1));
+    }
+    map
+}
+
+fn add_namespace(
+    map: &mut ClusterMap,
+    config: &Config,
+    name: String,
+    (first_group, partitions): (u32, u32),
+) {
+    let id = NamespaceId(map.namespaces.len() as u32 + 1);
+    let spec = NamespaceSpec { name, partitions, replicas: 1, synced: false };
+    let options = if partitions == 1 { NamespaceOptions::COLOCATED } else { Default::default() };
+    map.namespaces.push(NamespaceInfo { id, spec, switched: false, options });
+    map.groups.extend((0..partitions).map(|index| {
+        let group = first_group + index;
+        let replica = ReplicaInfo { id: ReplicaId(group.into()), node: config.name.clone() };
         GroupInfo {
             former: Vec::new(),
-            id: GroupId(index + 1),
-            namespace: NamespaceId(1),
+            id: GroupId(group),
+            namespace: id,
             slots: SlotRange::partition(index, partitions),
             birth: vec![replica.clone()],
             replicas: vec![replica],
@@ -35,21 +69,10 @@ pub fn map(config: &Config, addresses: &NodeAddresses, partitions: u32) -> Clust
             preferred_leader: config.name.clone(),
             leader: None,
         }
-    };
-    ClusterMap {
-        nodes: vec![node],
-        namespaces: vec![NamespaceInfo {
-            id: NamespaceId(1),
-            spec,
-            switched: false,
-            options: Default::default(),
-        }],
-        groups: (0..partitions).map(group).collect(),
-        ..ClusterMap::new(config.cluster, &config.name)
-    }
+    }));
 }
 
-/// Carries the groups of the map that never changes.
+/// Hosts the groups of the map, which never changes.
 pub fn serve(
     map: ClusterMap,
     places: &Arc<Places>,

@@ -1,115 +1,293 @@
-//! Estimates the key count for INFO. DBSIZE scans all keys, which is too expensive for monitoring.
+//! Key counts for `INFO keyspace`.
 //!
-//! Keys are counted in the local replicas for at most [`COUNT_MAX`]: a small store completely, a
-//! large one for as many slots as time allows. Keys are spread evenly over slots, so the rest is
-//! extrapolated. INFO triggers the count, which runs in the background and needs no leader.
+//! No counter is stored, because expiries and merges change the number of keys without a command.
+//! So INFO has one background thread visit the keys of each local replica that has changed since its
+//! last count, and asks other nodes for the other groups. That needs no leader and wakes no group.
+//!
+//! Small groups are counted for every INFO. A large one is counted again only after a rest, which
+//! bounds the cost of monitoring; until then INFO shows its previous count.
 
-use crate::router::Router;
+use crate::router::{Places, Router};
 use bytes::Bytes;
+use flotilla_base::clock;
 use flotilla_base::threads::may_block;
-use flotilla_eval::ScanCursor;
+use flotilla_eval::KeyTally;
+use flotilla_group::messages::exec::{
+    Outcome, decode_outcomes, encode_barriers_request, encode_outcomes,
+};
 use flotilla_group::replica::Group;
-use flotilla_protocol::command::Command;
+use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::ids::NamespaceId;
-use flotilla_topology::slot::{SLOT_COUNT, SlotRange};
+use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::database::database_number;
+use flotilla_topology::ids::{GroupId, Role};
+use flotilla_topology::policy::FormatLevel;
 use parking_lot::{Condvar, Mutex};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For how long keys are counted at most.
-const COUNT_MAX: Duration = Duration::from_millis(200);
-/// The next time is so many times as long away as it took, and [`REST_MIN`] at least.
-const REST_TIMES: u32 = 50;
-const REST_MIN: Duration = Duration::from_secs(1);
-/// Who asks before anything is known waits for so long.
-const FIRST_WAIT: Duration = Duration::from_millis(100);
-/// Keys that are looked at between two looks at the time.
-const STEP_KEYS: &str = "1000";
+/// How long INFO waits for counts. It does not wait again for a group that took longer.
+const WAIT_MAX: Duration = Duration::from_millis(800);
+/// After counting a group that took several steps, the rest is so many times as long.
+const REST_FACTOR: u32 = 50;
+/// Another node has this long to answer, which includes its own wait.
+const REMOTE_DEADLINE: Duration = WAIT_MAX.saturating_mul(2);
+/// The rest after asking another node.
+const REMOTE_REST: Duration = Duration::from_secs(1);
+/// Groups in one request to another node.
+const REMOTE_GROUPS_MAX: usize = 256;
 
-/// What was counted last.
+/// The latest key counts of groups.
 #[derive(Default)]
-pub(super) struct KeyCount {
+pub(crate) struct KeyCounts {
     state: Mutex<State>,
-    done: Condvar,
+    finished: Condvar,
 }
 
 #[derive(Default)]
 struct State {
-    keys: Option<u64>,
-    /// When it is counted again, if somebody asks.
-    next: Option<Instant>,
-    under_way: bool,
+    groups: BTreeMap<GroupId, Count>,
+    /// At most one walk per group. They take turns, so a large group does not delay small ones.
+    walks: VecDeque<Walk>,
+    has_thread: bool,
+}
+
+#[derive(Default)]
+struct Count {
+    /// The latest complete count, or else what the first one has found so far.
+    tally: KeyTally,
+    /// The applied index at which the latest complete count of a local replica began.
+    index: Option<u64>,
+    rests_until: Option<Instant>,
+    in_progress: bool,
+    is_slow: bool,
+}
+
+impl Count {
+    /// Marks the count as in progress, unless it is already or has to rest.
+    fn begin(&mut self) -> bool {
+        let rests = self.rests_until.is_some_and(|until| Instant::now() < until);
+        !rests && !std::mem::replace(&mut self.in_progress, true)
+    }
+
+    fn end(&mut self, took: Duration, rest: Duration) {
+        (self.in_progress, self.is_slow) = (false, took >= WAIT_MAX);
+        self.rests_until = Some(Instant::now() + rest);
+    }
+}
+
+/// A count of a local replica in progress.
+struct Walk {
+    group: Arc<Group>,
+    index: u64,
+    from: Bytes,
+    tally: KeyTally,
+    took: Duration,
+}
+
+impl KeyCounts {
+    /// Starts counting a local replica, unless its count is current or has to rest.
+    fn start_local(self: &Arc<Self>, group: Arc<Group>) {
+        let index = group.applied().log_id.index;
+        let mut state = self.state.lock();
+        let count = state.groups.entry(group.context.group).or_default();
+        let has_expired = count.tally.earliest_expiry_ms.is_some_and(|at| at <= clock::wall_ms());
+        if (count.index == Some(index) && !has_expired) || !count.begin() {
+            return;
+        }
+        let (from, tally, took) = Default::default();
+        state.walks.push_back(Walk { group, index, from, tally, took });
+        if !std::mem::replace(&mut state.has_thread, true) {
+            let counts = self.clone();
+            tokio::task::spawn_blocking(move || {
+                while let Some(walk) = counts.next_walk() {
+                    counts.step(walk);
+                }
+            });
+        }
+    }
+
+    fn next_walk(&self) -> Option<Walk> {
+        let mut state = self.state.lock();
+        let walk = state.walks.pop_front();
+        state.has_thread = walk.is_some();
+        walk
+    }
+
+    fn step(&self, mut walk: Walk) {
+        let began = Instant::now();
+        // A failed read keeps the previous count. Client reads report such failures.
+        let stepped = (!walk.group.is_stopped())
+            .then(|| walk.group.count_keys(&walk.from, clock::wall_ms()).ok())
+            .flatten();
+        walk.took += began.elapsed();
+        let mut state = self.state.lock();
+        let count = state.groups.entry(walk.group.context.group).or_default();
+        if let Some((tally, next)) = stepped {
+            walk.tally.add(tally);
+            if next.is_none() || count.index.is_none() {
+                count.tally = walk.tally;
+            }
+            match next {
+                Some(from) => return state.walks.push_back(Walk { from, ..walk }),
+                None => count.index = Some(walk.index),
+            }
+        }
+        let is_small = walk.from.is_empty();
+        count.end(walk.took, if is_small { Duration::ZERO } else { walk.took * REST_FACTOR });
+        self.finished.notify_all();
+    }
+
+    /// Asks another node for the counts of its groups, except for those that have to rest.
+    fn start_remote(self: &Arc<Self>, places: &Places, node: &str, groups: &[GroupId]) {
+        let Some(client) = places.client(Role::Node, node) else { return };
+        let mut groups = groups.to_vec();
+        let mut state = self.state.lock();
+        groups.retain(|group| state.groups.entry(*group).or_default().begin());
+        drop(state);
+        if groups.is_empty() {
+            return;
+        }
+        let counts = self.clone();
+        places.workers.spawn(async move {
+            let (began, request) = (Instant::now(), encode_barriers_request(&groups));
+            let answer = client.call(Class::Forward, kinds::KEY_COUNTS, request, REMOTE_DEADLINE);
+            let outcomes = answer.await.ok().and_then(|answer| decode_outcomes(&answer).ok());
+            let outcomes = outcomes.unwrap_or_default();
+            let mut state = counts.state.lock();
+            for (at, group) in groups.into_iter().enumerate() {
+                let count = state.groups.entry(group).or_default();
+                count.tally = outcomes.get(at).and_then(tally_of).unwrap_or(count.tally);
+                count.index = None;
+                count.end(began.elapsed(), REMOTE_REST);
+            }
+            counts.finished.notify_all();
+        });
+    }
+
+    /// The counts of these groups, after a wait for those that will be known soon.
+    fn wait_for(&self, groups: &[GroupId]) -> Vec<KeyTally> {
+        let is_awaited = |state: &mut State| {
+            let mut counts = groups.iter().filter_map(|group| state.groups.get(group));
+            counts.any(|count| count.in_progress && !count.is_slow)
+        };
+        if is_awaited(&mut self.state.lock()) {
+            may_block(|| {
+                self.finished.wait_while_for(&mut self.state.lock(), is_awaited, WAIT_MAX);
+            });
+        }
+        let mut state = self.state.lock();
+        let tally = |group: &GroupId| match state.groups.get_mut(group) {
+            Some(count) => {
+                count.is_slow |= count.in_progress;
+                count.tally
+            }
+            None => KeyTally::default(),
+        };
+        groups.iter().map(tally).collect()
+    }
+
+    /// Forgets the groups that the map no longer has.
+    fn forget_dropped(&self, map: &ClusterMap) {
+        let is_listed = |id: &GroupId| map.groups.binary_search_by_key(id, |info| info.id).is_ok();
+        self.state.lock().groups.retain(|id, _| is_listed(id));
+    }
+}
+
+impl Places {
+    /// Answers another node's request for the key counts of local replicas. May block.
+    pub(crate) fn answer_key_counts(&self, groups: &[GroupId]) -> Bytes {
+        let local: Vec<_> = groups.iter().map(|group| self.group(*group)).collect();
+        local.iter().flatten().for_each(|group| self.key_counts.start_local(group.clone()));
+        let tallies = self.key_counts.wait_for(groups).into_iter().zip(local);
+        let outcomes = tallies.map(|(tally, group)| match group {
+            Some(_) => outcome_of(tally),
+            None => Outcome::NotApplied { leader: None },
+        });
+        encode_outcomes(&outcomes.collect::<Vec<_>>())
+    }
+}
+
+fn outcome_of(tally: KeyTally) -> Outcome {
+    let numbers = [tally.keys, tally.expires, tally.mean_expiry_ms()];
+    Outcome::Done(Reply::Array(numbers.map(|number| Reply::Int(number as i64)).into()))
+}
+
+fn tally_of(outcome: &Outcome) -> Option<KeyTally> {
+    let Outcome::Done(Reply::Array(numbers)) = outcome else { return None };
+    let [Reply::Int(keys), Reply::Int(expires), Reply::Int(mean)] = numbers[..] else {
+        return None;
+    };
+    let (keys, expires) = (keys as u64, expires as u64);
+    let expiry_sum_ms = u128::from(mean as u64) * u128::from(expires);
+    Some(KeyTally { keys, expires, expiry_sum_ms, earliest_expiry_ms: None })
+}
+
+/// A live node with a replica of the group, the leader if possible.
+fn host_of<'m>(map: &ClusterMap, group: &'m GroupInfo) -> Option<&'m str> {
+    let leader = group.leader.iter().map(|leader| leader.node.as_str());
+    let mut nodes = leader.chain(group.replicas.iter().map(|replica| replica.node.as_str()));
+    nodes.find(|name| map.nodes.iter().any(|node| node.alive && node.name == *name))
 }
 
 impl Router {
-    /// How many keys a namespace has, about; none if that is not known yet. Ask for one namespace only.
-    pub(super) fn key_count(&self, namespace: NamespaceId) -> Option<u64> {
-        let mut state = self.keys.state.lock();
-        let due = state.next.is_none_or(|next| next <= Instant::now());
-        if due && !state.under_way {
-            state.under_way = true;
-            let (places, keys) = (self.places.clone(), self.keys.clone());
-            tokio::task::spawn_blocking(move || {
-                let map = places.map();
-                let infos = map.iter().flat_map(|map| &map.groups);
-                let infos = infos.filter(|info| info.namespace == namespace);
-                let groups: Vec<_> = infos.filter_map(|info| places.group(info.id)).collect();
-                let began = Instant::now();
-                let counted = count(&groups);
-                let rest = (began.elapsed() * REST_TIMES).max(REST_MIN);
-                let next = Some(Instant::now() + rest);
-                *keys.state.lock() = State { keys: counted, next, under_way: false };
-                keys.done.notify_all();
-            });
+    /// The fields of `INFO keyspace`: one for each database that has keys.
+    pub(super) fn keyspace_info(&self) -> Vec<(String, String)> {
+        let Some(map) = self.places.map() else { return Vec::new() };
+        let counts = &self.places.key_counts;
+        counts.forget_dropped(&map);
+        let databases: BTreeMap<_, _> =
+            map.databases().map(|(number, info)| (info.id, number)).collect();
+        let (mut numbers, mut groups) = (Vec::new(), Vec::new());
+        let mut remote: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
+        for info in &map.groups {
+            let Some(number) = databases.get(&info.namespace) else { continue };
+            numbers.push(*number);
+            groups.push(info.id);
+            if let Some(group) = self.places.group(info.id) {
+                counts.start_local(group);
+            } else if let Some(node) = host_of(&map, info).filter(|_| map.level >= FormatLevel::TWO)
+            {
+                remote.entry(node).or_default().push(info.id);
+            }
         }
-        if state.keys.is_none() && state.under_way {
-            may_block(|| self.keys.done.wait_for(&mut state, FIRST_WAIT));
+        for (node, groups) in remote {
+            for some in groups.chunks(REMOTE_GROUPS_MAX) {
+                counts.start_remote(&self.places, node, some);
+            }
         }
-        state.keys
+        let mut totals: BTreeMap<u8, KeyTally> = BTreeMap::new();
+        for (number, tally) in numbers.into_iter().zip(counts.wait_for(&groups)) {
+            totals.entry(number).or_default().add(tally);
+        }
+        let field = |(number, tally): (u8, KeyTally)| {
+            let KeyTally { keys, expires, .. } = tally;
+            let ttl = tally.mean_expiry_ms().saturating_sub(clock::wall_ms());
+            (format!("db{number}"), format!("keys={keys},expires={expires},avg_ttl={ttl}"))
+        };
+        totals.into_iter().filter(|(_, tally)| tally.keys > 0).map(field).collect()
+    }
+
+    /// The value of the setting `databases`: one more than the highest database that exists.
+    pub(super) fn databases_setting(&self) -> (String, String) {
+        let map = self.places.map();
+        let names = map.iter().flat_map(|map| &map.namespaces).map(|info| &info.spec.name);
+        let highest = names.filter_map(|name| database_number(name)).max().unwrap_or(0);
+        ("databases".to_owned(), (highest + 1).to_string())
     }
 }
 
-/// The keys of all slots, by those of some groups.
-fn count(groups: &[Arc<Group>]) -> Option<u64> {
-    let end = Instant::now() + COUNT_MAX;
-    let (mut keys, mut slots) = (0.0, 0.0);
-    for (index, group) in groups.iter().enumerate() {
-        let left = end.saturating_duration_since(Instant::now());
-        let until = Instant::now() + left / (groups.len() - index) as u32;
-        // One that cannot be read now is taken for the same as the others.
-        let Some((found, seen)) = count_group(group, until) else { continue };
-        let all = number(group.context.slots);
-        keys += found as f64 * all / seen;
-        slots += all;
-    }
-    (slots > 0.0).then(|| (keys * f64::from(SLOT_COUNT) / slots).round() as u64)
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The keys of a group's first slots, and how many slots these are.
-fn count_group(group: &Group, until: Instant) -> Option<(usize, f64)> {
-    let slots = group.context.slots;
-    let mut at = ScanCursor { slot: slots.first, position: 0 };
-    let mut keys = 0;
-    loop {
-        let cursor = at.to_integer().to_string();
-        let words = ["SCAN", &cursor, "COUNT", STEP_KEYS];
-        let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes()));
-        let scan = Command::parse(words.to_vec()).ok()?;
-        let Reply::Array(page) = group.read_stale(&[scan]).ok()?.pop()? else { return None };
-        let [Reply::Bulk(next), Reply::Array(found)] = &page[..] else { return None };
-        keys += found.len();
-        at = ScanCursor::from_integer(std::str::from_utf8(next).ok()?.parse().ok()?)?;
-        if at == ScanCursor::START || !slots.contains(at.slot) {
-            return Some((keys, number(slots)));
-        }
-        if Instant::now() >= until {
-            let seen = SlotRange { first: slots.first, last: at.slot };
-            return Some((keys, (number(seen) - 1.0).max(1.0)));
-        }
+    #[test]
+    fn a_count_from_another_node_keeps_its_mean_expiry() {
+        let tally =
+            KeyTally { keys: 7, expires: 2, expiry_sum_ms: 3000, earliest_expiry_ms: Some(1000) };
+        let sent = decode_outcomes(&encode_outcomes(&[outcome_of(tally)])).unwrap();
+        assert_eq!(tally_of(&sent[0]), Some(KeyTally { earliest_expiry_ms: None, ..tally }));
+        assert_eq!(tally_of(&Outcome::NotApplied { leader: None }), None);
     }
-}
-
-fn number(slots: SlotRange) -> f64 {
-    f64::from(slots.last.0 - slots.first.0) + 1.0
 }

@@ -1,6 +1,8 @@
 //! Whole-keyspace commands. SCAN continues in the group that owns its cursor's slot; DBSIZE, KEYS
 //! and FLOTILLA CONFLICTS query every group; RANDOMKEY picks the next non-empty group round-robin.
 //! As in Redis Cluster, none of them sees a point-in-time snapshot of the whole namespace.
+//!
+//! Other commands that span groups are dispatched from here to `flush`, `transfer` and `migrate`.
 
 use crate::router::Router;
 use crate::router::split::group_of;
@@ -9,6 +11,7 @@ use flotilla_eval::{ConflictOptions, ScanOptions, newest_conflicts, too_many_key
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::database::database_number;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
 use futures::future::join_all;
@@ -25,9 +28,16 @@ impl Router {
         command: &Command,
         limits: &RunLimits,
     ) -> Reply {
-        // These name no key, so there is nothing to move to: the cluster door forwards them too.
+        let (client, args) = (session, &command.args[..]);
+        // No single node could be named in a MOVED, so the cluster port forwards these too.
         let session = SessionView { door: Door::Plain, ..session };
         match command.spec.id {
+            Id::FlushDb | Id::FlushAll => {
+                either(self.flush(session, map, command, limits.deadline()).await)
+            }
+            Id::Copy => either(self.copy_to_database(client, map, args).await),
+            Id::Move => either(self.move_to_database(client, map, args).await),
+            Id::Migrate => either(self.migrate(session, map, args).await),
             Id::Scan => self.scan(session, map, command, limits).await,
             Id::DbSize => self.db_size(session, map, command, limits).await,
             Id::Flotilla => self.conflicts(session, map, command, limits).await,
@@ -158,4 +168,24 @@ impl Router {
 fn groups_of(map: &ClusterMap, session: SessionView) -> Vec<GroupId> {
     let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
     groups.map(|group| group.id).collect()
+}
+
+fn either(result: Result<Reply, Reply>) -> Reply {
+    result.unwrap_or_else(|error| error)
+}
+
+/// The number of the session's database. A named namespace is isolated from the databases, so the
+/// error refuses `command` there.
+pub(super) fn database_of(
+    map: &ClusterMap,
+    session: SessionView,
+    command: &str,
+) -> Result<u8, Reply> {
+    let info = map.namespaces.iter().find(|info| info.id == session.namespace);
+    info.and_then(|info| database_number(&info.spec.name)).ok_or_else(|| {
+        Reply::error(format!(
+            "ERR '{command}' works on the databases 0 to 15, but this connection uses a named \
+             namespace: there, use FLUSHDB, or DUMP and RESTORE"
+        ))
+    })
 }

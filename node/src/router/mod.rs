@@ -20,15 +20,18 @@ mod barrier;
 mod count;
 mod exec;
 mod failures;
+mod flush;
 mod keyspace;
 mod leaders;
 mod leases;
+mod migrate;
 mod policies;
 mod routes;
 mod split;
 #[cfg(test)]
 mod tests;
 mod transact;
+mod transfer;
 mod wait;
 mod write_batching;
 
@@ -38,7 +41,6 @@ pub use wait::POLLS_FORWARDED_MAX;
 
 use crate::config::Config;
 use crate::router::barrier::Barriers;
-use crate::router::count::KeyCount;
 use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
 use crate::router::transact::no_map;
@@ -80,7 +82,6 @@ pub struct Router {
     turn: AtomicUsize,
     /// Polls of clients that wait, in the hands of other nodes.
     polls_forwarded: AtomicUsize,
-    keys: Arc<KeyCount>,
 }
 
 impl Router {
@@ -94,7 +95,7 @@ impl Router {
         let wave_wait = Duration::from_millis(config.wave_wait_ms());
         let waves = Waves::new(leaders.clone(), places.workers.clone(), wave_wait);
         let turn = AtomicUsize::new(0);
-        let (polls_forwarded, keys) = (AtomicUsize::new(0), Arc::default());
+        let polls_forwarded = AtomicUsize::new(0);
         Arc::new(Router {
             places,
             reply_deadline: config.reply_deadline(),
@@ -105,7 +106,6 @@ impl Router {
             is_near: config.raft.is_near(),
             turn,
             polls_forwarded,
-            keys,
         })
     }
 
@@ -149,7 +149,7 @@ impl Router {
         session: SessionView,
         command: &Command,
     ) -> Option<GroupId> {
-        if command.spec.place == Place::EveryGroup {
+        if command.spans_groups() {
             return None;
         }
         self.admit(session.namespace, command).ok()?;
@@ -203,7 +203,7 @@ impl Router {
             if let Err(reply) = self.admit(session.namespace, &command) {
                 plan.answer(index, reply);
                 plan.keep(index, command);
-            } else if command.spec.place == Place::EveryGroup {
+            } else if command.spans_groups() {
                 whole.push((index, command));
             } else if let Err(reply) = plan.add(&map, session, index, command) {
                 plan.answer(index, reply);
@@ -340,15 +340,13 @@ impl Backend for Router {
             fields.extend(self.settings.iter().map(named));
         }
         if section == "keyspace" {
-            let keys = self.namespace("default").and_then(|namespace| self.key_count(namespace));
-            let line = |keys| ("db0".to_owned(), format!("keys={keys},expires=0,avg_ttl=0"));
-            fields.extend(keys.filter(|keys| *keys > 0).map(line));
+            fields.extend(self.keyspace_info());
         }
         fields
     }
 
     fn settings(&self) -> Vec<(String, String)> {
-        self.settings.clone()
+        self.settings.iter().cloned().chain([self.databases_setting()]).collect()
     }
 }
 

@@ -1,5 +1,6 @@
 //! Routing state: the partition map, the local groups, and connections to the other nodes.
 
+use crate::router::count::KeyCounts;
 use crate::router::policies::Policies;
 use crate::server::{Budget, ReplyMemory};
 use arc_swap::ArcSwapOption;
@@ -49,6 +50,7 @@ pub struct Places {
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
     clients_memory: OnceLock<Arc<Budget>>,
+    pub(super) key_counts: Arc<KeyCounts>,
 }
 
 impl Places {
@@ -78,6 +80,7 @@ impl Places {
             groups: RwLock::default(),
             clients: Mutex::default(),
             clients_memory: OnceLock::new(),
+            key_counts: Arc::default(),
         })
     }
 

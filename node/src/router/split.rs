@@ -3,15 +3,18 @@
 use crate::router::cross_slot;
 use crate::server::{Door, SessionView, unknown_outcome};
 use bytes::Bytes;
+use flotilla_eval::colocation::may_use_together;
 use flotilla_protocol::command::{Command, Split};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::slot::Slot;
-use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// A command or transaction without keys is executed by the group of this slot.
+const KEYLESS_SLOT: Slot = Slot(0);
 
 /// What one group does for one command.
 pub struct Part<C = Command> {
@@ -135,9 +138,7 @@ impl Plan {
         command: &Command,
     ) -> Result<Option<GroupId>, Reply> {
         let slots: Vec<Slot> = command.keys().map(|key| Slot::of(key)).collect();
-        let Some(&first) = slots.first() else {
-            return Err(Reply::error("ERR this command names no key"));
-        };
+        let first = slots.first().copied().unwrap_or(KEYLESS_SLOT);
         if slots.iter().all(|slot| *slot == first) {
             return group_of(map, session.namespace, first).map(Some);
         }
@@ -268,40 +269,42 @@ fn part_of(command: &Command, keys: &[usize]) -> Command {
     Command { spec: command.spec, args }
 }
 
-/// The group that owns a slot of a namespace. The map lists groups by id, and PD numbers namespaces as they are
-/// made and their groups by slot: so that is the order of slots, too, and of a thousand groups ten are looked at.
-pub fn group_of(map: &ClusterMap, namespace: NamespaceId, slot: Slot) -> Result<GroupId, Reply> {
+/// The group that owns a slot of a namespace. The map lists groups by id, and ids rise with the
+/// namespace and then with the slot, so a binary search finds it.
+fn owner(map: &ClusterMap, namespace: NamespaceId, slot: Slot) -> Result<&GroupInfo, Reply> {
     let before = |group: &GroupInfo| (group.namespace, group.slots.last) < (namespace, slot);
     map.groups
         .get(map.groups.partition_point(before))
         .filter(|group| group.namespace == namespace && group.slots.contains(slot))
-        .map(|group| group.id)
         .ok_or_else(|| {
             Reply::error("TRYAGAIN no group owns this slot yet, or the namespace is gone")
         })
 }
 
-/// The group that all keys lie in, and the slot of the first. What other clusters merge must be in
-/// one slot: they may have cut it into other groups, and it is one unit there too.
+/// The id of the group that owns a slot of a namespace.
+pub fn group_of(map: &ClusterMap, namespace: NamespaceId, slot: Slot) -> Result<GroupId, Reply> {
+    owner(map, namespace, slot).map(|group| group.id)
+}
+
+/// The group of all these keys and the slot of the first, if they may be used together: see
+/// [`may_use_together`]. The cluster port always requires one slot, as Redis Cluster does.
 pub fn place<'k>(
     map: &ClusterMap,
     session: SessionView,
-    mut keys: impl Iterator<Item = &'k Bytes>,
+    keys: impl Iterator<Item = &'k Bytes>,
 ) -> Result<(GroupId, Slot), Reply> {
-    let Some(first) = keys.next() else {
-        return Err(Reply::error("ERR this command names no key"));
-    };
-    let first = Slot::of(first);
-    let group = group_of(map, session.namespace, first)?;
-    // Most commands have one key, and need not know.
-    let one_slot =
-        LazyCell::new(|| session.door == Door::Cluster || is_synced(map, session.namespace));
-    for slot in keys.map(|key| Slot::of(key)).filter(|slot| *slot != first) {
-        if *one_slot || group_of(map, session.namespace, slot)? != group {
+    let mut slots = keys.map(|key| Slot::of(key));
+    let first = slots.next().unwrap_or(KEYLESS_SLOT);
+    let group = owner(map, session.namespace, first)?;
+    // Most commands have one key, and need no policy.
+    if let Some(other) = slots.find(|slot| *slot != first) {
+        let (policy, synced) = (map.policy(session.namespace), is_synced(map, session.namespace));
+        let all = [first, other].into_iter().chain(slots);
+        if session.door == Door::Cluster || !may_use_together(&policy, synced, group.slots, all) {
             return Err(cross_slot(session.door));
         }
     }
-    Ok((group, first))
+    Ok((group.id, first))
 }
 
 fn is_synced(map: &ClusterMap, namespace: NamespaceId) -> bool {
@@ -401,6 +404,24 @@ mod tests {
         let redis = "CROSSSLOT Keys in request don't hash to the same slot";
         assert_eq!(placed(2, cluster, &[low, lower]).unwrap_err(), redis);
         assert!(placed(9, plain, &[low]).unwrap_err().starts_with("TRYAGAIN no group"));
+    }
+
+    #[test]
+    fn a_colocated_namespace_takes_any_keys_on_the_plain_port_only() {
+        let mut map = map();
+        map.groups.remove(1);
+        map.groups[0].slots = SlotRange::ALL;
+        let keys = flotilla_group::testing::words("a b c");
+        let placed = |map: &ClusterMap, door| place(map, session(1, door), keys.iter()).is_ok();
+        assert!(!placed(&map, Door::Plain), "a peer may have several groups");
+        map.namespaces[0].options.colocated = true;
+        assert!(placed(&map, Door::Plain) && !placed(&map, Door::Cluster));
+    }
+
+    #[test]
+    fn no_keys_belong_to_the_group_of_slot_0() {
+        assert_eq!(placed(1, Door::Plain, &[]), Ok(1));
+        assert_eq!(placed(2, Door::Cluster, &[]), Ok(3));
     }
 
     /// Of commands on `a`, `b` and `c`, the first of which is of another group than the others.

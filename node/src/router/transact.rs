@@ -4,6 +4,7 @@
 use crate::router::exec::{moved_to, try_again, unknown};
 use crate::router::leaders::forward_deadline;
 use crate::router::split::place;
+use crate::router::transfer::drop_own_database;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Deadline, Door, SessionView};
 use bytes::Bytes;
@@ -22,6 +23,9 @@ impl Router {
     /// Whether a command may be queued, as far as that is known now. The error is its answer.
     pub(super) fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
         self.admit(session.namespace, command)?;
+        if command.first_key().is_none() {
+            return Ok(()); // the other commands decide the group
+        }
         let map = self.places.map().ok_or_else(no_map)?;
         let (group, slot) = place(&map, session, command.keys())?;
         match (session.door, self.places.leader(&map, group, None)) {
@@ -57,10 +61,15 @@ impl Router {
     pub(super) async fn carry_out(
         self: Arc<Self>,
         session: SessionView,
-        transaction: Transaction,
+        mut transaction: Transaction,
     ) -> Result<Reply, Reply> {
         let map = self.places.map().ok_or_else(no_map)?;
         transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
+        for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+            if command.copies_to_database() {
+                drop_own_database(&map, session, command);
+            }
+        }
         for condition in &transaction.conditions {
             self.admit_key(&condition.key)?;
         }
@@ -70,10 +79,14 @@ impl Router {
                 "CROSSSLOT a watched key is in another namespace: UNWATCH, and SELECT before WATCH",
             ));
         }
+        // Without a key, a cluster client cannot have chosen the node: forward instead of MOVED.
+        let door = if transaction.keys().next().is_some() { session.door } else { Door::Plain };
+        let session = SessionView { door, ..session };
         Ok(self.ask(session, &map, at, Ask::Transact(transaction)).await)
     }
 
-    async fn ask(
+    /// Sends a request to a group's leader, and retries it while it was definitely not applied.
+    pub(super) async fn ask(
         &self,
         session: SessionView,
         map: &ClusterMap,

@@ -171,7 +171,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             return self.blocking(command).await;
         }
         // What looks at all keys sees every write before it and none behind it: a run of its own.
-        let alone = command.spec.place == Place::EveryGroup;
+        let alone = command.spans_groups();
         if alone {
             self.flush().await;
             if self.end.is_some() {

@@ -43,7 +43,10 @@ impl State {
     /// Whether a request must wait until PD has heard the nodes: it gives out numbers of groups, and nodes
     /// may carry groups with these numbers.
     pub(super) fn must_listen_first(&self, request: &PdRequest) -> bool {
-        matches!(request, PdRequest::CreateNamespace { .. }) && self.listens()
+        matches!(
+            request,
+            PdRequest::CreateNamespace { .. } | PdRequest::CreateNamespaceWithOptions { .. }
+        ) && self.listens()
     }
 
     /// Whether PD has just begun, and not heard yet of a node that may be alive.

@@ -335,6 +335,7 @@ pub(super) fn check_address(name: &str, what: &str, address: &str) -> Result<(),
 pub(super) fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     if name.is_empty() || name.len() > 64 || !name.chars().all(plain) {
+        let name = name.escape_debug().to_string();
         refuse!("{what} name `{name:.80}` must be 1 to 64 characters of a-z A-Z 0-9 . _ -");
     }
     Ok(())

@@ -72,6 +72,10 @@ pub struct Bootstrap {
     pub partitions: u32,
     /// Replicas per group.
     pub replicas: u8,
+    /// Whether it is colocated.
+    pub colocated: bool,
+    /// The number of databases that are created, including this one.
+    pub databases: u8,
 }
 
 /// What is configured, not decided.
@@ -389,7 +393,15 @@ impl State {
             }
             PdRequest::PeerLive { peer } => self.peer_live(peer),
             PdRequest::Link { peer, op, dry_run } => self.link(&peer, op, dry_run),
-            PdRequest::CreateNamespace { spec } => self.create_namespace(spec).map(Done::Namespace),
+            PdRequest::CreateNamespace { spec } => {
+                self.create_namespace(spec, None).map(Done::Namespace)
+            }
+            PdRequest::CreateNamespaceWithOptions { spec, options } => {
+                self.create_namespace(spec, Some(options)).map(Done::Namespace)
+            }
+            PdRequest::ConfigureNamespace { name, colocated, publish, dry_run } => {
+                self.configure_namespace(&name, (colocated, publish), dry_run)
+            }
             PdRequest::SyncNamespace { name, dry_run } => self.sync_namespace(&name, dry_run),
             PdRequest::DropNamespace { name } => self.drop_namespace(&name),
             PdRequest::ReplaceNode { name, dry_run } => self.replace_node(&name, dry_run),

@@ -1,16 +1,15 @@
-//! Namespaces and their Raft groups: creation, replica placement, enabling sync, and deletion.
+//! Namespaces and their Raft groups: creation, replica placement, options, sync, and deletion.
 
 use super::durable::{GroupRecord, NamespaceRecord};
 use super::members::check_name;
-use super::{Done, Refusal, State, refuse};
+use super::{Bootstrap, Done, Refusal, State, refuse};
 use flotilla_topology::api::{NamespaceInfo, NamespaceSpec, ReplicaInfo};
+use flotilla_topology::database::{DEFAULT_NAMESPACE, join_names};
 use flotilla_topology::ids::{GroupId, NamespaceId, ReplicaId};
 use flotilla_topology::placement::{GroupLeader, Host, place, ready, spread_leaders};
+use flotilla_topology::policy::{FormatLevel, NamespaceOptions, PublishScope};
 use flotilla_topology::slot::SlotRange;
 use std::collections::BTreeMap;
-
-/// The namespace of clients that name none.
-pub const DEFAULT_NAMESPACE: &str = "default";
 
 /// Groups of one namespace.
 pub const PARTITIONS_MAX: u32 = 1_024;
@@ -22,17 +21,27 @@ pub const GROUPS_MAX: usize = 2_048;
 pub const NAMESPACES_MAX: usize = 256;
 
 /// Namespaces that a refusal names at most.
-const NAMED_MAX: usize = 16;
+const NAMED_MAX: usize = 32;
 
 impl State {
+    /// Creates a namespace. A request without `options` accepts whichever an existing one has.
     pub(super) fn create_namespace(
         &mut self,
         spec: NamespaceSpec,
+        options: Option<NamespaceOptions>,
     ) -> Result<NamespaceInfo, Refusal> {
         check_spec(&spec)?;
+        self.check_options(&spec, options.unwrap_or_default())?;
         let mut existing = self.durable.namespaces.values().map(|record| &record.info);
         if let Some(existing) = existing.find(|info| info.spec.name == spec.name) {
             if existing.spec == spec {
+                if options.is_some_and(|options| options != existing.options) {
+                    refuse!(
+                        "namespace `{0}` exists with other options: change them with `flotilla \
+                         namespace colocate {0}` or `flotilla namespace publish {0}`",
+                        spec.name
+                    );
+                }
                 return Ok(existing.clone());
             }
             let has = &existing.spec;
@@ -60,6 +69,9 @@ impl State {
                 has.synced
             );
         }
+        if spec.name == "0" {
+            refuse!("a namespace cannot be named `0`: SELECT 0 chooses `{DEFAULT_NAMESPACE}`");
+        }
         let groups = self.durable.groups.len() + spec.partitions as usize;
         if groups > GROUPS_MAX || self.durable.namespaces.len() >= NAMESPACES_MAX {
             refuse!(
@@ -69,7 +81,64 @@ impl State {
         }
         self.check_no_foreign_replicas()?;
         let placed = self.place_groups(&spec)?;
-        Ok(self.write_namespace(spec, placed))
+        Ok(self.write_namespace(spec, options.unwrap_or_default(), placed))
+    }
+
+    fn check_options(
+        &self,
+        spec: &NamespaceSpec,
+        options: NamespaceOptions,
+    ) -> Result<(), Refusal> {
+        let NamespaceSpec { name, partitions, .. } = spec;
+        if !options.is_default() && self.map.level < FormatLevel::TWO {
+            refuse!(
+                "the options of namespace `{name}` need format level 2: upgrade every member of \
+                 this cluster first (see `flotilla status`)"
+            );
+        }
+        if options.colocated && *partitions != 1 {
+            refuse!(
+                "namespace `{name}` cannot be colocated with {partitions} partitions: a colocated \
+                 namespace has one"
+            );
+        }
+        Ok(())
+    }
+
+    fn find_namespace(&self, name: &str) -> Result<NamespaceInfo, Refusal> {
+        check_name("namespace", name)?;
+        let all = self.durable.namespaces.values().map(|record| &record.info);
+        if let Some(info) = all.clone().find(|info| info.spec.name == name) {
+            return Ok(info.clone());
+        }
+        let known = join_names(all.map(|info| info.spec.name.as_str()).take(NAMED_MAX));
+        refuse!("there is no namespace `{name}`; known namespaces: {known}");
+    }
+
+    /// Changes the given options of a namespace, or describes what that would do.
+    pub(super) fn configure_namespace(
+        &mut self,
+        name: &str,
+        (colocated, publish): (Option<bool>, Option<PublishScope>),
+        dry_run: bool,
+    ) -> Result<Done, Refusal> {
+        let info = self.find_namespace(name)?;
+        let mut options = info.options;
+        options.colocated = colocated.unwrap_or(options.colocated);
+        options.publish = publish.unwrap_or(options.publish);
+        self.check_options(&info.spec, options)?;
+        let colocates = options.colocated && !info.options.colocated;
+        if colocates && self.map.policy(info.id).shipped_level < FormatLevel::TWO {
+            refuse!(
+                "colocating the synced namespace `{name}` would stop its links: upgrade every \
+                 linked cluster to format level 2 first"
+            );
+        }
+        if !dry_run && options != info.options {
+            let record = self.durable_mut().namespaces.get_mut(&info.id);
+            record.expect("it was found just above").info.options = options;
+        }
+        Ok(Done::Plan { lines: what_options_mean(&info, options), done: !dry_run })
     }
 
     /// Numbers that this PD never gave out are in use: it must not give them out now.
@@ -145,15 +214,16 @@ impl State {
             .collect()
     }
 
-    fn write_namespace(&mut self, spec: NamespaceSpec, placed: Vec<Placed>) -> NamespaceInfo {
+    fn write_namespace(
+        &mut self,
+        spec: NamespaceSpec,
+        options: NamespaceOptions,
+        placed: Vec<Placed>,
+    ) -> NamespaceInfo {
         let durable = self.durable_mut();
         let counters = &mut durable.counters;
-        let info = NamespaceInfo {
-            id: NamespaceId(counters.namespace),
-            spec,
-            switched: false,
-            options: Default::default(),
-        };
+        let info =
+            NamespaceInfo { id: NamespaceId(counters.namespace), spec, switched: false, options };
         counters.namespace += 1;
         if info.spec.name == DEFAULT_NAMESPACE {
             counters.bootstrapped = true;
@@ -187,12 +257,7 @@ impl State {
 
     /// Switches sync on, or tells what that would do. Each group's leader does it when it sees the map.
     pub(super) fn sync_namespace(&mut self, name: &str, dry_run: bool) -> Result<Done, Refusal> {
-        let mut all = self.durable.namespaces.values();
-        let Some(info) = all.find(|ns| ns.info.spec.name == name).map(|ns| ns.info.clone()) else {
-            let known = self.durable.namespaces.values().map(|ns| ns.info.spec.name.as_str());
-            let known: Vec<&str> = known.take(NAMED_MAX).collect();
-            refuse!("there is no namespace `{name:.80}`; known namespaces: {}", known.join(", "));
-        };
+        let info = self.find_namespace(name)?;
         if info.spec.synced {
             let lines = vec![format!("namespace `{name}` is already synced: nothing changes")];
             return Ok(Done::Plan { lines, done: !dry_run });
@@ -229,6 +294,12 @@ impl State {
                 peers.join(", ")
             ),
         });
+        if info.options.colocated {
+            lines.push(format!(
+                "`{name}` is colocated, so a peer also refuses the link unless its namespace has \
+                 one partition"
+            ));
+        }
         lines.push(
             "for a key that exists in several clusters, the cluster that enables sync last wins; \
              hashes are merged field by field"
@@ -246,10 +317,13 @@ impl State {
     pub(super) fn stays_here(&self) -> Option<String> {
         let unsynced = self.durable.namespaces.values().filter(|record| !record.info.spec.synced);
         let names: Vec<&str> = unsynced.map(|record| record.info.spec.name.as_str()).collect();
-        let first = names.first()?;
-        let all = names.join("`, `");
+        if names.is_empty() {
+            return None;
+        }
+        let all = join_names(names.iter().copied()).replace(", ", "`, `");
+        let names = names.join(" ");
         Some(format!(
-            "`{all}` will not be replicated until you run `flotilla namespace sync {first}`"
+            "`{all}` will not be replicated until you run `flotilla namespace sync {names}`"
         ))
     }
 
@@ -265,21 +339,30 @@ impl State {
         Ok(Done::Plain)
     }
 
-    /// Creates `default` once as many nodes are alive as are expected.
+    /// Creates `default` and the databases once as many nodes are alive as are expected.
     pub(super) fn bootstrap(&mut self) {
         if self.waits_for().is_none() {
-            // What hinders it is told by `problems`; it is tried again with every step.
-            let _ = self.create_namespace(self.default_spec());
+            // `problems` reports a refusal, and every step tries again.
+            let _ = self.create_initial_namespaces();
         }
     }
 
-    pub(super) fn default_spec(&self) -> NamespaceSpec {
-        NamespaceSpec {
-            name: DEFAULT_NAMESPACE.to_owned(),
-            partitions: self.settings.bootstrap.partitions,
-            replicas: self.settings.bootstrap.replicas,
-            synced: self.durable.present_peers().next().is_some(),
+    pub(super) fn create_initial_namespaces(&mut self) -> Result<(), Refusal> {
+        let Bootstrap { partitions, replicas, colocated, databases, .. } = self.settings.bootstrap;
+        let synced = self.durable.present_peers().next().is_some();
+        let spec = |name: String, partitions| NamespaceSpec { name, partitions, replicas, synced };
+        let options = NamespaceOptions::COLOCATED;
+        if databases > 1 {
+            // Before `default` exists, because that ends the bootstrap.
+            self.check_options(&spec("1".to_owned(), 1), options)?;
         }
+        let default = spec(DEFAULT_NAMESPACE.to_owned(), partitions);
+        self.create_namespace(default, colocated.then_some(options))?;
+        for number in 1..databases {
+            // An operator may have created it already, with other settings.
+            let _ = self.create_namespace(spec(number.to_string(), 1), Some(options));
+        }
+        Ok(())
     }
 
     /// What the namespace `default` waits for: `None` when for nothing, `Some("")` when it has
@@ -306,6 +389,39 @@ impl State {
 struct Placed {
     nodes: Vec<String>,
     leader: String,
+}
+
+/// The consequences of giving a namespace these options, for the operator.
+fn what_options_mean(info: &NamespaceInfo, options: NamespaceOptions) -> Vec<String> {
+    let (name, synced) = (&info.spec.name, info.spec.synced);
+    let mut lines = Vec::new();
+    match (info.options.colocated, options.colocated) {
+        (false, true) => lines.push(format!(
+            "namespace `{name}` is colocated: on the plain port, commands, transactions and \
+             scripts may use any keys together; a linked cluster refuses its writes unless it has \
+             one partition for `{name}`"
+        )),
+        (true, false) => lines.push(format!(
+            "namespace `{name}` is no longer colocated: {}, keys that are used together need one \
+             hash tag",
+            if synced { "from now on" } else { "once it is synced" }
+        )),
+        _ => {}
+    }
+    if options.publish != info.options.publish {
+        lines.push(match options.publish {
+            PublishScope::Local => format!("messages published in `{name}` stay in this cluster"),
+            PublishScope::Mesh => format!(
+                "messages published in `{name}` also reach subscribers in linked clusters, at \
+                 most once{}",
+                if synced { "" } else { ", when the namespace is synced" }
+            ),
+        });
+    }
+    if lines.is_empty() {
+        lines.push(format!("namespace `{name}` already has these options: nothing changes"));
+    }
+    lines
 }
 
 fn check_spec(spec: &NamespaceSpec) -> Result<(), Refusal> {

@@ -61,7 +61,7 @@ impl State {
             }
             None => {
                 // It waits for nothing and yet does not exist: try it and tell what is refused.
-                if let Err(refusal) = self.clone().create_namespace(self.default_spec()) {
+                if let Err(refusal) = self.clone().create_initial_namespaces() {
                     lines.push(format!("namespace `default` cannot be created: {}", refusal.0));
                 }
             }

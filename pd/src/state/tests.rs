@@ -48,7 +48,7 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
             rtt_ms: Some(60.0),
             ..PeerCluster::default()
         }],
-        bootstrap: Bootstrap { nodes, partitions: 8, replicas },
+        bootstrap: Bootstrap { nodes, partitions: 8, replicas, colocated: false, databases: 1 },
         backlog_budget_bytes: 1 << 30,
         backlog_budget_seconds: 86_400,
         fence_after_seconds: None,

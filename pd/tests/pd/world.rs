@@ -61,7 +61,7 @@ impl World {
             tls: self.authority.issue_files(&Request::of(identity), &certificates).unwrap(),
             store: StoreConfig::Embedded,
             topology: None,
-            bootstrap: BootstrapConfig { nodes: 3, partitions: 4, replicas: None },
+            bootstrap: BootstrapConfig { nodes: 3, partitions: 4, ..BootstrapConfig::default() },
             peers: None,
             backlog_budget_bytes: 1 << 30,
             backlog_budget_seconds: flotilla_pd::config::BACKLOG_SECONDS_DEFAULT,

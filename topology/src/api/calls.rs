@@ -6,7 +6,7 @@ use super::{
     NodeReport, PeerView, ReplicaStatus, SyncerInfo,
 };
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId};
-use crate::policy::FormatLevel;
+use crate::policy::{FormatLevel, NamespaceOptions, PublishScope};
 use serde::{Deserialize, Serialize};
 
 /// A request as it travels.
@@ -140,6 +140,26 @@ pub enum PdRequest {
     CreateNamespace {
         /// The namespace's settings.
         spec: NamespaceSpec,
+    },
+    /// Creates a namespace with options; repeating the same is fine. Needs format level 2.
+    CreateNamespaceWithOptions {
+        /// The namespace's settings.
+        spec: NamespaceSpec,
+        /// Its options.
+        options: NamespaceOptions,
+    },
+    /// Changes options of a namespace. Needs format level 2. Answered by [`PdResponse::LinkPlan`].
+    ConfigureNamespace {
+        /// Namespace name.
+        name: String,
+        /// Whether it is colocated; `None` keeps the setting.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        colocated: Option<bool>,
+        /// Where its messages are delivered; `None` keeps the setting.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        publish: Option<PublishScope>,
+        /// Only describe what would happen.
+        dry_run: bool,
     },
     /// Switches sync on for a namespace that may have data; it cannot be switched off again. Repeating
     /// it is fine. Answered by [`PdResponse::LinkPlan`].

@@ -23,7 +23,10 @@ impl Standalone {
         let (dir, port) = (self.dir.to_str().unwrap(), self.port.to_string());
         let log = self.temp.path().join("output");
         let _ = std::fs::remove_file(&log);
-        Process::start(&["node", "--standalone", "--dir", dir, "--port", &port], &log)
+        Process::start(
+            &["node", "--standalone", "--partitions", "4", "--dir", dir, "--port", &port],
+            &log,
+        )
     }
 
     fn redis(&self) -> Redis {

@@ -7,6 +7,7 @@ mod costs;
 mod cover;
 mod dump;
 mod geo;
+mod keyspace;
 mod lies;
 mod lists;
 mod merge_cases;

@@ -63,9 +63,9 @@ fn a_rename_takes_all_along_and_leaves_nothing() {
         assert_eq!(world.cmd("COPY s t REPLACE"), "1");
         assert_eq!(world.cmd("GET t"), "\"v\"");
         assert_eq!(world.cmd("TTL t"), "-1", "the source had none");
-        let no_db = "ERR COPY does not support DB: keys are copied within their namespace";
+        let no_db = "ERR COPY with DB cannot be part of a transaction or script: call it outside";
         assert_eq!(world.cmd("COPY s t DB 0"), no_db);
-        assert_eq!(world.cmd("COPY s t DB 1"), "ERR DB index is out of range");
+        assert_eq!(world.cmd("COPY s t DB 1"), no_db);
     }
 }
 

@@ -114,6 +114,9 @@ fn a_pattern_lies_in_the_slot_of_the_key_or_is_refused() {
         world.at(100);
         world.cmd("RPUSH user 2 1");
         world.cmd("RPUSH {} {x} 1");
+        world.cmd("MSET w_1 4 w_2 5");
+        assert_eq!(world.cmd("SORT user BY w_* GET w_*"), "[\"4\" \"5\"]", "one group has all");
+        world.slots = flotilla_topology::slot::SlotRange::partition(0, 2);
         assert!(world.cmd("SORT {} ALPHA GET {}*").contains("ERR GET option of SORT denied"));
         world.cmd("MSET {user}w_1 5 {user}w_2 4 w_1 4 w_2 5");
         for pattern in ["{user}w_*", "{user}*", "{user}{*}", "nosort", "#", "{none}"] {

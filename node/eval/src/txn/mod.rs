@@ -9,6 +9,7 @@
 //! * A write that creates a key voids any expiry left over from an emptied key of that name.
 //! * A passed expiry is never converted to a key tombstone: it hides older writes by itself.
 
+mod clear;
 pub(crate) mod elements;
 pub(crate) mod mix;
 pub(crate) mod order;

@@ -49,6 +49,12 @@ impl ScanMarks {
         (cursor_at(key, name) == cursor).then(|| name.clone())
     }
 
+    /// The name that was remembered with this cursor, whichever scan it belongs to.
+    pub(crate) fn get(&self, cursor: u64) -> Option<Bytes> {
+        let marks = self.0.lock();
+        marks.young.get(&cursor).or_else(|| marks.old.get(&cursor)).cloned()
+    }
+
     /// Remembers a cursor that is given to a client.
     pub(crate) fn put(&self, cursor: u64, name: &[u8]) {
         if name.len() > MARK_BYTES_MAX {

@@ -14,6 +14,7 @@ mod history;
 pub mod maintenance;
 mod policy;
 pub(crate) mod transaction;
+mod write_and_watch;
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::blocking::{Room, Told, Wait};

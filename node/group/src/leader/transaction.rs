@@ -111,6 +111,7 @@ impl Leader {
     ) -> io::Result<()> {
         let job = self.run.begin_job(Box::new(ExecJob::new(1, answer)), clock.now);
         let evaluated = match ask {
+            Ask::WriteAndWatch(command) => self.write_and_watch(rows, clock, command, job),
             Ask::Watch(keys) => self.watch(rows, clock, keys, job),
             Ask::Transact(transaction) => self.transact(rows, clock, transaction, job),
         };

@@ -70,12 +70,16 @@ pub enum Ask {
     Watch(Vec<Bytes>),
     /// Executes a transaction.
     Transact(Transaction),
+    /// Executes a write and watches its key. Answered by [`told`] if it wrote the key, and else by
+    /// its own reply. Needs format level 2.
+    WriteAndWatch(Command),
 }
 
 impl Ask {
     /// Whether it may change data.
     pub fn writes(&self) -> bool {
-        matches!(self, Ask::Transact(all) if all.commands().any(|one| one.spec.is_write()))
+        matches!(self, Ask::WriteAndWatch(_))
+            || matches!(self, Ask::Transact(all) if all.commands().any(|one| one.spec.is_write()))
     }
 }
 
@@ -94,6 +98,9 @@ pub fn refusal(command: &Command) -> Option<Reply> {
     let remedy = match command.spec.place {
         Place::Group => return None,
         Place::Connection => "works on the connection, not on keys: call it outside",
+        Place::EveryGroup if command.spec.keys.has_keys() => {
+            "works beyond one group: call it outside"
+        }
         Place::EveryGroup => "works on every group of the namespace: call it outside",
         Place::Transaction => "is a transaction or controls one: they do not nest",
     };
@@ -229,6 +236,7 @@ pub fn watched(group: GroupId, keys: Vec<Bytes>, reply: &Reply) -> Option<Vec<Wa
 
 const WATCH: u8 = 0;
 const TRANSACT: u8 = 1;
+const WRITE_AND_WATCH: u8 = 60;
 
 impl AskRequest {
     /// The payload of an RPC of kind 23. The answer is that of an exec with one command.
@@ -241,6 +249,10 @@ impl AskRequest {
                 out.put_u8(WATCH);
                 out.put_varint(keys.len() as u64);
                 keys.iter().for_each(|key| out.put_bytes(key));
+            }
+            Ask::WriteAndWatch(command) => {
+                out.put_u8(WRITE_AND_WATCH);
+                command.to_wire(&mut out);
             }
             Ask::Transact(transaction) => {
                 out.put_u8(TRANSACT);
@@ -262,6 +274,7 @@ impl AskRequest {
                     (0..count).map(|_| input.bytes(WORD_BYTES_MAX)).collect::<Result<_, _>>()?,
                 )
             }
+            WRITE_AND_WATCH => Ask::WriteAndWatch(Command::from_wire(&mut input)?),
             TRANSACT => Ask::Transact(take_transaction(&mut input, group)?),
             _ => return Err(unknown),
         };

@@ -22,6 +22,8 @@ mod barrier;
 
 mod read;
 
+mod key_count;
+
 #[cfg(test)]
 mod churn_tests;
 mod stall;

@@ -1,7 +1,8 @@
 //! Which arguments of a request are keys.
 
 use super::parse::Command;
-use super::spec::KeySpec;
+use super::spec::{KeySpec, Place};
+use super::table::Id;
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
 
@@ -70,6 +71,18 @@ impl Command {
     /// Its keys, in the order sent; the same key may stand there twice.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.spec.keys.positions(&self.args).map(|position| &self.args[position])
+    }
+
+    /// Whether it is a COPY with the option DB.
+    #[inline]
+    pub fn copies_to_database(&self) -> bool {
+        self.spec.id == Id::Copy && self.args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"DB"))
+    }
+
+    /// Whether the router executes it across groups, alone and after all commands before it.
+    #[inline]
+    pub fn spans_groups(&self) -> bool {
+        self.spec.place == Place::EveryGroup || self.copies_to_database()
     }
 
     /// Its first key.

@@ -57,10 +57,8 @@ refused! {
         "cluster|saveconfig" "cluster|set-config-epoch" "cluster|setslot";
     "Redis Cluster's slots and replicas", "CLUSTER SHARDS has the replicas, and SCAN the keys":
         "cluster|countkeysinslot" "cluster|getkeysinslot" "cluster|replicas" "cluster|slaves";
-    "moving keys", "keys are in one namespace and do not move: use DUMP and RESTORE":
-        "migrate" "move" "restore-asking" "swapdb";
-    "deleting everything", "find keys with SCAN and delete them with UNLINK":
-        "flushall" "flushdb";
+    "swapping databases", "each database has its own Raft groups, so two cannot change atomically":
+        "swapdb";
     "client-side caching", "clients are not notified of changes":
         "client|caching" "client|tracking";
     "other connections", "a connection cannot close, pause or monitor another one":

@@ -90,6 +90,8 @@ impl Spec {
         add(self.family == Family::Transaction, "@transaction");
         add(self.family == Family::Scripting, "@scripting");
         add(sorts || matches!(self.id, Id::Info | Id::Keys | Id::Restore), "@dangerous");
+        let in_bulk = matches!(self.id, Id::FlushDb | Id::FlushAll | Id::Migrate);
+        add(in_bulk || self.id == Id::RestoreAsking, "@dangerous");
         categories
     }
 }
@@ -142,12 +144,14 @@ impl Flags {
     pub const NO_MULTI: Flags = Flags(1 << 16);
     /// May write to the log, although it is not flagged as a write. COMMAND does not report it.
     pub const MAY_REPLICATE: Flags = Flags(1 << 17);
+    /// Implies ASKING in Redis Cluster.
+    pub const ASKING: Flags = Flags(1 << 24);
     /// Needs format level 2 in this cluster. COMMAND does not report it.
     pub const LEVEL_2: Flags = Flags(1 << 30);
     /// Writes rows that peer clusters can read only at format level 2. Implies [`Flags::LEVEL_2`].
     pub const SHIPS_LEVEL_2: Flags = Flags(1 << 31 | 1 << 30);
 
-    const NAMES: [(Flags, &'static str); 17] = [
+    const NAMES: [(Flags, &'static str); 18] = [
         (Flags::WRITE, "write"),
         (Flags::READONLY, "readonly"),
         (Flags::DENYOOM, "denyoom"),
@@ -158,6 +162,7 @@ impl Flags {
         (Flags::LOADING, "loading"),
         (Flags::STALE, "stale"),
         (Flags::SKIP_MONITOR, "skip_monitor"),
+        (Flags::ASKING, "asking"),
         (Flags::FAST, "fast"),
         (Flags::NO_AUTH, "no_auth"),
         (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),
@@ -231,6 +236,8 @@ impl KeySpec {
     pub const PAIRS: KeySpec = KeySpec::of(1, -1, 2);
     /// The second argument; of TXN also what else it names.
     pub const SECOND: KeySpec = KeySpec::of(2, 2, 1);
+    /// The third argument.
+    pub const THIRD: KeySpec = KeySpec::of(3, 3, 1);
     /// All arguments but the first.
     pub const FROM_SECOND: KeySpec = KeySpec::of(2, -1, 1);
     /// The first argument, and as many as the second one says.

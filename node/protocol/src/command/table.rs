@@ -136,16 +136,21 @@ commands! {
     Pttl "pttl" 2 READ_FAST, ONE, Keyspace, Group, No, "O(1)", LOCAL, "Milliseconds until a key expires.";
     Persist "persist" 2 WRITE_FAST, ONE, Keyspace, Group, No, "O(1)", EXPIRY, "Removes the expiry of a key.";
     Scan "scan" -2 READ, NONE, Keyspace, EveryGroup, No, "O(1) per call, O(N) in all", LOCAL, "Iterates over all keys of the namespace, with MATCH, COUNT and TYPE.";
-    DbSize "dbsize" 1 READ_FAST, NONE, Keyspace, EveryGroup, No, "O(groups)", LOCAL, "How many keys the namespace has.";
+    DbSize "dbsize" 1 READ_FAST, NONE, Keyspace, EveryGroup, No, "O(N) of N keys", LOCAL, "How many keys the namespace has.";
     Keys "keys" 2 READ, NONE, Keyspace, EveryGroup, No, "O(N) of N keys", LOCAL, "All keys that match a pattern, up to 48 MiB of them; each group is read at a different moment.";
     RandomKey "randomkey" 1 READ, NONE, Keyspace, EveryGroup, No, "O(1); O(N) where N keys have expired", LOCAL, "A random key; groups are chosen round-robin.";
-    Sort "sort" -2 GROW_MOVABLE, SORTED, Keyspace, Group, No, SORT, STORES_LIST, "The elements of a list, set or sorted set in order, with BY, LIMIT, GET, ASC, DESC, ALPHA and STORE; at most 32 MiB. A pattern of BY or GET needs the key's hash tag before its `*`.";
+    Sort "sort" -2 GROW_MOVABLE, SORTED, Keyspace, Group, No, SORT, STORES_LIST, "The elements of a list, set or sorted set in order, with BY, LIMIT, GET, ASC, DESC, ALPHA and STORE; at most 32 MiB. With several partitions, a pattern of BY or GET needs the key's hash tag before its `*`.";
     SortRo "sort_ro" -2 READ_MOVABLE, ONE, Keyspace, Group, No, SORT, LOCAL, "SORT without STORE.";
-    Copy "copy" -3 GROW, TWO, Keyspace, Group, No, "O(N) of N elements", "the target is overwritten: the later write wins; counters arrive as numbers", "Copies a key within its slot, with REPLACE; at most 20 MiB. There is no option DB.";
-    Rename "rename" 3 WRITE, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "Gives a key another name within its slot; at most 20 MiB, since its rows are rewritten.";
+    Copy "copy" -3 GROW, TWO, Keyspace, Group, No, "O(N) of N elements", "the target is overwritten: the later write wins; counters arrive as numbers", "Copies a key, with REPLACE and DB; at most 20 MiB, or 16 MiB to another database.";
+    Rename "rename" 3 WRITE, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "Gives a key another name; at most 20 MiB, since its rows are rewritten.";
     RenameNx "renamenx" 3 WRITE_FAST, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "RENAME, if the new name is not taken in this cluster.";
     Dump "dump" 2 READ, ONE, Keyspace, Group, No, "O(N) of N elements", LOCAL, "The value of a key as bytes that RESTORE takes, here or in Redis 4 and newer; 16 MiB at most.";
     Restore "restore" -4 GROW, ONE, Keyspace, Group, No, "O(N*log(N)) of N elements", "the key is overwritten: the later write wins; counters arrive as numbers", "Creates a key from a payload of DUMP, made here or in Redis up to 7.2, with REPLACE and ABSTTL; at most 20 MiB, no streams and no modules. IDLETIME and FREQ are checked and change nothing, since nothing is evicted.";
+    RestoreAsking "restore-asking" -4 GROW.and(Flags::ASKING).and(Flags::LEVEL_2), ONE, Keyspace, Group, No, "O(N*log(N)) of N elements", "the key is overwritten: the later write wins; counters arrive as numbers", "RESTORE, as the MIGRATE of a Redis Cluster node sends it.";
+    Move "move" 3 WRITE_FAST.and(Flags::LEVEL_2), ONE, Keyspace, EveryGroup, No, "O(N) of N elements", "a delete in one database and an overwrite in the other, which arrive separately", "Moves a key of at most 16 MiB to another database; for a moment both have it.";
+    Migrate "migrate" -6 WRITE_MOVABLE, THIRD, Keyspace, EveryGroup, No, "O(N) of N elements", REMOVES, "Sends keys of at most 16 MiB each to another server and deletes them here, with COPY, REPLACE, AUTH, AUTH2 and KEYS.";
+    FlushDb "flushdb" -1 WRITE.and(Flags::LEVEL_2), NONE, Keyspace, EveryGroup, No, "O(groups); O(N) of N keys if synced", "a DEL of every key that this cluster has, so it empties all clusters; a key that is still on its way survives", "Deletes all keys of the namespace, and replies when they are gone, also with ASYNC.";
+    FlushAll "flushall" -1 WRITE.and(Flags::LEVEL_2), NONE, Keyspace, EveryGroup, No, "that of FLUSHDB in each database", "as FLUSHDB", "FLUSHDB in the databases 0 to 15, but in no named namespace.";
     Object "object" -2 READ, SECOND, Keyspace, Group, No, "O(1); ENCODING of a collection O(N) of N elements, 512 at most", LOCAL, "Metadata of a key's value.";
 
     Hset "hset" -4 GROW_FAST, ONE, Hash, Group, No, "O(N) of N fields", LATER_FIELD, "Sets fields of a hash.";
@@ -276,7 +281,7 @@ commands! {
     Echo "echo" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers its argument.";
     Hello "hello" -1 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Chooses RESP2 or RESP3, with AUTH and SETNAME; describes the server.";
     Auth "auth" -2 STRANGER, NONE, Connection, Connection, No, "O(1)", NOTHING, "Authenticates with the node's password.";
-    Select "select" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Chooses a namespace by name; 0 is `default`.";
+    Select "select" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Chooses a database by number or a namespace by name; 0 is `default`.";
     Client "client" -2 Flags::NONE, NONE, Connection, Connection, No, "O(1); LIST O(N) of N connections", NOTHING, "The connections of this node.";
     Readonly "readonly" 1 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Allows reads of replicas that do not lead, and may be 5 seconds behind, or 28 times `raft.rtt_ms` if that is longer (cluster port).";
     Readwrite "readwrite" 1 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Reverts READONLY (cluster port).";

@@ -100,6 +100,16 @@ impl Integrity {
             && !state.dropping.contains(&replica)
     }
 
+    /// Lets replicas run that were added to a standalone node's map after a finished repair. The
+    /// repair left every replica that it did not know marked as lost.
+    pub fn admit_added(&self, replicas: impl Iterator<Item = ReplicaId>) -> io::Result<()> {
+        let state = self.state.lock();
+        let added: Vec<_> =
+            replicas.filter(|replica| state.damage.is_none() && state.is_lost(*replica)).collect();
+        drop(state);
+        if added.is_empty() { Ok(()) } else { self.update(|state| state.repaired.extend(added)) }
+    }
+
     /// Records that the deletion of a replica begins or has ended. In between it does not start,
     /// even from an older map: its rows without its log would look like damage.
     pub fn set_dropping(&self, replica: ReplicaId, dropping: bool) -> io::Result<()> {

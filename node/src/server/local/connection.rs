@@ -154,7 +154,12 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
     let Ok(name) = std::str::from_utf8(name) else {
         return Reply::error("ERR a namespace name may contain only a-z A-Z 0-9 . _ -");
     };
-    if name != DEFAULT_NAMESPACE && session.shared.backend.namespace(name).is_none() {
+    // Many clients ignore a failed SELECT and go on in database 0. Before the first map it therefore
+    // succeeds, and the commands after it report whether the database exists.
+    let backend = &session.shared.backend;
+    let may_exist =
+        flotilla_topology::database::database_number(name).is_some() && backend.map().is_none();
+    if name != DEFAULT_NAMESPACE && !may_exist && backend.namespace(name).is_none() {
         if integer(given).is_some() && session.door == Door::Cluster {
             return Reply::error("ERR SELECT is not allowed in cluster mode");
         }

@@ -16,11 +16,16 @@ pub(super) struct Whole {
 
 impl Whole {
     pub(super) async fn start() -> Whole {
+        Whole::with_partitions(Some(4)).await
+    }
+
+    pub(super) async fn with_partitions(partitions: Option<u32>) -> Whole {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::standalone(dir.path().to_owned(), 0);
         let any = || "127.0.0.1:0".to_owned();
         (config.listen.resp, config.listen.cluster_resp) = (any(), any());
         config.listen.http = any();
+        config.partitions = partitions;
         config.threads = Some(4); // Raft apart: processes on a small machine have it take turns
         let node = Node::start(config, true).await.unwrap();
         let plain = node.addresses().resp.parse().unwrap();

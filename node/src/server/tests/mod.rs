@@ -2,6 +2,7 @@
 
 mod against_redis;
 mod blocking;
+mod databases;
 mod limits;
 mod pipelines;
 mod protocol;

@@ -1,6 +1,7 @@
 //! Creating namespaces, and enabling sync on them later.
 
 use super::*;
+use flotilla_topology::policy::{NamespaceOptions, PublishScope};
 
 #[test]
 fn namespaces_are_idempotent_and_checked() {
@@ -84,4 +85,70 @@ fn the_largest_namespace_fits_one_transaction() {
     world.restart();
     world.ask(PdRequest::DropNamespace { name: "huge".into() });
     assert_eq!(world.state.map().groups.len(), 8);
+}
+
+fn options_of(world: &World, name: &str) -> NamespaceOptions {
+    world.state.map().namespaces.iter().find(|info| info.spec.name == name).unwrap().options
+}
+
+#[test]
+fn options_are_checked_changed_and_stored() {
+    let mut world = east();
+    let create = |name, partitions| PdRequest::CreateNamespaceWithOptions {
+        spec: spec(name, partitions, 3),
+        options: NamespaceOptions::COLOCATED,
+    };
+    let configure = |name: &str, colocated, publish, dry_run| PdRequest::ConfigureNamespace {
+        name: name.into(),
+        colocated,
+        publish,
+        dry_run,
+    };
+    let created = world.ask(create("jobs", 1));
+    assert!(options_of(&world, "jobs").colocated);
+    assert_eq!(world.ask(create("jobs", 1)), created);
+    assert_eq!(world.ask(PdRequest::CreateNamespace { spec: spec("jobs", 1, 3) }), created);
+    for request in [create("wide", 2), configure("default", Some(true), None, false)] {
+        assert!(world.refused(request).contains("cannot be colocated with"));
+    }
+    world.ask(configure("jobs", Some(false), None, true));
+    world.ask(configure("jobs", None, Some(PublishScope::Mesh), false));
+    world.restart();
+    world.beat(&["n1", "n2", "n3"], &[]);
+    let options = options_of(&world, "jobs");
+    assert_eq!((options.colocated, options.publish), (true, PublishScope::Mesh));
+    assert!(world.refused(create("jobs", 1)).contains("exists with other options"));
+    world.ask(configure("jobs", Some(false), None, false));
+    assert!(!options_of(&world, "jobs").colocated);
+}
+
+#[test]
+fn a_colocated_cluster_gets_its_databases_once() {
+    let bootstrap =
+        Bootstrap { nodes: 1, partitions: 1, replicas: 1, colocated: true, databases: 16 };
+    let mut world = World::new(Settings { bootstrap, ..settings(1, 1) });
+    world.register("n1", "e1");
+    world.pass(250, &["n1"], &[]);
+    let map = world.state.map().clone();
+    assert!(map.databases().map(|(number, _)| number).eq(0..16));
+    assert!(map.namespaces.iter().all(|info| info.options.colocated && info.spec.synced));
+    world.ask(PdRequest::DropNamespace { name: "7".into() });
+    world.restart();
+    world.pass(2_000, &["n1"], &[]);
+    assert_eq!(world.state.map().namespaces.len(), 15);
+}
+
+#[test]
+fn the_name_0_is_refused_and_refusals_escape_names() {
+    let mut world = east();
+    let zero = world.refused(PdRequest::CreateNamespace { spec: spec("0", 1, 3) });
+    assert!(zero.contains("SELECT 0 chooses `default`"), "{zero}");
+    let name = "a\nforged";
+    for request in [
+        PdRequest::CreateNamespace { spec: spec(name, 1, 3) },
+        PdRequest::SyncNamespace { name: name.into(), dry_run: false },
+        PdRequest::DropNamespace { name: name.into() },
+    ] {
+        assert!(world.refused(request).contains("`a\\nforged`"));
+    }
 }

@@ -2,9 +2,12 @@
 
 pub(crate) mod conflicts;
 pub(crate) mod contents;
+pub(crate) mod count;
 pub(crate) mod dump;
 pub(crate) mod element_scan;
 pub(crate) mod expire;
+pub(crate) mod flush;
+mod ordered_scan;
 pub(crate) mod page;
 pub(crate) mod rename;
 pub(crate) mod scan;
@@ -61,7 +64,8 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Id::Sort => sort::sort(txn, args, true),
         Id::SortRo => sort::sort(txn, args, false),
         Id::Dump => dump::dump(txn, args),
-        Id::Restore => dump::restore(txn, args),
+        Id::FlushDb => flush::flush_step(txn, args),
+        Id::Restore | Id::RestoreAsking => dump::restore(txn, args),
         Id::Copy => rename::copy(txn, args),
         Id::Rename => rename::rename(txn, args),
         Id::RenameNx => rename::renamenx(txn, args),

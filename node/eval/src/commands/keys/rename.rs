@@ -19,13 +19,11 @@ fn copy_over(txn: &mut Txn<'_>, source: &Key, target: Key, command: &str) -> Res
     contents::write_over(txn, target, contents, end)
 }
 
-/// The error of COPY's option DB: there are namespaces in place of databases, and a key stays in its own.
+/// The error for COPY's option DB. The router executes that form, so a group sees it only in a
+/// transaction or script, which cannot write to another group.
 fn database(number: &[u8]) -> Stop {
-    Stop::error(match integer(number) {
-        Err(stop) => return stop,
-        Ok(0) => "ERR COPY does not support DB: keys are copied within their namespace".to_owned(),
-        Ok(_) => "ERR DB index is out of range".to_owned(),
-    })
+    let line = "ERR COPY with DB cannot be part of a transaction or script: call it outside";
+    integer(number).err().unwrap_or_else(|| Stop::error(line.to_owned()))
 }
 
 pub(crate) fn copy(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {

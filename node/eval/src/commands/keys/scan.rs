@@ -2,12 +2,14 @@
 //!
 //! The cursor is an integer held by the client, so it encodes all scan state: a slot and a position
 //! within that slot. Slots are visited in order and groups own slot ranges, so one cursor traverses
-//! all groups of a namespace, even if they split or move during the scan. Within a slot, keys are
-//! paginated (`Page`), and the position is where the next page starts.
+//! all groups of a namespace, even if they split or move during the scan.
 //!
-//! Most slots have few keys and are returned whole. A slot with many keys (a hash tag) is read once
-//! per page. A cursor has 46 bits, so clients that store it in a double lose no precision.
+//! At format level 2, `ordered_scan` executes the steps. Below it, any node may receive the next
+//! cursor, so positions keep the meaning that release 0.1.0 gives them: the keys of a slot are
+//! paginated by their hash (`Page`), and a slot with many keys is read once per page. A scan that
+//! is inside a slot when the level rises finishes that slot in the same way.
 
+use super::ordered_scan;
 use super::page::{Page, position_of};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::txn::Txn;
@@ -15,13 +17,14 @@ use bytes::Bytes;
 use flotilla_model::keys;
 use flotilla_protocol::command::glob_matches;
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use std::io;
 
 /// How many keys that are not visible may be passed for each one asked for.
-const VISITS_PER_KEY: usize = 10;
+pub(super) const VISITS_PER_KEY: usize = 10;
 /// A step ends after the slot that takes its reply beyond this, whatever COUNT says.
-const STEP_BYTES_MAX: usize = 16 << 20;
+pub(super) const STEP_BYTES_MAX: usize = 16 << 20;
 
 /// Where a scan goes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -48,7 +51,7 @@ impl ScanCursor {
     }
 
     /// The beginning of the slot after `slot`, if there is one.
-    fn after(slot: Slot) -> Option<ScanCursor> {
+    pub(super) fn after(slot: Slot) -> Option<ScanCursor> {
         let next = slot.0 + 1;
         (next < SLOT_COUNT).then_some(ScanCursor { slot: Slot(next), position: 0 })
     }
@@ -79,7 +82,10 @@ impl ScanOptions {
     fn read(args: &[Bytes]) -> Result<ScanOptions, Stop> {
         let cursor = args.get(1).map_or(&[][..], |arg| arg);
         let cursor = cursor_of(cursor)?;
-        let cursor = ScanCursor::from_integer(cursor).ok_or_else(invalid_cursor)?;
+        let start_of_slot =
+            ordered_scan::slot_of(cursor).map(|slot| ScanCursor { slot, position: 0 });
+        let cursor =
+            start_of_slot.or(ScanCursor::from_integer(cursor)).ok_or_else(invalid_cursor)?;
         let mut options = ScanOptions { cursor, count: 10, pattern: None, type_name: None };
         for option in args[2..].chunks(2) {
             let [word, value] = option else { return Err(Stop::syntax()) };
@@ -98,7 +104,7 @@ impl ScanOptions {
         Ok(options)
     }
 
-    fn wants(&self, name: &[u8], type_name: &str) -> bool {
+    pub(super) fn wants(&self, name: &[u8], type_name: &str) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| glob_matches(pattern, name, false))
             && self.type_name.as_ref().is_none_or(|wanted| is(wanted, type_name))
     }
@@ -128,9 +134,14 @@ pub(crate) fn cursor_of(arg: &[u8]) -> Result<u64, Stop> {
 
 /// SCAN's step in this group. Its cursor leads on into the group that owns the next slots.
 pub(crate) fn scan_command(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
-    let page = scan(txn, &ScanOptions::read(args)?)?;
-    let next = page.next.unwrap_or(ScanCursor::START).to_integer();
-    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::bulks(page.keys)]))
+    let options = ScanOptions::read(args)?;
+    let (next, keys) = if options.cursor.position == 0 && txn.policy.level >= FormatLevel::TWO {
+        ordered_scan::step(txn, &options, cursor_of(&args[1])?)?
+    } else {
+        let page = scan(txn, &options)?;
+        (page.next.unwrap_or(ScanCursor::START).to_integer(), page.keys)
+    };
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::bulks(keys)]))
 }
 
 /// One step of a scan in this group. A cursor before its slots begins with the first of them, one
@@ -177,7 +188,7 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
 }
 
 /// What a key adds to a reply.
-fn reply_bytes(name: &[u8]) -> usize {
+pub(super) fn reply_bytes(name: &[u8]) -> usize {
     size_of::<Reply>() + name.len()
 }
 
@@ -217,7 +228,7 @@ fn scan_slot(txn: &Txn<'_>, at: ScanCursor, options: &ScanOptions) -> io::Result
     Ok(SlotStep { keys, visible, visited, next })
 }
 
-/// How many keys are visible in the group: O(n), since a lapse or a merge changes the number
+/// How many keys are visible in the group: O(n), since an expiry or a merge changes the number
 /// without a command that could count.
 pub(crate) fn db_size(txn: &Txn<'_>) -> io::Result<u64> {
     let mut keys = txn.keys(txn.context.slots);

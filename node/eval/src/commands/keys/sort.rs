@@ -1,8 +1,8 @@
 //! SORT and SORT_RO.
 //!
 //! The keys named by BY and GET patterns are read together with the sorted key, so they must be in
-//! its slot for every possible element. A pattern's hash tag must therefore precede its `*` and
-//! match the key's.
+//! its group for every possible element. Unless the group has all slots, a pattern's hash tag must
+//! therefore precede its `*` and match the key's.
 
 use crate::commands::lists;
 use crate::commands::shared::args::{Outcome, ReadBudget, Stop, integer, is};
@@ -12,7 +12,7 @@ use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::slot::Slot;
+use flotilla_topology::slot::{Slot, SlotRange};
 use std::cmp::Ordering;
 
 /// What one command may hold of elements and what they are sorted by, in bytes.
@@ -48,10 +48,10 @@ impl Pattern {
         }
     }
 
-    /// Refuses one that may name keys in other slots.
-    fn check(self, option: &str, key: &[u8]) -> Result<Pattern, Stop> {
-        if let Pattern::Key { before, .. } = &self
-            && (!has_hash_tag(before) || Slot::of(before) != Slot::of(key))
+    /// Refuses a pattern that may name keys outside `only_slot`, if there is such a restriction.
+    fn check(self, option: &str, only_slot: Option<Slot>) -> Result<Pattern, Stop> {
+        if let (Pattern::Key { before, .. }, Some(slot)) = (&self, only_slot)
+            && (!has_hash_tag(before) || Slot::of(before) != slot)
         {
             return Err(Stop::error(format!(
                 "ERR {option} option of SORT denied when keys formed by the pattern may be in other \
@@ -100,7 +100,11 @@ struct Asked {
 }
 
 impl Asked {
-    fn parse(key: &[u8], mut options: &[Bytes], may_store: bool) -> Result<Asked, Stop> {
+    fn parse(
+        only_slot: Option<Slot>,
+        mut options: &[Bytes],
+        may_store: bool,
+    ) -> Result<Asked, Stop> {
         let mut asked = Asked::default();
         while let [word, rest @ ..] = options {
             options = match rest {
@@ -127,13 +131,13 @@ impl Asked {
                     rest
                 }
                 [pattern, rest @ ..] if is(word, "BY") => {
-                    let pattern = Pattern::parse(pattern).check("BY", key)?;
+                    let pattern = Pattern::parse(pattern).check("BY", only_slot)?;
                     asked.unsorted |= !matches!(pattern, Pattern::Key { .. });
                     asked.by = Some(pattern);
                     rest
                 }
                 [pattern, rest @ ..] if is(word, "GET") => {
-                    asked.gets.push(Pattern::parse(pattern).check("GET", key)?);
+                    asked.gets.push(Pattern::parse(pattern).check("GET", only_slot)?);
                     rest
                 }
                 _ => return Err(Stop::syntax()),
@@ -248,7 +252,8 @@ struct Item {
 
 /// SORT, or SORT_RO if it may not store.
 pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> Outcome {
-    let mut asked = Asked::parse(&args[1], &args[2..], may_store)?;
+    let only_slot = (txn.context.slots != SlotRange::ALL).then(|| Slot::of(&args[1]));
+    let mut asked = Asked::parse(only_slot, &args[2..], may_store)?;
     let key = txn.load(&args[1])?;
     let elements = match key.ty {
         None => Vec::new(),

@@ -1,0 +1,44 @@
+//! Decides which keys one command, transaction or script may use together.
+//!
+//! They must be in one group, because they share one log entry. In a synced namespace they must
+//! also be in one group of every other cluster, which may be partitioned differently. Only a shared
+//! slot guarantees that, unless the namespace is colocated: then every cluster has one group.
+
+use flotilla_topology::policy::Policy;
+use flotilla_topology::slot::{Slot, SlotRange};
+
+/// Whether keys in these slots may be used together in the group that owns the slots `group`.
+pub fn may_use_together(
+    policy: &Policy,
+    synced: bool,
+    group: SlotRange,
+    slots: impl IntoIterator<Item = Slot>,
+) -> bool {
+    let mut slots = slots.into_iter();
+    let Some(first) = slots.next() else { return true };
+    let needs_one_slot = synced && !policy.options.colocated;
+    group.contains(first)
+        && slots.all(|slot| slot == first || (!needs_one_slot && group.contains(slot)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::policy::NamespaceOptions;
+
+    #[test]
+    fn keys_share_a_group_and_if_synced_a_slot_unless_colocated() {
+        let plain = Policy::UNRESTRICTED;
+        let mut colocated = plain;
+        colocated.options = NamespaceOptions::COLOCATED;
+        let low = SlotRange::partition(0, 2);
+        let [a, b, high] = [1, 2, 16_000].map(Slot);
+        assert!(may_use_together(&plain, true, low, []));
+        assert!(may_use_together(&plain, true, low, [a, a]));
+        assert!(may_use_together(&plain, false, low, [a, b]));
+        assert!(!may_use_together(&plain, false, low, [a, high]));
+        assert!(!may_use_together(&plain, false, low, [high]));
+        assert!(!may_use_together(&plain, true, SlotRange::ALL, [a, b]));
+        assert!(may_use_together(&colocated, true, SlotRange::ALL, [a, b, high]));
+    }
+}

@@ -1,0 +1,269 @@
+//! MOVE and `COPY ... DB`: transfers a key between the groups of two databases.
+//!
+//! No log entry spans two groups, so a transfer has several steps: read the source with DUMP,
+//! RESTORE it in the target, and for MOVE delete the source. Invariants:
+//! * The source is deleted only after the target has the value, and only if the source is unchanged
+//!   since it was read. No failure loses the value, and no concurrent write is deleted.
+//! * If the source has changed, the copy is deleted again, but only if nobody has written it since.
+//!   The move then starts over.
+//! * A reply other than `-UNKNOWN` means that no extra copy is left.
+
+use crate::router::Router;
+use crate::router::keyspace::database_of;
+use crate::router::split::place;
+use crate::server::{Door, SessionView, unknown_outcome};
+use bytes::Bytes;
+use flotilla_base::integer::parse_integer;
+use flotilla_group::messages::transaction::{Ask, Transaction, Watch, watched};
+use flotilla_protocol::command::{Command, Id, TABLE};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::NamespaceId;
+use std::iter::once;
+
+/// How often a move starts over because its source was written meanwhile.
+pub(super) const ATTEMPTS_MAX: usize = 8;
+
+/// A key's value, read at one moment with its expiry.
+pub(super) struct Dumped {
+    /// The reply of DUMP.
+    pub(super) payload: Bytes,
+    /// The reply of PEXPIRETIME or PTTL; 0 if the key has no expiry.
+    pub(super) expiry: i64,
+}
+
+/// A key in a namespace, with the operations that transfers are made of.
+#[derive(Clone, Copy)]
+pub(super) struct KeyAt<'a> {
+    pub(super) router: &'a Router,
+    pub(super) session: SessionView,
+    pub(super) map: &'a ClusterMap,
+    pub(super) key: &'a Bytes,
+}
+
+fn command(id: Id, args: impl IntoIterator<Item = Bytes>) -> Command {
+    let spec = &TABLE[id as usize];
+    Command { spec, args: once(Bytes::from_static(spec.name.as_bytes())).chain(args).collect() }
+}
+
+fn unexpected(reply: Reply) -> Reply {
+    match reply.is_error() {
+        true => reply,
+        false => Reply::error("ERR the group's reply to a step of this command cannot be read"),
+    }
+}
+
+fn is_busy_key(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(line) if line.starts_with(b"BUSYKEY "))
+}
+
+impl KeyAt<'_> {
+    async fn ask(self, ask: Ask) -> Reply {
+        match place(self.map, self.session, once(self.key)) {
+            Ok(at) => self.router.ask(self.session, self.map, at, ask).await,
+            Err(reply) => reply,
+        }
+    }
+
+    async fn transact(self, watches: Vec<Watch>, then: Vec<Command>) -> Reply {
+        self.ask(Ask::Transact(Transaction { watches, then, ..Transaction::default() })).await
+    }
+
+    fn watches_in(self, reply: Reply) -> Result<Vec<Watch>, Reply> {
+        let (group, _) = place(self.map, self.session, once(self.key))?;
+        watched(group, vec![self.key.clone()], &reply).ok_or_else(|| unexpected(reply))
+    }
+
+    pub(super) async fn watch(self) -> Result<Vec<Watch>, Reply> {
+        self.watches_in(self.ask(Ask::Watch(vec![self.key.clone()])).await)
+    }
+
+    /// Reads the key, if it exists. `expiry` is the command that reads its expiry.
+    pub(super) async fn dump(self, expiry: Id) -> Result<Option<Dumped>, Reply> {
+        let reads = [Id::Dump, expiry].map(|id| command(id, [self.key.clone()]));
+        let replies = match self.transact(Vec::new(), reads.into()).await {
+            Reply::Array(replies) => replies,
+            other => return Err(unexpected(other)),
+        };
+        match &replies[..] {
+            // The key may expire between the two reads.
+            [Reply::Null, _] | [_, Reply::Int(-2)] => Ok(None),
+            [Reply::Bulk(payload), Reply::Int(expiry)] => {
+                let expiry = if *expiry < 0 { 0 } else { (*expiry).max(1) };
+                Ok(Some(Dumped { payload: payload.clone(), expiry }))
+            }
+            _ => Err(unexpected(replies.into_iter().next().unwrap_or(Reply::Null))),
+        }
+    }
+
+    /// Deletes the key unless it has changed since it was watched; false if it may have.
+    pub(super) async fn delete(self, watches: Vec<Watch>) -> Result<bool, Reply> {
+        match self.transact(watches, vec![command(Id::Del, [self.key.clone()])]).await {
+            Reply::Array(_) => Ok(true),
+            Reply::NullArray => Ok(false),
+            other => Err(unexpected(other)),
+        }
+    }
+
+    /// The command that writes a dumped value, with its absolute expiry, under this key.
+    fn restore(self, dumped: Dumped, replace: bool) -> Result<Command, Reply> {
+        let args = [self.key.clone(), dumped.expiry.to_string().into(), Bytes::new()];
+        let options = once("ABSTTL").chain(replace.then_some("REPLACE")).map(Bytes::from);
+        let mut restore = command(Id::Restore, args.into_iter().chain(options));
+        // Without the payload: the limit on a client's argument does not apply to a whole key.
+        self.router.admit(&restore)?;
+        restore.args[3] = dumped.payload;
+        Ok(restore)
+    }
+
+    /// Writes the value unless the key exists. Returns the watch on what it wrote, or `None` if it
+    /// wrote nothing because the value has expired.
+    async fn create(self, dumped: Dumped) -> Result<Option<Vec<Watch>>, Reply> {
+        match self.ask(Ask::WriteAndWatch(self.restore(dumped, false)?)).await {
+            Reply::Ok => Ok(None),
+            reply => self.watches_in(reply).map(Some),
+        }
+    }
+}
+
+/// The namespace of the database with this number.
+fn database(map: &ClusterMap, number: &[u8]) -> Result<NamespaceId, Reply> {
+    let number = parse_integer(number)
+        .ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))?;
+    if i32::try_from(number).is_err() {
+        let (min, max) = (i32::MIN, i32::MAX);
+        let line = format!("ERR value is out of range, value must between {min} and {max}");
+        return Err(Reply::error(line));
+    }
+    let found = map.databases().find(|(known, _)| i64::from(*known) == number);
+    found.map(|(_, info)| info.id).ok_or_else(|| Reply::error("ERR DB index is out of range"))
+}
+
+/// The options of COPY.
+struct CopyOptions {
+    target: NamespaceId,
+    replace: bool,
+}
+
+impl CopyOptions {
+    fn parse(map: &ClusterMap, session: SessionView, args: &[Bytes]) -> Result<Self, Reply> {
+        let mut options = CopyOptions { target: session.namespace, replace: false };
+        let mut words = args[3..].iter();
+        while let Some(word) = words.next() {
+            if word.eq_ignore_ascii_case(b"REPLACE") {
+                options.replace = true;
+            } else if let Some(number) = words.next().filter(|_| word.eq_ignore_ascii_case(b"DB")) {
+                options.target = database(map, number)?;
+            } else {
+                return Err(Reply::error("ERR syntax error"));
+            }
+        }
+        if options.target != session.namespace {
+            if session.door == Door::Cluster {
+                let line = "ERR Copying to another database is not allowed in cluster mode";
+                return Err(Reply::error(line));
+            }
+            database_of(map, session, "copy ... db")?;
+        }
+        Ok(options)
+    }
+
+    /// The same COPY without the option DB, which groups do not know.
+    fn within_namespace(&self, args: &[Bytes]) -> Command {
+        let replace = self.replace.then_some(Bytes::from_static(b"REPLACE"));
+        command(Id::Copy, args[1..3].iter().cloned().chain(replace))
+    }
+}
+
+/// Removes the option DB from a COPY of a transaction if it names the session's own database. A
+/// group answers any other use of the option with an error.
+pub(super) fn drop_own_database(map: &ClusterMap, session: SessionView, copy: &mut Command) {
+    if let Ok(options) = CopyOptions::parse(map, session, &copy.args)
+        && options.target == session.namespace
+    {
+        *copy = options.within_namespace(&copy.args);
+    }
+}
+
+impl Router {
+    /// Executes a COPY that has the option DB.
+    pub(super) async fn copy_to_database(
+        &self,
+        session: SessionView,
+        map: &ClusterMap,
+        args: &[Bytes],
+    ) -> Result<Reply, Reply> {
+        let options = CopyOptions::parse(map, session, args)?;
+        let source = KeyAt { router: self, session, map, key: &args[1] };
+        let reply = if options.target == session.namespace {
+            place(map, session, args[1..3].iter())?;
+            source.transact(Vec::new(), vec![options.within_namespace(args)]).await
+        } else {
+            let Some(dumped) = source.dump(Id::PexpireTime).await? else {
+                return Ok(Reply::Int(0));
+            };
+            let session = SessionView { namespace: options.target, ..session };
+            let target = KeyAt { session, key: &args[2], ..source };
+            target.transact(Vec::new(), vec![target.restore(dumped, options.replace)?]).await
+        };
+        let Reply::Array(mut replies) = reply else { return Err(unexpected(reply)) };
+        Ok(match replies.pop().unwrap_or(Reply::Null) {
+            Reply::Ok => Reply::Int(1),
+            reply if is_busy_key(&reply) => Reply::Int(0),
+            reply => reply,
+        })
+    }
+
+    /// Executes MOVE.
+    pub(super) async fn move_to_database(
+        &self,
+        session: SessionView,
+        map: &ClusterMap,
+        args: &[Bytes],
+    ) -> Result<Reply, Reply> {
+        if session.door == Door::Cluster {
+            return Err(Reply::error("ERR MOVE is not allowed in cluster mode"));
+        }
+        let namespace = database(map, &args[2])?;
+        if namespace == session.namespace {
+            return Err(Reply::error("ERR source and destination objects are the same"));
+        }
+        database_of(map, session, "move")?;
+        let source = KeyAt { router: self, session, map, key: &args[1] };
+        let target = KeyAt { session: SessionView { namespace, ..session }, ..source };
+        for _ in 0..ATTEMPTS_MAX {
+            if let Some(moved) = try_move(source, target).await? {
+                return Ok(Reply::Int(moved.into()));
+            }
+        }
+        Err(Reply::error(format!(
+            "TRYAGAIN not applied: the key was written during each of {ATTEMPTS_MAX} attempts to \
+             move it"
+        )))
+    }
+}
+
+/// Whether the key was moved; `None` if the source changed and the attempt was undone.
+async fn try_move(source: KeyAt<'_>, target: KeyAt<'_>) -> Result<Option<bool>, Reply> {
+    let watches = source.watch().await?;
+    let Some(dumped) = source.dump(Id::PexpireTime).await? else { return Ok(Some(false)) };
+    let copy = match target.create(dumped).await {
+        Err(reply) if is_busy_key(&reply) => return Ok(Some(false)),
+        copy => copy?,
+    };
+    let failure = match source.delete(watches).await {
+        Ok(true) => return Ok(Some(true)),
+        // The source may be gone, so the copy must stay.
+        Err(reply) if reply.may_have_written() => return Err(reply),
+        deleted => deleted.err(),
+    };
+    if let Some(copy) = copy
+        && target.delete(copy).await != Ok(true)
+    {
+        return Err(unknown_outcome(
+            "UNKNOWN outcome: the key was copied but not deleted, and the copy could not be taken \
+             back; both databases may have the key: read them before you retry",
+        ));
+    }
+    failure.map_or(Ok(None), Err)
+}
