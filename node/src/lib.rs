@@ -20,6 +20,9 @@ pub mod router;
 #[doc(hidden)]
 pub mod rpc;
 
+#[doc(hidden)]
+pub mod users;
+
 #[warn(missing_docs)]
 mod process;
 

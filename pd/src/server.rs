@@ -218,6 +218,13 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         | PdRequest::RenewTenure { name, .. } => (Role::Syncer, name),
         // Any syncer of the cluster may have seen the last group of a merge.
         PdRequest::PeerLive { .. } if peer.role == Role::Syncer => return Ok(()),
+        // Nodes serve the ACL commands. Syncers have no use for password hashes.
+        PdRequest::GetUsers | PdRequest::ChangeUsers { .. } | PdRequest::RestoreUsers { .. } => {
+            return match peer.role {
+                Role::Node | Role::Client => Ok(()),
+                _ => Err(format!("{peer} may not read or change users: use a client certificate")),
+            };
+        }
         PdRequest::CreateNamespace { .. }
         | PdRequest::CreateNamespaceWithOptions { .. }
         | PdRequest::ConfigureNamespace { .. }
@@ -227,6 +234,7 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         | PdRequest::RemoveNode { .. }
         | PdRequest::RemoveSyncer { .. }
         | PdRequest::RemovePd { .. }
+        | PdRequest::ResetUsers
         | PdRequest::PeerLive { .. }
         | PdRequest::Link { .. } => {
             return if peer.role == Role::Client {
@@ -272,6 +280,10 @@ fn method(request: &PdRequest) -> &'static str {
         PdRequest::ReplaceNode { .. } => "replace_node",
         PdRequest::RemoveNode { .. } => "remove_node",
         PdRequest::RemoveSyncer { .. } => "remove_syncer",
+        PdRequest::GetUsers => "get_users",
+        PdRequest::ChangeUsers { .. } => "change_users",
+        PdRequest::RestoreUsers { .. } => "restore_users",
+        PdRequest::ResetUsers => "reset_users",
         PdRequest::Status => "status",
     }
 }
@@ -307,6 +319,18 @@ mod tests {
         let live = PdRequest::PeerLive { peer: flotilla_topology::ids::ClusterId(2) };
         assert!(authorize(&peer("flotilla://1/syncer/s2"), &live).is_ok());
         assert!(authorize(&peer("flotilla://1/node/n1"), &live).is_err());
+    }
+
+    #[test]
+    fn only_nodes_and_operators_of_this_cluster_see_users() {
+        let peer = |text: &str| format!("flotilla://{text}/a").parse::<Identity>().unwrap();
+        let allowed = |request| {
+            ["1/node", "1/client", "1/syncer", "1/pd"]
+                .map(|x| authorize(&peer(x), &request).is_ok())
+        };
+        assert_eq!(allowed(PdRequest::GetUsers), [true, true, false, false]);
+        assert_eq!(allowed(PdRequest::ResetUsers), [false, true, false, false]);
+        assert!(authorize_other_cluster(&peer("2/pd"), &PdRequest::GetUsers).is_err());
     }
 
     #[test]

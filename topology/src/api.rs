@@ -8,6 +8,7 @@ mod calls;
 mod health;
 mod links;
 mod storage;
+mod users;
 
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
 pub use health::{ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport};
@@ -15,6 +16,7 @@ pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
 };
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
+pub use users::{StoredUser, USER_TABLE_BYTES_MAX, UserChange, UserRules, UserTable};
 
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, LogId, NamespaceId, ReplicaId};
 use crate::policy::{FormatLevel, NamespaceOptions};
@@ -206,6 +208,9 @@ pub struct ClusterMap {
     /// The number of each node's data directory, by name: a PD that lost its store learns them from here.
     #[serde(default)]
     pub directories: BTreeMap<String, u64>,
+    /// The version of the cluster's [`UserTable`]; 0 if no user was ever set.
+    #[serde(default, skip_serializing_if = "users::is_unset")]
+    pub users_version: u64,
     /// The format level that all members have reached. It never falls.
     #[serde(default, skip_serializing_if = "FormatLevel::is_default")]
     pub level: FormatLevel,
@@ -231,6 +236,7 @@ impl ClusterMap {
             mesh_version: 0,
             backlog: BacklogBudget::default(),
             next_group: GroupId(0),
+            users_version: 0,
             directories: BTreeMap::new(),
             level: FormatLevel::CURRENT,
             peer_levels: BTreeMap::new(),

@@ -13,4 +13,5 @@ pub mod namespace;
 pub mod state;
 pub mod status;
 pub mod topology;
+pub mod user;
 pub mod verify;

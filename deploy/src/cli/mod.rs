@@ -2,7 +2,7 @@
 
 mod help;
 
-use crate::admin::{census, cert, lag, link, member, namespace, status, topology, verify};
+use crate::admin::{census, cert, lag, link, member, namespace, status, topology, user, verify};
 #[cfg(feature = "lab")]
 use crate::lab::{bench, chaos, fuzz, simulate};
 use crate::logging::{Kind, LogArgs};
@@ -51,6 +51,8 @@ pub enum Command {
     Member(member::MemberArgs),
     /// List, create and drop namespaces, and turn on their replication.
     Namespace(namespace::NamespaceArgs),
+    /// List, set and delete the ACL users of Redis clients.
+    User(user::UserArgs),
     /// Check that clusters hold the same data.
     Verify(verify::VerifyArgs),
     /// Count live rows and rows that await garbage collection.
@@ -123,6 +125,7 @@ impl Command {
             Command::Link(args) => link::run(args),
             Command::Member(args) => member::run(args),
             Command::Namespace(args) => namespace::run(args),
+            Command::User(args) => user::run(args),
             Command::Verify(args) => verify::run(args),
             Command::Census(args) => census::run(args),
             // Every error of `cert` comes from its arguments.

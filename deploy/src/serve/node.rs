@@ -1,6 +1,7 @@
 //! `flotilla node`: runs a storage node, as a cluster member or standalone.
 
 mod repair;
+mod security;
 
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
@@ -38,6 +39,8 @@ pub struct NodeArgs {
     /// directory's existing number, or 1 for a new directory.
     #[arg(long, requires = "standalone", value_parser = clap::value_parser!(u32).range(1..=64))]
     partitions: Option<u32>,
+    #[command(flatten)]
+    security: security::SecurityArgs,
 }
 
 /// Serves until it is told to end.
@@ -48,7 +51,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     let (config, standalone) = match (args.config, args.dir) {
         (Some(file), _) => (Config::load(&file).map_err(Exit::usage)?, false),
         (None, Some(dir)) => {
-            let config = Config::standalone(dir, args.port);
+            let config = args.security.apply(Config::standalone(dir, args.port));
             (Config { partitions: args.partitions, ..config }, true)
         }
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),

@@ -28,6 +28,7 @@ mod release;
 mod replaced;
 mod returns;
 mod rolling_restart;
+mod security;
 mod space;
 mod standalone;
 mod status;

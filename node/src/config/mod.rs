@@ -3,11 +3,14 @@
 //! Unknown keys are rejected. [`Config::validate`] reports all problems at once, and names both
 //! settings when two conflict.
 
+mod password;
 mod sizes;
 
 pub use flotilla_base::config::ConfigError;
 #[doc(hidden)]
 pub use flotilla_base::config::read_toml;
+pub use flotilla_net::tls::client_port::ClientTlsFiles;
+pub use password::{password_from_environment, password_from_file};
 pub use sizes::Storage;
 
 use crate::server::{CLIENTS_MEMORY_MAX, REQUEST_BYTES_MAX};
@@ -58,9 +61,18 @@ pub struct Config {
     /// What store and log are given of that, and of the disk.
     #[serde(default)]
     pub storage: Storage,
-    /// Password that clients must give with AUTH.
+    /// Password of the user `default`.
     #[serde(default)]
     pub requirepass: Option<String>,
+    /// A file that holds that password instead.
+    #[serde(default)]
+    pub requirepass_file: Option<PathBuf>,
+    /// The name of an environment variable that holds that password instead.
+    #[serde(default)]
+    pub requirepass_env: Option<String>,
+    /// TLS on both client ports.
+    #[serde(default)]
+    pub client_tls: Option<ClientTlsFiles>,
     /// Limits for clients.
     #[serde(default)]
     pub limits: Limits,
@@ -234,6 +246,9 @@ impl Config {
             memory: None,
             storage: Storage::default(),
             requirepass: None,
+            requirepass_file: None,
+            requirepass_env: None,
+            client_tls: None,
             limits: Limits::default(),
             raft: RaftTiming::default(),
             threads: None,
@@ -268,6 +283,18 @@ impl Config {
             "tls must name ca, cert and key: internal ports always require TLS \
              (see `flotilla cert`)",
         );
+        let passwords = [
+            self.requirepass.is_some(),
+            self.requirepass_file.is_some(),
+            self.requirepass_env.is_some(),
+        ];
+        check(
+            passwords.into_iter().filter(|is_set| *is_set).count() <= 1,
+            "only one of requirepass, requirepass_file and requirepass_env may be set",
+        );
+        if let Some(problem) = self.client_tls.as_ref().and_then(ClientTlsFiles::problem) {
+            check(false, problem);
+        }
         let l = &self.limits;
         check(
             l.key_bytes_max <= KEY_BYTES_MAX,
@@ -335,6 +362,16 @@ impl Config {
         );
         problems.extend(self.storage.problems(self.memory_bytes()));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
+    }
+
+    /// The password of the user `default`, read from wherever it is configured.
+    pub fn password(&self) -> Result<Option<String>, ConfigError> {
+        let password = match (&self.requirepass_file, &self.requirepass_env) {
+            (Some(path), _) => password_from_file(path),
+            (None, Some(variable)) => password_from_environment(variable),
+            (None, None) => return Ok(self.requirepass.clone()),
+        };
+        password.map(Some).map_err(|problem| ConfigError::Invalid(vec![problem]))
     }
 
     /// Addresses that others shall use unless their datacenter has its own.
@@ -529,6 +566,22 @@ mod tests {
         for (ms, holds) in [(99, false), (100, true), (60_000, true), (60_001, false)] {
             config.reply_deadline_ms = ms;
             assert_eq!(config.validate(true).is_ok(), holds, "{ms}");
+        }
+    }
+
+    #[test]
+    fn contradictory_security_settings_are_refused() {
+        let mut config = Config::standalone("/tmp/x".into(), 7000);
+        (config.requirepass, config.requirepass_env) = (Some("a".into()), Some("B".into()));
+        assert!(config.validate(true).unwrap_err().to_string().contains("only one of"));
+        config.requirepass = None;
+        for (keys, holds) in [
+            ("client_cert_optional = true", false),
+            ("ca = 'ca'\nallow_plaintext = true", false),
+            ("ca = 'ca'\nallow_plaintext = true\nclient_cert_optional = true", true),
+        ] {
+            config.client_tls = toml::from_str(&format!("cert = 'c'\nkey = 'k'\n{keys}")).ok();
+            assert_eq!(config.validate(true).is_ok(), holds, "{keys}");
         }
     }
 

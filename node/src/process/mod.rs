@@ -9,6 +9,7 @@ mod host;
 mod identity;
 mod integrity;
 mod report;
+mod security;
 mod standalone;
 mod upkeep;
 
@@ -136,6 +137,8 @@ impl Node {
             if standalone { standalone::partitions_wanted(&config) } else { config.partitions };
         let identity = identity::open(&config.dir, config.cluster, &config.name, partitions)?;
         let tls = load_tls(&config, standalone)?;
+        let client_tls = security::client_tls(&config)?;
+        let users = security::open_users(&config, tls.as_ref()).await?;
         let integrity = open_checked(&config, standalone).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
         let threads = NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?;
@@ -152,7 +155,8 @@ impl Node {
         );
         let raft = RaftGroups::default();
         let router = Router::new(places.clone(), &config);
-        let server = Server::new(router.clone(), server_config(&config))?.on(threads.workers());
+        let server = Server::with_users(router.clone(), server_config(&config), users.clone())?;
+        let server = server.with_tls(client_tls).on(threads.workers());
         let listen = &config.listen;
         let resp = listen_on(&server, Door::Plain, &listen.resp).await?;
         let cluster_resp = listen_on(&server, Door::Cluster, &listen.cluster_resp).await?;
@@ -195,6 +199,7 @@ impl Node {
             let info = node_info(&config, &addresses);
             let cache = config.dir.join("map.json");
             let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
+            security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
         }
         report::start(&config, &keeper, &router, &stop);
@@ -279,7 +284,6 @@ fn server_config(config: &Config) -> ServerConfig {
         limits: requests,
         output_bytes_max: limits.output_bytes_max,
         clients_memory_max: limits.clients_memory_max,
-        requirepass: config.requirepass.clone(),
         ..defaults
     }
 }

@@ -41,6 +41,7 @@ pub struct Monitor(Mutex<Observed>);
 #[derive(Default)]
 struct Observed {
     stopping: bool,
+    users_unknown: bool,
     disk_full: bool,
     failures: Failures,
     sampled: Option<Instant>,
@@ -59,6 +60,11 @@ impl Monitor {
     /// The node has begun to shut down.
     pub fn note_stopping(&self) {
         self.0.lock().stopping = true;
+    }
+
+    /// Whether the node lacks the cluster's ACL users, and so serves no client.
+    pub fn note_users_unknown(&self, unknown: bool) {
+        self.0.lock().users_unknown = unknown;
     }
 
     /// Local groups that have no working leader.
@@ -149,6 +155,7 @@ fn reasons_not_ready(node: &str, map: Option<&ClusterMap>, observed: &Observed) 
     };
     let conditions = [
         (observed.stopping, "the node is shutting down"),
+        (observed.users_unknown, "the ACL users have not been received from PD yet"),
         (observed.disk_full, "the disk is nearly full, so writes are refused"),
         (observed.failures.persist(), "client requests keep failing with TRYAGAIN or UNKNOWN"),
     ];

@@ -17,7 +17,7 @@ use super::socket::{End, Line};
 use bytes::Bytes;
 use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::command::{
-    Command, CommandError, Flags, Id, Place, Spec, is_container, subcommand,
+    Command, CommandError, Id, Place, Spec, is_container, subcommand,
 };
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
 use std::collections::VecDeque;
@@ -186,13 +186,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
     }
 
-    fn check(&self, request: Vec<Bytes>) -> Result<Command, Reply> {
+    fn check(&mut self, request: Vec<Bytes>) -> Result<Command, Reply> {
         let command = Command::parse(request).map_err(|error: CommandError| error.reply())?;
         let name = local::display_name(&command);
         self.session.record.update(|state| state.command = name);
-        if !self.session.authenticated && !command.spec.flags.has(Flags::NO_AUTH) {
-            return Err(Reply::error("NOAUTH Authentication required."));
-        }
+        self.session.authorize(&command)?;
         Ok(command)
     }
 
@@ -204,7 +202,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if self.session.silence == Silence::Next {
             self.session.silence = Silence::This;
         }
-        let reply = local::execute(self.session, &command);
+        let reply = match local::acl::edits(&command) {
+            true => Box::pin(local::acl::edit(self.session, &command)).await,
+            false => local::execute(self.session, &command),
+        };
         let reply = self.admit(reply, false);
         self.session.shared.stats.answered(spec, &reply, self.started.elapsed());
         // As it is now: CLIENT REPLY OFF and SKIP are not answered themselves, ON always is.
@@ -567,6 +568,7 @@ fn is_nothing_yet(reply: &Reply) -> bool {
 /// written differently.
 fn changes_view(id: Id) -> bool {
     matches!(id, Id::Select | Id::Readonly | Id::Readwrite | Id::Hello | Id::Reset | Id::Quit)
+        || matches!(id, Id::Auth | Id::Acl)
 }
 
 fn is_http(request: &[Bytes]) -> bool {

@@ -32,6 +32,8 @@ pub(super) struct ClientState {
     pub(super) lib_name: Bytes,
     pub(super) lib_ver: Bytes,
     pub(super) namespace: String,
+    /// The connection's user, from the start of its session.
+    pub(super) account: Option<Arc<crate::users::Account>>,
     pub(super) protocol: Protocol,
     pub(super) readonly: bool,
     /// Name of the last command, with its subcommand.
@@ -91,7 +93,7 @@ impl ClientRecord {
             out,
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db=0 sub=0 psub=0 ssub=0 \
              multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={} oll=0 omem=0 \
-             tot-mem={} events=r cmd={} user=default redir=-1 resp={} lib-name={} lib-ver={} \
+             tot-mem={} events=r cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={} \
              namespace={} door={}",
             self.id,
             self.peer,
@@ -105,6 +107,7 @@ impl ClientRecord {
             state.output_bytes,
             state.input_bytes + state.output_bytes,
             state.command,
+            state.account.as_ref().map_or("default", |account| &account.name),
             if state.protocol == Protocol::Resp3 { 3 } else { 2 },
             text(&state.lib_name),
             text(&state.lib_ver),
@@ -132,6 +135,7 @@ impl Clients {
             lib_name: Bytes::new(),
             lib_ver: Bytes::new(),
             namespace: super::session::DEFAULT_NAMESPACE.to_owned(),
+            account: None,
             protocol: Protocol::Resp2,
             readonly: false,
             command: "NULL",

@@ -1,5 +1,6 @@
 //! Listens on the plain and cluster ports and spawns one task per client.
 
+use super::acl_log::AclLog;
 use super::backend::{Backend, Door};
 use super::clients::Clients;
 use super::config::{ServerConfig, ServerConfigError};
@@ -9,13 +10,16 @@ use super::memory::{Budget, Charge};
 use super::session::Session;
 use super::socket::linger;
 use super::stats::Stats;
+use super::tls::{self, Accepted, HANDSHAKE_MAX};
+use crate::users::Users;
 use flotilla_base::threads::Workers;
+use flotilla_net::tls::client_port::ClientTls;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -38,6 +42,8 @@ pub(super) struct Shared {
     pub(super) reply_deadline: Option<Duration>,
     pub(super) stats: Stats,
     pub(super) clients: Arc<Clients>,
+    pub(super) users: Arc<Users>,
+    pub(super) acl_log: AclLog,
     pub(super) budget: Arc<Budget>,
     /// Room of large requests that nothing has come for yet.
     pub(super) promised: Arc<Budget>,
@@ -52,7 +58,13 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    #[cfg(test)]
     pub(super) fn new(backend: Arc<dyn Backend>, config: ServerConfig) -> Shared {
+        let users = Arc::new(Users::in_memory(config.requirepass.as_deref()));
+        Shared::with_users(backend, config, users)
+    }
+
+    fn with_users(backend: Arc<dyn Backend>, config: ServerConfig, users: Arc<Users>) -> Shared {
         let budget = backend.clients_memory();
         let budget = budget.unwrap_or_else(|| Budget::new(config.clients_memory_max));
         let promised = Budget::new(config.clients_memory_max.saturating_mul(PROMISED_TIMES));
@@ -63,6 +75,8 @@ impl Shared {
             config,
             stats: Stats::new(),
             clients: Arc::default(),
+            users,
+            acl_log: AclLog::default(),
             budget,
             promised,
             large_turn: Semaphore::new(1),
@@ -80,6 +94,7 @@ pub struct Server {
     stop: CancellationToken,
     tasks: TaskTracker,
     workers: Option<Workers>,
+    tls: Option<ClientTls>,
 }
 
 impl Server {
@@ -88,19 +103,36 @@ impl Server {
         backend: Arc<dyn Backend>,
         config: ServerConfig,
     ) -> Result<Server, ServerConfigError> {
+        let users = Arc::new(Users::in_memory(config.requirepass.as_deref()));
+        Server::with_users(backend, config, users)
+    }
+
+    /// As [`Server::new`], with users that are stored. They replace `config.requirepass`.
+    pub fn with_users(
+        backend: Arc<dyn Backend>,
+        config: ServerConfig,
+        users: Arc<Users>,
+    ) -> Result<Server, ServerConfigError> {
         config.validate()?;
-        let shared = Arc::new(Shared::new(backend, config));
+        let shared = Arc::new(Shared::with_users(backend, config, users));
         Ok(Server {
             shared,
             stop: CancellationToken::new(),
             tasks: TaskTracker::new(),
             workers: None,
+            tls: None,
         })
     }
 
     /// Serves clients there, and not on the runtime of who opens a door.
     pub fn on(mut self, workers: Workers) -> Server {
         self.workers = Some(workers);
+        self
+    }
+
+    /// Uses TLS on the ports that are opened afterwards.
+    pub fn with_tls(mut self, tls: Option<ClientTls>) -> Server {
+        self.tls = tls;
         self
     }
 
@@ -115,6 +147,7 @@ impl Server {
         let accept = accept(
             listener,
             door,
+            self.tls.clone(),
             self.shared.clone(),
             self.stop.child_token(),
             self.tasks.clone(),
@@ -161,6 +194,7 @@ impl Drop for Server {
 async fn accept(
     listener: TcpListener,
     door: Door,
+    tls: Option<ClientTls>,
     shared: Arc<Shared>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -180,13 +214,12 @@ async fn accept(
                 };
                 // A token of its own: all that wait on one share a lock, and take it at each read.
                 let stop = stop.child_token();
-                workers.spawn(tasks.track_future(client(
-                    stream,
-                    peer,
-                    place,
-                    shared.clone(),
-                    stop,
-                )));
+                let local = prepare(&stream);
+                let arrival = Arrival { peer, local, place, stop };
+                match tls.clone() {
+                    None => workers.spawn(tasks.track_future(client(stream, arrival))),
+                    Some(tls) => workers.spawn(tasks.track_future(handshake(stream, tls, arrival))),
+                };
             }
             Err(error) => {
                 tracing::warn!(door = door.as_str(), %error, "cannot accept a client");
@@ -240,20 +273,43 @@ fn refuse(mut stream: TcpStream, shared: &Arc<Shared>, tasks: &TaskTracker) {
     });
 }
 
-async fn client(
-    stream: TcpStream,
+/// A connection that was accepted.
+struct Arrival {
     peer: SocketAddr,
+    local: String,
     place: Place,
-    shared: Arc<Shared>,
     stop: CancellationToken,
-) {
-    let door = place.door;
-    let local = stream.local_addr().map(|address| address.to_string()).unwrap_or_default();
+}
+
+/// Sets the options of a client's socket, and returns its local address.
+fn prepare(stream: &TcpStream) -> String {
     // Without these a client is slower or noticed later, but served all the same.
     let _ = stream.set_nodelay(true);
     let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
-    let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-    let entered = shared.clients.enter(door, peer.to_string(), local);
+    let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
+    stream.local_addr().map(|address| address.to_string()).unwrap_or_default()
+}
+
+/// Serves a client of a port that has TLS.
+async fn handshake(stream: TcpStream, tls: ClientTls, arrival: Arrival) {
+    let accept = tokio::time::timeout(HANDSHAKE_MAX, tls::accept(stream, &tls));
+    let error = match arrival.stop.run_until_cancelled(accept).await {
+        Some(Ok(Ok(Accepted::Encrypted(stream)))) => return client(stream, arrival).await,
+        Some(Ok(Ok(Accepted::Plain(stream)))) => return client(stream, arrival).await,
+        // Health checks of load balancers connect and close.
+        Some(Ok(Err(error))) if error.kind() == io::ErrorKind::UnexpectedEof => return,
+        None => return,
+        Some(Ok(Err(error))) => error,
+        Some(Err(elapsed)) => elapsed.into(),
+    };
+    metrics::counter!("flotilla_client_tls_failures_total").increment(1);
+    tracing::info!(peer = %arrival.peer, %error, "the TLS handshake of a client failed");
+}
+
+async fn client<S: AsyncRead + AsyncWrite + Unpin>(stream: S, arrival: Arrival) {
+    let Arrival { peer, local, place, stop } = arrival;
+    let shared = place.shared.clone();
+    let entered = shared.clients.enter(place.door, peer.to_string(), local);
     let session = Session::new(shared.clone(), entered.record.clone());
     let charge = Charge::new(shared.budget.clone());
     serve(stream, session, charge, stop).await;

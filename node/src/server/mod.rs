@@ -20,6 +20,7 @@
 //!
 //! Data command semantics, group locations and redirections belong to the `Backend`.
 
+mod acl_log;
 mod backend;
 mod batch;
 mod blocked;
@@ -31,6 +32,7 @@ pub(crate) mod failures;
 mod input;
 mod listener;
 mod local;
+mod login;
 mod memory;
 mod run_limits;
 mod session;
@@ -38,6 +40,7 @@ mod socket;
 mod stats;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod transaction;
 
 pub use backend::{Backend, Door, SessionView};

@@ -6,6 +6,7 @@ use super::backend::{Door, SessionView};
 use super::batch::Pace;
 use super::clients::ClientRecord;
 use super::listener::Shared;
+use super::login::Login;
 use super::transaction::Pending;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::ids::NamespaceId;
@@ -34,6 +35,7 @@ pub(super) struct Session {
     pub(super) door: Door,
     pub(super) protocol: Protocol,
     pub(super) authenticated: bool,
+    pub(super) login: Login,
     pub(super) readonly: bool,
     pub(super) namespace: String,
     pub(super) silence: Silence,
@@ -46,54 +48,37 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(shared: Arc<Shared>, record: Arc<ClientRecord>) -> Session {
-        let authenticated = shared.config.requirepass.is_none();
-        let door = record.door;
-        Session {
+        let (door, login) = (record.door, Login::new(&shared.users));
+        let mut session = Session {
             shared,
             record,
             door,
             protocol: Protocol::Resp2,
-            authenticated,
+            authenticated: false,
+            login,
             readonly: false,
             namespace: DEFAULT_NAMESPACE.to_owned(),
             silence: Silence::Off,
             transaction: Pending::default(),
             closing: false,
             pace: Pace::default(),
-        }
+        };
+        session.log_out();
+        session
     }
 
     /// RESET: as it was when it began, but for the client's library.
     pub(super) fn reset(&mut self) {
         self.protocol = Protocol::Resp2;
-        self.authenticated = self.shared.config.requirepass.is_none();
+        self.log_out();
         self.readonly = false;
-        self.namespace = DEFAULT_NAMESPACE.to_owned();
         self.silence = Silence::Off;
         self.transaction = Pending::default();
         self.record.update(|state| {
             state.name.clear();
-            state.namespace = DEFAULT_NAMESPACE.to_owned();
             state.protocol = Protocol::Resp2;
             state.readonly = false;
         });
-    }
-
-    /// AUTH. The time it takes does not tell how much of the password was right.
-    pub(super) fn authenticate(&mut self, user: &[u8], password: &[u8]) -> bool {
-        let right = match &self.shared.config.requirepass {
-            None => user == b"default",
-            Some(wanted) => {
-                let wanted = wanted.as_bytes();
-                let differs = wanted
-                    .iter()
-                    .zip(password.iter().chain(std::iter::repeat(&0)))
-                    .fold(wanted.len() ^ password.len(), |acc, (a, b)| acc | usize::from(a ^ b));
-                std::hint::black_box(differs) == 0 && user == b"default"
-            }
-        };
-        self.authenticated |= right;
-        right
     }
 
     /// What a run of data commands needs to know; an error reply while the namespace is not there.

@@ -47,6 +47,12 @@ impl Pending {
         self.queue.is_some()
     }
 
+    /// The commands queued since MULTI.
+    pub(super) fn queued(&self) -> impl Iterator<Item = &Command> {
+        let all = self.queue.iter().flat_map(|queue| &queue.commands);
+        all.map(|(Queued::Group(command) | Queued::Local(command))| command)
+    }
+
     /// Bytes that it holds, about.
     pub(super) fn bytes(&self) -> usize {
         let watched = |(_, watch): &(_, Watch)| size_of::<Watch>() + watch.key.len();

@@ -43,10 +43,14 @@ impl State {
     /// Whether a request must wait until PD has heard the nodes: it gives out numbers of groups, and nodes
     /// may carry groups with these numbers.
     pub(super) fn must_listen_first(&self, request: &PdRequest) -> bool {
-        matches!(
+        // An old copy of the store must not acknowledge a change of users either.
+        let changes_users =
+            matches!(request, PdRequest::ChangeUsers { .. } | PdRequest::ResetUsers);
+        let creates = matches!(
             request,
             PdRequest::CreateNamespace { .. } | PdRequest::CreateNamespaceWithOptions { .. }
-        ) && self.listens()
+        );
+        (changes_users || creates) && self.listens()
     }
 
     /// Whether PD has just begun, and not heard yet of a node that may be alive.

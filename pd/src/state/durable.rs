@@ -9,6 +9,7 @@
 //! * Counters only increase, in the same transaction that uses the id.
 
 use super::links::PeerRecord;
+use super::users::UsersRecord;
 use flotilla_topology::api::{NamespaceInfo, NodeInfo, PeerCluster, ReplicaInfo, SyncerInfo};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Incarnation, NamespaceId, ReplicaId};
 use flotilla_topology::slot::SlotRange;
@@ -247,6 +248,8 @@ pub struct Durable {
     pub groups: BTreeMap<GroupId, GroupRecord>,
     /// Clusters on the other end of links, those that were removed too.
     pub peers: BTreeMap<ClusterId, PeerRecord>,
+    /// The ACL users.
+    pub users: UsersRecord,
 }
 
 impl Durable {
@@ -271,6 +274,10 @@ impl Durable {
         match key.split_once('/') {
             None if key == "meta" => {}
             None if key == "counters" => self.counters = decode(key, bytes)?,
+            None if key == "users" => {
+                // The parser's error may quote a password hash.
+                self.users = decode(key, bytes).map_err(|_| damaged(key, "not a user table"))?;
+            }
             None if key == "peers" => {
                 let all: Vec<PeerRecord> = decode(key, bytes)?;
                 self.peers = all.into_iter().map(|record| (record.peer.id, record)).collect();
@@ -324,6 +331,7 @@ impl Durable {
         put_if_changed(&mut changes, "counters", &self.counters, &next.counters);
         let peers = |durable: &Durable| durable.peers.values().cloned().collect::<Vec<_>>();
         put_if_changed(&mut changes, "peers", &peers(self), &peers(next));
+        put_if_changed(&mut changes, "users", &self.users, &next.users);
         compare(&mut changes, &self.nodes, &next.nodes, |name| format!("node/{name}"));
         compare(&mut changes, &self.syncers, &next.syncers, |name| format!("syncer/{name}"));
         compare(&mut changes, &self.namespaces, &next.namespaces, |id| namespace_key(*id));

@@ -28,6 +28,7 @@ mod speakers;
 mod links;
 
 mod levels;
+mod users;
 
 mod health;
 
@@ -185,6 +186,9 @@ enum Done {
         done: bool,
     },
     Status,
+    Users {
+        applied: bool,
+    },
     Taken {
         reason: String,
         may_pass: bool,
@@ -407,6 +411,10 @@ impl State {
             PdRequest::ReplaceNode { name, dry_run } => self.replace_node(&name, dry_run),
             PdRequest::RemoveNode { name } => self.remove_node(&name),
             PdRequest::RemoveSyncer { name } => self.remove_syncer(&name),
+            PdRequest::GetUsers => Ok(Done::Users { applied: !self.durable.users.is_lost() }),
+            PdRequest::ChangeUsers { changes } => self.change_users(&changes),
+            PdRequest::RestoreUsers { table } => self.restore_users(table),
+            PdRequest::ResetUsers => self.reset_users(),
             PdRequest::Status => Ok(Done::Status),
             PdRequest::WatchMap { .. } | PdRequest::WatchAssignments { .. } => {
                 unreachable!("watches are answered from the published view")
@@ -475,6 +483,9 @@ impl State {
             Done::Namespace(namespace) => PdResponse::Namespace { namespace },
             Done::Plan { lines, done } => PdResponse::LinkPlan { lines, done },
             Done::Status => PdResponse::Status { status: Box::new(self.status()) },
+            Done::Users { applied } => {
+                PdResponse::Users { table: Arc::clone(&self.durable.users.table), applied }
+            }
             Done::Taken { reason, may_pass } => PdResponse::Taken { reason, may_pass },
             Done::Behind(reason) => PdResponse::Behind { reason },
             Done::Storage { verdict, generation } => {
@@ -555,6 +566,7 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
         mesh_version: durable.counters.mesh,
         backlog: settings.backlog(),
         next_group: GroupId(durable.counters.group),
+        users_version: durable.users.version(),
         directories: directories.collect(),
         level: durable.level(),
         peer_levels: durable.peer_levels(),

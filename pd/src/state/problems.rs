@@ -44,6 +44,7 @@ impl State {
         self.lag_problems(&mut lines);
         self.audit_problems(&mut lines);
         self.pd_problems(&mut lines);
+        lines.extend(self.users_problem());
         self.certificate_problems(&mut lines);
         if lines.len() > PROBLEMS_MAX {
             let more = lines.len() - PROBLEMS_MAX;

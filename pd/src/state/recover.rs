@@ -8,6 +8,7 @@
 use super::durable::{Counters, Durable, GroupRecord, Meta, NamespaceRecord, NodeRecord};
 use super::durable::{LoadError, SyncerRecord};
 use super::links::{Gone, PeerRecord};
+use super::users::UsersRecord;
 use super::{REVISIONS_PER_LIFE, Settings};
 use flotilla_topology::api::{ClusterMap, GroupInfo, NodeInfo, PeerCluster, SyncerInfo};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, NamespaceId};
@@ -50,6 +51,7 @@ pub fn recovered(
         namespaces: namespaces(map)?,
         groups: map.groups.iter().map(|info| (info.id, group(info, map))).collect(),
         peers: peers(map, settings),
+        users: UsersRecord { lost_version: map.users_version, ..UsersRecord::default() },
     };
     durable.check().map_err(|error| LoadError::Map(error.to_string()))?;
     let lines = vec![

@@ -33,6 +33,8 @@ mod speakers;
 
 mod stuck;
 
+mod users;
+
 mod auto_fence;
 
 fn settings(nodes: usize, replicas: u8) -> Settings {

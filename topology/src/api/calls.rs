@@ -1,6 +1,7 @@
 //! PD's requests and responses.
 
 use super::storage::{StorageReport, StorageVerdict};
+use super::users::{UserChange, UserTable};
 use super::{
     ClusterMap, ClusterStatus, LinkOp, LinkStatus, NamespaceInfo, NamespaceSpec, NodeInfo,
     NodeReport, PeerView, ReplicaStatus, SyncerInfo,
@@ -8,6 +9,7 @@ use super::{
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId};
 use crate::policy::{FormatLevel, NamespaceOptions, PublishScope};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 
 /// A request as it travels.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -193,6 +195,21 @@ pub enum PdRequest {
         /// Syncer name.
         name: String,
     },
+    /// The ACL users, for a node or an operator. Answered by [`PdResponse::Users`], like the next
+    /// three.
+    GetUsers,
+    /// Changes users, all or none. Repeating it is fine.
+    ChangeUsers {
+        /// The changes, at most one for each user.
+        changes: Vec<UserChange>,
+    },
+    /// A node offers its copy of the users to a PD that has an older table.
+    RestoreUsers {
+        /// The node's copy.
+        table: UserTable,
+    },
+    /// Deletes all users, also if they were lost with PD's store.
+    ResetUsers,
     /// Everything at once, for `flotilla status` and the page.
     Status,
 }
@@ -251,6 +268,13 @@ pub enum PdResponse {
         lines: Vec<String>,
         /// Whether it was done.
         done: bool,
+    },
+    /// The ACL users.
+    Users {
+        /// PD's table after the request.
+        table: Arc<UserTable>,
+        /// False if a change or a copy was outdated, or if PD has lost the table that was asked for.
+        applied: bool,
     },
     /// The status of the whole cluster.
     Status {

@@ -208,7 +208,10 @@ impl Core {
             PdRequest::WatchMap { .. } | PdRequest::WatchAssignments { .. } => {
                 (Class::Bulk, WATCH_DEADLINE, WATCH_DEADLINE)
             }
-            PdRequest::Status => (Class::Bulk, TRY_DEADLINE, CALL_DEADLINE),
+            PdRequest::Status
+            | PdRequest::GetUsers
+            | PdRequest::ChangeUsers { .. }
+            | PdRequest::RestoreUsers { .. } => (Class::Bulk, TRY_DEADLINE, CALL_DEADLINE),
             _ => (Class::Control, TRY_DEADLINE, CALL_DEADLINE),
         };
         let call = PdCall {

@@ -11,8 +11,10 @@
 //!   expired certificate could remain in use.
 //! * Private keys never appear in errors or logs.
 //!
-//! `issue::Authority` issues certificates for `flotilla cert` and the demo.
+//! `issue::Authority` issues certificates for `flotilla cert` and the demo. The ports of Redis
+//! clients follow other rules: see `client_port`.
 
+pub mod client_port;
 pub(crate) mod expiry;
 pub mod explain;
 pub mod issue;
@@ -90,6 +92,14 @@ pub enum TlsError {
     /// Certificate, key and authority do not fit together.
     #[error("unusable certificate: {0}; issue a new one with `flotilla cert issue`")]
     Unusable(String),
+    /// The certificate of the client ports cannot be used.
+    #[error("the client ports cannot use the certificate {path}: {why}")]
+    ClientPort {
+        /// Path of the certificate.
+        path: String,
+        /// What is wrong with it.
+        why: String,
+    },
     /// A certificate could not be made.
     #[error("cannot create the certificate: {0}")]
     Making(String),

@@ -41,9 +41,6 @@ refused! {
         "psubscribe" "publish" "pubsub" "pubsub|channels" "pubsub|help" "pubsub|numpat"
         "pubsub|numsub" "pubsub|shardchannels" "pubsub|shardnumsub" "punsubscribe" "spublish"
         "ssubscribe" "subscribe" "sunsubscribe" "unsubscribe";
-    "access control lists", "there is one user, whose password is set in the node's config file":
-        "acl" "acl|cat" "acl|deluser" "acl|dryrun" "acl|genpass" "acl|getuser" "acl|help" "acl|list"
-        "acl|load" "acl|log" "acl|save" "acl|setuser" "acl|users" "acl|whoami";
     "modules", "modules cannot be loaded":
         "module" "module|help" "module|list" "module|load" "module|loadex" "module|unload";
     "replication", "Raft replicates within a cluster and the syncer between clusters; an acknowledged write is on a majority, so there is nothing to WAIT for":
@@ -73,7 +70,7 @@ refused! {
     "access times", "no access times are kept":
         "object|idletime";
     "Redis' own tests", "they inspect Redis' internals":
-        "command|getkeysandflags" "pfdebug" "pfselftest";
+        "pfdebug" "pfselftest";
 }
 
 /// What the table has beyond Redis 7.0.

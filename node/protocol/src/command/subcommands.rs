@@ -81,6 +81,20 @@ subcommands! {
     Object "object|help" 2 ANY_TIME, LIST_NAMES;
     Object "object|refcount" 3 Flags::READONLY, "1 for a key that exists: values are not shared.";
 
+    Acl "acl|cat" -2 SESSION, "The categories, or the commands of one.";
+    Acl "acl|deluser" -3 ADMIN, "Deletes users from the cluster and closes their connections.";
+    Acl "acl|dryrun" -4 ADMIN, "Whether a user may execute a command, without executing it.";
+    Acl "acl|genpass" -2 SESSION, "A random password of 256 bits, or of as many as given.";
+    Acl "acl|getuser" 3 ADMIN, "The flags, password hashes and rights of a user.";
+    Acl "acl|help" 2 ANY_TIME, LIST_NAMES;
+    Acl "acl|list" 2 ADMIN, "All users with their rules.";
+    Acl "acl|load" 2 ADMIN, "The error of Redis without an ACL file: users are not read from one.";
+    Acl "acl|log" -2 ADMIN, "The latest denied commands and failed logins on this node; RESET clears them.";
+    Acl "acl|save" 2 ADMIN, "The error of Redis without an ACL file: every change is stored at once.";
+    Acl "acl|setuser" -3 ADMIN, "Creates a user or applies rules to it, on all nodes of the cluster.";
+    Acl "acl|users" 2 ADMIN, "The names of all users.";
+    Acl "acl|whoami" 2 SESSION, "The name of the connection's user.";
+
     Client "client|getname" 2 SESSION, "The connection's name.";
     Client "client|getredir" 2 SESSION, "-1: there is no tracking whose messages could be redirected.";
     Client "client|help" 2 ANY_TIME, LIST_NAMES;
@@ -97,6 +111,7 @@ subcommands! {
     Command "command|count" 2 ANY_TIME, "How many commands there are, without subcommands.";
     Command "command|docs" -2 ANY_TIME, "What commands do, by name or all.";
     Command "command|getkeys" -4 ANY_TIME, "Which arguments of a command are keys.";
+    Command "command|getkeysandflags" -4 ANY_TIME, "The keys of a command, each with what the command does to it.";
     Command "command|help" 2 ANY_TIME, LIST_NAMES;
     Command "command|info" -2 ANY_TIME, "Arity, flags and keys of commands, by name or all.";
     Command "command|list" -2 ANY_TIME, "Names of commands and subcommands, with FILTERBY MODULE, ACLCAT or PATTERN.";

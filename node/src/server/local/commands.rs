@@ -3,9 +3,10 @@
 use super::super::session::Session;
 use super::syntax_error;
 use bytes::Bytes;
+use flotilla_protocol::acl::{KeyAccess, key_accesses};
 use flotilla_protocol::command::{
-    Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches, is_container, lookup,
-    named_subcommand, subcommands_of,
+    Command, Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches, is_container,
+    lookup, named_subcommand, subcommands_of,
 };
 use flotilla_protocol::resp::Reply;
 
@@ -26,7 +27,8 @@ pub(super) fn command(_session: &mut Session, name: &str, args: &[Bytes]) -> Rep
         "info" if args.len() == 2 => all(),
         "info" => Reply::Array(args[2..].iter().map(|name| info(name)).collect()),
         "docs" => docs(&args[2..]),
-        "getkeys" => get_keys(&args[2..]),
+        "getkeys" => get_keys(&args[2..], false),
+        "getkeysandflags" => get_keys(&args[2..], true),
         "list" => list(&args[2..]),
         _ => unreachable!("command|{name} is in the table"),
     }
@@ -195,7 +197,7 @@ fn sub_doc(sub: &Subcommand) -> (Reply, Reply) {
     (Reply::bulk(sub.full_name), fields)
 }
 
-fn get_keys(args: &[Bytes]) -> Reply {
+fn get_keys(args: &[Bytes], with_flags: bool) -> Reply {
     let unknown = || Reply::error("ERR Invalid command specified");
     let Some(spec) = args.first().and_then(|name| lookup(name)) else { return unknown() };
     let container = args.len() > 1 && is_container(spec.id);
@@ -212,6 +214,13 @@ fn get_keys(args: &[Bytes]) -> Reply {
     }
     if !keys.counts(args) {
         return Reply::error("ERR Invalid arguments specified for command");
+    }
+    if with_flags {
+        let command = Command { spec, args: args.to_vec() };
+        let pair = |(key, access): (&Bytes, KeyAccess)| {
+            Reply::Array(vec![Reply::Bulk(key.clone()), Reply::words(access.names())])
+        };
+        return Reply::Array(key_accesses(&command).map(pair).collect());
     }
     Reply::bulks(keys.positions(args).map(|position| args[position].clone()))
 }

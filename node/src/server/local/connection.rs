@@ -13,7 +13,6 @@ pub(super) const REDIS_VERSION: &str = "7.2.4";
 /// Bytes of a connection's or a library's name.
 const NAME_BYTES_MAX: usize = 256;
 
-const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
 pub(super) fn ping(args: &[Bytes]) -> Reply {
@@ -45,8 +44,7 @@ pub(super) fn readonly(session: &mut Session, readonly: bool) -> Reply {
 
 pub(super) fn auth(session: &mut Session, args: &[Bytes]) -> Reply {
     let (user, password) = match args {
-        [_, password] if session.shared.config.requirepass.is_none() => {
-            let _ = password;
+        [_, _] if session.default_is_nopass() => {
             return Reply::error(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
@@ -56,7 +54,7 @@ pub(super) fn auth(session: &mut Session, args: &[Bytes]) -> Reply {
         [_, user, password] => (&user[..], password),
         _ => return syntax_error(),
     };
-    if session.authenticate(user, password) { Reply::Ok } else { Reply::error(WRONGPASS) }
+    session.authenticate(user, password).err().unwrap_or(Reply::Ok)
 }
 
 /// What HELLO asks for.
@@ -106,9 +104,9 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Reply {
         Err(reply) => return reply,
     };
     if let Some((user, password)) = hello.auth
-        && !session.authenticate(user, password)
+        && let Err(reply) = session.authenticate(user, password)
     {
-        return Reply::error(WRONGPASS);
+        return reply;
     }
     if !session.authenticated {
         return Reply::error(
@@ -150,7 +148,8 @@ fn about(session: &Session) -> Reply {
 /// is no namespace's name gets the error that clients know.
 pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
     let given = &args[1];
-    let name = if &given[..] == b"0" { DEFAULT_NAMESPACE.as_bytes() } else { given };
+    let account = session.login.account().clone();
+    let name = crate::server::login::selected_by(&account.user, given);
     let Ok(name) = std::str::from_utf8(name) else {
         return Reply::error("ERR a namespace name may contain only a-z A-Z 0-9 . _ -");
     };

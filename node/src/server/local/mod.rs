@@ -1,5 +1,6 @@
 //! The commands that a connection answers itself, as Redis 7 does. One file per topic.
 
+pub(super) mod acl;
 pub(super) mod cluster;
 mod commands;
 mod config;
@@ -42,6 +43,7 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
         Id::Reset => connection::reset(session),
         Id::Info => info::info(session, args),
         Id::Time => time(),
+        Id::Acl => container(session, command, acl::acl),
         Id::Client => container(session, command, connection::client),
         Id::Config => container(session, command, config::config),
         Id::Cluster => container(session, command, cluster::cluster),

@@ -1,5 +1,6 @@
 //! Tests of the server with an in-memory backend, and against a real Redis.
 
+mod acl;
 mod against_redis;
 mod blocking;
 mod databases;
@@ -7,6 +8,7 @@ mod limits;
 mod pipelines;
 mod protocol;
 mod session;
+mod tls;
 mod transactions;
 mod waiting;
 

@@ -1,0 +1,120 @@
+//! TLS for the ports that Redis clients use.
+//!
+//! Unlike the internal ports, these accept TLS 1.2, which many Redis clients still need, and
+//! certificates without a Flotilla identity. A client certificate admits a connection; it does not
+//! choose a user. Sessions are not resumed, so an expired client certificate stops working.
+
+use super::{TlsError, WallClock, authorities, chain, expiry, private_key, read};
+use flotilla_base::clock;
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// The `[client_tls]` table of a node's configuration. All files are PEM.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClientTlsFiles {
+    /// The certificate that clients see, and any intermediates.
+    pub cert: PathBuf,
+    /// Its private key.
+    pub key: PathBuf,
+    /// The authorities of client certificates. Without it, clients are not asked for one.
+    #[serde(default)]
+    pub ca: Option<PathBuf>,
+    /// Admits clients without a certificate although `ca` is set.
+    #[serde(default)]
+    pub client_cert_optional: bool,
+    /// Also serves clients that do not use TLS, while applications are being moved to it.
+    #[serde(default)]
+    pub allow_plaintext: bool,
+}
+
+impl ClientTlsFiles {
+    /// Settings that contradict each other, if any do.
+    pub fn problem(&self) -> Option<&'static str> {
+        match (&self.ca, self.client_cert_optional) {
+            (None, true) => Some(
+                "client_tls.client_cert_optional needs client_tls.ca, to verify the certificates",
+            ),
+            (Some(_), false) if self.allow_plaintext => Some(
+                "client_tls.allow_plaintext would bypass the client certificates that \
+                 client_tls.ca requires: also set client_tls.client_cert_optional",
+            ),
+            _ => None,
+        }
+    }
+}
+
+/// The server side of TLS on the client ports. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct ClientTls {
+    config: Arc<ServerConfig>,
+    allow_plaintext: bool,
+}
+
+impl ClientTls {
+    /// Reads and checks the files. The certificate counts towards the expiry that this process
+    /// reports.
+    pub fn load(files: &ClientTlsFiles) -> Result<ClientTls, TlsError> {
+        let name = |path: &Path| path.display().to_string();
+        let unusable = |why: String| TlsError::ClientPort { path: name(&files.cert), why };
+        let certificates = chain(&read(&files.cert)?, &name(&files.cert))?;
+        let key = private_key(&read(&files.key)?, &name(&files.key))?;
+        super::warn_if_others_read(&files.key);
+        check_dates(&certificates[0]).map_err(unusable)?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = match &files.ca {
+            None => WebPkiClientVerifier::no_client_auth(),
+            Some(ca) => {
+                let roots = authorities(&read(ca)?, &name(ca))?;
+                let mut builder =
+                    WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
+                if files.client_cert_optional {
+                    builder = builder.allow_unauthenticated();
+                }
+                builder.build().map_err(super::unusable)?
+            }
+        };
+        let mut config = ServerConfig::builder_with_details(provider, Arc::new(WallClock))
+            .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
+            .map_err(super::unusable)?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(certificates.clone(), key)
+            .map_err(|error| {
+                unusable(format!("it does not go with the key {} ({error})", name(&files.key)))
+            })?;
+        config.send_tls13_tickets = 0;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        expiry::note(&certificates);
+        Ok(ClientTls { config: Arc::new(config), allow_plaintext: files.allow_plaintext })
+    }
+
+    /// For accepting connections.
+    pub fn server(&self) -> Arc<ServerConfig> {
+        self.config.clone()
+    }
+
+    /// Whether clients without TLS are served too.
+    pub fn allows_plaintext(&self) -> bool {
+        self.allow_plaintext
+    }
+}
+
+/// Fails at start if every client would reject the certificate.
+fn check_dates(certificate: &CertificateDer<'_>) -> Result<(), String> {
+    let (_, certificate) =
+        X509Certificate::from_der(certificate).map_err(|_| "it is not X.509".to_owned())?;
+    let validity = certificate.validity();
+    match i64::try_from(clock::wall_ms() / 1000).unwrap_or(i64::MAX) {
+        now if now > validity.not_after.timestamp() => {
+            Err(format!("it expired on {}", validity.not_after))
+        }
+        now if now < validity.not_before.timestamp() => {
+            Err(format!("it is not valid before {}", validity.not_before))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,256 @@
+//! Which user a connection has, and the check of its commands against that user's rights.
+//!
+//! A connection holds its user as of one generation of the node's users, and looks it up again at
+//! the first command after a change. For an unrestricted user that comparison is the whole check.
+
+use super::acl_log::{Context, Denial};
+use super::session::{DEFAULT_NAMESPACE, Session};
+use crate::users::{Account, Users};
+use flotilla_group::messages::transaction::Transaction;
+use flotilla_protocol::acl::{Denied, PasswordHash, User, namespace_named};
+use flotilla_protocol::command::{
+    Command, Family, Flags, Id, Place, Spec, is_container, subcommand,
+};
+use flotilla_protocol::resp::Reply;
+use std::sync::Arc;
+
+const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
+
+/// The user of a connection; `default` until it authenticates.
+pub(super) struct Login {
+    account: Arc<Account>,
+    /// The generation of the users that `account` is from.
+    generation: u64,
+    /// Equal to `generation` if no command needs a check, and otherwise 0.
+    unrestricted_at: u64,
+    /// The node did not know the users in that generation.
+    provisional: bool,
+}
+
+impl Login {
+    /// The login of a new connection.
+    pub(super) fn new(users: &Users) -> Login {
+        // In this order, a concurrent change makes the login look outdated rather than current.
+        let (generation, accounts) = (users.generation(), users.accounts());
+        let account = accounts.default_account().clone();
+        Login { account, generation, unrestricted_at: 0, provisional: !accounts.is_known() }
+    }
+
+    /// The user.
+    pub(super) fn account(&self) -> &Arc<Account> {
+        &self.account
+    }
+
+    /// The namespace that the user starts in, and that `SELECT 0` means.
+    pub(super) fn home(&self) -> &str {
+        home_of(&self.account.user)
+    }
+}
+
+/// The namespace that a user starts in.
+pub(super) fn home_of(user: &User) -> &str {
+    user.default_namespace().unwrap_or(DEFAULT_NAMESPACE)
+}
+
+/// The name of the namespace that `SELECT given` means to a user.
+pub(super) fn selected_by<'a>(user: &'a User, given: &'a [u8]) -> &'a [u8] {
+    if given == b"0" { home_of(user).as_bytes() } else { given }
+}
+
+impl Session {
+    /// Logs the connection out: it has the user `default`, authenticated if that needs no password.
+    pub(super) fn log_out(&mut self) {
+        self.login = Login::new(&self.shared.users);
+        self.authenticated = false;
+        self.settle();
+        self.enter_home();
+    }
+
+    /// Derives everything that follows from the login's account.
+    fn settle(&mut self) {
+        let Login { account, generation, provisional, .. } = &self.login;
+        let user = &account.user;
+        self.authenticated |= user.is_enabled() && user.is_nopass();
+        let is_free = self.authenticated && !provisional && user.rights().is_unrestricted();
+        self.record.update(|state| state.account = Some(account.clone()));
+        self.login.unrestricted_at = if is_free { *generation } else { 0 };
+    }
+
+    fn enter_home(&mut self) {
+        self.namespace = self.login.home().to_owned();
+        self.record.update(|state| state.namespace.clone_from(&self.namespace));
+    }
+
+    /// Follows a change of the users. Closes the connection if its user is gone.
+    pub(super) fn refresh_login(&mut self) -> Result<(), Reply> {
+        let generation = self.shared.users.generation();
+        if generation == self.login.generation {
+            return Ok(());
+        }
+        let accounts = self.shared.users.accounts();
+        // A provisional login was checked against passwords that may have been outdated.
+        let is_void = self.login.provisional && self.authenticated && accounts.table().version > 0;
+        let Some(account) = accounts.successor(&self.login.account).filter(|_| !is_void) else {
+            self.closing = true;
+            return Err(Reply::error("NOAUTH the login of this connection has ended: reconnect"));
+        };
+        let (account, provisional) = (account.clone(), !accounts.is_known());
+        self.login = Login { account, generation, unrestricted_at: 0, provisional };
+        let was_authenticated = self.authenticated;
+        self.settle();
+        if !was_authenticated {
+            self.enter_home();
+        }
+        Ok(())
+    }
+
+    /// AUTH. The error is the same for an unknown user, a disabled one and a wrong password.
+    pub(super) fn authenticate(&mut self, name: &[u8], password: &[u8]) -> Result<(), Reply> {
+        let (generation, accounts) = (self.shared.users.generation(), self.shared.users.accounts());
+        let hash = PasswordHash::of(password);
+        let Some(account) = accounts.get(name).filter(|account| account.user.accepts(hash)) else {
+            if !accounts.is_known() {
+                return Err(self.users_unknown());
+            }
+            self.log_denial("auth", b"AUTH", name, Context::TopLevel);
+            return Err(Reply::error(WRONGPASS));
+        };
+        let (account, provisional) = (account.clone(), !accounts.is_known());
+        let login = Login { account, generation, unrestricted_at: 0, provisional };
+        // As in Redis, a login keeps the selected namespace, unless a default namespace is involved.
+        let moves = login.home() != self.login.home();
+        (self.login, self.authenticated) = (login, true);
+        self.settle();
+        if moves {
+            self.enter_home();
+        }
+        Ok(())
+    }
+
+    /// Whether `AUTH password` is a mistake, because `default` has no password.
+    pub(super) fn default_is_nopass(&self) -> bool {
+        let accounts = self.shared.users.accounts();
+        accounts.is_known() && accounts.default_account().user.is_nopass()
+    }
+
+    fn users_unknown(&self) -> Reply {
+        if self.shared.backend.map().is_none() {
+            return self.no_namespace(&self.namespace);
+        }
+        Reply::error("LOADING this node has not received its cluster's ACL users yet, try again")
+    }
+
+    /// Checks that the connection may execute or queue a command. The error is the reply.
+    #[inline]
+    pub(super) fn authorize(&mut self, command: &Command) -> Result<(), Reply> {
+        if self.login.unrestricted_at == self.shared.users.generation() {
+            return Ok(());
+        }
+        self.authorize_restricted(command)
+    }
+
+    #[inline(never)]
+    fn authorize_restricted(&mut self, command: &Command) -> Result<(), Reply> {
+        self.refresh_login()?;
+        let spec = command.spec;
+        if spec.flags.has(Flags::NO_AUTH) {
+            return Ok(());
+        }
+        if !self.authenticated {
+            return Err(Reply::error("NOAUTH Authentication required."));
+        }
+        if self.login.provisional && !is_harmless(command) {
+            return Err(self.users_unknown());
+        }
+        let user = &self.login.account.user;
+        let is_open = self.transaction.is_open();
+        let checked = self.check(user, &self.namespace, command).and_then(|()| {
+            // The rules may have changed since the commands were queued.
+            let queued = (spec.id == Id::Exec).then(|| self.transaction.queued());
+            queued.into_iter().flatten().try_for_each(|one| self.check(user, &self.namespace, one))
+        });
+        let Err(denied) = checked else { return Ok(()) };
+        if command.args.len() > 1 && is_container(spec.id) {
+            subcommand(spec.id, &command.args).map_err(|error| error.reply())?;
+        }
+        let context = if is_open { Context::Multi } else { Context::TopLevel };
+        let name = self.login.account.name.as_bytes();
+        self.log_denial(denied.reason(), denied.object(), name, context);
+        Err(denied.reply())
+    }
+
+    /// Checks a command in the namespace `selected`, with the commands that it contains and all
+    /// other namespaces that it reaches.
+    pub(super) fn check(
+        &self,
+        user: &User,
+        selected: &str,
+        command: &Command,
+    ) -> Result<(), Denied> {
+        let rights = user.rights();
+        rights.check(command)?;
+        if rights.namespaces().is_some() {
+            if uses_namespace(command.spec) {
+                rights.check_namespace(selected.as_bytes())?;
+            }
+            self.check_other_namespaces(user, command)?;
+        }
+        // A TXN that cannot be parsed executes nothing.
+        if command.spec.id == Id::Txn
+            && let Ok(transaction) = Transaction::parse(&command.args)
+        {
+            for condition in &transaction.conditions {
+                rights.check_read(command, &condition.key)?;
+            }
+            transaction.commands().try_for_each(|one| self.check(user, selected, one))?;
+        }
+        Ok(())
+    }
+
+    fn check_other_namespaces(&self, user: &User, command: &Command) -> Result<(), Denied> {
+        let (rights, args) = (user.rights(), &command.args);
+        let check = |given: &[u8]| rights.check_namespace(namespace_named(given));
+        match command.spec.name {
+            "select" => rights.check_namespace(selected_by(user, &args[1])),
+            "move" => check(&args[2]),
+            "copy" => {
+                let mut named =
+                    args[3..].windows(2).filter(|pair| pair[0].eq_ignore_ascii_case(b"db"));
+                named.try_for_each(|pair| check(&pair[1]))
+            }
+            "flushall" => {
+                let map = self.shared.backend.map();
+                let names = map.iter().flat_map(|map| &map.namespaces).map(|ns| &ns.spec.name);
+                let mut numbered = names.filter(|name| name.bytes().all(|b| b.is_ascii_digit()));
+                check(b"0").and_then(|()| numbered.try_for_each(|name| check(name.as_bytes())))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn log_denial(&self, reason: &'static str, object: &[u8], user: &[u8], context: Context) {
+        metrics::counter!("flotilla_acl_denied_total", "reason" => reason).increment(1);
+        let denial = Denial::new(reason, context, object, user);
+        self.shared.acl_log.add(denial, self.record.line(), std::time::Instant::now());
+    }
+}
+
+/// Whether a command reads or changes anything in the selected namespace.
+fn uses_namespace(spec: &Spec) -> bool {
+    match spec.family {
+        Family::Connection => false,
+        Family::Transaction => !matches!(spec.id, Id::Multi | Id::Discard | Id::Unwatch),
+        Family::Server => spec.place != Place::Connection || spec.is_write(),
+        _ => true,
+    }
+}
+
+/// What health checks and connection handshakes need while the node does not know its users.
+fn is_harmless(command: &Command) -> bool {
+    match command.spec.id {
+        Id::Ping | Id::Echo | Id::Select | Id::Time | Id::Info | Id::Command | Id::Cluster => true,
+        Id::Client => !subcommand(Id::Client, &command.args)
+            .is_ok_and(|sub| sub.flags.has(Flags::ADMIN) || sub.name() == "tracking"),
+        _ => false,
+    }
+}
