@@ -177,6 +177,12 @@ impl NodeService {
         Ok(Box::pin(async move { Ok(places.answer_key_counts(&groups)) }))
     }
 
+    fn replicated(&self, payload: &Bytes) -> Result<Bytes, RpcRefused> {
+        let groups = decode_barriers_request(payload).map_err(|e| bad_payload(&e))?;
+        let indexes = groups.first().map(|group| self.places.replicated(*group));
+        Ok(encode_applied(&indexes.unwrap_or_default()))
+    }
+
     /// Queues a batch at once, in the order of arrival.
     fn remote(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let batch = RemoteBatch::decode(payload).map_err(|e| bad_payload(&e))?;
@@ -384,6 +390,7 @@ impl Service for NodeService {
             }
             kinds::KEY_COUNTS => peer.role == Role::Node,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
+            kinds::REPLICATED | kinds::REPLICA_PORT => peer.role == Role::Node,
             DIGEST | CENSUS => peer.role != Role::Node,
             _ => true,
         };
@@ -405,6 +412,11 @@ impl Service for NodeService {
                 return reply.send(self.barriers(&peer.name, kind, &payload));
             }
             APPLIED => return reply.send(self.applied(&payload)),
+            kinds::REPLICATED => return reply.send(self.replicated(&payload)),
+            kinds::REPLICA_PORT => {
+                let port = self.places.replica_ports.get(&self.places.node).map(u64::from);
+                return reply.send(Ok(encode_applied(port.as_slice())));
+            }
             READ_INDEX | TICK => self.barrier(peer.name.clone(), &payload),
             ASK => self.ask(&payload),
             WAIT => self.wait(&payload),

@@ -263,6 +263,7 @@ impl Writer<'_> {
             "pd": [self.roads.seen_from(&node.datacenter, &cluster.pd.rpc)],
             "memory": self.layout.make.memory.unwrap_or(NODE_MEMORY),
             "listen": node.at,
+            "replica_port": 0,
             "advertise_to": seen,
             "tls": tls_table(&self.tls(cluster.id, Role::Node, &node.name)?),
             "raft": { "rtt_ms": self.spread_ms(cluster) },

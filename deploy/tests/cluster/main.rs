@@ -1,6 +1,7 @@
 //! Tests with real processes: the `flotilla` binary as users run it. One executable, one busy cluster at
 //! a time, free ports, temporary directories, waiting by condition only.
 
+mod admin_tools;
 mod audit;
 mod blocking;
 mod chaos;

@@ -2,7 +2,7 @@
 //!
 //! The router asks before it forwards a command, and the leader asks for each command of a script.
 
-use flotilla_protocol::command::{Command, Flags};
+use flotilla_protocol::command::{Command, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
 
@@ -12,6 +12,9 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
     let spec = command.spec;
     if spec.flags.has(Flags::LEVEL_2) {
         require_level_2(policy, spec.name, spec.flags.has(Flags::SHIPS_LEVEL_2))?;
+    }
+    if matches!(spec.id, Id::Zrank | Id::ZrevRank) && command.args.len() > 3 {
+        require_level_2(policy, "withscore", false)?;
     }
     if spec.is_write() && policy.disk != DiskRoom::Enough {
         let grows = spec.flags.has(Flags::DENYOOM);

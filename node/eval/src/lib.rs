@@ -19,6 +19,7 @@
 pub mod admission;
 pub mod colocation;
 mod commands;
+pub mod counters;
 mod gc;
 mod limits;
 mod merge;

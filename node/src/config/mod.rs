@@ -96,6 +96,10 @@ pub struct Config {
     /// not ready. Set it below the clients' timeout. The default, 0, sets no deadline.
     #[serde(default)]
     pub reply_deadline_ms: u64,
+    /// A second cluster port, on the host of `listen.cluster_resp`, under which cluster clients
+    /// know this node as a replica. 0 picks a free port.
+    #[serde(default)]
+    pub replica_port: Option<u16>,
     /// How the kernel treats the process's threads.
     #[serde(default)]
     pub scheduling: Scheduling,
@@ -255,6 +259,7 @@ impl Config {
             wave_wait_ms: None,
             read_lease_ms: 0,
             reply_deadline_ms: 0,
+            replica_port: None,
             scheduling: Scheduling::default(),
             partitions: None,
         }

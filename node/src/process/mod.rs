@@ -160,6 +160,7 @@ impl Node {
         let listen = &config.listen;
         let resp = listen_on(&server, Door::Plain, &listen.resp).await?;
         let cluster_resp = listen_on(&server, Door::Cluster, &listen.cluster_resp).await?;
+        listen_as_replica(&server, &config, &places).await?;
         let (rpc, rpc_address) = match &tls {
             Some(tls) => {
                 let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
@@ -297,6 +298,21 @@ async fn listen_on(server: &Server, door: Door, address: &str) -> Result<String,
         Ok(local) => Ok(local.to_string()),
         Err(source) => Err(StartError::Listen { address: address.to_owned(), what, source }),
     }
+}
+
+async fn listen_as_replica(
+    server: &Server,
+    config: &Config,
+    places: &Places,
+) -> Result<(), StartError> {
+    let Some(port) = config.replica_port else { return Ok(()) };
+    let host = config.listen.cluster_resp.rsplit_once(':').map_or("", |(host, _)| host);
+    let address = format!("{host}:{port}");
+    let local = server.listen_as_replica(&address).await;
+    let local =
+        local.map_err(|source| StartError::Listen { address, what: "replica_port", source })?;
+    places.replica_ports.set(&config.name, Some(local.port()));
+    Ok(())
 }
 
 async fn bind_rpc(

@@ -255,7 +255,8 @@ fn take(
 /// Where a client on the cluster port in this datacenter finds a node.
 pub(super) fn moved_to(map: &ClusterMap, node: &str, datacenter: &str) -> Option<String> {
     let info = map.nodes.iter().find(|info| info.name == node)?;
-    Some(info.addresses_from(datacenter).cluster_resp.clone())
+    // Clients split the address at its last colon, and expect an IPv6 host without brackets.
+    Some(info.addresses_from(datacenter).cluster_resp.replace(['[', ']'], ""))
 }
 
 fn done(replies: Vec<Reply>) -> Tried {

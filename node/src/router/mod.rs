@@ -26,7 +26,9 @@ mod leaders;
 mod leases;
 mod migrate;
 mod policies;
+mod replicas;
 mod routes;
+mod shard_keys;
 mod split;
 #[cfg(test)]
 mod tests;
@@ -49,7 +51,7 @@ use crate::server::{Backend, Budget, Deadline, Door, Executed, Patience, RunLimi
 use bytes::Bytes;
 use flotilla_eval::admission;
 use flotilla_group::messages::transaction::{Transaction, Watch};
-use flotilla_protocol::command::{Command, Place};
+use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, NamespaceId};
@@ -220,7 +222,10 @@ impl Router {
             plan.collect(answers);
         }
         for (index, command) in whole {
-            plan.answer(index, Box::pin(self.over_keyspace(session, &map, &command, limits)).await);
+            plan.answer(
+                index,
+                Box::pin(self.over_shown_groups(session, &map, &command, limits)).await,
+            );
             plan.keep(index, command);
         }
         limits.finish(plan.replies(), || plan.into_commands())
@@ -312,6 +317,21 @@ impl Backend for Router {
     ) -> BoxFuture<'static, Reply> {
         let carried_out = self.carry_out(session, transaction);
         Box::pin(async move { carried_out.await.unwrap_or_else(|refused| refused) })
+    }
+
+    fn replicas_with_writes(
+        self: Arc<Self>,
+        namespaces: Vec<NamespaceId>,
+    ) -> futures::stream::BoxStream<'static, usize> {
+        self.count_replicas(&namespaces)
+    }
+
+    fn replica_port(&self, node: &str) -> Option<u16> {
+        self.places.replica_ports.get(node)
+    }
+
+    fn refresh_replica_ports(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { self.places.refresh_replica_ports().await })
     }
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {

@@ -2,6 +2,7 @@
 
 use crate::router::count::KeyCounts;
 use crate::router::policies::Policies;
+use crate::router::replicas::ReplicaPorts;
 use crate::server::{Budget, ReplyMemory};
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;
@@ -51,6 +52,7 @@ pub struct Places {
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
     clients_memory: OnceLock<Arc<Budget>>,
     pub(super) key_counts: Arc<KeyCounts>,
+    pub(crate) replica_ports: ReplicaPorts,
 }
 
 impl Places {
@@ -81,6 +83,7 @@ impl Places {
             clients: Mutex::default(),
             clients_memory: OnceLock::new(),
             key_counts: Arc::default(),
+            replica_ports: ReplicaPorts::default(),
         })
     }
 
@@ -199,7 +202,6 @@ impl Places {
                 ]
             }
             "replication" => vec![
-                ("role", "master".to_owned()),
                 ("connected_slaves", "0".to_owned()),
                 (
                     "master_repl_offset",

@@ -74,3 +74,17 @@ async fn who_watches_a_key_of_another_namespace_is_told_so() {
     let Reply::Error(line) = reply else { panic!("not an error: {reply:?}") };
     assert!(String::from_utf8_lossy(&line).contains("another namespace"), "{line:?}");
 }
+
+#[test]
+fn redirects_name_an_ipv6_host_without_brackets() {
+    let cluster_resp = "[::1]:7001".to_owned();
+    let node = flotilla_topology::api::NodeInfo {
+        name: "n2".to_owned(),
+        datacenter: "east".to_owned(),
+        addresses: flotilla_topology::api::NodeAddresses { cluster_resp, ..Default::default() },
+        advertise: BTreeMap::new(),
+        alive: true,
+    };
+    let map = ClusterMap { nodes: vec![node], ..ClusterMap::new(ClusterId(1), "east") };
+    assert_eq!(exec::moved_to(&map, "n2", "east").as_deref(), Some("::1:7001"));
+}

@@ -111,7 +111,7 @@ impl KeyAt<'_> {
         let options = once("ABSTTL").chain(replace.then_some("REPLACE")).map(Bytes::from);
         let mut restore = command(Id::Restore, args.into_iter().chain(options));
         // Without the payload: the limit on a client's argument does not apply to a whole key.
-        self.router.admit(&restore)?;
+        self.router.admit(self.session.namespace, &restore)?;
         restore.args[3] = dumped.payload;
         Ok(restore)
     }

@@ -10,6 +10,7 @@ use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,6 +119,22 @@ pub trait Backend: Send + Sync + 'static {
         session: SessionView,
         transaction: Transaction,
     ) -> BoxFuture<'static, Reply>;
+
+    /// How many replicas besides the leader have, in their synced logs, every write that was
+    /// acknowledged in these namespaces. The first count comes at once; later ones are higher.
+    fn replicas_with_writes(self: Arc<Self>, _: Vec<NamespaceId>) -> BoxStream<'static, usize> {
+        Box::pin(futures::stream::empty())
+    }
+
+    /// The port under which cluster clients know a node as a replica, if it has one.
+    fn replica_port(&self, _node: &str) -> Option<u16> {
+        None
+    }
+
+    /// Brings what [`Backend::replica_port`] returns up to date.
+    fn refresh_replica_ports(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 
     /// The namespace of that name, if there is one.
     fn namespace(&self, name: &str) -> Option<NamespaceId>;

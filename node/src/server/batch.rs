@@ -6,6 +6,8 @@
 //! Earlier replies are flushed before blocking, and the socket is monitored while blocked.
 //! Invariant: reply i answers request i, whichever component produced it.
 
+mod admin;
+
 use super::backend::SessionView;
 use super::blocked::{Ended, Patience};
 use super::deadline::Deadline;
@@ -72,6 +74,8 @@ pub(super) struct Batch<'s, S> {
     started: Instant,
     /// Since when the client has had no reply: the reply deadline counts from here.
     unanswered_since: Instant,
+    /// How long after `started` the latest replies were complete.
+    answered_after: Duration,
     slots: Vec<Slot>,
     run: Vec<Command>,
     answers: Vec<Answer>,
@@ -113,6 +117,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             end: None,
             started,
             unanswered_since: started,
+            answered_after: Duration::ZERO,
             slots: Vec::new(),
             run: Vec::new(),
             answers: Vec::new(),
@@ -153,11 +158,15 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let command = match self.check(request) {
             Ok(command) => command,
             Err(reply) => {
+                self.session.shared.stats.refused(&self.session.record, &reply);
                 let reply = self.session.transaction.refused(exec, reply);
                 self.session.shared.stats.error(&reply);
                 return self.answer(reply);
             }
         };
+        if self.session.shared.pause.may_be_on() && !Box::pin(self.sit_out_pause(&command)).await {
+            return;
+        }
         if command.spec.place == Place::Transaction {
             return self.transaction(command).await;
         }
@@ -177,6 +186,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if self.end.is_some() {
                 return;
             }
+            if local::cluster::is_for_first_master(self.session, &command) {
+                return Box::pin(self.answer_at_first_master(command)).await;
+            }
         }
         let silent = self.silent();
         self.slots.push(Slot::Run { spec: command.spec, silent });
@@ -195,19 +207,26 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     async fn local(&mut self, command: Command) {
-        let spec = command.spec;
-        if changes_view(spec.id) {
+        let (spec, is_admin) = (command.spec, admin::is_admin(&command));
+        if changes_view(spec.id) || is_admin {
             self.flush().await;
         }
         if self.session.silence == Silence::Next {
             self.session.silence = Silence::This;
         }
-        let reply = match local::acl::edits(&command) {
-            true => Box::pin(local::acl::edit(self.session, &command)).await,
-            false => local::execute(self.session, &command),
+        let began = Instant::now();
+        let reply = match is_admin {
+            true => Box::pin(self.admin(&command)).await,
+            false if local::acl::edits(&command) => {
+                Some(Box::pin(local::acl::edit(self.session, &command)).await)
+            }
+            false => Some(local::execute(self.session, &command)),
         };
+        let Some(reply) = reply else { return };
         let reply = self.admit(reply, false);
-        self.session.shared.stats.answered(spec, &reply, self.started.elapsed());
+        let now = Instant::now();
+        self.session.shared.stats.answered(spec, &reply, now - self.started);
+        self.timed(std::slice::from_ref(&command), now - began.max(self.started));
         // As it is now: CLIENT REPLY OFF and SKIP are not answered themselves, ON always is.
         let silent = self.session.silence != Silence::Off;
         if self.session.silence == Silence::This {
@@ -225,10 +244,12 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let (spec, silent) = (command.spec, self.silent());
         let mut reply = self.execute_run(vec![command.clone()]).await.replies.pop();
         let took = self.started.elapsed();
+        self.timed_until(std::slice::from_ref(&command), took);
         if reply.as_ref().is_some_and(is_nothing_yet) {
             reply = self.wait(command).await.map(|reply| self.admit(reply, true));
             self.started = Instant::now(); // time spent blocked is not latency
             self.unanswered_since = self.started;
+            self.answered_after = Duration::ZERO;
         }
         let Some(reply) = reply else { return };
         self.session.shared.stats.answered(spec, &reply, took);
@@ -301,7 +322,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Id::Exec => self.exec().await,
             _ => self.txn(&command.args).await,
         };
-        self.session.shared.stats.answered(command.spec, &reply, self.started.elapsed());
+        let took = self.started.elapsed();
+        self.session.shared.stats.answered(command.spec, &reply, took);
+        self.timed_until(std::slice::from_ref(&command), took);
         self.answer(reply)
     }
 
@@ -333,9 +356,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             },
         };
         let (shared, took) = (self.session.shared.clone(), self.started.elapsed());
+        let (record, own) = (self.session.record.clone(), took.saturating_sub(self.answered_after));
         let local = |command: &Command| local::execute(self.session, command);
         closed.answer(reply, local, |command, reply| {
             shared.stats.answered(command.spec, reply, took);
+            shared.timed(&record, std::slice::from_ref(command), own);
         })
     }
 
@@ -418,7 +443,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let mut slots = std::mem::take(&mut self.slots).into_iter();
         while slots.len() > 0 && self.end.is_none() {
             let part: Vec<Command> = run.drain(..self.session.pace.0.min(run.len())).collect();
-            let Executed { mut replies, postponed } = self.execute_run(part).await;
+            let Executed { mut replies, postponed, commands: executed } =
+                self.execute_run(part).await;
             if !postponed.is_empty() {
                 self.session.pace = Pace(replies.len().max(1));
                 let mut postponed = postponed.into_iter();
@@ -431,7 +457,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 self.line.replies.take_wanted();
             }
             let (commands, last) = (replies.len(), run.is_empty());
-            let bytes = self.put_in_order(&mut slots, replies, last);
+            let bytes = self.put_in_order(&mut slots, replies, &executed, last);
             self.session.pace.note(commands, bytes);
             if !self.may_gather(GATHERED_BYTES) && !last {
                 self.write_answered().await;
@@ -453,7 +479,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if reserved.await == Some(false) {
                 break;
             }
-            let Executed { mut replies, mut postponed } = self.execute_run(vec![command]).await;
+            let Executed { mut replies, mut postponed, .. } = self.execute_run(vec![command]).await;
             match (replies.pop(), postponed.pop()) {
                 (Some(reply), _) => return reply,
                 (None, Some(again)) if !self.stop.is_cancelled() => command = again,
@@ -468,9 +494,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         &mut self,
         slots: &mut std::vec::IntoIter<Slot>,
         replies: Vec<Reply>,
+        executed: &[Command],
         last: bool,
     ) -> usize {
         let (protocol, took) = (self.session.protocol, self.started.elapsed());
+        self.timed_until(executed, took);
         let (mut replies, mut bytes) = (replies.into_iter(), 0);
         while last || replies.len() > 0 {
             let answer = match slots.next() {
@@ -525,7 +553,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     async fn execute_run(&self, run: Vec<Command>) -> Executed {
         let commands = run.len();
-        let answered = |replies| Executed { replies, postponed: Vec::new() };
+        let answered = |replies| Executed { replies, postponed: Vec::new(), commands: Vec::new() };
         if run.is_empty() {
             return answered(Vec::new());
         }

@@ -1,4 +1,4 @@
-//! Registry of the process's client connections, for CLIENT LIST and CLIENT INFO.
+//! Registry of the process's client connections, for CLIENT LIST, CLIENT INFO and CLIENT KILL.
 
 use super::backend::Door;
 use super::blocked::Ended;
@@ -7,10 +7,20 @@ use flotilla_protocol::resp::Protocol;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+/// The TYPE of CLIENT LIST and CLIENT KILL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClientKind {
+    Normal,
+    Subscriber,
+    /// A master or a replica. No client is one: Raft has its own connections.
+    Replication,
+}
 
 /// What others may see of a connection.
 #[derive(Debug)]
@@ -20,6 +30,12 @@ pub(super) struct ClientRecord {
     pub(super) local: String,
     pub(super) door: Door,
     born: Instant,
+    /// Makes the connection end once its current batch is answered.
+    stop: OnceLock<CancellationToken>,
+    /// Why another task has closed the connection.
+    closed_for: OnceLock<&'static str>,
+    /// Cancelled at the same time. Unlike a shutdown, this also drops replies that are stuck.
+    pub(super) closed: CancellationToken,
     state: Mutex<ClientState>,
     /// While it waits: by which its wait is ended.
     waits: Mutex<Option<oneshot::Sender<Ended>>>,
@@ -43,9 +59,51 @@ pub(super) struct ClientState {
     pub(super) output_bytes: usize,
     /// It has not been told yet what came of commands that change something.
     pub(super) owed: bool,
+    /// CLIENT PAUSE is holding its command back.
+    pub(super) paused: bool,
+    pub(super) no_touch: bool,
 }
 
 impl ClientRecord {
+    /// Sets the token that the connection's task obeys.
+    pub(super) fn stop_by(&self, stop: &CancellationToken) {
+        self.stop.get_or_init(|| stop.clone());
+        if self.closed_for.get().is_some() {
+            stop.cancel();
+        }
+    }
+
+    /// Closes the connection from another task. `reason` is one of `CLOSE_REASONS`.
+    pub(super) fn close(&self, reason: &'static str) {
+        self.closed_for.get_or_init(|| reason);
+        self.closed.cancel();
+        self.stop.get().inspect(|stop| stop.cancel());
+    }
+
+    /// The reason given to [`ClientRecord::close`], if it was called.
+    pub(super) fn closed_for(&self) -> Option<&'static str> {
+        self.closed_for.get().copied()
+    }
+
+    pub(super) fn kind(&self) -> ClientKind {
+        ClientKind::Normal
+    }
+
+    pub(super) fn name(&self) -> Bytes {
+        self.state.lock().name.clone()
+    }
+
+    pub(super) fn age(&self) -> Duration {
+        self.born.elapsed()
+    }
+
+    /// Whether the client has been silent for this long without waiting for anything.
+    pub(super) fn is_idle_for(&self, time: Duration) -> bool {
+        let waits = self.waits.lock().is_some() || self.kind() != ClientKind::Normal;
+        let state = self.state.lock();
+        !waits && !state.paused && state.output_bytes == 0 && state.active.elapsed() > time
+    }
+
     /// Changes what others see.
     pub(super) fn update(&self, change: impl FnOnce(&mut ClientState)) {
         change(&mut self.state.lock());
@@ -73,11 +131,13 @@ impl ClientRecord {
     /// It does not wait any more.
     pub(super) fn leave_wait(&self) {
         *self.waits.lock() = None;
+        self.update(|state| state.active = Instant::now());
     }
 
     /// Its flags in Redis' letters.
     fn flags(&self, state: &ClientState) -> String {
-        let letters = [(self.waits.lock().is_some(), 'b'), (state.readonly, 'r')];
+        let blocked = self.waits.lock().is_some() || state.paused;
+        let letters = [(blocked, 'b'), (state.readonly, 'r'), (state.no_touch, 'T')];
         let flags: String =
             letters.iter().filter(|(is, _)| *is).map(|(_, letter)| letter).collect();
         if flags.is_empty() { "N".to_owned() } else { flags }
@@ -143,9 +203,22 @@ impl Clients {
             input_bytes: 0,
             output_bytes: 0,
             owed: false,
+            paused: false,
+            no_touch: false,
         };
         let (state, waits) = (Mutex::new(state), Mutex::default());
-        let record = Arc::new(ClientRecord { id, peer, local, door, born: now, state, waits });
+        let record = Arc::new(ClientRecord {
+            id,
+            peer,
+            local,
+            door,
+            born: now,
+            stop: OnceLock::new(),
+            closed_for: OnceLock::new(),
+            closed: CancellationToken::new(),
+            state,
+            waits,
+        });
         self.records.lock().insert(id, record.clone());
         Entered { clients: self.clone(), record }
     }
@@ -160,9 +233,10 @@ impl Clients {
         self.all().iter().any(|record| record.state.lock().owed)
     }
 
-    /// All connections, by age.
+    /// All connections by age, except those that have been killed and are still closing.
     pub(super) fn all(&self) -> Vec<Arc<ClientRecord>> {
-        self.records.lock().values().cloned().collect()
+        let records = self.records.lock();
+        records.values().filter(|record| record.closed_for().is_none()).cloned().collect()
     }
 }
 

@@ -18,6 +18,7 @@ pub(super) async fn serve<S>(stream: S, session: Session, charge: Charge, stop: 
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
+    session.record.stop_by(&stop);
     let reader = RequestReader::new(session.shared.config.limits);
     let line = Line::new(stream, session.shared.clone(), session.record.clone(), charge);
     let mut connection = Connection { line, session, reader };
@@ -25,6 +26,7 @@ where
     let end = connection.run(&stop).await;
     if let End::Because(reason) = end {
         let session = &connection.session;
+        let reason = session.record.closed_for().unwrap_or(reason);
         session.shared.stats.close(reason);
         let (id, peer) = (session.record.id, &session.record.peer);
         tracing::info!(client = id, %peer, reason, "closed a client");
@@ -85,6 +87,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Err(End::Closing);
         }
         if let Some(error) = error {
+            self.line.refused_large = error.is_too_large() && self.session.authenticated;
             let reply = error.reply();
             self.session.shared.stats.error(&reply);
             self.say(&reply);

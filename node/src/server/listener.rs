@@ -7,7 +7,10 @@ use super::config::{ServerConfig, ServerConfigError};
 use super::connection::serve;
 use super::input::PROMISED_TIMES;
 use super::memory::{Budget, Charge};
+use super::pause::Pause;
 use super::session::Session;
+use super::settings::Settings;
+use super::slow::SlowCommands;
 use super::socket::linger;
 use super::stats::Stats;
 use super::tls::{self, Accepted, HANDSHAKE_MAX};
@@ -41,6 +44,9 @@ pub(super) struct Shared {
     pub(super) config: ServerConfig,
     pub(super) reply_deadline: Option<Duration>,
     pub(super) stats: Stats,
+    pub(super) settings: Settings,
+    pub(super) slow: parking_lot::Mutex<SlowCommands>,
+    pub(super) pause: Pause,
     pub(super) clients: Arc<Clients>,
     pub(super) users: Arc<Users>,
     pub(super) acl_log: AclLog,
@@ -71,6 +77,9 @@ impl Shared {
         let digits = || format!("{:032x}", rand::random::<u128>());
         Shared {
             reply_deadline: backend.reply_deadline(),
+            settings: Settings::new(&config),
+            slow: Default::default(),
+            pause: Pause::default(),
             backend,
             config,
             stats: Stats::new(),
@@ -158,6 +167,14 @@ impl Server {
         Ok(local)
     }
 
+    /// Opens a second cluster port, under which cluster clients know this node as a replica.
+    pub(crate) async fn listen_as_replica(&self, address: &str) -> io::Result<SocketAddr> {
+        let ports = *self.shared.ports.lock();
+        let local = self.listen(Door::Cluster, address).await;
+        *self.shared.ports.lock() = ports;
+        local
+    }
+
     /// Connections at present, over both doors.
     pub fn clients(&self) -> usize {
         self.shared.stats.clients.load(Ordering::Relaxed)
@@ -238,7 +255,7 @@ pub(super) struct Place {
 impl Place {
     pub(super) fn take(shared: &Arc<Shared>, door: Door) -> Option<Place> {
         let clients = &shared.stats.clients;
-        if clients.fetch_add(1, Ordering::Relaxed) >= shared.config.clients_max {
+        if clients.fetch_add(1, Ordering::Relaxed) >= shared.settings.clients_max() {
             clients.fetch_sub(1, Ordering::Relaxed);
             return None;
         }

@@ -29,13 +29,18 @@ mod config;
 mod connection;
 mod deadline;
 pub(crate) mod failures;
+mod histogram;
 mod input;
 mod listener;
 mod local;
 mod login;
 mod memory;
+mod pause;
 mod run_limits;
 mod session;
+mod settings;
+pub(crate) mod shards;
+mod slow;
 mod socket;
 mod stats;
 #[cfg(test)]

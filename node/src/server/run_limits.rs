@@ -49,6 +49,8 @@ pub struct Executed {
     pub replies: Vec<Reply>,
     /// The remaining commands, all of them reads, which are to be executed again.
     pub postponed: Vec<Command>,
+    /// The commands that were answered, for the slow log.
+    pub commands: Vec<Command>,
 }
 
 impl RunLimits {
@@ -150,14 +152,14 @@ impl RunLimits {
         out_of_memory()
     }
 
-    /// Ends the run. `commands` is called only if a read was postponed.
+    /// Ends the run. `commands` returns all of its commands.
     pub fn finish(
         &self,
         mut replies: Vec<Reply>,
         commands: impl FnOnce() -> Vec<Command>,
     ) -> Executed {
         if !self.postponing.load(Relaxed) {
-            return Executed { replies, postponed: Vec::new() };
+            return Executed { replies, postponed: Vec::new(), commands: commands() };
         }
         // A read that is followed by a write cannot be repeated, since it would see that write. It
         // keeps its error.
@@ -168,7 +170,7 @@ impl RunLimits {
         let first = (reads_from..replies.len()).find(|index| replies[*index] == marker);
         let answered = first.unwrap_or(replies.len());
         replies.truncate(answered);
-        Executed { replies, postponed: commands.split_off(answered) }
+        Executed { replies, postponed: commands.split_off(answered), commands }
     }
 }
 
@@ -223,7 +225,8 @@ mod tests {
         let replies = [(4, false), (5, false), (3, true), (4, true), (4, false)];
         let replies = replies.map(|(mib, writes)| limits.admit(value(mib), writes));
         assert!(budget.used() <= 8 * MIB);
-        let Executed { replies, postponed } = limits.finish(replies.to_vec(), || commands.clone());
+        let Executed { replies, postponed, .. } =
+            limits.finish(replies.to_vec(), || commands.clone());
         assert_eq!(postponed, commands[4..]);
         assert!(replies[1] == out_of_memory());
         assert!(!replies[0].is_error() && !replies[2].is_error());

@@ -38,6 +38,8 @@ pub(super) struct Session {
     pub(super) login: Login,
     pub(super) readonly: bool,
     pub(super) namespace: String,
+    /// Namespaces that were selected before. WAIT covers them too.
+    pub(super) earlier_namespaces: std::collections::BTreeSet<String>,
     pub(super) silence: Silence,
     pub(super) transaction: Pending,
     /// Whether to close when what was answered is written.
@@ -58,6 +60,7 @@ impl Session {
             login,
             readonly: false,
             namespace: DEFAULT_NAMESPACE.to_owned(),
+            earlier_namespaces: Default::default(),
             silence: Silence::Off,
             transaction: Pending::default(),
             closing: false,
@@ -78,6 +81,7 @@ impl Session {
             state.name.clear();
             state.protocol = Protocol::Resp2;
             state.readonly = false;
+            state.no_touch = false;
         });
     }
 

@@ -32,6 +32,10 @@ pub(super) const UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
 /// How long that may take.
 const LINGER_MAX: Duration = Duration::from_secs(1);
+/// The same limits for the rest of a request that is too large. Most clients read no reply before
+/// they have sent all of it, and Redis accepts up to 1 GiB.
+const LARGE_LINGER_BYTES_MAX: u64 = 1 << 30;
+const LARGE_LINGER_MAX: Duration = Duration::from_secs(30);
 /// Bytes that are kept of what a client sends behind a command that waits. Of a client that sends
 /// more, nothing is read before its wait is over, also not that it is gone.
 pub(super) const KEPT_BYTES_MAX: usize = BATCH_BYTES_MAX;
@@ -84,6 +88,8 @@ pub(super) struct Line<S> {
     beside: usize,
     /// Bytes of what was read and is being executed.
     pub(super) batch_bytes: usize,
+    /// A request was refused for its size, and may still be arriving.
+    pub(super) refused_large: bool,
     /// Since when the client has not told the password that is wanted. Such a one may hold little, and not for long:
     /// it would take the memory and the places of those who have.
     stranger_since: Option<Instant>,
@@ -110,6 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
             parted: false,
             beside: 0,
             batch_bytes: 0,
+            refused_large: false,
             stranger_since: None,
         }
     }
@@ -325,10 +332,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         // The limit is on a time in which nothing moves: a slow client is no dead one.
         let (stall, reason) = self.patience(self.shared.config.output_stall_max, "output_stall")?;
         let (budget, holds_memory) = (self.shared.budget.clone(), self.beside > FREE_BYTES);
+        let closed = self.record.closed.clone();
         let moved = tokio::select! {
             biased;
             moved = within(stall, self.next_move()) => moved.ok_or(reason),
             () = budget.eviction(), if holds_memory => Err("memory"),
+            () = closed.cancelled() => Err("killed"),
         };
         let moved = moved.map_err(|reason| {
             self.output = BytesMut::new(); // `linger` must not wait for this client again
@@ -400,7 +409,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         self.input.clear();
         self.output = BytesMut::new();
         let _ = self.charge.set(0); // always granted
-        if told {
+        if told && self.refused_large && self.stream.shutdown().await.is_ok() {
+            let (mut rest, mut sink) =
+                ((&mut self.stream).take(LARGE_LINGER_BYTES_MAX), tokio::io::sink());
+            let _ = within(LARGE_LINGER_MAX, tokio::io::copy(&mut rest, &mut sink)).await;
+        } else if told {
             linger(&mut self.stream).await;
         }
     }

@@ -3,12 +3,15 @@
 //! Metric handles are created once, when the server starts, so install the recorder first.
 
 use super::backend::Door;
-use flotilla_protocol::command::{Flags, Place, Spec, TABLE};
+use super::clients::ClientRecord;
+use super::histogram::{self, Distribution};
+use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
+use flotilla_protocol::command::{Flags, Place, Spec, TABLE, lookup};
 use flotilla_protocol::resp::Reply;
 use metrics::{Counter, Gauge, Histogram};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// Error codes that are told apart; more of them count as OTHER, so that replies which quote
@@ -21,10 +24,22 @@ const RATE_WINDOW: Duration = Duration::from_secs(1);
 struct PerCommand {
     calls: AtomicU64,
     failed: AtomicU64,
+    /// Refused before execution: wrong arity, or no permission.
+    rejected: AtomicU64,
     nanos: AtomicU64,
+    latencies: histogram::Histogram,
     ok: Counter,
     error: Counter,
     seconds: Histogram,
+}
+
+/// One line of INFO commandstats.
+pub(super) struct CommandCounts {
+    pub(super) name: &'static str,
+    pub(super) calls: u64,
+    pub(super) failed: u64,
+    pub(super) rejected: u64,
+    pub(super) time: Duration,
 }
 
 /// Counters of the whole server.
@@ -39,6 +54,10 @@ pub(super) struct Stats {
     pub(super) bytes_in: AtomicU64,
     pub(super) bytes_out: AtomicU64,
     pub(super) error_replies: AtomicU64,
+    /// Clients that were closed because of `clients_memory_max`.
+    pub(super) evicted: AtomicU64,
+    /// `latency-tracking`.
+    pub(super) tracks_latency: AtomicBool,
     rate: Mutex<Rate>,
     clients_gauge: [Gauge; 2],
     waiting_gauge: Gauge,
@@ -51,13 +70,22 @@ pub(super) struct Stats {
 
 struct Rate {
     since: Instant,
-    calls: u64,
-    per_second: u64,
+    /// Commands, bytes received and bytes sent.
+    totals: [u64; 3],
+    per_second: [f64; 3],
 }
 
 /// Why connections were closed, other than by the client.
-pub(super) const CLOSE_REASONS: [&str; 7] =
-    ["protocol", "output_limit", "output_stall", "idle", "stranger", "memory", "shutdown"];
+pub(super) const CLOSE_REASONS: [&str; 8] = [
+    "protocol",
+    "output_limit",
+    "output_stall",
+    "idle",
+    "stranger",
+    "memory",
+    "killed",
+    "shutdown",
+];
 
 impl Stats {
     pub(super) fn new() -> Stats {
@@ -76,7 +104,9 @@ impl Stats {
             bytes_in: AtomicU64::new(0),
             bytes_out: AtomicU64::new(0),
             error_replies: AtomicU64::new(0),
-            rate: Mutex::new(Rate { since: Instant::now(), calls: 0, per_second: 0 }),
+            evicted: AtomicU64::new(0),
+            tracks_latency: AtomicBool::new(true),
+            rate: Mutex::new(Rate { since: Instant::now(), totals: [0; 3], per_second: [0.0; 3] }),
             clients_gauge: [gauge(Door::Plain), gauge(Door::Cluster)],
             waiting_gauge: metrics::gauge!("flotilla_clients_waiting"),
             accepted_counter: metrics::counter!("flotilla_clients_accepted_total"),
@@ -114,6 +144,7 @@ impl Stats {
     }
 
     pub(super) fn close(&self, reason: &'static str) {
+        self.evicted.fetch_add(u64::from(reason == "memory"), Ordering::Relaxed);
         if let Some(counter) = self.closed.get(reason) {
             counter.increment(1);
         }
@@ -133,7 +164,11 @@ impl Stats {
     pub(super) fn answered(&self, spec: &Spec, reply: &Reply, took: Duration) {
         let command = &self.commands[spec.id as usize];
         command.calls.fetch_add(1, Ordering::Relaxed);
-        command.nanos.fetch_add(took.as_nanos() as u64, Ordering::Relaxed);
+        let nanos = took.as_nanos() as u64;
+        command.nanos.fetch_add(nanos, Ordering::Relaxed);
+        if self.tracks_latency.load(Ordering::Relaxed) {
+            command.latencies.record(nanos / 1000);
+        }
         command.seconds.record(took.as_secs_f64());
         if reply.is_error() {
             command.failed.fetch_add(1, Ordering::Relaxed);
@@ -142,6 +177,21 @@ impl Stats {
             command.ok.increment(1);
         }
         self.error(reply);
+    }
+
+    /// Counts a request that was refused before execution, under its command if it names one.
+    pub(super) fn refused(&self, client: &ClientRecord, reply: &Reply) {
+        let Reply::Error(line) = reply else { return };
+        // The request is gone by now. An arity error names its command; for any other refusal of a
+        // known command, the client's record does.
+        let name = match line.strip_prefix(b"ERR wrong number of arguments for '") {
+            Some(rest) => rest,
+            None if line.starts_with(b"ERR unknown command") => return,
+            None => client.state().command.as_bytes(),
+        };
+        if let Some(spec) = name.split(|byte| b"'|".contains(byte)).next().and_then(lookup) {
+            self.commands[spec.id as usize].rejected.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Counts an error reply by its code.
@@ -164,27 +214,38 @@ impl Stats {
         self.commands.iter().map(|command| command.calls.load(Ordering::Relaxed)).sum()
     }
 
-    /// Commands per second, over the time between two looks of at least a second.
-    pub(super) fn calls_per_second(&self) -> u64 {
-        let calls = self.calls();
+    /// Commands, bytes received and bytes sent per second, measured between two calls that are at
+    /// least a second apart.
+    pub(super) fn per_second(&self) -> [f64; 3] {
+        let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
+        let totals = [self.calls(), load(&self.bytes_in), load(&self.bytes_out)];
         let mut rate = self.rate.lock();
         let passed = rate.since.elapsed();
         if passed >= RATE_WINDOW {
-            let answered = calls.saturating_sub(rate.calls) as f64;
-            let per_second = (answered / passed.as_secs_f64()) as u64;
-            *rate = Rate { since: Instant::now(), calls, per_second };
+            let grown = |at: usize| totals[at].saturating_sub(rate.totals[at]) as f64;
+            let per_second = [0, 1, 2].map(|at| grown(at) / passed.as_secs_f64());
+            *rate = Rate { since: Instant::now(), totals, per_second };
         }
         rate.per_second
     }
 
-    /// `(name, calls, failed, time)` of each command that was called.
-    pub(super) fn per_command(&self) -> Vec<(&'static str, u64, u64, Duration)> {
+    /// The counts of each command that was called or refused.
+    pub(super) fn per_command(&self) -> Vec<CommandCounts> {
         let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
-        let rows = TABLE.iter().zip(&self.commands).map(|(spec, counts)| {
-            let time = Duration::from_nanos(load(&counts.nanos));
-            (spec.name, load(&counts.calls), load(&counts.failed), time)
+        let rows = TABLE.iter().zip(&self.commands).map(|(spec, counts)| CommandCounts {
+            name: spec.name,
+            calls: load(&counts.calls),
+            failed: load(&counts.failed),
+            rejected: load(&counts.rejected),
+            time: Duration::from_nanos(load(&counts.nanos)),
         });
-        rows.filter(|(_, calls, ..)| *calls > 0).collect()
+        rows.filter(|row| row.calls + row.rejected > 0).collect()
+    }
+
+    /// The durations of each command that has any.
+    pub(super) fn latencies(&self) -> Vec<(&'static str, Distribution)> {
+        let rows = TABLE.iter().zip(&self.commands);
+        rows.filter_map(|(spec, counts)| Some((spec.name, counts.latencies.snapshot()?))).collect()
     }
 
     /// Error replies by code.
@@ -192,18 +253,21 @@ impl Stats {
         self.errors.lock().clone()
     }
 
-    /// CONFIG RESETSTAT: what INFO shows begins anew. Prometheus' counters never go back.
+    /// CONFIG RESETSTAT: resets what INFO shows. Prometheus' counters never go back.
     pub(super) fn reset(&self) {
         for command in &self.commands {
-            for value in [&command.calls, &command.failed, &command.nanos] {
+            for value in [&command.calls, &command.failed, &command.rejected, &command.nanos] {
                 value.store(0, Ordering::Relaxed);
             }
+            command.latencies.reset();
         }
         for value in
             [&self.accepted, &self.rejected, &self.bytes_in, &self.bytes_out, &self.error_replies]
         {
             value.store(0, Ordering::Relaxed);
         }
+        self.evicted.store(0, Ordering::Relaxed);
+        [&KEYSPACE_HITS, &KEYSPACE_MISSES, &EXPIRED_KEYS].iter().for_each(|count| count.reset());
         self.errors.lock().clear();
     }
 }
@@ -220,7 +284,9 @@ impl PerCommand {
         PerCommand {
             calls: AtomicU64::new(0),
             failed: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
             nanos: AtomicU64::new(0),
+            latencies: histogram::Histogram::new(),
             ok: counter("ok"),
             error: counter("error"),
             seconds: metrics::histogram!("flotilla_command_seconds", "class" => class),

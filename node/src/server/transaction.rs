@@ -53,6 +53,12 @@ impl Pending {
         all.map(|(Queued::Group(command) | Queued::Local(command))| command)
     }
 
+    /// Whether a queued command meets a condition.
+    pub(super) fn any_queued(&self, condition: impl Fn(&Command) -> bool) -> bool {
+        let mut queued = self.queue.iter().flat_map(|queue| &queue.commands);
+        queued.any(|queued| matches!(queued, Queued::Group(command) if condition(command)))
+    }
+
     /// Bytes that it holds, about.
     pub(super) fn bytes(&self) -> usize {
         let watched = |(_, watch): &(_, Watch)| size_of::<Watch>() + watch.key.len();

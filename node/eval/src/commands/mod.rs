@@ -24,7 +24,7 @@ use std::io;
 pub fn command(txn: &mut Txn<'_>, command: &Command) -> io::Result<Reply> {
     let outcome = match command.spec.is_write() {
         true => check_size(command).and_then(|()| write(txn, command)),
-        false => within_limits(dispatch(txn, command)),
+        false => read(txn, command),
     };
     match outcome {
         Ok(reply) | Err(Stop::Reply(reply)) => Ok(reply),
@@ -50,6 +50,19 @@ fn within_limits(outcome: Outcome) -> Outcome {
         }
         outcome => outcome,
     }
+}
+
+/// Executes a read, and counts the keys that it found and missed.
+fn read(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+    txn.lookups.take();
+    let outcome = within_limits(dispatch(txn, command));
+    // A replica's read, which has no timestamp, is repeated after the tick and counted then.
+    if !txn.needs_tick() || txn.context.stamp != flotilla_topology::stamp::Stamp::ZERO {
+        let [misses, hits] = txn.lookups.get();
+        crate::counters::KEYSPACE_HITS.add(hits);
+        crate::counters::KEYSPACE_MISSES.add(misses);
+    }
+    outcome
 }
 
 /// Executes a write, and rolls it back if it is refused or would not fit a log entry. Most writes
@@ -104,6 +117,9 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         // `FLOTILLA CONFLICTS` goes to every group, and each answers for its own slots.
         Family::Server if command.spec.id == Id::Flotilla => {
             keys::conflicts::conflicts(txn, &command.args)
+        }
+        Family::Server if command.spec.id == Id::Memory => {
+            keys::usage::memory_usage(txn, &command.args)
         }
         Family::Stream => Err(no_handler(command)),
         // Scripts are evaluated by the group's leader, which passes their inner commands here.

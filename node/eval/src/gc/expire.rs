@@ -44,5 +44,6 @@ pub fn expire_due(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
             txn.drop_row(row);
         }
     }
+    crate::counters::EXPIRED_KEYS.add(deleted as u64);
     Ok(DueOutcome { deleted, more })
 }

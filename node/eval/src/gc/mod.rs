@@ -298,6 +298,7 @@ impl Cleaner<'_, '_> {
         let before = key.head.clone();
         let floor_before = key.head.floor_at(self.txn.context.now_ms);
         if let Some(lapse) = &lapse {
+            crate::counters::EXPIRED_KEYS.add(u64::from(lapse.at != 0));
             if lapses(lapse, Type::String) {
                 key.head.string.trim(Floor::below(Stamp::floor_at_ms(end)));
             }

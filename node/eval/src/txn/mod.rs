@@ -73,6 +73,8 @@ pub struct Txn<'a> {
     pub(crate) policy: &'a Policy,
     needs_tick: Cell<bool>,
     wrote: bool,
+    /// How often [`Txn::load`] missed a key, and found one.
+    pub(crate) lookups: Cell<[u64; 2]>,
 }
 
 /// A key as a command sees it.
@@ -120,7 +122,15 @@ impl<'a> Txn<'a> {
     /// Starts one command on a view.
     pub fn new(view: View<'a>, context: EvalContext) -> Txn<'a> {
         let policy = &Policy::UNRESTRICTED;
-        Txn { view, context, marks: None, policy, needs_tick: Cell::new(false), wrote: false }
+        Txn {
+            view,
+            context,
+            marks: None,
+            policy,
+            needs_tick: Cell::new(false),
+            wrote: false,
+            lookups: Cell::default(),
+        }
     }
 
     /// The same under a group's policy, instead of [`Policy::UNRESTRICTED`].
@@ -194,7 +204,11 @@ impl<'a> Txn<'a> {
         let slot = Slot::of(name);
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
-        self.open(name.clone(), slot, head)
+        let key = self.open(name.clone(), slot, head)?;
+        let mut lookups = self.lookups.get();
+        lookups[usize::from(key.ty.is_some())] += 1;
+        self.lookups.set(lookups);
+        Ok(key)
     }
 
     /// A key whose head row is known.

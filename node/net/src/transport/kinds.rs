@@ -61,5 +61,11 @@ pub const APPLIED: u16 = 40;
 /// Ask a node for the key counts of its replicas of several groups.
 pub const KEY_COUNTS: u16 = 60;
 
+/// Ask a leader how far the other nodes have replicated its group's log.
+pub const REPLICATED: u16 = 65;
+
+/// Ask a node for its replica port.
+pub const REPLICA_PORT: u16 = 66;
+
 /// A request to a placement driver.
 pub const PD_CALL: u16 = 100;

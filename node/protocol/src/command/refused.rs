@@ -42,31 +42,26 @@ refused! {
         "pubsub|numsub" "pubsub|shardchannels" "pubsub|shardnumsub" "punsubscribe" "spublish"
         "ssubscribe" "subscribe" "sunsubscribe" "unsubscribe";
     "modules", "modules cannot be loaded":
-        "module" "module|help" "module|list" "module|load" "module|loadex" "module|unload";
-    "replication", "Raft replicates within a cluster and the syncer between clusters; an acknowledged write is on a majority, so there is nothing to WAIT for":
-        "failover" "psync" "replconf" "replicaof" "role" "slaveof" "sync" "wait";
-    "saving", "the log has every acknowledged write; nothing is saved on demand":
-        "bgrewriteaof" "bgsave" "lastsave" "save";
+        "module|load" "module|loadex" "module|unload";
+    "replication", "Raft replicates within a cluster and the syncer between clusters":
+        "failover" "psync" "replconf" "replicaof" "slaveof" "sync";
+    "saving", "there is no append-only file; the Raft log is purged automatically":
+        "bgrewriteaof";
     "changing Redis Cluster", "the placement driver assigns the slots":
-        "asking" "cluster|addslots" "cluster|addslotsrange" "cluster|bumpepoch"
-        "cluster|count-failure-reports" "cluster|delslots" "cluster|delslotsrange" "cluster|failover"
+        "cluster|addslots" "cluster|addslotsrange" "cluster|bumpepoch"
+        "cluster|delslots" "cluster|delslotsrange" "cluster|failover"
         "cluster|flushslots" "cluster|forget" "cluster|meet" "cluster|replicate" "cluster|reset"
         "cluster|saveconfig" "cluster|set-config-epoch" "cluster|setslot";
-    "Redis Cluster's slots and replicas", "CLUSTER SHARDS has the replicas, and SCAN the keys":
-        "cluster|countkeysinslot" "cluster|getkeysinslot" "cluster|replicas" "cluster|slaves";
     "swapping databases", "each database has its own Raft groups, so two cannot change atomically":
         "swapdb";
     "client-side caching", "clients are not notified of changes":
         "client|caching" "client|tracking";
-    "other connections", "a connection cannot close, pause or monitor another one":
-        "client|kill" "client|pause" "client|unpause" "monitor";
+    "other connections", "a connection cannot monitor another one":
+        "monitor";
     "the process", "a supervisor and the node's config file control it":
-        "config|rewrite" "debug" "lolwut" "shutdown";
-    "measurements", "see the metrics and INFO":
-        "latency" "latency|doctor" "latency|graph" "latency|help" "latency|histogram" "latency|history"
-        "latency|latest" "latency|reset" "memory" "memory|doctor" "memory|help" "memory|malloc-stats"
-        "memory|purge" "memory|stats" "memory|usage" "slowlog" "slowlog|get" "slowlog|help"
-        "slowlog|len" "slowlog|reset";
+        "config|rewrite" "debug" "shutdown";
+    "the allocator", "it returns freed memory by itself and is not inspected: see MEMORY STATS":
+        "memory|malloc-stats" "memory|purge";
     "access times", "no access times are kept":
         "object|idletime";
     "Redis' own tests", "they inspect Redis' internals":
@@ -77,13 +72,16 @@ refused! {
 pub const BEYOND_REDIS: &[&str] = &[
     "cad",
     "cas",
+    "client|no-touch",
     "client|setinfo",
+    "cluster|myshardid",
     "delex",
     "delifeq",
     "flotilla",
     "flotilla|conflicts",
     "flotilla|help",
     "txn",
+    "waitaof",
 ];
 
 /// Why a command of Redis is not there, if it is one of those refused.

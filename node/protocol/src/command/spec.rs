@@ -58,7 +58,7 @@ impl Spec {
 
     /// Access control categories, as COMMAND shows them.
     pub fn categories(&self) -> Vec<&'static str> {
-        if self.id == Id::Object {
+        if matches!(self.id, Id::Object | Id::Memory) {
             return vec!["@slow"]; // Redis gives the others to its subcommands
         }
         let mut categories = Vec::new();
@@ -81,6 +81,8 @@ impl Spec {
         add(self.family == Family::Geo, "@geo");
         add(self.family == Family::Stream, "@stream");
         add(self.family == Family::PubSub, "@pubsub");
+        let admin = self.flags.has(Flags::ADMIN) || matches!(self.id, Id::Role | Id::LastSave);
+        add(admin, "@admin");
         add(self.flags.has(Flags::FAST), "@fast");
         add(!self.flags.has(Flags::FAST), "@slow");
         add(self.flags.has(Flags::BLOCKING), "@blocking");
@@ -89,7 +91,7 @@ impl Spec {
         add(connection || self.id == Id::Command, "@connection");
         add(self.family == Family::Transaction, "@transaction");
         add(self.family == Family::Scripting, "@scripting");
-        add(sorts || matches!(self.id, Id::Info | Id::Keys | Id::Restore), "@dangerous");
+        add(admin || sorts || matches!(self.id, Id::Info | Id::Keys | Id::Restore), "@dangerous");
         let in_bulk = matches!(self.id, Id::FlushDb | Id::FlushAll | Id::Migrate);
         add(in_bulk || self.id == Id::RestoreAsking, "@dangerous");
         categories
@@ -146,12 +148,14 @@ impl Flags {
     pub const MAY_REPLICATE: Flags = Flags(1 << 17);
     /// Implies ASKING in Redis Cluster.
     pub const ASKING: Flags = Flags(1 << 24);
+    /// Not allowed while a replica loads data in the background.
+    pub const NO_ASYNC_LOADING: Flags = Flags(1 << 25);
     /// Needs format level 2 in this cluster. COMMAND does not report it.
     pub const LEVEL_2: Flags = Flags(1 << 30);
     /// Writes rows that peer clusters can read only at format level 2. Implies [`Flags::LEVEL_2`].
     pub const SHIPS_LEVEL_2: Flags = Flags(1 << 31 | 1 << 30);
 
-    const NAMES: [(Flags, &'static str); 18] = [
+    const NAMES: [(Flags, &'static str); 19] = [
         (Flags::WRITE, "write"),
         (Flags::READONLY, "readonly"),
         (Flags::DENYOOM, "denyoom"),
@@ -166,6 +170,7 @@ impl Flags {
         (Flags::FAST, "fast"),
         (Flags::NO_AUTH, "no_auth"),
         (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),
+        (Flags::NO_ASYNC_LOADING, "no_async_loading"),
         (Flags::NO_MULTI, "no_multi"),
         (Flags::ALLOW_BUSY, "allow_busy"),
         (Flags::MOVABLE_KEYS, "movablekeys"),

@@ -60,6 +60,8 @@ impl Subcommand {
 const ANY_TIME: Flags = Flags::LOADING.and(Flags::STALE);
 const SESSION: Flags = ANY_TIME.and(Flags::NOSCRIPT);
 const ADMIN: Flags = SESSION.and(Flags::ADMIN);
+const INSPECT: Flags = ANY_TIME.and(Flags::ADMIN);
+const TOPOLOGY: Flags = Flags::STALE.and(Flags::ADMIN);
 const LIST_NAMES: &str = "Lists the subcommands.";
 
 macro_rules! subcommands {
@@ -100,8 +102,12 @@ subcommands! {
     Client "client|help" 2 ANY_TIME, LIST_NAMES;
     Client "client|id" 2 SESSION, "The connection's id, never reused within this process.";
     Client "client|info" 2 SESSION, "The connection's line of CLIENT LIST.";
+    Client "client|kill" -3 ADMIN, "Closes connections of this node, by ID, TYPE, USER, ADDR, LADDR, MAXAGE and SKIPME.";
     Client "client|list" -2 ADMIN, "A line for each connection of this node, by TYPE or by ID.";
     Client "client|no-evict" 3 ADMIN, "ON or OFF: no connection is ever evicted, so there is nothing to change.";
+    Client "client|no-touch" 3 SESSION, "ON or OFF: no access times are kept, so only the flag in CLIENT LIST changes.";
+    Client "client|pause" -3 ADMIN, "Holds back ALL commands, or each WRITE, of this node's clients for so many milliseconds.";
+    Client "client|unpause" 2 ADMIN, "Ends CLIENT PAUSE.";
     Client "client|reply" 3 SESSION, "ON, OFF or SKIP: which replies are sent.";
     Client "client|setinfo" 4 SESSION, "LIB-NAME or LIB-VER: what CLIENT LIST says of the client's library.";
     Client "client|setname" 3 SESSION, "Names the connection, for CLIENT LIST.";
@@ -119,11 +125,38 @@ subcommands! {
     Config "config|get" -3 ADMIN, "Settings of this node that match a pattern, under Redis' names where they exist.";
     Config "config|help" 2 ANY_TIME, LIST_NAMES;
     Config "config|resetstat" 2 ADMIN, "Sets the counters of INFO to zero.";
-    Config "config|set" -4 ADMIN, "Refused, unless a setting has the value already: settings live in the node's config file.";
+    Config "config|set" -4 ADMIN, "Changes the settings that can change at run time, all or none. Any other accepts only the value that it has.";
+
+    Slowlog "slowlog|get" -2 INSPECT, "The newest entries: 10, so many, or all for -1.";
+    Slowlog "slowlog|help" 2 ANY_TIME, LIST_NAMES;
+    Slowlog "slowlog|len" 2 INSPECT, "How many entries there are.";
+    Slowlog "slowlog|reset" 2 INSPECT, "Removes all entries.";
+
+    Latency "latency|doctor" 2 ADMIN, "A summary of the spikes, as text.";
+    Latency "latency|graph" 3 ADMIN, "An event's spikes as a bar chart.";
+    Latency "latency|help" 2 ANY_TIME, LIST_NAMES;
+    Latency "latency|histogram" -2 ADMIN, "Cumulative histograms of the durations of commands, by name or all.";
+    Latency "latency|history" 3 ADMIN, "The times and durations of an event's spikes.";
+    Latency "latency|latest" 2 ADMIN, "The latest and the longest spike of each event.";
+    Latency "latency|reset" -2 ADMIN, "Removes the spikes of events, by name or all.";
+
+    Memory "memory|doctor" 2 Flags::NONE, "The memory of this node and of its clients, as text, with warnings.";
+    Memory "memory|help" 2 ANY_TIME, LIST_NAMES;
+    Memory "memory|stats" 2 Flags::NONE, "The resident memory of this node, its peak, and what clients hold.";
+    Memory "memory|usage" -3 Flags::READONLY, "The bytes of a key's rows before compression, estimated from SAMPLES elements: 5, or all for 0.";
+
+    Module "module|help" 2 ANY_TIME, LIST_NAMES;
+    Module "module|list" 2 Flags::ADMIN.and(Flags::NOSCRIPT), "An empty list.";
 
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;
 
+    Cluster "cluster|count-failure-reports" 3 TOPOLOGY, "1 if the placement driver considers the node dead, else 0.";
+    Cluster "cluster|countkeysinslot" 3 Flags::STALE, "How many keys a slot has, whichever node serves it. Visits them all.";
+    Cluster "cluster|getkeysinslot" 4 Flags::STALE, "So many keys of a slot, whichever node serves it.";
+    Cluster "cluster|myshardid" 2 Flags::STALE, "An id that a master shares with its replicas in CLUSTER NODES.";
+    Cluster "cluster|replicas" 3 TOPOLOGY, "The lines of CLUSTER NODES for a master's replicas.";
+    Cluster "cluster|slaves" 3 TOPOLOGY, "The old name of CLUSTER REPLICAS.";
     Cluster "cluster|help" 2 ANY_TIME, LIST_NAMES;
     Cluster "cluster|info" 2 Flags::STALE, "Whether all slots are served, and by how many nodes.";
     Cluster "cluster|keyslot" 3 Flags::STALE, "The slot of a key.";

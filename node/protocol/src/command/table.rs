@@ -27,6 +27,8 @@ const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
 const SESSION: Flags = ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::ALLOW_BUSY);
 const STRANGER: Flags = SESSION.and(Flags::NO_AUTH);
 
+const SAVES: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
+
 const LOCAL: &str = "reads what this cluster has merged so far";
 const LATER: &str = "the later write wins";
 const LATER_FIELD: &str = "field by field, the later write wins";
@@ -240,8 +242,8 @@ commands! {
     Zcard "zcard" 2 READ_FAST, ONE, SortedSet, Group, No, "O(1)", LOCAL, "How many members a sorted set has.";
     Zscore "zscore" 3 READ_FAST, ONE, SortedSet, Group, No, "O(1)", LOCAL, "The score of a member.";
     Zmscore "zmscore" -3 READ_FAST, ONE, SortedSet, Group, No, "O(N) of N members given", LOCAL, "The scores of members.";
-    Zrank "zrank" 3 READ_FAST, ONE, SortedSet, Group, No, RANK, LOCAL, "How many members have lower scores.";
-    ZrevRank "zrevrank" 3 READ_FAST, ONE, SortedSet, Group, No, RANK, LOCAL, "How many members have higher scores.";
+    Zrank "zrank" -3 READ_FAST, ONE, SortedSet, Group, No, RANK, LOCAL, "How many members have lower scores, with WITHSCORE.";
+    ZrevRank "zrevrank" -3 READ_FAST, ONE, SortedSet, Group, No, RANK, LOCAL, "How many members have higher scores, with WITHSCORE.";
     Zcount "zcount" 4 READ_FAST, ONE, SortedSet, Group, No, RANK, LOCAL, "How many members have scores in a range.";
     ZlexCount "zlexcount" 4 READ_FAST, ONE, SortedSet, Group, No, RANK, LOCAL, "How many members have names in a range.";
     Zrange "zrange" -4 READ, ONE, SortedSet, Group, No, RANGE, LOCAL, "Members by rank, or with BYSCORE by score, with BYLEX by name; also REV, LIMIT and WITHSCORES.";
@@ -293,6 +295,18 @@ commands! {
     Time "time" 1 ALWAYS_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "This node's clock, in seconds and microseconds; it is read to a millisecond.";
     Info "info" -1 ALWAYS, NONE, Server, Connection, No, "O(1)", SERVER, "Facts and counters of this node, by section.";
     Config "config" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N settings", SERVER, "Settings of this node.";
+    Slowlog "slowlog" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N entries", SERVER, "The slow commands of this node's clients.";
+    Latency "latency" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N samples or commands", SERVER, "Latency spikes and histograms of this node's commands.";
+    Memory "memory" -2 READ.and(Flags::LEVEL_2), SECOND, Server, Group, No, "O(1); USAGE O(N) of N samples", LOCAL, "The size of a key, and this node's memory.";
+    Module "module" -2 Flags::NONE, NONE, Server, Connection, No, "O(1)", SERVER, "Modules, of which there are none.";
+    Role "role" 1 ALWAYS_FAST.and(Flags::NOSCRIPT), NONE, Server, Connection, No, "O(N) of N groups", SERVER, "`master` on the plain port; on the cluster port, the role that CLUSTER NODES shows.";
+    Wait "wait" 3 Flags::NOSCRIPT, NONE, Connection, Connection, No, "O(N) of N groups", "counts replicas in this cluster only", "Waits until so many replicas besides the leader have the connection's writes; returns how many do.";
+    WaitAof "waitaof" 4 Flags::NOSCRIPT, NONE, Connection, Connection, No, "O(N) of N groups", "counts replicas in this cluster only", "WAIT with a local count, which is always 1: replicas sync their logs before they acknowledge.";
+    Save "save" 1 SAVES.and(Flags::NO_MULTI), NONE, Server, Connection, No, "O(1)", SERVER, "Succeeds at once, because every acknowledged write is on disk already. It writes no RDB file.";
+    BgSave "bgsave" -1 SAVES, NONE, Server, Connection, No, "O(1)", SERVER, "The same as SAVE.";
+    LastSave "lastsave" 1 ALWAYS_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "The time up to which acknowledged writes are on disk, which is now.";
+    Lolwut "lolwut" -1 READ_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "The version, without a drawing.";
+    Asking "asking" 1 Flags::FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Changes nothing, because no slot is ever being imported (cluster port).";
     Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "lists the writes that lost when this cluster merged; another cluster may know of others", "Flotilla's own subcommands.";
     Cluster "cluster" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N nodes", SERVER, "Which nodes serve the slots of the namespace (cluster port).";
 }

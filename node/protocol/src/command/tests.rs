@@ -100,7 +100,7 @@ fn places_and_splits_agree_with_keys() {
     for spec in TABLE.iter().filter(|spec| spec.place != Place::Transaction) {
         assert_eq!(spec.keys.has_keys(), spec.place == Place::Group, "{}", spec.name);
         assert!(spec.keys.last < 0 || spec.split == Split::No, "{}", spec.name);
-        let data = spec.place != Place::Connection;
+        let data = spec.place != Place::Connection || spec.id == Id::Lolwut; // as in Redis
         let flagged = spec.flags.has(Flags::WRITE) != spec.flags.has(Flags::READONLY);
         assert_eq!(data, flagged, "{}: a data command reads or writes", spec.name);
     }

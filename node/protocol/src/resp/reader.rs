@@ -8,8 +8,8 @@
 //!   Nothing is preallocated from a declared length: memory use follows the bytes received.
 //! * After an error the reader returns only that error, since later bytes cannot be interpreted.
 //!
-//! Error texts match Redis. Arguments are slices of the read buffer; copy one that is kept for
-//! long, because it keeps the whole buffer alive.
+//! Error texts match Redis; replies add the limit that a request exceeded. Arguments are slices
+//! of the read buffer; copy one that is kept for long, because it keeps the whole buffer alive.
 
 use super::inline;
 use super::reply::Reply;
@@ -56,16 +56,28 @@ impl Default for Limits {
 #[error("Protocol error: {}", String::from_utf8_lossy(.text))]
 pub struct ProtocolError {
     text: Cow<'static, [u8]>,
+    /// The limit that a well-formed request exceeded, in words.
+    limit: Option<String>,
 }
 
 impl ProtocolError {
     fn new(text: &'static str) -> ProtocolError {
-        ProtocolError { text: Cow::Borrowed(text.as_bytes()) }
+        ProtocolError { text: Cow::Borrowed(text.as_bytes()), limit: None }
+    }
+
+    fn too_large(text: &'static str, limit: String) -> ProtocolError {
+        ProtocolError { limit: Some(limit), ..ProtocolError::new(text) }
+    }
+
+    /// Whether the request was only too large. Its client is probably still sending it.
+    pub fn is_too_large(&self) -> bool {
+        self.limit.is_some()
     }
 
     /// The error line to answer before closing.
     pub fn reply(&self) -> Reply {
-        Reply::error([b"ERR Protocol error: ", self.text.as_ref()].concat())
+        let limit = self.limit.as_ref().map_or(String::new(), |limit| format!(": {limit}"));
+        Reply::error([b"ERR Protocol error: ", self.text.as_ref(), limit.as_bytes()].concat())
     }
 }
 
@@ -195,11 +207,13 @@ impl RequestReader {
         let Some(line) = self.length_line(buffer, "too big mbulk count string")? else {
             return Ok(None);
         };
-        let invalid = ProtocolError::new("invalid multibulk length");
-        let count = parse_length(&line[1..]).ok_or_else(|| invalid.clone())?;
+        let invalid = "invalid multibulk length";
+        let count = parse_length(&line[1..]).ok_or_else(|| ProtocolError::new(invalid))?;
         let count = usize::try_from(count).unwrap_or(0);
         if count > self.limits.args {
-            return Err(invalid);
+            let max = self.limits.args;
+            let limit = format!("{count} arguments are above limits.arguments_max ({max})");
+            return Err(ProtocolError::too_large(invalid, limit));
         }
         if !self.authenticated && count > UNAUTHENTICATED_ARGS_MAX {
             return Err(ProtocolError::new("unauthenticated multibulk length"));
@@ -215,19 +229,25 @@ impl RequestReader {
         let first = line.first().copied().unwrap_or(b'\r');
         if first != b'$' {
             let text = [b"expected '$', got '", &[first][..], b"'"].concat();
-            return Err(ProtocolError { text: Cow::Owned(text) });
+            return Err(ProtocolError { text: Cow::Owned(text), limit: None });
         }
         let len = parse_length(&line[1..]).and_then(|len| usize::try_from(len).ok());
-        let Some(len) = len.filter(|len| *len <= self.limits.bulk_bytes) else {
-            return Err(ProtocolError::new("invalid bulk length"));
-        };
+        let Some(len) = len else { return Err(ProtocolError::new("invalid bulk length")) };
+        if len > self.limits.bulk_bytes {
+            let max = self.limits.bulk_bytes;
+            let limit =
+                format!("an argument of {len} bytes is above limits.value_bytes_max ({max})");
+            return Err(ProtocolError::too_large("invalid bulk length", limit));
+        }
         let too_long =
             len > UNAUTHENTICATED_BULK_MAX || self.at + len + 2 > UNAUTHENTICATED_REQUEST_MAX;
         if !self.authenticated && too_long {
             return Err(ProtocolError::new("unauthenticated bulk length"));
         }
         if self.at + len + 2 > self.limits.request_bytes {
-            return Err(ProtocolError::new("too big request"));
+            let max = self.limits.request_bytes;
+            let limit = format!("a request may have {max} bytes at most: split it");
+            return Err(ProtocolError::too_large("too big request", limit));
         }
         Ok(Some(len))
     }

@@ -1,43 +1,93 @@
 //! CLUSTER: presents the partition map of the session's namespace in Redis Cluster terms.
 //!
-//! A group is a shard: its leader is the master and its other replicas are the slaves. A node leads
-//! some groups and follows others, which SLOTS and SHARDS can express but NODES cannot. In NODES, a
-//! node that leads any group is a master, and any other is a slave of the first leader it follows.
+//! A group is a shard: its leader is the master and its other replicas are the slaves. Each address
+//! has one role (see `shards`). NODES can name only one master per replica, SLOTS and SHARDS all.
 
+use super::super::backend::{Backend, Door};
 use super::super::session::Session;
-use super::needs_cluster_door;
+use super::super::shards::{Shards, leader_name};
+use super::{error_about, needs_cluster_door};
 use bytes::Bytes;
+use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, GroupInfo, NodeInfo};
-use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::slot::{SLOT_COUNT, Slot};
 use std::fmt::Write;
-use std::sync::Arc;
 
 pub(super) fn cluster(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {
     if let Err(reply) = needs_cluster_door(session) {
         return reply;
     }
-    let backend = session.shared.backend.clone();
     match name {
         "keyslot" => return Reply::Int(i64::from(Slot::of(&args[2]).0)),
-        "myid" => return Reply::bulk(node_id(backend.node())),
         "links" => return Reply::Array(vec![]),
         _ => {}
     }
-    let Some(map) = backend.map() else { return session.no_namespace(&session.namespace) };
-    let Some(namespace) = backend.namespace(&session.namespace) else {
-        return session.no_namespace(&session.namespace);
-    };
-    let (me, datacenter) = (backend.node().to_owned(), backend.datacenter().to_owned());
-    let view = View::new(map, namespace, me, datacenter);
-    match name {
+    let reply = with_view(session, |view| match name {
         "slots" => view.slots(),
         "shards" => view.shards(),
         "nodes" => Reply::Verbatim(Bytes::from(view.nodes())),
         "info" => Reply::Verbatim(Bytes::from(view.info())),
-        _ => unreachable!("cluster|{name} is in the table"),
+        "myid" => Reply::bulk(view.myself().map_or_else(|| node_id(view.me), |me| me.id())),
+        "myshardid" => {
+            let master = view.myself().and_then(|me| view.master_of(me)).unwrap_or(view.me);
+            Reply::bulk(node_id(&format!("{master}/shard")))
+        }
+        "replicas" | "slaves" => view.about(&args[2], |master| view.replicas(master)),
+        // PD alone decides that a node is dead, which is one report.
+        "count-failure-reports" => view.about(&args[2], |one| Reply::Int((!one.node.alive).into())),
+        _ => unreachable!("cluster|{name} is answered elsewhere"),
+    });
+    match reply {
+        Some(reply) => reply,
+        None if name == "myid" => Reply::bulk(node_id(session.shared.backend.node())),
+        None => session.no_namespace(&session.namespace),
     }
+}
+
+/// `None` on the plain port, and while the namespace is unknown.
+fn with_view<T>(session: &Session, read: impl FnOnce(&View<'_>) -> T) -> Option<T> {
+    let backend = &*session.shared.backend;
+    let map = backend.map().filter(|_| session.door == Door::Cluster)?;
+    let shards = Shards::of(&map, backend.namespace(&session.namespace)?);
+    let port = u16::try_from(split_address(&session.record.local).1).ok();
+    let at_replica_port = port.is_some() && port == backend.replica_port(backend.node());
+    Some(read(&View { map: &map, shards, backend, me: backend.node(), at_replica_port }))
+}
+
+/// The master that a connection's port replicates.
+pub(super) struct Master {
+    pub(super) host: String,
+    pub(super) port: i64,
+    pub(super) alive: bool,
+}
+
+/// `None` if the connection's port is a master itself, as the plain port always is.
+pub(super) fn master_of(session: &Session) -> Option<Master> {
+    with_view(session, |view| {
+        let node = view.node(view.master_of(view.myself()?)?)?;
+        let (host, port) = view.address(Endpoint { node, replica_port: None });
+        Some(Master { host: host.to_owned(), port, alive: node.alive })
+    })?
+}
+
+/// Whether the first master answers this command for the whole namespace, and the others for
+/// nothing. redis-py sends KEYS and DBSIZE to the first master of CLUSTER SLOTS only, unless it is
+/// told to ask all. This way it gets each key once in both cases.
+pub(in crate::server) fn is_for_first_master(session: &Session, command: &Command) -> bool {
+    session.door == Door::Cluster && matches!(command.spec.id, Id::Keys | Id::DbSize) && {
+        let library = session.record.state().lib_name;
+        library.starts_with(b"redis-py") || library.starts_with(b"valkey-py")
+    }
+}
+
+/// Whether the connection's port is the first master, or one of its replicas.
+pub(in crate::server) fn is_first_master(session: &Session) -> bool {
+    let is_first = |view: &View<'_>| {
+        let master = view.myself().and_then(|me| view.master_of(me)).unwrap_or(view.me);
+        view.shards.first_master() == Some(master)
+    };
+    with_view(session, is_first).unwrap_or(true)
 }
 
 /// A node's id as Redis Cluster shows it: 40 hex digits that depend on its name only.
@@ -64,10 +114,6 @@ pub fn leader_address<'m>(
     Some(&node.addresses_from(datacenter).cluster_resp)
 }
 
-fn leader_name(group: &GroupInfo) -> &str {
-    group.leader.as_ref().map_or(&group.preferred_leader, |hint| &hint.node)
-}
-
 /// Host and port of `host:port`, where the host may be `[v6]`.
 fn split_address(address: &str) -> (&str, i64) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
@@ -75,41 +121,79 @@ fn split_address(address: &str) -> (&str, i64) {
     (host, port.parse().unwrap_or(0))
 }
 
-/// The map as one namespace and datacenter see it.
-struct View {
-    map: Arc<ClusterMap>,
-    namespace: NamespaceId,
-    me: String,
-    datacenter: String,
+/// What clients take for one Redis server: a node's cluster port, or its replica port.
+#[derive(Clone, Copy)]
+struct Endpoint<'m> {
+    node: &'m NodeInfo,
+    replica_port: Option<u16>,
 }
 
-impl View {
-    fn new(map: Arc<ClusterMap>, namespace: NamespaceId, me: String, datacenter: String) -> View {
-        View { map, namespace, me, datacenter }
+impl Endpoint<'_> {
+    fn id(self) -> String {
+        match self.replica_port {
+            None => node_id(&self.node.name),
+            Some(_) => node_id(&format!("{}/replica", self.node.name)),
+        }
     }
+}
 
-    /// Groups of the namespace, by slot.
-    fn groups(&self) -> Vec<&GroupInfo> {
-        let all = self.map.groups.iter();
-        let mut groups: Vec<_> = all.filter(|group| group.namespace == self.namespace).collect();
-        groups.sort_unstable_by_key(|group| group.slots);
-        groups
-    }
+/// The map as one connection sees it.
+struct View<'m> {
+    map: &'m ClusterMap,
+    shards: Shards<'m>,
+    backend: &'m dyn Backend,
+    me: &'m str,
+    at_replica_port: bool,
+}
 
-    fn node(&self, name: &str) -> Option<&NodeInfo> {
+impl<'m> View<'m> {
+    fn node(&self, name: &str) -> Option<&'m NodeInfo> {
         self.map.nodes.iter().find(|node| node.name == name)
     }
 
-    fn address<'n>(&self, node: &'n NodeInfo) -> (&'n str, i64) {
-        split_address(&node.addresses_from(&self.datacenter).cluster_resp)
+    fn address(&self, endpoint: Endpoint<'m>) -> (&'m str, i64) {
+        let addresses = endpoint.node.addresses_from(self.backend.datacenter());
+        let (host, port) = split_address(&addresses.cluster_resp);
+        (host, endpoint.replica_port.map_or(port, i64::from))
     }
 
-    /// The nodes of a group, its leader first.
-    fn members(&self, group: &GroupInfo) -> Vec<&NodeInfo> {
+    /// Where clients reach a node as a replica, if they can.
+    fn as_replica(&self, node: &'m NodeInfo) -> Option<Endpoint<'m>> {
+        self.shards.followed_by(&node.name)?;
+        let replica_port = match self.shards.is_master(&node.name) {
+            true => Some(self.backend.replica_port(&node.name)?),
+            false => None,
+        };
+        Some(Endpoint { node, replica_port })
+    }
+
+    /// All cluster ports, then the replica ports that are in use.
+    fn endpoints(&self) -> impl Iterator<Item = Endpoint<'m>> {
+        let nodes = self.map.nodes.iter();
+        let replicas = nodes.clone().filter_map(|node| self.as_replica(node));
+        let cluster_ports = nodes.map(|node| Endpoint { node, replica_port: None });
+        cluster_ports.chain(replicas.filter(|endpoint| endpoint.replica_port.is_some()))
+    }
+
+    fn myself(&self) -> Option<Endpoint<'m>> {
+        let node = self.node(self.me)?;
+        let replica = self.as_replica(node).filter(|_| self.at_replica_port);
+        replica.or(Some(Endpoint { node, replica_port: None }))
+    }
+
+    fn master_of(&self, endpoint: Endpoint<'m>) -> Option<&'m str> {
+        let name = &endpoint.node.name;
+        let is_replica = endpoint.replica_port.is_some() || !self.shards.is_master(name);
+        self.shards.followed_by(name).filter(|_| is_replica)
+    }
+
+    /// The master of a group, then its replicas.
+    fn members(&self, group: &GroupInfo) -> Vec<Endpoint<'m>> {
         let leader = leader_name(group);
-        let followers = group.replicas.iter().map(|replica| replica.node.as_str());
-        let followers = followers.filter(|name| *name != leader);
-        std::iter::once(leader).chain(followers).filter_map(|name| self.node(name)).collect()
+        let master = self.node(leader).map(|node| Endpoint { node, replica_port: None });
+        let followers = group.replicas.iter().filter(|replica| replica.node != leader);
+        let replicas = followers.filter_map(|replica| self.as_replica(self.node(&replica.node)?));
+        master.into_iter().chain(replicas).collect()
     }
 
     fn slots(&self) -> Reply {
@@ -118,21 +202,23 @@ impl View {
                 Reply::Int(i64::from(group.slots.first.0)),
                 Reply::Int(i64::from(group.slots.last.0)),
             ];
-            // Who reads from replicas would try one that is away again and again; a leader is always named.
+            // Clients would keep trying a dead replica. A master is always named.
             let members = self.members(group).into_iter().enumerate();
-            let there = members.filter(|(index, node)| *index == 0 || node.alive);
-            row.extend(there.map(|(_, node)| {
-                let (host, port) = self.address(node);
+            let listed = members.filter(|(index, member)| *index == 0 || member.node.alive);
+            row.extend(listed.map(|(_, member)| {
+                let (host, port) = self.address(member);
                 Reply::Array(vec![
                     Reply::bulk(host.to_owned()),
                     Reply::Int(port),
-                    Reply::bulk(node_id(&node.name)),
+                    Reply::bulk(member.id()),
                     Reply::Map(vec![]),
                 ])
             }));
             Reply::Array(row)
         };
-        Reply::Array(self.groups().into_iter().map(row).collect())
+        let (mut groups, first) = (self.shards.groups.clone(), self.shards.first_master());
+        groups.sort_by_key(|group| Some(leader_name(group)) != first);
+        Reply::Array(groups.into_iter().map(row).collect())
     }
 
     fn shards(&self) -> Reply {
@@ -140,65 +226,73 @@ impl View {
             let range = [group.slots.first, group.slots.last];
             let range = range.map(|slot| Reply::Int(i64::from(slot.0))).to_vec();
             let members = self.members(group).into_iter().enumerate();
-            let nodes = members.map(|(index, node)| self.shard_node(node, index == 0)).collect();
+            let nodes = members.map(|(index, one)| self.shard_node(one, index == 0)).collect();
             Reply::Map(vec![
                 (Reply::bulk("slots"), Reply::Array(range)),
                 (Reply::bulk("nodes"), Reply::Array(nodes)),
             ])
         };
-        Reply::Array(self.groups().into_iter().map(shard).collect())
+        Reply::Array(self.shards.groups.iter().copied().map(shard).collect())
     }
 
-    fn shard_node(&self, node: &NodeInfo, leads: bool) -> Reply {
-        let (host, port) = self.address(node);
+    fn shard_node(&self, endpoint: Endpoint<'m>, leads: bool) -> Reply {
+        let (host, port) = self.address(endpoint);
         let fields = [
-            ("id", Reply::bulk(node_id(&node.name))),
+            ("id", Reply::bulk(endpoint.id())),
             ("port", Reply::Int(port)),
             ("ip", Reply::bulk(host.to_owned())),
             ("endpoint", Reply::bulk(host.to_owned())),
             ("role", Reply::bulk(if leads { "master" } else { "replica" })),
             ("replication-offset", Reply::Int(0)),
-            ("health", Reply::bulk(if node.alive { "online" } else { "fail" })),
+            ("health", Reply::bulk(if endpoint.node.alive { "online" } else { "fail" })),
         ];
         Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
     }
 
     fn nodes(&self) -> String {
-        let groups = self.groups();
-        let mut out = String::new();
-        for node in &self.map.nodes {
-            let led = groups.iter().filter(|group| leader_name(group) == node.name);
-            let slots: Vec<String> = led.map(|group| slot_text(group)).collect();
-            let follows = groups.iter().find(|group| {
-                slots.is_empty() && group.replicas.iter().any(|replica| replica.node == node.name)
-            });
-            let mut flags = Vec::new();
-            flags.extend((node.name == self.me).then_some("myself"));
-            flags.push(if follows.is_some() { "slave" } else { "master" });
-            flags.extend((!node.alive && node.name != self.me).then_some("fail"));
-            let master = follows.map_or("-".to_owned(), |group| node_id(leader_name(group)));
-            let (host, port) = self.address(node);
-            let bus = split_address(&node.addresses_from(&self.datacenter).rpc).1;
-            // Writing to a string cannot fail.
-            let _ = write!(
-                out,
-                "{} {host}:{port}@{bus} {} {master} 0 0 {} {}",
-                node_id(&node.name),
-                flags.join(","),
-                self.map.epoch.0,
-                if node.alive { "connected" } else { "disconnected" },
-            );
-            for range in slots {
-                out.push(' ');
-                out.push_str(&range);
-            }
-            out.push('\n');
+        self.endpoints().map(|endpoint| self.line(endpoint) + "\n").collect()
+    }
+
+    /// One line of NODES.
+    fn line(&self, endpoint: Endpoint<'m>) -> String {
+        let (node, id, master) = (endpoint.node, endpoint.id(), self.master_of(endpoint));
+        let mut flags = Vec::new();
+        flags.extend(self.myself().is_some_and(|me| me.id() == id).then_some("myself"));
+        flags.push(if master.is_some() { "slave" } else { "master" });
+        flags.extend((!node.alive && node.name != self.me).then_some("fail"));
+        let (host, port) = self.address(endpoint);
+        let bus = split_address(&node.addresses_from(self.backend.datacenter()).rpc).1;
+        let mut line = format!(
+            "{id} {host}:{port}@{bus} {} {} 0 0 {} {}",
+            flags.join(","),
+            master.map_or("-".to_owned(), node_id),
+            self.map.epoch.0,
+            if node.alive { "connected" } else { "disconnected" },
+        );
+        for group in self.shards.led_by(&node.name).into_iter().filter(|_| master.is_none()) {
+            line.push(' ');
+            line.push_str(&slot_text(group));
         }
-        out
+        line
+    }
+
+    /// Answers about the endpoint with this id.
+    fn about(&self, id: &[u8], answer: impl FnOnce(Endpoint<'m>) -> Reply) -> Reply {
+        let endpoint = self.endpoints().find(|endpoint| endpoint.id().as_bytes() == id);
+        endpoint.map_or_else(|| error_about("ERR Unknown node ", id, ""), answer)
+    }
+
+    fn replicas(&self, master: Endpoint<'m>) -> Reply {
+        if self.master_of(master).is_some() {
+            return Reply::error("ERR The specified node is not a master");
+        }
+        let replicas =
+            self.endpoints().filter(|one| self.master_of(*one) == Some(&master.node.name));
+        Reply::bulks(replicas.map(|replica| self.line(replica)))
     }
 
     fn info(&self) -> String {
-        let groups = self.groups();
+        let groups = &self.shards.groups;
         let count = |group: &&GroupInfo| u32::from(group.slots.last.0 - group.slots.first.0) + 1;
         let assigned: u32 = groups.iter().map(count).sum();
         let led = groups.iter().filter(|group| {
@@ -215,7 +309,7 @@ impl View {
             ("cluster_slots_ok", u64::from(served)),
             ("cluster_slots_pfail", 0),
             ("cluster_slots_fail", u64::from(assigned - served)),
-            ("cluster_known_nodes", self.map.nodes.len() as u64),
+            ("cluster_known_nodes", self.endpoints().count() as u64),
             ("cluster_size", leaders.len() as u64),
             ("cluster_current_epoch", self.map.epoch.0),
             ("cluster_my_epoch", self.map.epoch.0),
@@ -239,13 +333,20 @@ fn slot_text(group: &GroupInfo) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::tests::Fake;
+    use flotilla_topology::ids::NamespaceId;
+
+    fn view<'m>(map: &'m ClusterMap, backend: &'m Fake) -> View<'m> {
+        let shards = Shards::of(map, NamespaceId(1));
+        View { map, shards, backend, me: "n1", at_replica_port: false }
+    }
 
     #[test]
-    fn who_reads_from_replicas_is_sent_to_none_that_is_away() {
-        let mut map = crate::server::tests::map();
-        let away = map.nodes.iter_mut().find(|node| node.name == "n2").unwrap();
-        away.alive = false;
-        let view = View::new(Arc::new(map), NamespaceId(1), "n1".into(), "east".into());
+    fn dead_replicas_are_not_offered_for_reads() {
+        let (mut map, backend) = (crate::server::tests::map(), Fake::new());
+        let dead = map.nodes.iter_mut().find(|node| node.name == "n2").unwrap();
+        dead.alive = false;
+        let view = view(&map, &backend);
         let Reply::Array(rows) = view.slots() else { panic!("no rows") };
         let ports = |row: &Reply| {
             let Reply::Array(fields) = row else { panic!("{row:?}") };
@@ -255,11 +356,14 @@ mod tests {
             };
             fields[2..].iter().map(port).collect::<Vec<_>>()
         };
-        // It leads the second group until another one is elected: who asks for that must ask somebody.
+        // It stays the master of the second group until another node is elected.
         assert_eq!(ports(&rows[0]), [Reply::Int(7001)]);
         assert_eq!(ports(&rows[1]), [Reply::Int(7011), Reply::Int(7021)]);
         let Reply::Array(shards) = view.shards() else { panic!("no shards") };
-        assert!(format!("{:?}", shards[0]).contains("fail"), "{shards:?}");
+        assert!(format!("{:?}", shards[1]).contains("fail"), "{shards:?}");
+        let reports =
+            |name| view.about(node_id(name).as_bytes(), |one| Reply::Bool(one.node.alive));
+        assert_eq!([reports("n1"), reports("n2")], [Reply::Bool(true), Reply::Bool(false)]);
     }
 
     #[test]

@@ -50,7 +50,7 @@ fn find_subcommand(name: &[u8]) -> Option<&'static Subcommand> {
 fn entry(spec: &Spec) -> Reply {
     // Redis shows the keys of OBJECT with its subcommands.
     let bare = Spec { keys: KeySpec::NONE, flags: Flags::NONE, ..*spec };
-    let spec = if spec.id == Id::Object { &bare } else { spec };
+    let spec = if matches!(spec.id, Id::Object | Id::Memory) { &bare } else { spec };
     let subs = subcommands_of(spec.id).map(sub_entry).collect();
     elements(spec, spec.categories(), subs)
 }

@@ -2,11 +2,17 @@
 
 use super::super::backend::Door;
 use super::super::session::Session;
-use super::{error_about, syntax_error};
+use super::super::settings::Values;
+use super::{error_about, integer, kill, syntax_error};
 use bytes::Bytes;
 use flotilla_protocol::command::glob_matches;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
+
+/// Percentiles in each line of INFO latencystats.
+const PERCENTILES_MAX: usize = 64;
 
 pub(super) fn config(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {
     match name {
@@ -31,7 +37,6 @@ fn settings(session: &Session) -> BTreeMap<String, String> {
         ("appendonly", "yes".to_owned()),
         ("cluster-enabled", cluster.to_owned()),
         ("databases", "1".to_owned()),
-        ("maxclients", config.clients_max.to_string()),
         ("maxmemory", "0".to_owned()),
         ("maxmemory-clients", config.clients_memory_max.to_string()),
         ("maxmemory-policy", "noeviction".to_owned()),
@@ -41,12 +46,27 @@ fn settings(session: &Session) -> BTreeMap<String, String> {
         ("replica-read-only", "yes".to_owned()),
         ("save", String::new()),
         ("slave-read-only", "yes".to_owned()),
-        ("timeout", config.idle_max.as_secs().to_string()),
     ];
     let mut all: BTreeMap<String, String> =
         own.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
     all.extend(session.shared.backend.settings());
+    let changeable = session.shared.settings.read(changeable);
+    all.extend(changeable.map(|(name, value)| (name.to_owned(), value)));
     all
+}
+
+/// The settings that [`assign`] can change.
+fn changeable(values: &Values) -> [(&'static str, String); 7] {
+    let percentiles: Vec<String> = values.percentiles.iter().map(f64::to_string).collect();
+    [
+        ("latency-monitor-threshold", values.latency_threshold_ms.to_string()),
+        ("latency-tracking", if values.latency_tracking { "yes" } else { "no" }.to_owned()),
+        ("latency-tracking-info-percentiles", percentiles.join(" ")),
+        ("maxclients", values.clients_max.to_string()),
+        ("slowlog-log-slower-than", values.slowlog_slower_than_us.to_string()),
+        ("slowlog-max-len", values.slowlog_entries_max.to_string()),
+        ("timeout", values.idle_max_seconds.to_string()),
+    ]
 }
 
 fn get(session: &Session, patterns: &[Bytes]) -> Reply {
@@ -71,33 +91,112 @@ fn lower(name: &[u8]) -> String {
     String::from_utf8_lossy(name).to_ascii_lowercase()
 }
 
-/// Settings live in the node's file. Setting one to the value that it has is no change.
+/// Changes all the settings or none.
 fn set(session: &Session, pairs: &[Bytes]) -> Reply {
+    match check(session, pairs) {
+        Ok(()) => apply(session, pairs),
+        Err(reply) => reply,
+    }
+}
+
+/// Checks every pair without changing anything. Any setting accepts the value that it has.
+fn check(session: &Session, pairs: &[Bytes]) -> Result<(), Reply> {
     let settings = settings(session);
     if !pairs.len().is_multiple_of(2) {
-        return syntax_error();
+        return Err(syntax_error());
     }
     // Redis looks at all names before it looks at any value.
     for (index, pair) in pairs.chunks(2).enumerate() {
         let name = &pair[0];
         if !settings.contains_key(&lower(name)) {
             let line = "ERR Unknown option or number of arguments for CONFIG SET - '";
-            return error_about(line, name, "'");
+            return Err(error_about(line, name, "'"));
         }
         if pairs.chunks(2).take(index).any(|other| other[0].eq_ignore_ascii_case(name)) {
-            return refused(name, "duplicate parameter");
+            return Err(refused(name, "duplicate parameter"));
         }
     }
+    let mut scratch = session.shared.settings.read(Values::clone);
     for pair in pairs.chunks(2) {
-        let name = lower(&pair[0]);
-        if settings.get(&name).is_none_or(|value| value.as_bytes() != &pair[1][..]) {
-            return refused(
-                &pair[0],
-                "can't set immutable config; set it in the node's config file",
-            );
+        let (name, value) = (lower(&pair[0]), &pair[1]);
+        let known = assign(session, &mut scratch, &name, value);
+        if !known.map_err(|why| refused(&pair[0], &why))? && settings[&name] != *value {
+            let why = "can't set immutable config; set it in the node's config file";
+            return Err(refused(&pair[0], why));
         }
     }
+    Ok(())
+}
+
+/// Applies pairs that have passed [`check`], in one step.
+fn apply(session: &Session, pairs: &[Bytes]) -> Reply {
+    let shared = &session.shared;
+    let entries_max = shared.settings.change(|values| {
+        for pair in pairs.chunks(2) {
+            let assigned = assign(session, values, &lower(&pair[0]), &pair[1]);
+            debug_assert!(assigned.is_ok(), "whether a value is valid depends on no other");
+        }
+        shared.stats.tracks_latency.store(values.latency_tracking, Ordering::Relaxed);
+        values.slowlog_entries_max
+    });
+    shared.slow.lock().entries.truncate(entries_max);
+    kill::watch_idle_clients(shared);
     Reply::Ok
+}
+
+/// Sets one value. False if the setting is not among `values`; the error says what is wrong.
+fn assign(session: &Session, values: &mut Values, name: &str, text: &[u8]) -> Result<bool, String> {
+    match name {
+        "latency-monitor-threshold" => {
+            values.latency_threshold_ms = number(text, 0..=i64::MAX)? as u64;
+        }
+        "latency-tracking" => values.latency_tracking = yes_or_no(text)?,
+        "latency-tracking-info-percentiles" => values.percentiles = percentiles(text)?,
+        "maxclients" => {
+            let wanted = number(text, 1..=i64::from(u32::MAX))? as usize;
+            // The limit on open files was divided up for this many when the node started.
+            let most = session.shared.config.clients_max;
+            if wanted > most {
+                return Err(format!("it cannot exceed {most} (limits.connections_max)"));
+            }
+            values.clients_max = wanted;
+        }
+        "slowlog-log-slower-than" => values.slowlog_slower_than_us = number(text, -1..=i64::MAX)?,
+        "slowlog-max-len" => values.slowlog_entries_max = number(text, 0..=i64::MAX)? as usize,
+        "timeout" => values.idle_max_seconds = number(text, 0..=i64::from(i32::MAX))? as u64,
+        _ => return Ok(false),
+    }
+    Ok(true)
+}
+
+fn number(text: &[u8], range: RangeInclusive<i64>) -> Result<i64, String> {
+    let number = integer(text).ok_or("argument couldn't be parsed into an integer")?;
+    if range.contains(&number) {
+        return Ok(number);
+    }
+    Err(format!("argument must be between {} and {} inclusive", range.start(), range.end()))
+}
+
+fn yes_or_no(text: &[u8]) -> Result<bool, String> {
+    match lower(text).as_str() {
+        "yes" => Ok(true),
+        "no" => Ok(false),
+        _ => Err("argument must be 'yes' or 'no'".to_owned()),
+    }
+}
+
+fn percentiles(text: &[u8]) -> Result<Vec<f64>, String> {
+    const NAME: &str = "latency-tracking-info-percentiles";
+    let percentile = |word: &str| match word.parse::<f64>() {
+        Ok(percent) if (0.0..=100.0).contains(&percent) => Ok(percent),
+        Ok(_) => Err(format!("{NAME} parameters should sit between [0.0,100.0]")),
+        Err(_) => Err(format!("Invalid {NAME} parameters")),
+    };
+    let text = String::from_utf8_lossy(text);
+    if text.split_whitespace().count() > PERCENTILES_MAX {
+        return Err(format!("{NAME} takes {PERCENTILES_MAX} parameters at most"));
+    }
+    text.split_whitespace().map(percentile).collect()
 }
 
 fn refused(name: &[u8], why: &str) -> Reply {

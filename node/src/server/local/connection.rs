@@ -2,7 +2,7 @@
 
 use super::super::backend::Door;
 use super::super::session::{DEFAULT_NAMESPACE, Session, Silence};
-use super::{error_about, integer, needs_cluster_door, syntax_error};
+use super::{cluster, error_about, integer, kill, needs_cluster_door, syntax_error};
 use crate::server::blocked::Ended;
 use bytes::Bytes;
 use flotilla_protocol::command::CommandError;
@@ -132,13 +132,14 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Reply {
 fn about(session: &Session) -> Reply {
     let version = if session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let mode = super::info::mode(session.door);
+    let role = if cluster::master_of(session).is_some() { "replica" } else { "master" };
     let fields = [
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(REDIS_VERSION)),
         ("proto", Reply::Int(version)),
         ("id", Reply::Int(session.record.id as i64)),
         ("mode", Reply::bulk(mode)),
-        ("role", Reply::bulk("master")),
+        ("role", Reply::bulk(role)),
         ("modules", Reply::Array(vec![])),
     ];
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
@@ -167,6 +168,7 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
         }
         return session.no_namespace(name);
     }
+    session.earlier_namespaces.insert(session.namespace.clone());
     session.namespace = name.to_owned();
     session.record.update(|state| state.namespace = name.to_owned());
     Reply::Ok
@@ -195,6 +197,13 @@ pub(super) fn client(session: &mut Session, name: &str, args: &[Bytes]) -> Reply
         "list" => list(session, &args[2..]),
         "reply" => reply(session, &args[2]),
         "unblock" => unblock(session, args),
+        "kill" => kill::kill(session, args),
+        "pause" => kill::pause(session, args),
+        "unpause" => {
+            session.shared.pause.lift();
+            Reply::Ok
+        }
+        "no-touch" => no_touch(session, &args[2]),
         // Nothing is ever evicted here.
         "no-evict" => match args[2].to_ascii_lowercase().as_slice() {
             b"on" | b"off" => Reply::Ok,
@@ -202,6 +211,16 @@ pub(super) fn client(session: &mut Session, name: &str, args: &[Bytes]) -> Reply
         },
         _ => unreachable!("client|{name} is in the table"),
     }
+}
+
+/// No access times are kept, so this only changes the flag in CLIENT LIST.
+fn no_touch(session: &Session, mode: &Bytes) -> Reply {
+    let on = mode.eq_ignore_ascii_case(b"on");
+    if !on && !mode.eq_ignore_ascii_case(b"off") {
+        return syntax_error();
+    }
+    session.record.update(|state| state.no_touch = on);
+    Reply::Ok
 }
 
 fn is_name(name: &[u8]) -> bool {
@@ -259,12 +278,7 @@ fn unblock(session: &Session, args: &[Bytes]) -> Reply {
         [_, _, _, _] => {
             return Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
         }
-        _ => {
-            let given = String::from_utf8_lossy(&args[1]);
-            return Reply::error(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{given}'. Try CLIENT HELP."
-            ));
-        }
+        _ => return super::wrong_subcommand_arity(args),
     };
     let Some(id) = integer(&args[2]) else {
         return Reply::error("ERR value is not an integer or out of range");
@@ -277,13 +291,10 @@ fn list(session: &Session, filter: &[Bytes]) -> Reply {
     let mut records = session.shared.clients.all();
     match filter {
         [] => {}
-        [option, kind] if option.eq_ignore_ascii_case(b"type") => {
-            match kind.to_ascii_lowercase().as_slice() {
-                b"normal" => {}
-                b"master" | b"replica" | b"slave" | b"pubsub" => records.clear(),
-                _ => return error_about("ERR Unknown client type '", kind, "'"),
-            }
-        }
+        [option, kind] if option.eq_ignore_ascii_case(b"type") => match kill::client_kind(kind) {
+            Ok(kind) => records.retain(|record| record.kind() == kind),
+            Err(reply) => return reply,
+        },
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
             let ids: Option<Vec<i64>> = ids.iter().map(|id| integer(id)).collect();
             let Some(ids) = ids else { return Reply::error("ERR Invalid client ID") };

@@ -2,9 +2,12 @@
 
 use super::super::backend::Door;
 use super::super::session::Session;
+use super::super::stats::CommandCounts;
 use super::connection::REDIS_VERSION;
 use super::process::{Usage, human, os};
+use super::{cluster, replication};
 use bytes::Bytes;
+use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
 use flotilla_protocol::resp::Reply;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
@@ -44,6 +47,18 @@ pub(super) fn info(session: &Session, args: &[Bytes]) -> Reply {
     Reply::Verbatim(Bytes::from(out))
 }
 
+/// LOLWUT: the version, without a drawing.
+pub(super) fn lolwut(args: &[Bytes]) -> Reply {
+    if let [_, option, version, ..] = args
+        && option.eq_ignore_ascii_case(b"version")
+        && super::integer(version).is_none()
+    {
+        return Reply::error(super::NOT_AN_INTEGER);
+    }
+    let own = env!("CARGO_PKG_VERSION");
+    Reply::Verbatim(format!("Flotilla {own}, compatible with Redis ver. {REDIS_VERSION}\n").into())
+}
+
 fn section(session: &Session, name: &str, title: &str, out: &mut String) {
     let mut fields = own_fields(session, name);
     for (field, value) in session.shared.backend.info(name) {
@@ -74,6 +89,7 @@ fn own_fields(session: &Session, name: &str) -> Fields {
         "cpu" => cpu(),
         "commandstats" => command_stats(session),
         "errorstats" => error_stats(session),
+        "latencystats" => latency_stats(session),
         "cluster" => fields([("cluster_enabled", cluster_enabled(session.door).to_string())]),
         _ => Fields::new(),
     }
@@ -149,12 +165,15 @@ fn clients(session: &Session) -> Fields {
     let stats = &session.shared.stats;
     let connected = stats.clients.load(Ordering::Relaxed);
     let waiting = stats.waiting.load(Ordering::Relaxed);
+    let states: Vec<_> = session.shared.clients.all().iter().map(|one| one.state()).collect();
+    let input_max = states.iter().map(|state| state.input_bytes).max().unwrap_or(0);
+    let output_max = states.iter().map(|state| state.output_bytes).max().unwrap_or(0);
     fields([
         ("connected_clients", connected.to_string()),
         ("cluster_connections", "0".into()),
-        ("maxclients", session.shared.config.clients_max.to_string()),
-        ("client_recent_max_input_buffer", "0".into()),
-        ("client_recent_max_output_buffer", "0".into()),
+        ("maxclients", session.shared.settings.clients_max().to_string()),
+        ("client_recent_max_input_buffer", input_max.to_string()),
+        ("client_recent_max_output_buffer", output_max.to_string()),
         ("blocked_clients", waiting.to_string()),
         ("tracking_clients", "0".into()),
         ("clients_in_timeout_table", "0".into()),
@@ -178,7 +197,7 @@ fn memory(session: &Session) -> Fields {
         ("maxmemory_policy", "noeviction".into()),
         ("mem_fragmentation_ratio", "1.00".into()),
         ("mem_clients_normal", session.shared.budget.used().to_string()),
-        ("mem_allocator", "libc".into()),
+        ("mem_allocator", "jemalloc".into()),
         ("active_defrag_running", "0".into()),
         ("lazyfree_pending_objects", "0".into()),
     ])
@@ -191,7 +210,7 @@ fn persistence() -> Fields {
         ("async_loading", "0"),
         ("rdb_changes_since_last_save", "0"),
         ("rdb_bgsave_in_progress", "0"),
-        ("rdb_last_save_time", "0"),
+        ("rdb_last_save_time", &replication::last_save().to_string()),
         ("rdb_last_bgsave_status", "ok"),
         ("rdb_last_bgsave_time_sec", "-1"),
         ("rdb_current_bgsave_time_sec", "-1"),
@@ -208,23 +227,27 @@ fn persistence() -> Fields {
 fn stats(session: &Session) -> Fields {
     let stats = &session.shared.stats;
     let load = |value: &std::sync::atomic::AtomicU64| value.load(Ordering::Relaxed).to_string();
+    let [calls, bytes_in, bytes_out] = stats.per_second();
     let mut all = fields([
         ("total_connections_received", load(&stats.accepted)),
         ("total_commands_processed", stats.calls().to_string()),
-        ("instantaneous_ops_per_sec", stats.calls_per_second().to_string()),
+        ("instantaneous_ops_per_sec", (calls as u64).to_string()),
         ("total_net_input_bytes", load(&stats.bytes_in)),
         ("total_net_output_bytes", load(&stats.bytes_out)),
         ("rejected_connections", load(&stats.rejected)),
         ("total_error_replies", load(&stats.error_replies)),
+        ("instantaneous_input_kbps", format!("{:.2}", bytes_in / 1024.0)),
+        ("instantaneous_output_kbps", format!("{:.2}", bytes_out / 1024.0)),
+        ("expired_keys", EXPIRED_KEYS.get().to_string()),
+        ("keyspace_hits", KEYSPACE_HITS.get().to_string()),
+        ("keyspace_misses", KEYSPACE_MISSES.get().to_string()),
+        ("evicted_clients", load(&stats.evicted)),
     ]);
     all.extend(fixed([
-        ("instantaneous_input_kbps", "0.00"),
-        ("instantaneous_output_kbps", "0.00"),
         ("sync_full", "0"),
         ("sync_partial_ok", "0"),
         ("sync_partial_err", "0"),
         ("evicted_keys", "0"),
-        ("evicted_clients", "0"),
         ("pubsub_channels", "0"),
         ("pubsub_patterns", "0"),
         ("latest_fork_usec", "0"),
@@ -240,9 +263,17 @@ fn stats(session: &Session) -> Fields {
 }
 
 fn replication(session: &Session) -> Fields {
-    // Every node takes writes; how Raft replicates is in the Flotilla section.
-    fields([
-        ("role", "master".into()),
+    // On the plain port every node takes writes. How Raft replicates is in the Flotilla section.
+    let mut all = match cluster::master_of(session) {
+        None => fixed([("role", "master")]),
+        Some(master) => fixed([
+            ("role", "slave"),
+            ("master_host", &master.host),
+            ("master_port", &master.port.to_string()),
+            ("master_link_status", if master.alive { "up" } else { "down" }),
+        ]),
+    };
+    all.extend(fields([
         ("connected_slaves", "0".into()),
         ("master_failover_state", "no-failover".into()),
         ("master_replid", session.shared.run_id.clone()),
@@ -253,7 +284,8 @@ fn replication(session: &Session) -> Fields {
         ("repl_backlog_size", "0".into()),
         ("repl_backlog_first_byte_offset", "0".into()),
         ("repl_backlog_histlen", "0".into()),
-    ])
+    ]));
+    all
 }
 
 fn cpu() -> Fields {
@@ -267,11 +299,11 @@ fn cpu() -> Fields {
 }
 
 fn command_stats(session: &Session) -> Fields {
-    let row = |(name, calls, failed, time): (&str, u64, u64, std::time::Duration)| {
+    let row = |CommandCounts { name, calls, failed, rejected, time }| {
         let usec = time.as_micros();
         let per_call = usec as f64 / calls.max(1) as f64;
         let value = format!(
-            "calls={calls},usec={usec},usec_per_call={per_call:.2},rejected_calls=0,\
+            "calls={calls},usec={usec},usec_per_call={per_call:.2},rejected_calls={rejected},\
              failed_calls={failed}"
         );
         (format!("cmdstat_{name}"), value)
@@ -282,4 +314,15 @@ fn command_stats(session: &Session) -> Fields {
 fn error_stats(session: &Session) -> Fields {
     let row = |(code, count)| (format!("errorstat_{code}"), format!("count={count}"));
     session.shared.stats.errors().into_iter().map(row).collect()
+}
+
+fn latency_stats(session: &Session) -> Fields {
+    let percentiles = session.shared.settings.read(|values| values.percentiles.clone());
+    let latencies = session.shared.stats.latencies().into_iter();
+    let rows = latencies.filter(|_| !percentiles.is_empty()).map(|(name, seen)| {
+        let one = |percent: &f64| format!("p{percent}={}.000", seen.percentile(*percent));
+        let value = percentiles.iter().map(one).collect::<Vec<_>>().join(",");
+        (format!("latency_percentiles_usec_{name}"), value)
+    });
+    rows.collect()
 }

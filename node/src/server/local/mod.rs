@@ -6,7 +6,13 @@ mod commands;
 mod config;
 mod connection;
 mod info;
+mod kill;
+mod latency;
+mod memory;
 mod process;
+pub(super) mod replication;
+pub(super) mod slot_keys;
+mod slowlog;
 
 use super::backend::Door;
 use super::session::Session;
@@ -22,6 +28,9 @@ pub(super) fn answers(command: &Command) -> bool {
     match command.spec.id {
         Id::Flotilla | Id::Object => {
             subcommand(command.spec.id, &command.args).map_or(true, |sub| sub.name() == "help")
+        }
+        Id::Memory => {
+            subcommand(Id::Memory, &command.args).map_or(true, |sub| sub.name() != "usage")
         }
         _ => command.spec.place == Place::Connection,
     }
@@ -44,6 +53,16 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
         Id::Info => info::info(session, args),
         Id::Time => time(),
         Id::Acl => container(session, command, acl::acl),
+        Id::Asking => needs_cluster_door(session).err().unwrap_or(Reply::Ok),
+        Id::Role => replication::role(session),
+        Id::Save => Reply::Ok,
+        Id::BgSave => replication::background_save(args),
+        Id::LastSave => Reply::Int(replication::last_save() as i64),
+        Id::Lolwut => info::lolwut(args),
+        Id::Slowlog => container(session, command, slowlog::slowlog),
+        Id::Latency => container(session, command, latency::latency),
+        Id::Memory => container(session, command, memory::memory),
+        Id::Module => container(session, command, |_, _, _| Reply::Array(Vec::new())),
         Id::Client => container(session, command, connection::client),
         Id::Config => container(session, command, config::config),
         Id::Cluster => container(session, command, cluster::cluster),
@@ -114,4 +133,23 @@ fn integer(arg: &[u8]) -> Option<i64> {
     let canonical = plain == "0" && !text.starts_with('-')
         || plain.starts_with(|c: char| ('1'..='9').contains(&c));
     if canonical { text.parse().ok() } else { None }
+}
+
+const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+
+/// A timeout in milliseconds. Longer ones than a century count as that, so that no clock overflows.
+fn timeout(arg: &[u8]) -> Result<std::time::Duration, Reply> {
+    const CENTURY_MS: i64 = 100 * 365 * 86_400_000;
+    match integer(arg) {
+        Some(ms @ 0..) => Ok(std::time::Duration::from_millis(ms.min(CENTURY_MS) as u64)),
+        Some(_) => Err(Reply::error("ERR timeout is negative")),
+        None => Err(Reply::error("ERR timeout is not an integer or out of range")),
+    }
+}
+
+/// Redis' error for surplus arguments that a subcommand's arity allows.
+fn wrong_subcommand_arity(args: &[Bytes]) -> Reply {
+    let container = String::from_utf8_lossy(&args[0]).to_ascii_uppercase();
+    let before = "ERR unknown subcommand or wrong number of arguments for '";
+    error_about(before, &args[1], &format!("'. Try {container} HELP."))
 }

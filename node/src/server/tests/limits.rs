@@ -29,13 +29,15 @@ async fn oversized_requests_are_refused_before_they_come() {
     config.limits.bulk_bytes = 1000;
     config.limits.request_bytes = 2000;
     let (_server, plain, _) = start(Fake::new(), config).await;
-    let error = "-ERR Protocol error: invalid bulk length\r\n";
+    let error = "-ERR Protocol error: invalid bulk length: an argument of 1001 bytes is above \
+                 limits.value_bytes_max (1000)\r\n";
     assert_eq!(talk(plain, b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1001\r\n").await, error);
     let value = "v".repeat(1000);
     let fits = request(&["SET", "k", &value]);
     assert_eq!(talk(plain, &fits).await, "+OK\r\n");
     let pair = request(&["MSET", "a", &value, "b", &value]);
-    let error = "-ERR Protocol error: too big request\r\n";
+    let error =
+        "-ERR Protocol error: too big request: a request may have 2000 bytes at most: split it\r\n";
     assert_eq!(talk(plain, &pair).await, error);
 }
 

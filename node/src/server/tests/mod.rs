@@ -1,6 +1,7 @@
 //! Tests of the server with an in-memory backend, and against a real Redis.
 
 mod acl;
+mod admin;
 mod against_redis;
 mod blocking;
 mod databases;

@@ -173,9 +173,8 @@ async fn the_cluster_door_tells_the_map() {
     let member =
         |port: u16, id: &str| format!("*4\r\n$8\r\n10.0.0.1\r\n:{port}\r\n$40\r\n{id}\r\n*0\r\n");
     let expected = format!(
-        "*2\r\n*4\r\n:0\r\n:8191\r\n{}{}*4\r\n:8192\r\n:16383\r\n{}{}",
+        "*2\r\n*3\r\n:0\r\n:8191\r\n{}*4\r\n:8192\r\n:16383\r\n{}{}",
         member(7001, &ids[0]),
-        member(7011, &ids[1]),
         member(7011, &ids[1]),
         member(7021, &ids[2]),
     );
@@ -203,7 +202,7 @@ async fn the_cluster_door_tells_the_map() {
     assert_eq!(talk(cluster, b"CLUSTER MYID\r\n").await, format!("$40\r\n{}\r\n", ids[0]));
     let shards = talk(cluster, b"HELLO 3\r\nCLUSTER SHARDS\r\n").await;
     assert!(
-        shards.contains("%2\r\n$5\r\nslots\r\n*2\r\n:0\r\n:8191\r\n$5\r\nnodes\r\n*2\r\n%7\r\n"),
+        shards.contains("%2\r\n$5\r\nslots\r\n*2\r\n:0\r\n:8191\r\n$5\r\nnodes\r\n*1\r\n%7\r\n"),
         "{shards}"
     );
     assert!(shards.contains("$6\r\nhealth\r\n$6\r\nonline\r\n"), "{shards}");

@@ -12,6 +12,7 @@ pub(crate) mod page;
 pub(crate) mod rename;
 pub(crate) mod scan;
 pub(crate) mod sort;
+pub(crate) mod usage;
 
 use super::shared::args::{Outcome, Stop};
 use super::shared::random::Chance;

@@ -56,8 +56,8 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Id::Zcard => collection::tell_size(txn, args, Type::SortedSet),
         Id::Zscore => zscore(txn, args),
         Id::Zmscore => zmscore(txn, args),
-        Id::Zrank => zrank(txn, args, End::Min),
-        Id::ZrevRank => zrank(txn, args, End::Max),
+        Id::Zrank => zrank(txn, args, End::Min, name),
+        Id::ZrevRank => zrank(txn, args, End::Max, name),
         Id::Zcount => zcount(txn, args),
         Id::ZlexCount => zlexcount(txn, args),
         Id::Zrange => range(txn, args, Source::Any),
@@ -122,12 +122,21 @@ pub(crate) fn zmscore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 /// ZRANK, or ZREVRANK from the `Max` end.
-pub(crate) fn zrank(txn: &mut Txn<'_>, args: &[Bytes], from: End) -> Outcome {
+pub(crate) fn zrank(txn: &mut Txn<'_>, args: &[Bytes], from: End, name: &str) -> Outcome {
+    let with_score = match &args[3..] {
+        [] => false,
+        [option] if is(option, "WITHSCORE") => true,
+        [_] => return Err(Stop::syntax()),
+        _ => return Err(Stop::arity(name)),
+    };
     let key = load(txn, &args[1])?;
-    let Some(score) = txn.score(&key, &args[2])? else { return Ok(Reply::Null) };
+    let Some(score) = txn.score(&key, &args[2])? else {
+        return Ok(if with_score { Reply::NullArray } else { Reply::Null });
+    };
     let rank = txn.count_in(&key, &Span::before(place_of(score, &args[2])))?;
-    Ok(Reply::Int(match from {
+    let rank = Reply::Int(match from {
         End::Min => rank as i64,
         End::Max => txn.count(&key)? as i64 - 1 - rank as i64,
-    }))
+    });
+    Ok(if with_score { Reply::Array(vec![rank, Reply::Double(score)]) } else { rank })
 }

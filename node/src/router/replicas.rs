@@ -1,0 +1,163 @@
+//! Asks other nodes about their replicas: how far they have replicated, and their replica ports.
+
+use crate::router::{Places, Router, Target};
+use bytes::Bytes;
+use flotilla_group::messages::exec::encode_barriers_request;
+use flotilla_group::replica::transfer::decode_applied;
+use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::ids::{GroupId, NamespaceId, Role};
+use flotilla_topology::policy::FormatLevel;
+use futures::future::join_all;
+use futures::stream::{self, BoxStream, StreamExt};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long another node may take to answer.
+const CALL_DEADLINE: Duration = Duration::from_millis(500);
+/// The pause between two rounds of a WAIT doubles from the first to the second.
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
+const POLL_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// How long a node's replica port is cached. It changes only when that node restarts.
+const PORT_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// The replica ports of all nodes, as far as they are known.
+#[derive(Default)]
+pub(crate) struct ReplicaPorts(Mutex<BTreeMap<String, (Option<u16>, Instant)>>);
+
+impl ReplicaPorts {
+    pub(crate) fn get(&self, node: &str) -> Option<u16> {
+        self.0.lock().get(node)?.0
+    }
+
+    pub(crate) fn set(&self, node: &str, port: Option<u16>) {
+        self.0.lock().insert(node.to_owned(), (port, Instant::now()));
+    }
+
+    fn is_fresh(&self, node: &str) -> bool {
+        self.0.lock().get(node).is_some_and(|(_, at)| at.elapsed() < PORT_AGE_MAX)
+    }
+}
+
+impl Places {
+    /// The last index in the synced log of each other node that replicates a group. Empty unless
+    /// this node leads it.
+    pub(crate) fn replicated(&self, group: GroupId) -> Vec<u64> {
+        let Some(group) = self.group(group) else { return Vec::new() };
+        let status = group.raft.status();
+        let members = status.membership.members.iter();
+        let others = members.filter(|(id, one)| one.role == Role::Node && **id != group.replica);
+        others.filter_map(|(id, _)| Some(status.replication.get(id)?.index)).collect()
+    }
+
+    /// Makes a call that is answered with a list of numbers.
+    async fn ask_numbers(&self, node: &str, kind: u16, payload: Bytes) -> Option<Vec<u64>> {
+        self.map().filter(|map| map.level >= FormatLevel::TWO)?;
+        let client = self.client(Role::Node, node)?;
+        decode_applied(&client.call(Class::Forward, kind, payload, CALL_DEADLINE).await.ok()?).ok()
+    }
+
+    /// Asks the live nodes whose replica ports are unknown or old. All nodes are configured
+    /// alike, so a node without such a port asks none.
+    pub(super) async fn refresh_replica_ports(&self) {
+        let ports = &self.replica_ports;
+        let Some(map) = self.map().filter(|_| ports.get(&self.node).is_some()) else { return };
+        let others = map.nodes.iter().filter(|node| node.alive && node.name != self.node);
+        let asked = others.filter(|node| !ports.is_fresh(&node.name)).map(|node| async move {
+            let answer = self.ask_numbers(&node.name, kinds::REPLICA_PORT, Bytes::new()).await;
+            // A silent node is left out, and delays no more replies until it is asked again.
+            let port = answer.and_then(|answer| u16::try_from(*answer.first()?).ok());
+            ports.set(&node.name, port);
+        });
+        if map.level >= FormatLevel::TWO {
+            join_all(asked).await;
+        }
+    }
+}
+
+/// One group's part of a WAIT.
+struct Progress {
+    group: GroupId,
+    /// An index at or after every write that was acknowledged before the WAIT.
+    target: Option<u64>,
+    /// Replicas that are known to have it, besides the leader.
+    reached: usize,
+    followers: usize,
+}
+
+impl Progress {
+    /// Starts from what an acknowledgement implies: a majority has the write. While replicas are
+    /// added or moved the map lists more than vote, hence the smallest of the counts.
+    fn new(map: &ClusterMap, group: &GroupInfo) -> Progress {
+        let namespace = map.namespaces.iter().find(|namespace| namespace.id == group.namespace);
+        let configured = namespace.map_or(1, |namespace| usize::from(namespace.spec.replicas));
+        let voters = configured.min(group.replicas.len()).min(group.birth.len());
+        let followers = group.replicas.len().saturating_sub(1);
+        Progress { group: group.id, target: None, reached: voters / 2, followers }
+    }
+}
+
+fn least(groups: &[Progress]) -> usize {
+    groups.iter().map(|group| group.reached).min().unwrap_or(0)
+}
+
+impl Router {
+    /// See [`Backend::replicas_with_writes`](crate::server::Backend::replicas_with_writes).
+    pub(super) fn count_replicas(
+        self: Arc<Self>,
+        namespaces: &[NamespaceId],
+    ) -> BoxStream<'static, usize> {
+        let Some(map) = self.places.map() else { return stream::empty().boxed() };
+        let groups = map.groups.iter().filter(|group| namespaces.contains(&group.namespace));
+        let groups: Vec<Progress> = groups.map(|group| Progress::new(&map, group)).collect();
+        let first = least(&groups);
+        let later = stream::unfold((self, groups), |(router, mut groups)| async move {
+            let count = router.next_count(&mut groups).await?;
+            Some((count, (router, groups)))
+        });
+        stream::iter([first]).chain(later).boxed()
+    }
+
+    /// Polls until each group has one more replica with the writes. `None` if one has no more.
+    async fn next_count(&self, groups: &mut [Progress]) -> Option<usize> {
+        let before = least(groups);
+        groups.iter().map(|group| group.followers).min().filter(|most| *most > before)?;
+        let mut pause = POLL_PAUSE_MIN;
+        loop {
+            let behind = groups.iter_mut().filter(|group| group.reached == before);
+            let polls: Vec<_> = behind.map(|group| self.poll_replicas(group)).collect();
+            join_all(polls).await;
+            if least(groups) > before {
+                return Some(least(groups));
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(POLL_PAUSE_MAX);
+        }
+    }
+
+    /// Asks the group's leader once. `None` if it did not answer.
+    async fn poll_replicas(&self, progress: &mut Progress) -> Option<()> {
+        let (group, map) = (progress.group, self.places.map()?);
+        let leader = self.places.leader(&map, group, None);
+        if progress.target.is_none() {
+            let barrier = match &leader {
+                Target::Local(local) => local.barrier().await,
+                Target::Node(node) => self.barriers.from(group, node).await,
+                Target::Unknown => return None,
+            };
+            progress.target = Some(barrier.ok()?.log_id.index);
+        }
+        let indexes = match &leader {
+            Target::Node(node) => {
+                let request = encode_barriers_request(&[group]);
+                self.places.ask_numbers(node, kinds::REPLICATED, request).await?
+            }
+            _ => self.places.replicated(group),
+        };
+        let reached = indexes.into_iter().filter(|index| Some(*index) >= progress.target).count();
+        progress.reached = progress.reached.max(reached);
+        Some(())
+    }
+}

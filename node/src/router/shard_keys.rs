@@ -1,0 +1,60 @@
+//! SCAN, KEYS and DBSIZE on the cluster port. As in Redis Cluster, a node answers for its own shard
+//! only, so that a client that asks every master sees each key once.
+
+use crate::router::Router;
+use crate::server::shards::Shards;
+use crate::server::{Door, RunLimits, SessionView};
+use flotilla_eval::{ScanCursor, ScanOptions};
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::{ClusterMap, GroupInfo};
+use std::sync::Arc;
+
+impl Router {
+    /// Executes a command that names no key, over the groups that the session's port answers for.
+    pub(super) async fn over_shown_groups(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        command: &Command,
+        limits: &RunLimits,
+    ) -> Reply {
+        let id = command.spec.id;
+        if session.door == Door::Plain || !matches!(id, Id::Scan | Id::Keys | Id::DbSize) {
+            return self.over_keyspace(session, map, command, limits).await;
+        }
+        let shown = Shards::of(map, session.namespace).shown_by(&self.places.node);
+        if id != Id::Scan {
+            let groups = shown.into_iter().cloned().collect();
+            let map = ClusterMap { groups, ..map.clone() };
+            return self.over_keyspace(session, &map, command, limits).await;
+        }
+        let cursor = match ScanOptions::parse(&command.args) {
+            Ok(options) => options.cursor,
+            Err(reply) => return reply,
+        };
+        let Some(cursor) = within(&shown, cursor) else {
+            return Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]);
+        };
+        let mut step = command.clone();
+        step.args[1] = cursor.to_integer().to_string().into();
+        let mut reply = self.over_keyspace(session, map, &step, limits).await;
+        if let Reply::Array(parts) = &mut reply
+            && let Some(Reply::Bulk(next)) = parts.first_mut()
+            && cursor_of(next).is_some_and(|next| within(&shown, next).is_none())
+        {
+            *next = "0".into();
+        }
+        reply
+    }
+}
+
+fn cursor_of(text: &[u8]) -> Option<ScanCursor> {
+    ScanCursor::from_integer(std::str::from_utf8(text).ok()?.parse().ok()?)
+}
+
+/// The first position from `cursor` on that lies in one of `groups`, which are in slot order.
+fn within(groups: &[&GroupInfo], cursor: ScanCursor) -> Option<ScanCursor> {
+    let group = groups.iter().find(|group| group.slots.last >= cursor.slot)?;
+    Some(cursor.max(ScanCursor { slot: group.slots.first, position: 0 }))
+}

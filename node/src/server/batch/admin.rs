@@ -1,0 +1,176 @@
+//! The parts of a batch that serve administration: pauses, and commands that have to wait.
+
+use super::super::backend::{Door, SessionView};
+use super::super::blocked::{Ended, Patience};
+use super::super::local::{self, cluster, replication::Wait, slot_keys};
+use super::super::run_limits::RunLimits;
+use super::{Batch, within_deadline};
+use flotilla_protocol::command::{Command, Family, Flags, Id, Place};
+use flotilla_protocol::resp::Reply;
+use futures::StreamExt;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// Whether [`Batch::admin`] answers this local command. These see or affect what came before them
+/// in a pipeline.
+pub(super) fn is_admin(command: &Command) -> bool {
+    match command.spec.id {
+        Id::Client => matches!(local::display_name(command), "client|kill" | "client|pause"),
+        Id::Cluster | Id::Config | Id::Info | Id::Latency | Id::Slowlog => true,
+        Id::Wait | Id::WaitAof | Id::Save | Id::BgSave | Id::LastSave => true,
+        _ => false,
+    }
+}
+
+/// Whether CLIENT PAUSE WRITE holds a command back.
+fn may_write(command: &Command) -> bool {
+    let spec = command.spec;
+    let script = spec.family == Family::Scripting && spec.place == Place::Group;
+    spec.is_write()
+        || spec.flags.has(Flags::MAY_REPLICATE)
+        || script && !spec.name.ends_with("_ro")
+        || matches!(spec.id, Id::PfCount)
+        || matches!(
+            local::display_name(command),
+            "function|load" | "function|delete" | "function|flush" | "function|restore"
+        )
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
+    /// Offers commands to the slow log.
+    pub(super) fn timed(&self, commands: &[Command], took: Duration) {
+        self.session.shared.timed(&self.session.record, commands, took);
+    }
+
+    /// The same for commands that were complete this long after the batch started. They are charged
+    /// the time since the replies before them, which saves reading the clock again.
+    pub(super) fn timed_until(&mut self, commands: &[Command], since_start: Duration) {
+        let before = std::mem::replace(&mut self.answered_after, since_start);
+        if self.session.shared.settings.is_slow(since_start) {
+            self.timed(commands, since_start.saturating_sub(before));
+        }
+    }
+
+    /// Waits while a pause holds this command back. False if the connection ends instead.
+    pub(super) async fn sit_out_pause(&mut self, command: &Command) -> bool {
+        let shared = self.session.shared.clone();
+        let writes = match command.spec.id {
+            Id::Exec => self.session.transaction.any_queued(may_write),
+            _ => may_write(command),
+        };
+        // Otherwise a pause of all commands that was set too long would need a restart.
+        let lifts = local::display_name(command) == "client|unpause";
+        if lifts || shared.pause.holds(writes).is_none() {
+            return true;
+        }
+        self.flush().await;
+        shared.stats.waits(true);
+        self.session.record.update(|state| state.paused = true);
+        let over = self.while_connected(shared.pause.over(writes)).await;
+        self.session.record.update(|state| (state.paused, state.active) = (false, Instant::now()));
+        shared.stats.waits(false);
+        over.is_some()
+    }
+
+    /// Sends the replies so far and waits for `work`, unless the connection ends first. The time
+    /// does not count as latency.
+    async fn while_connected<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        self.write_answered().await;
+        if self.end.is_some() {
+            return None;
+        }
+        let queued = self.session.transaction.bytes();
+        let done = tokio::select! {
+            biased;
+            end = self.line.watch(queued, self.stop) => Err(end),
+            done = work => Ok(done),
+        };
+        self.started = Instant::now();
+        (self.unanswered_since, self.answered_after) = (self.started, Duration::ZERO);
+        done.map_err(|end| self.end = Some(end)).ok()
+    }
+
+    /// Answers a command for which [`is_admin`] holds. `None` if the connection ends instead.
+    pub(super) async fn admin(&mut self, command: &Command) -> Option<Reply> {
+        if self.end.is_some() {
+            return None;
+        }
+        let name = local::display_name(command);
+        match command.spec.id {
+            Id::Wait | Id::WaitAof => return self.wait_for_replicas(command).await,
+            Id::Cluster if self.session.door == Door::Cluster => {
+                if slot_keys::answers(command) {
+                    let keys = slot_keys::execute(self.session, command);
+                    let (Ok(reply) | Err(reply)) =
+                        within_deadline(self.deadline(), keys, false).await;
+                    return Some(reply);
+                }
+                if !matches!(name, "cluster|keyslot" | "cluster|myid") {
+                    self.session.shared.backend.clone().refresh_replica_ports().await;
+                }
+            }
+            _ => {}
+        }
+        Some(local::execute(self.session, command))
+    }
+
+    /// WAIT and WAITAOF.
+    async fn wait_for_replicas(&mut self, command: &Command) -> Option<Reply> {
+        let parsed = Wait::parse(command).and_then(|wait| Ok((wait, self.session.view()?)));
+        let (wait, view) = match parsed {
+            Ok(parsed) => parsed,
+            Err(reply) => return Some(reply),
+        };
+        let (shared, record) = (self.session.shared.clone(), self.session.record.clone());
+        let mut namespaces = vec![view.namespace];
+        let earlier = self.session.earlier_namespaces.iter();
+        namespaces.extend(earlier.filter_map(|name| shared.backend.namespace(name)));
+        let mut counts = shared.backend.clone().replicas_with_writes(namespaces);
+        let mut reached = counts.next().await.unwrap_or(0);
+        if wait.is_met(reached) {
+            return Some(wait.reply(reached));
+        }
+        let mut patience = Patience::begin(shared, record);
+        let enough = async {
+            while !wait.is_met(reached) {
+                match counts.next().await {
+                    Some(count) => reached = count,
+                    None => std::future::pending().await,
+                }
+            }
+        };
+        let ended = self.while_connected(async {
+            tokio::select! {
+                () = enough => None,
+                () = wait.timeout() => None,
+                ended = patience.ended() => Some(ended),
+            }
+        });
+        match ended.await? {
+            Some(Ended::Unblocked) => Ended::Unblocked.reply(),
+            _ => Some(wait.reply(reached)),
+        }
+    }
+
+    /// Answers a command for which [`cluster::is_for_first_master`] holds.
+    pub(super) async fn answer_at_first_master(&mut self, command: Command) {
+        let reply = match self.session.view() {
+            Err(reply) => reply,
+            Ok(view) if cluster::is_first_master(self.session) => {
+                let (view, run) =
+                    (SessionView { door: Door::Plain, ..view }, vec![command.clone()]);
+                let limits = RunLimits::new(&run, view.reply_bytes_max, None, self.deadline());
+                let executed =
+                    self.session.shared.backend.clone().execute_within(view, run, limits);
+                let reply = executed.await.replies.swap_remove(0);
+                self.admit(reply, false)
+            }
+            Ok(_) if command.spec.id == Id::DbSize => Reply::Int(0),
+            Ok(_) => Reply::Array(Vec::new()),
+        };
+        let took = self.started.elapsed();
+        self.session.shared.stats.answered(command.spec, &reply, took);
+        self.timed_until(&[command], took);
+        self.answer(reply);
+    }
+}
