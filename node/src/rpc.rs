@@ -13,6 +13,7 @@ use flotilla_group::messages::exec::{
     ExecRequest, Outcome, decode_barrier_request, decode_barriers_request, decode_leases_request,
     encode_barrier, encode_barriers, encode_outcomes,
 };
+use flotilla_group::messages::feed::Poll;
 use flotilla_group::messages::sync::{
     Answer, CursorsAnswer, CursorsRequest, FloorAnswer, LinkFloor, RemoteBatch, Seed, SeedAnswer,
     SeedRequest,
@@ -139,6 +140,17 @@ impl NodeService {
             let told = told.await.unwrap_or_else(|_| Told::NotLeader { leader: group.leader() });
             Ok(told.encode())
         }))
+    }
+
+    /// Takes the subscriptions of a feed poll at once, and answers it when there are events.
+    fn poll_feeds(&self, node: &str, payload: &Bytes, reply: ReplyTo) {
+        match Poll::decode(payload) {
+            Ok(poll) => {
+                let polled = crate::router::accept_poll(self.places.clone(), node.to_owned(), poll);
+                self.places.workers.spawn(async move { reply.send(Ok(polled.await.encode())) });
+            }
+            Err(error) => reply.send(Err(bad_payload(&error))),
+        }
     }
 
     fn barrier(&self, node: String, payload: &Bytes) -> Result<Pending, RpcRefused> {
@@ -391,6 +403,7 @@ impl Service for NodeService {
             kinds::KEY_COUNTS => peer.role == Role::Node,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
             kinds::REPLICATED | kinds::REPLICA_PORT => peer.role == Role::Node,
+            kinds::FEED_POLL => peer.role == Role::Node,
             DIGEST | CENSUS => peer.role != Role::Node,
             _ => true,
         };
@@ -411,6 +424,7 @@ impl Service for NodeService {
             READ_INDEXES | READ_LEASES => {
                 return reply.send(self.barriers(&peer.name, kind, &payload));
             }
+            kinds::FEED_POLL => return self.poll_feeds(&peer.name, &payload, reply),
             APPLIED => return reply.send(self.applied(&payload)),
             kinds::REPLICATED => return reply.send(self.replicated(&payload)),
             kinds::REPLICA_PORT => {

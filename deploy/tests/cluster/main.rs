@@ -23,6 +23,7 @@ mod link_ops;
 mod lone_reads;
 mod oracle;
 mod parked;
+mod pubsub;
 mod read_leases;
 mod rejoin;
 mod release;

@@ -40,6 +40,7 @@ pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, 
 pub use commands::{command, too_large};
 pub use gc::expire::{DueOutcome, expire_due};
 pub use gc::{CleanFrom, CleanRules, Cleaned, clean, garbage_waits};
+pub use limits::CHANNEL_BYTES_MAX;
 pub use limits::{COMMAND_BYTES_MAX, STEP_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 pub use merge::digest::{KeyDigest, SlotDigest, digest, key_digests, visible_keys};
 pub use merge::rejoin::{CoverFrom, Coverage, cover};

@@ -7,6 +7,9 @@ use std::io;
 /// Largest value that a command may make, in bytes: an entry of the log takes it with its key.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
+/// Longest channel name: that of a keyspace notification on the longest key fits.
+pub const CHANNEL_BYTES_MAX: usize = 128 << 10;
+
 /// Largest write that one command may be, counted as the rows that it would make.
 pub const WRITE_BYTES_MAX: usize = 20 << 20;
 

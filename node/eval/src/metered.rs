@@ -7,6 +7,7 @@
 //! [`HELD_BYTES_MAX`] fails, and [`command`](crate::command) turns that into an error reply.
 
 use bytes::Bytes;
+use flotilla_model::MessageKind;
 use flotilla_model::view::hidden::HiddenRows;
 use flotilla_model::view::{Row, RowIter, Rows};
 use flotilla_protocol::resp::Reply;
@@ -131,6 +132,10 @@ impl Rows for MeteredRows<'_> {
         hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
         self.open(|| self.rows.scan_collection(all, part, reverse, hidden))
+    }
+
+    fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
+        self.rows.receivers(kind, channel)
     }
 }
 

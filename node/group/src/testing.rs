@@ -92,6 +92,7 @@ impl Solo {
                     RowOp::DeleteRange { from, to } => {
                         self.rows.retain(|key, _| !(from.clone()..to.clone()).contains(key));
                     }
+                    RowOp::Message(_) => {}
                 }
             }
             self.applied = self.applied.max(entry.header.clock);

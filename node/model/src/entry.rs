@@ -12,6 +12,7 @@
 //!   commands.
 //! * Row keys carry no tablet number, which is local to each replica.
 
+use crate::message::Message;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
 use flotilla_base::flaws::{self, Flaw};
@@ -114,6 +115,8 @@ pub enum RowOp {
         /// Row key behind the last.
         to: Bytes,
     },
+    /// Delivers a message to subscribers and changes no row. Needs format level 2.
+    Message(Message),
 }
 
 /// A whole entry.
@@ -121,13 +124,14 @@ pub enum RowOp {
 pub struct Entry {
     /// Its header.
     pub header: Header,
-    /// Its operations: range deletes first, then rows in key order.
+    /// Its operations: range deletes first, then rows in key order, then messages as published.
     pub ops: Vec<RowOp>,
 }
 
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
+const OP_MESSAGE: u8 = 4;
 
 impl Header {
     fn encode(&self, out: &mut Encoder) {
@@ -177,6 +181,10 @@ impl RowOp {
                 out.put_bytes(from);
                 out.put_bytes(to);
             }
+            RowOp::Message(message) => {
+                out.put_u8(OP_MESSAGE);
+                message.encode(out);
+            }
         }
     }
 
@@ -193,7 +201,8 @@ impl RowOp {
                 from: input.bytes(ROW_BYTES_MAX)?,
                 to: input.bytes(ROW_BYTES_MAX)?,
             }),
-            _ => Err(input.error("a row operation (1 put, 2 delete, 3 delete range)")),
+            OP_MESSAGE => Message::decode(input).map(RowOp::Message),
+            _ => Err(input.error("an operation (1 put, 2 delete, 3 delete range, 4 message)")),
         }
     }
 }
@@ -304,6 +313,16 @@ mod tests {
             entry.ops.remove(0);
             assert!(!Entry::deletes_ranges(&entry.encode()));
         }
+    }
+
+    #[test]
+    fn a_message_operation_has_these_bytes() {
+        let (kind, channel, payload) = (crate::MessageKind::Plain, "c".into(), "hi".into());
+        let op = RowOp::Message(Message { kind, channel, payload, ships: false });
+        let mut out = Encoder::new();
+        op.encode(&mut out);
+        assert_eq!(out.as_slice(), b"\x04\x01\x00\x01c\x02hi");
+        assert_eq!(RowOp::decode(&mut Decoder::new(out.as_slice())).unwrap(), op);
     }
 
     #[test]

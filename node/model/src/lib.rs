@@ -27,6 +27,7 @@ mod floor;
 pub mod full_state;
 mod head;
 pub mod keys;
+mod message;
 mod row;
 mod stability;
 pub mod synced;
@@ -38,6 +39,7 @@ pub use effect::{Effect, effect_of};
 pub use element::{Element, Register, Reset, Sum};
 pub use floor::Floor;
 pub use head::{Claim, Count, Expiry, Head};
+pub use message::{Audience, Message, MessageKind, ShippedMessage};
 pub use row::{
     decode_element, decode_element_since, decode_head, decode_head_since, encode_element,
     encode_head,

@@ -207,6 +207,7 @@ impl GroupKeeper {
             return Ok(());
         }
         let (machine, applied) = Machine::open(&self.engine, info.id, replica.id, origin)?;
+        let feed = machine.feed();
         let start = Start {
             group: info.id,
             me: replica.id,
@@ -228,6 +229,10 @@ impl GroupKeeper {
         let (raft, workers) = ((raft, completions), &self.places.workers);
         let context = (context, self.places.policy(map, info.namespace));
         let group = Group::start_under(context, engine, replica.id, raft, applied, clocks, workers);
+        if let Some(namespace) = map.namespaces.iter().find(|known| known.id == info.namespace) {
+            let space = self.places.hub.space(crate::server::space_of(namespace));
+            group.attach_feed(feed, space.clone(), space.readers.clone());
+        }
         let may_initialize = integrity.is_none_or(|it| it.may_initialize(info, replica.id));
         if may_initialize
             && group.is_unborn()

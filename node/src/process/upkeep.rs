@@ -64,6 +64,9 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             disk.look(&keeper.engine, &router);
             let synced = keeper.places.map().map(|map| wanted_synced(&map)).unwrap_or_default();
             let groups = keeper.places.groups();
+            let now = Instant::now();
+            groups.iter().for_each(|group| group.trim_feed(now));
+            keeper.places.hub.trim(now);
             let sharers = groups.iter().filter(|group| group.synced().is_on()).count() as u64;
             let budget = keeper.places.map().map(|map| map.backlog).unwrap_or_default();
             let logs_bytes = keeper.logs.disk_bytes() as u64;

@@ -20,6 +20,7 @@ mod barrier;
 mod count;
 mod exec;
 mod failures;
+mod feed;
 mod flush;
 mod keyspace;
 mod leaders;
@@ -37,6 +38,7 @@ mod transfer;
 mod wait;
 mod write_batching;
 
+pub use feed::accept as accept_poll;
 pub use leaders::FORWARD_DEADLINE;
 pub use routes::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
@@ -48,6 +50,7 @@ use crate::router::split::{Part, Plan, Work};
 use crate::router::transact::no_map;
 use crate::router::write_batching::Waves;
 use crate::server::{Backend, Budget, Deadline, Door, Executed, Patience, RunLimits, SessionView};
+use crate::server::{Space, space_of};
 use bytes::Bytes;
 use flotilla_eval::admission;
 use flotilla_group::messages::transaction::{Transaction, Watch};
@@ -334,6 +337,18 @@ impl Backend for Router {
         Box::pin(async move { self.places.refresh_replica_ports().await })
     }
 
+    fn space(&self, namespace: NamespaceId) -> Result<Arc<Space>, Reply> {
+        let gone = || Reply::error("TRYAGAIN the namespace is gone");
+        let map = self.places.map().ok_or_else(gone)?;
+        flotilla_eval::admission::require_level_2(&map.policy(namespace), "pub/sub", false)?;
+        let info = map.namespaces.iter().find(|info| info.id == namespace).ok_or_else(gone)?;
+        Ok(self.places.hub.space(space_of(info)))
+    }
+
+    fn follow(&self, space: Arc<Space>) {
+        self.places.workers.spawn(feed::follow(self.places.clone(), space));
+    }
+
     fn namespace(&self, name: &str) -> Option<NamespaceId> {
         let map = self.places.map()?;
         map.namespaces.iter().find(|namespace| namespace.spec.name == name).map(|n| n.id)
@@ -353,6 +368,7 @@ impl Backend for Router {
 
     fn info(&self, section: &str) -> Vec<(String, String)> {
         let mut fields = self.places.info(section);
+        fields.extend(self.places.hub.info(section));
         if section == "flotilla" {
             let named = |(name, value): &(String, String)| {
                 (format!("config_{}", name.replace('-', "_")), value.clone())

@@ -3,7 +3,7 @@
 use crate::router::count::KeyCounts;
 use crate::router::policies::Policies;
 use crate::router::replicas::ReplicaPorts;
-use crate::server::{Budget, ReplyMemory};
+use crate::server::{Budget, Hub, ReplyMemory};
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;
 use flotilla_base::threads::Workers;
@@ -43,6 +43,8 @@ pub struct Places {
     raft: Handle,
     /// Where commands are carried out, and all other connections live.
     pub workers: Workers,
+    /// The subscriptions and tracked keys of this node's clients.
+    pub hub: Hub,
     /// For entries that other nodes lack because they were away.
     catch_up: Pace,
     lease_waits: LeaseWaits,
@@ -75,6 +77,7 @@ impl Places {
             tls,
             raft,
             workers,
+            hub: Hub::default(),
             catch_up,
             lease_waits: LeaseWaits::default(),
             map: ArcSwapOption::empty(),

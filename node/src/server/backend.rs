@@ -2,6 +2,7 @@
 
 use super::blocked::Patience;
 use super::memory::Budget;
+use super::push::Space;
 use super::run_limits::{Executed, RunLimits};
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, Watch};
@@ -135,6 +136,14 @@ pub trait Backend: Send + Sync + 'static {
     fn refresh_replica_ports(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
+
+    /// The channel space of a namespace. The error is the answer to the client.
+    fn space(&self, _namespace: NamespaceId) -> Result<Arc<Space>, Reply> {
+        Err(Reply::error("ERR this server has no pub/sub"))
+    }
+
+    /// Starts the task that delivers the messages and changed keys of a space.
+    fn follow(&self, _space: Arc<Space>) {}
 
     /// The namespace of that name, if there is one.
     fn namespace(&self, name: &str) -> Option<NamespaceId>;

@@ -7,8 +7,9 @@
 //! Invariant: reply i answers request i, whichever component produced it.
 
 mod admin;
+mod pushes;
 
-use super::backend::SessionView;
+use super::backend::{Door, SessionView};
 use super::blocked::{Ended, Patience};
 use super::deadline::Deadline;
 use super::local;
@@ -142,6 +143,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             }
         }
         self.flush().await;
+        if self.session.pushes.is_some() {
+            Box::pin(self.end_with_pushes()).await;
+        }
         self.line.batch_bytes = 0;
         self.hold();
         Done { answers: self.answers, reply_bytes: self.reply_bytes, end: self.end }
@@ -164,8 +168,19 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 return self.answer(reply);
             }
         };
+        if self.session.pushes.is_some() {
+            return Box::pin(self.request_with_pushes(command)).await;
+        }
+        self.dispatch(command).await
+    }
+
+    /// Executes, queues or collects a command that the client may send.
+    async fn dispatch(&mut self, command: Command) {
         if self.session.shared.pause.may_be_on() && !Box::pin(self.sit_out_pause(&command)).await {
             return;
+        }
+        if self.session.shared.monitors.any() {
+            self.show_request(&command);
         }
         if command.spec.place == Place::Transaction {
             return self.transaction(command).await;
@@ -174,6 +189,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             return self.queue(command);
         }
         if local::answers(&command) {
+            if pushes::is_push_command(&command) {
+                return Box::pin(self.push_command(command)).await;
+            }
             return self.local(command).await;
         }
         if command.spec.is_blocking() {
@@ -181,12 +199,12 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
         // What looks at all keys sees every write before it and none behind it: a run of its own.
         let alone = command.spans_groups();
-        if alone {
+        if alone || self.changes_door(&command) {
             self.flush().await;
             if self.end.is_some() {
                 return;
             }
-            if local::cluster::is_for_first_master(self.session, &command) {
+            if alone && local::cluster::is_for_first_master(self.session, &command) {
                 return Box::pin(self.answer_at_first_master(command)).await;
             }
         }
@@ -274,10 +292,13 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         record.update(|state| state.command = command.spec.name);
         let patience = Patience::begin(shared.clone(), record.clone());
         let mut served = shared.backend.clone().wait(view, command, patience);
-        tokio::select! {
-            biased; // who is gone is noticed before anything is begun for it
-            end = self.line.watch(queued, self.stop) => self.end = Some(end),
-            reply = &mut served => return reply,
+        while self.end.is_none() {
+            tokio::select! {
+                biased; // a disconnect is noticed before anything is begun for the client
+                end = self.line.watch(queued, self.stop) => self.end = Some(end),
+                reply = &mut served => return reply,
+                () = record.mailbox.ready() => self.end = Box::pin(self.write_pushes()).await.err(),
+            }
         }
         // What it has begun to pop by now it pops, and that is still answered.
         record.end_wait(Ended::Gone);
@@ -291,7 +312,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let reply = match known.err().filter(|_| container) {
             Some(error) => self.session.transaction.refused(false, error.reply()),
             None => {
-                let view = self.session.view();
+                let view = self.session.view().map(|view| forwarding(view, &command));
                 let backend = &self.session.shared.backend;
                 let may = |command: &Command| backend.may_queue(view?, command);
                 self.session.transaction.queue(command, may)
@@ -319,7 +340,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Id::Watch if open => Reply::error("ERR WATCH inside MULTI is not allowed"),
             Id::Unwatch | Id::Txn if open => return self.queue(command),
             Id::Watch => self.watch(&command.args[1..]).await,
-            Id::Exec => self.exec().await,
+            Id::Exec if self.session.transaction.has_local(pushes::changes_subscriptions) => {
+                return Box::pin(self.exec_with_subscriptions(command)).await;
+            }
+            Id::Exec => self.exec_and_show(&command).await,
             _ => self.txn(&command.args).await,
         };
         let took = self.started.elapsed();
@@ -357,10 +381,16 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         };
         let (shared, took) = (self.session.shared.clone(), self.started.elapsed());
         let (record, own) = (self.session.record.clone(), took.saturating_sub(self.answered_after));
+        let session = &self.session;
+        let shown =
+            shared.monitors.any().then(|| (session.namespace.clone(), session.record.clone()));
         let local = |command: &Command| local::execute(self.session, command);
         closed.answer(reply, local, |command, reply| {
             shared.stats.answered(command.spec, reply, took);
             shared.timed(&record, std::slice::from_ref(command), own);
+            if let Some((namespace, record)) = &shown {
+                shared.monitors.show(namespace, &record.peer, command);
+            }
         })
     }
 
@@ -371,8 +401,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
     }
 
-    async fn transact(&self, view: SessionView, transaction: Transaction) -> Reply {
+    async fn transact(&mut self, mut view: SessionView, transaction: Transaction) -> Reply {
         self.owe();
+        if let Some(pushes) = &mut self.session.pushes {
+            transaction.commands().for_each(|command| pushes.before_executing(command));
+        }
+        if view.door == Door::Cluster && transaction.keys().next().is_none() {
+            view.door = Door::Plain; // there is no slot to redirect the client by
+        }
         let writes = transaction.commands().any(|command| command.spec.is_write());
         let transact = self.session.shared.backend.clone().transact(view, transaction);
         let (Ok(reply) | Err(reply)) = within_deadline(self.deadline(), transact, writes).await;
@@ -561,6 +597,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Ok(view) => view,
             Err(reply) => return answered(vec![reply; commands]),
         };
+        let view = forwarding(view, &run[0]);
         if run.iter().any(|command| command.spec.is_write()) {
             self.owe();
         }
@@ -571,6 +608,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         assert_eq!(handled, commands, "the backend answers or postpones each command once");
         executed
     }
+}
+
+/// Cluster clients send PUBLISH to any node and expect no redirection, so it is forwarded.
+fn forwarding(view: SessionView, command: &Command) -> SessionView {
+    if command.spec.id == Id::Publish { SessionView { door: Door::Plain, ..view } } else { view }
 }
 
 /// Does `work` unless the deadline forbids or ends it; then the error is the reply.

@@ -2,6 +2,7 @@
 
 use super::backend::Door;
 use super::blocked::Ended;
+use super::push::Mailbox;
 use bytes::Bytes;
 use flotilla_protocol::resp::Protocol;
 use parking_lot::Mutex;
@@ -29,6 +30,8 @@ pub(super) struct ClientRecord {
     pub(super) peer: String,
     pub(super) local: String,
     pub(super) door: Door,
+    /// The pushes that wait for it.
+    pub(super) mailbox: Mailbox,
     born: Instant,
     /// Makes the connection end once its current batch is answered.
     stop: OnceLock<CancellationToken>,
@@ -86,7 +89,10 @@ impl ClientRecord {
     }
 
     pub(super) fn kind(&self) -> ClientKind {
-        ClientKind::Normal
+        match self.mailbox.summary().is_subscriber() {
+            true => ClientKind::PubSub,
+            false => ClientKind::Normal,
+        }
     }
 
     pub(super) fn name(&self) -> Bytes {
@@ -138,8 +144,8 @@ impl ClientRecord {
     fn flags(&self, state: &ClientState) -> String {
         let blocked = self.waits.lock().is_some() || state.paused;
         let letters = [(blocked, 'b'), (state.readonly, 'r'), (state.no_touch, 'T')];
-        let flags: String =
-            letters.iter().filter(|(is, _)| *is).map(|(_, letter)| letter).collect();
+        let letters = letters.iter().filter(|(is, _)| *is).map(|(_, letter)| *letter);
+        let flags: String = self.mailbox.summary().flags().chain(letters).collect();
         if flags.is_empty() { "N".to_owned() } else { flags }
     }
 
@@ -147,13 +153,16 @@ impl ClientRecord {
     pub(super) fn line(&self) -> Vec<u8> {
         let state = self.state();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+        let (summary, (oll, omem)) = (self.mailbox.summary(), self.mailbox.queued());
+        let [sub, psub, ssub] = summary.subscriptions;
+        let redir = summary.redirect.map_or(-1, |id| id as i64);
         let mut out = String::new();
         // Writing to a string cannot fail.
         let _ = write!(
             out,
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db=0 sub=0 psub=0 ssub=0 \
-             multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={} oll=0 omem=0 \
-             tot-mem={} events=r cmd={} user={} redir=-1 resp={} lib-name={} lib-ver={} \
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db=0 sub={sub} psub={psub} ssub={ssub} \
+             multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={} oll={oll} omem={omem} \
+             tot-mem={} events=r cmd={} user={} redir={redir} resp={} lib-name={} lib-ver={} \
              namespace={} door={}",
             self.id,
             self.peer,
@@ -212,6 +221,7 @@ impl Clients {
             peer,
             local,
             door,
+            mailbox: Mailbox::default(),
             born: now,
             stop: OnceLock::new(),
             closed_for: OnceLock::new(),

@@ -20,6 +20,8 @@ where
 {
     session.record.stop_by(&stop);
     let reader = RequestReader::new(session.shared.config.limits);
+    let shared = &session.shared;
+    session.record.mailbox.open(shared.budget.clone(), shared.config.output_bytes_max);
     let line = Line::new(stream, session.shared.clone(), session.record.clone(), charge);
     let mut connection = Connection { line, session, reader };
     connection.know();
@@ -31,6 +33,7 @@ where
         let (id, peer) = (session.record.id, &session.record.peer);
         tracing::info!(client = id, %peer, reason, "closed a client");
     }
+    connection.session.pushes = None;
     if !matches!(end, End::Gone) {
         connection.line.linger().await;
     }
@@ -66,6 +69,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// One batch: what the buffer holds, or else what comes next.
     async fn step(&mut self, stop: &CancellationToken) -> Result<(), End> {
+        if self.session.record.mailbox.is_ready() {
+            Box::pin(Batch::new(&mut self.session, &mut self.line, stop).write_pushes()).await?;
+        }
         let (requests, error) = self.take_batch();
         if requests.is_empty() && error.is_none() {
             let queued = self.session.transaction.bytes();
@@ -103,6 +109,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn know(&mut self) {
         self.reader.set_authenticated(self.session.authenticated);
         self.line.set_known(self.session.authenticated);
+        let pushes = self.session.pushes.as_ref();
+        self.line.is_listening = pushes.is_some_and(|all| all.is_subscriber() || all.is_monitor());
     }
 
     /// Takes whole requests off the buffer; an error stands behind them.

@@ -8,6 +8,7 @@ use super::connection::serve;
 use super::input::PROMISED_TIMES;
 use super::memory::{Budget, Charge};
 use super::pause::Pause;
+use super::push::Monitors;
 use super::session::Session;
 use super::settings::Settings;
 use super::slow::SlowCommands;
@@ -50,6 +51,7 @@ pub(super) struct Shared {
     pub(super) clients: Arc<Clients>,
     pub(super) users: Arc<Users>,
     pub(super) acl_log: AclLog,
+    pub(super) monitors: Monitors,
     pub(super) budget: Arc<Budget>,
     /// Room of large requests that nothing has come for yet.
     pub(super) promised: Arc<Budget>,
@@ -86,6 +88,7 @@ impl Shared {
             clients: Arc::default(),
             users,
             acl_log: AclLog::default(),
+            monitors: Monitors::default(),
             budget,
             promised,
             large_turn: Semaphore::new(1),

@@ -36,6 +36,7 @@ mod local;
 mod login;
 mod memory;
 mod pause;
+mod push;
 mod run_limits;
 mod session;
 mod settings;
@@ -58,6 +59,7 @@ pub(crate) use listener::REFUSALS_MAX;
 pub use listener::Server;
 pub use local::cluster::{leader_address, node_id};
 pub use memory::{Budget, ReplyMemory};
+pub use push::{Demand, Hub, Progress, Space, space_of};
 pub use run_limits::{Executed, RunLimits};
 
 /// Counts an unknown outcome, and returns the error line that reports it.

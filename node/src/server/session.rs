@@ -7,7 +7,9 @@ use super::batch::Pace;
 use super::clients::ClientRecord;
 use super::listener::Shared;
 use super::login::Login;
+use super::push::{Pushes, Space};
 use super::transaction::Pending;
+use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::ids::NamespaceId;
 use std::sync::Arc;
@@ -46,6 +48,8 @@ pub(super) struct Session {
     pub(super) closing: bool,
     /// How many of its commands are executed at a time.
     pub(super) pace: Pace,
+    /// Its subscriptions, tracking and MONITOR, while it has any.
+    pub(super) pushes: Option<Box<Pushes>>,
 }
 
 impl Session {
@@ -65,6 +69,7 @@ impl Session {
             transaction: Pending::default(),
             closing: false,
             pace: Pace::default(),
+            pushes: None,
         };
         session.log_out();
         session
@@ -98,10 +103,31 @@ impl Session {
             client: self.record.id,
             namespace,
             door: self.door,
-            readonly: self.readonly,
+            // A stale read could follow the invalidation of its key.
+            readonly: self.readonly && self.pushes.is_none(),
             protocol: self.protocol,
             reply_bytes_max: self.shared.config.output_bytes_max / 2,
         }
+    }
+
+    /// The channel space of its namespace.
+    pub(super) fn space(&self) -> Result<Arc<Space>, Reply> {
+        self.shared.backend.space(self.view()?.namespace)
+    }
+
+    /// Its push state, which is created if need be.
+    pub(super) fn pushes(&mut self) -> &mut Pushes {
+        let new = || Box::new(Pushes::new(self.shared.clone(), self.record.clone()));
+        self.pushes.get_or_insert_with(new)
+    }
+
+    /// Drops the push state if nothing is left of it.
+    pub(super) fn release_pushes(&mut self) {
+        self.pushes.take_if(|pushes| pushes.release_if_unused());
+    }
+
+    pub(super) fn show_to_monitors(&self, command: &Command) {
+        self.shared.monitors.show(&self.namespace, &self.record.peer, command);
     }
 
     /// Why a namespace cannot be used.

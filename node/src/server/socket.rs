@@ -93,6 +93,8 @@ pub(super) struct Line<S> {
     /// Since when the client has not told the password that is wanted. Such a one may hold little, and not for long:
     /// it would take the memory and the places of those who have.
     stranger_since: Option<Instant>,
+    /// The client waits for pushes, so it is not closed for sending nothing.
+    pub(super) is_listening: bool,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
@@ -118,6 +120,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
             batch_bytes: 0,
             refused_large: false,
             stranger_since: None,
+            is_listening: false,
         }
     }
 
@@ -130,7 +133,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     }
 
     /// Reads what comes next, on the way to `needed` bytes if that is known and not 0. The connection
-    /// holds `queued` bytes beside.
+    /// holds `queued` bytes beside. Returns without input when there are pushes.
     pub(super) async fn read(
         &mut self,
         needed: usize,
@@ -149,13 +152,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         } else {
             self.input.make_room(needed);
         }
-        let (silence, reason) = self.patience(self.shared.config.idle_max, "idle")?;
+        let idle_max = if self.is_listening { Duration::ZERO } else { self.shared.config.idle_max };
+        let (silence, reason) = self.patience(idle_max, "idle")?;
         let mut room = (&mut self.input.buffer).limit(READ_BYTES_MAX);
         let read = self.stream.read_buf(&mut room);
         let read = tokio::select! {
             biased;
             () = stop.cancelled() => return Err(End::Because("shutdown")),
             read = within(silence, read) => read.ok_or(End::Because(reason))??,
+            () = self.record.mailbox.ready() => return Ok(()),
         };
         if read == 0 {
             return Err(End::Gone);
@@ -332,12 +337,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         // The limit is on a time in which nothing moves: a slow client is no dead one.
         let (stall, reason) = self.patience(self.shared.config.output_stall_max, "output_stall")?;
         let (budget, holds_memory) = (self.shared.budget.clone(), self.beside > FREE_BYTES);
-        let closed = self.record.closed.clone();
+        let record = self.record.clone();
         let moved = tokio::select! {
             biased;
             moved = within(stall, self.next_move()) => moved.ok_or(reason),
             () = budget.eviction(), if holds_memory => Err("memory"),
-            () = closed.cancelled() => Err("killed"),
+            () = record.closed.cancelled() => Err("killed"),
+            closed = record.mailbox.overflowed() => Err(closed.reason()),
         };
         let moved = moved.map_err(|reason| {
             self.output = BytesMut::new(); // `linger` must not wait for this client again

@@ -76,7 +76,7 @@ struct Rate {
 }
 
 /// Why connections were closed, other than by the client.
-pub(super) const CLOSE_REASONS: [&str; 8] = [
+pub(super) const CLOSE_REASONS: [&str; 9] = [
     "protocol",
     "output_limit",
     "output_stall",
@@ -84,6 +84,7 @@ pub(super) const CLOSE_REASONS: [&str; 8] = [
     "stranger",
     "memory",
     "killed",
+    "message_gap",
     "shutdown",
 ];
 

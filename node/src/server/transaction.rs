@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, WATCHES_MAX, Watch, refusal, too_large};
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Family, Id, Place};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::NamespaceId;
 
@@ -66,6 +66,12 @@ impl Pending {
         queued + self.watches.iter().map(watched).sum::<usize>()
     }
 
+    /// Whether one of these connection-local commands is queued.
+    pub(super) fn has_local(&self, is_one: impl Fn(Id) -> bool) -> bool {
+        let mut queued = self.queue.iter().flat_map(|queue| &queue.commands);
+        queued.any(|queued| matches!(queued, Queued::Local(command) if is_one(command.spec.id)))
+    }
+
     /// Handles MULTI.
     pub(super) fn open(&mut self) -> Reply {
         if self.is_open() {
@@ -114,6 +120,8 @@ impl Pending {
     ) -> Reply {
         let Some(queue) = &mut self.queue else { return Reply::error("ERR there is no MULTI") };
         let local = matches!(command.spec.id, Id::Ping | Id::Echo | Id::Time | Id::Unwatch);
+        let local = local
+            || (command.spec.family, command.spec.place) == (Family::PubSub, Place::Connection);
         let refused = match (local, refusal(&command)) {
             (true, _) => None,
             (false, Some(reply)) => Some(reply),

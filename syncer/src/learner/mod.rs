@@ -23,7 +23,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::messages::sync::{LinkFloor, RemoteEffect, Vector};
 use flotilla_group::sync::cursor::{self, Cursors};
 use flotilla_model::entry::{Entry, Fence, RowOp};
-use flotilla_model::{Effect, Parts, effect_of};
+use flotilla_model::{Effect, Parts, ShippedMessage, effect_of};
 use flotilla_raft::{
     Applied, Body, Committed, Membership, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink,
     SnapshotSource, StateMachine,
@@ -155,6 +155,20 @@ impl Tap {
         }
         let mut moved = false;
         for op in &entry.ops {
+            if let RowOp::Message(message) = op
+                && own
+                && message.ships
+            {
+                let (published, message) = (entry.header.last.hlc, message.clone());
+                let body = ShippedMessage { published, message }.encode();
+                to.bytes += body.len() + 64;
+                // One fixed slot, so that one receiving group gets all of this group's, in order.
+                to.effects.push(RemoteEffect {
+                    index: id.index,
+                    slot: Some(self.slots.first),
+                    body,
+                });
+            }
             let RowOp::Put { key, value, parts } = op else { continue };
             let row = cursor::read_row(key, value).map_err(|error| self.unreadable(id, &error))?;
             if let Some((name, cursor)) = row {

@@ -67,6 +67,24 @@ fn heard(news: &mut mpsc::UnboundedReceiver<News>) -> Vec<Arc<Learned>> {
 }
 
 #[test]
+fn only_own_messages_marked_for_shipping_are_shipped_and_others_are_no_tick() {
+    let message = |ships| {
+        let (kind, channel, payload) = (flotilla_model::MessageKind::Plain, "c".into(), "v".into());
+        flotilla_model::Message { kind, channel, payload, ships }
+    };
+    let (mut tap, mut news, _gate) = tap(Position::default());
+    let of = |origin, seq, ships| entry(origin, seq, 10, vec![RowOp::Message(message(ships))]);
+    apply(&mut tap, vec![Body::Blank, of(OWN, 1, false), of(OTHER, 2, true), of(OWN, 3, true)]);
+    let heard = heard(&mut news);
+    let [silent, shipped] = &heard[..] else { panic!("{heard:?}") };
+    assert!(silent.effects.is_empty() && !silent.news);
+    let [effect] = &shipped.effects[..] else { panic!("{shipped:?}") };
+    let expected = ShippedMessage { published: Hlc::from_ms(10), message: message(true) };
+    assert_eq!(ShippedMessage::decode(&effect.body).unwrap(), expected);
+    assert!(shipped.news && effect.slot == Some(Slot(0)));
+}
+
+#[test]
 fn own_effects_are_handed_on_and_all_else_moves_the_position() {
     let (mut tap, mut news, gate) = tap(Position::default());
     let bodies = vec![

@@ -49,6 +49,7 @@ impl Replica {
                     batch.rows.push(RowWrite { key, value: None, parts: Parts::NONE });
                 }
                 RowOp::DeleteRange { from, to } => batch.range_deletes.push(from..to),
+                RowOp::Message(message) => batch.messages.push(message),
             }
         }
         batch.apply_to(&mut self.rows);

@@ -77,6 +77,7 @@ impl Engine {
                     batch.delete_range_cf(data, &range.start, &range.end);
                     ranges.push(range);
                 }
+                RowOp::Message(_) => {}
             }
         }
         self.put_group(&mut batch, group, meta);

@@ -5,6 +5,7 @@ mod geo;
 mod hashes;
 pub(crate) mod keys;
 pub(crate) mod lists;
+mod publish;
 mod sets;
 pub(crate) mod shared;
 pub(crate) mod strings;
@@ -124,7 +125,7 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Family::Stream => Err(no_handler(command)),
         // Scripts are evaluated by the group's leader, which passes their inner commands here.
         Family::Scripting => Err(no_handler(command)),
-        Family::PubSub => Err(no_handler(command)),
+        Family::PubSub => publish::dispatch(txn, command),
         Family::Server | Family::Transaction | Family::Connection => Err(no_handler(command)),
     }
 }

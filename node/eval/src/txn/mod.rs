@@ -26,11 +26,11 @@ use flotilla_model::keys::order::Span;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
 use flotilla_model::{
-    Claim, Count, Element, Expiry, Floor, Head, Parts, Synced, Type, decode_element_since,
-    decode_head_since, encode_head,
+    Claim, Count, Element, Expiry, Floor, Head, Message, MessageKind, Parts, Synced, Type,
+    decode_element_since, decode_head_since, encode_head,
 };
 use flotilla_topology::ids::Origin;
-use flotilla_topology::policy::Policy;
+use flotilla_topology::policy::{FormatLevel, Policy, PublishScope};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::cell::Cell;
@@ -271,6 +271,16 @@ impl<'a> Txn<'a> {
 
     pub(crate) fn put_row(&mut self, row: Bytes, value: Bytes, parts: Parts) {
         self.view.put(row, value, parts);
+        self.wrote = true;
+    }
+
+    /// Adds a message to the entry, which counts as a write. Needs format level 2.
+    pub fn publish(&mut self, kind: MessageKind, channel: Bytes, payload: Bytes) {
+        let ships = kind != MessageKind::Notification
+            && self.is_synced()
+            && self.policy.options.publish == PublishScope::Mesh
+            && self.policy.shipped_level >= FormatLevel::TWO;
+        self.view.publish(Message { kind, channel, payload, ships });
         self.wrote = true;
     }
 

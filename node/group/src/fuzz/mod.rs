@@ -1,5 +1,6 @@
 //! Fuzz targets for the node's formats. A module with private decoders lists its own targets.
 
+mod feed;
 mod history;
 mod messages;
 pub mod sample;
@@ -27,6 +28,7 @@ pub fn targets() -> Vec<Target> {
     all.extend([commands(), replies(), requests(), flotilla_eval::fuzz_target()]);
     all.extend(crate::fuzz::messages::targets());
     all.extend(history::targets());
+    all.extend(feed::targets());
     all.extend(flotilla_raft::fuzz::targets());
     all.push(flotilla_base::cgroup::fuzz_target());
     all.extend(flotilla_protocol::acl::fuzz::targets());

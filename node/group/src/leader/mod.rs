@@ -349,7 +349,8 @@ impl Leader {
         batch: &RemoteBatch,
         answer: oneshot::Sender<RemoteAnswer>,
     ) -> io::Result<()> {
-        match batch::evaluate_batch(&self.context, &mut self.run, rows, clock.wall_ms, batch)? {
+        let (run, level) = (&mut self.run, self.policy.level);
+        match batch::evaluate_batch(&self.context, run, rows, clock.wall_ms, batch, level)? {
             // What it says was read through the overlay: it is true once that is applied.
             Merge::Answer(told) => self.job(clock, AnswerJob::new(told, answer), false),
             Merge::Entry { cursor, first, last } => {

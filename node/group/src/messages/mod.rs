@@ -1,5 +1,6 @@
 //! Requests to a group and its answers, with their wire encodings.
 
 pub mod exec;
+pub mod feed;
 pub mod sync;
 pub mod transaction;

@@ -431,6 +431,9 @@ fn ops_of(batch: Batch) -> Vec<RowOp> {
         Some(value) => RowOp::Put { key: row.key, value, parts: row.parts.0 },
         None => RowOp::Delete { key: row.key },
     }));
+    if !batch.messages.is_empty() {
+        ops.extend(batch.messages.into_iter().map(RowOp::Message));
+    }
     ops
 }
 

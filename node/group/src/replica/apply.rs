@@ -9,6 +9,7 @@
 //!   after it.
 //! * An entry that cannot be decoded stops the replica, which would otherwise diverge silently.
 
+use crate::replica::feed::Feed;
 use bytes::Bytes;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rocks::{Engine, EngineError};
@@ -59,6 +60,7 @@ pub struct Machine {
     since: Option<Stamp>,
     bytes: u64,
     published: watch::Sender<AppliedState>,
+    feed: Arc<Feed>,
 }
 
 impl Machine {
@@ -89,7 +91,13 @@ impl Machine {
         let since = since(engine, meta.tablet)?;
         let (published, watch) = watch::channel(state_of(&meta, since, 0));
         let engine = engine.clone();
-        Ok((Machine { engine, group, home, meta, since, bytes: 0, published }, watch))
+        let feed = Arc::new(Feed::after(meta.applied.index));
+        Ok((Machine { engine, group, home, meta, since, bytes: 0, published, feed }, watch))
+    }
+
+    /// Where it puts the messages of the entries that it applies.
+    pub fn feed(&self) -> Arc<Feed> {
+        self.feed.clone()
     }
 
     /// Writes rows, and where the group stands behind them.
@@ -100,7 +108,7 @@ impl Machine {
             let changes = ops.into_iter().filter_map(|op| match op {
                 RowOp::Put { key, value, .. } => Some((full(key), Some(value))),
                 RowOp::Delete { key } => Some((full(key), None)),
-                RowOp::DeleteRange { .. } => None,
+                RowOp::DeleteRange { .. } | RowOp::Message(_) => None,
             });
             engine.write_rows(*group, meta, &changes.collect::<Vec<_>>());
             return Ok(());
@@ -140,12 +148,13 @@ impl StateMachine for Machine {
         let mut all = Vec::new();
         let mut level = self.published.borrow().level;
         let mut outcomes = Vec::with_capacity(entries.len());
+        let (term, mut has_events) = (self.meta.fence.term, false);
         for committed in entries {
             if let Body::Normal(bytes) = &committed.body {
                 self.bytes += bytes.len() as u64;
                 level = level.max(Entry::level_of(bytes));
             }
-            let (outcome, ops) = self
+            let (outcome, mut ops) = self
                 .meta
                 .take(self.home, committed)
                 .map_err(|error| io::Error::other(format!("group {}: {error}", self.group)))?;
@@ -153,12 +162,17 @@ impl StateMachine for Machine {
                 tracing::info!(group = %self.group, stamp = %since, "sync is enabled");
                 self.since = Some(since);
             }
+            has_events |= self.feed.record(self.meta.applied.index, &mut ops);
             all.extend(ops);
             outcomes.push(outcome);
         }
         self.write(all)?;
         let state = state_of(&self.meta, self.since, self.bytes);
         self.published.send_replace(AppliedState { level, ..state });
+        // In a new term readers must move on to the new leader.
+        if has_events || self.meta.fence.term != term {
+            self.feed.wake_readers();
+        }
         Ok(outcomes)
     }
 
@@ -215,6 +229,7 @@ impl StateMachine for Machine {
             .group(self.group)?
             .ok_or_else(|| io::Error::other("the installed snapshot has no meta row"))?;
         self.since = since(&self.engine, self.meta.tablet)?;
+        self.feed.restart_after(self.meta.applied.index);
         self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
         // Not sooner: who reads there and finds nothing sees then that it looked at the wrong place.
         self.engine.drop_tablet(old)?;

@@ -107,7 +107,7 @@ impl Store {
 
     fn apply(&mut self, batch: Batch) {
         batch.apply_to(&mut self.model);
-        let Batch { range_deletes, rows } = batch;
+        let Batch { range_deletes, rows, .. } = batch;
         if range_deletes.is_empty() {
             let rows = rows.into_iter().map(|row| (self.meta.tablet.key(&row.key), row.value));
             return self.engine.write_rows(GROUP, &self.meta, &rows.collect::<Vec<_>>());

@@ -11,6 +11,7 @@ use crate::context::GroupContext;
 use crate::leader::{Leader, LeaderClock, Work};
 use crate::proposer::{Run, Unproposed, Verdict};
 use crate::replica::apply::AppliedState;
+use crate::replica::feed::Messaging;
 use crate::replica::history::Opened;
 use crate::replica::queue::{Queued, pause_behind};
 use crate::replica::skew::{Clocks, SkewLimit, voters_clocks};
@@ -72,6 +73,7 @@ pub(crate) struct Evaluator {
     /// No work is evaluated before: the store is throttled.
     paused_until: Option<Instant>,
     opened: Opened,
+    pub(super) messaging: Arc<Messaging>,
 }
 
 impl Evaluator {
@@ -111,6 +113,7 @@ impl Evaluator {
             handing_over: None,
             paused_until: None,
             opened,
+            messaging: Arc::default(),
         }
     }
 
@@ -196,6 +199,9 @@ impl Evaluator {
             self.follow_policy();
             self.learn_clocks();
             tracing::info!(group = %self.context.group, term, "serving as leader");
+            if let Some(leader) = &mut self.leader {
+                leader.run.overlay.audience = Some(self.messaging.clone());
+            }
         }
     }
 

@@ -16,6 +16,10 @@ mod driver;
 
 pub mod transfer;
 
+mod ring;
+
+mod feed;
+
 mod apply;
 
 mod barrier;
@@ -29,6 +33,7 @@ mod churn_tests;
 mod stall;
 
 pub use apply::{AppliedState, Machine};
+pub use feed::{Feed, PAGES_BYTES_MAX};
 pub use read::ReadError;
 pub use stall::WORKING_WAIT_MAX;
 
@@ -94,6 +99,7 @@ pub struct Group {
     /// Until then reads do not wait for this replica: one had to wait for too long.
     lags_until: Mutex<Option<Instant>>,
     readers: Mutex<barrier::Readers>,
+    messaging: Arc<feed::Messaging>,
 }
 
 impl Group {
@@ -134,6 +140,7 @@ impl Group {
             completions,
             (clocks, skew.clone()),
         );
+        let messaging = evaluator.messaging.clone();
         workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanMarks::default();
@@ -151,6 +158,7 @@ impl Group {
             scans,
             lags_until: Mutex::default(),
             readers: Mutex::default(),
+            messaging,
         })
     }
 

@@ -3,7 +3,7 @@
 //! A batch is evaluated in log order, through the overlay. A gap is rejected with the current
 //! cursor, anything at or below the cursor is skipped, and the rest is merged by CRDT join. The
 //! cursor advances in the same entry, even if no write won. Two concurrent senders are therefore
-//! harmless.
+//! harmless. Shipped messages join the same entry, so each is delivered at most once.
 
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::{self, Answer, LinkFloor, RemoteAnswer, RemoteBatch, Vector};
@@ -16,12 +16,16 @@ use flotilla_base::codec::Decoder;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{LoserKind, Txn};
 use flotilla_model::view::{Rows, View};
-use flotilla_model::{Closed, Effect, Parts, Synced, keys};
+use flotilla_model::{Closed, Effect, Message, Parts, ShippedMessage, Synced, keys};
 use flotilla_topology::ids::{LogId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
+
+/// A shipped message that is older than this when it arrives is dropped, in milliseconds.
+const MESSAGE_AGE_MAX_MS: u64 = 60_000;
 
 /// What a batch of another cluster comes to.
 pub(crate) enum Merge {
@@ -45,6 +49,7 @@ pub(crate) fn evaluate_batch(
     rows: &dyn Rows,
     wall_ms: u64,
     batch: &RemoteBatch,
+    level: FormatLevel,
 ) -> io::Result<Merge> {
     let source = (batch.origin, batch.source_group);
     let key = keys::cursor(batch.origin, batch.source_group);
@@ -69,9 +74,14 @@ pub(crate) fn evaluate_batch(
         return Ok(Merge::Answer(Answer::Done(known)));
     }
     let fresh = batch.effects.iter().filter(|effect| effect.index > position.index || again);
-    let effects = match decode_effects(context, fresh.map(|effect| &effect.body)) {
-        Ok(effects) => effects,
-        Err(reason) => return Ok(Merge::Answer(Answer::Refused { reason })),
+    let bodies = fresh.map(|effect| &effect.body);
+    let rows_only = bodies.clone().filter(|body| !ShippedMessage::is_one(body));
+    let decoded = (decode_effects(context, rows_only), decode_messages(bodies, wall_ms));
+    let (effects, messages) = match decoded {
+        (Ok(effects), Ok(messages)) => (effects, messages),
+        (Err(reason), _) | (_, Err(reason)) => {
+            return Ok(Merge::Answer(Answer::Refused { reason }));
+        }
     };
     let highest = effects.iter().map(Effect::max_stamp).max().unwrap_or(batch.closed);
     let lowest = effects.iter().map(Effect::max_stamp).min().unwrap_or(batch.closed);
@@ -96,9 +106,30 @@ pub(crate) fn evaluate_batch(
     if first {
         import::end_former(&mut view, source, batch.source_slots)?;
     }
+    // Below level 2 this cluster has no subscribers, and a replica might not read the entry.
+    if level >= FormatLevel::TWO {
+        messages.into_iter().for_each(|message| view.publish(message));
+    }
     view.put(key, next.encode(), Parts::NONE);
     import::overtaken(&mut view, batch.origin, batch.source_group, next.position)?;
     Ok(Merge::Entry { cursor: next.position, first: lowest, last: highest.max(batch.closed) })
+}
+
+/// The messages among shipped effects that are recent enough to be delivered.
+fn decode_messages<'b>(
+    bodies: impl Iterator<Item = &'b Bytes>,
+    wall_ms: u64,
+) -> Result<Vec<Message>, String> {
+    let mut messages = Vec::new();
+    for body in bodies.filter(|body| ShippedMessage::is_one(body)) {
+        let ShippedMessage { published, message } = ShippedMessage::decode(body)
+            .map_err(|error| format!("{error}: upgrade this cluster"))?;
+        match wall_ms.saturating_sub(published.ms()) <= MESSAGE_AGE_MAX_MS {
+            true => messages.push(Message { ships: false, ..message }),
+            false => metrics::counter!("flotilla_shipped_messages_dropped_total").increment(1),
+        }
+    }
+    Ok(messages)
 }
 
 /// Reads effects that must all belong to the slots of this group; the reason if they do not.

@@ -19,6 +19,7 @@ pub mod waited;
 pub mod watch;
 
 use crate::Parts;
+use crate::message::{Audience, Message, MessageKind};
 use crate::view::hidden::HiddenRows;
 use crate::view::waited::Waited;
 use crate::view::watch::Watches;
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::iter::Peekable;
 use std::ops::Range;
+use std::sync::Arc;
 use undo::Undo;
 
 /// Bytes of keys and values in an overlay above which its owner must wait for entries to apply
@@ -76,6 +78,12 @@ pub trait Rows {
     ) -> RowIter<'a> {
         self.scan_part(all, part, reverse)
     }
+
+    /// How many subscriptions match a message. It is asked through the rows so that a draft gets
+    /// the answer of the overlay below it; stored rows know of no subscriber.
+    fn receivers(&self, _kind: MessageKind, _channel: &[u8]) -> usize {
+        0
+    }
 }
 
 impl Rows for BTreeMap<Bytes, Bytes> {
@@ -109,12 +117,14 @@ pub struct Batch {
     pub range_deletes: Vec<Range<Bytes>>,
     /// Rows to put or delete.
     pub rows: Vec<RowWrite>,
+    /// Messages to deliver, in the order in which they were published.
+    pub messages: Vec<Message>,
 }
 
 impl Batch {
     /// Whether it writes nothing.
     pub fn is_empty(&self) -> bool {
-        self.range_deletes.is_empty() && self.rows.is_empty()
+        self.range_deletes.is_empty() && self.rows.is_empty() && self.messages.is_empty()
     }
 
     /// Bytes that it takes in an entry, about.
@@ -122,8 +132,9 @@ impl Batch {
         let rows = self.rows.iter();
         let rows = rows.map(|row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len));
         let ranges = self.range_deletes.iter().map(|range| range.start.len() + range.end.len());
-        let count = self.rows.len() + self.range_deletes.len();
-        rows.chain(ranges).sum::<usize>() + count * OP_OVERHEAD_BYTES
+        let messages = self.messages.iter().map(Message::bytes);
+        let count = self.rows.len() + self.range_deletes.len() + self.messages.len();
+        rows.chain(ranges).chain(messages).sum::<usize>() + count * OP_OVERHEAD_BYTES
     }
 
     /// Writes it all into the current entry of `view`.
@@ -136,6 +147,9 @@ impl Batch {
                 Some(value) => view.put(row.key, value, row.parts),
                 None => view.delete(row.key),
             }
+        }
+        for message in self.messages {
+            view.publish(message);
         }
     }
 
@@ -163,6 +177,7 @@ struct Pending {
 struct OpenEntry {
     range_deletes: Vec<Range<Bytes>>,
     rows: BTreeMap<Bytes, Parts>,
+    messages: Vec<Message>,
     bytes: usize,
 }
 
@@ -181,6 +196,8 @@ pub struct Overlay {
     pub watches: Watches,
     /// Which keys somebody waits for.
     pub waited: Waited,
+    /// Counts subscribers for the replies to PUBLISH.
+    pub audience: Option<Arc<dyn Audience>>,
 }
 
 impl Overlay {
@@ -203,8 +220,7 @@ impl Overlay {
     /// If `seq` does not rise, or the entry before was not finished.
     pub fn begin(&mut self, seq: u64) {
         assert!(seq > self.seq, "entry numbers must increase: {seq} after {}", self.seq);
-        assert!(self.entry.rows.is_empty(), "entry {} was not finished", self.seq);
-        assert!(self.entry.range_deletes.is_empty(), "entry {} was not finished", self.seq);
+        assert!(self.entry_is_empty(), "entry {} was not finished", self.seq);
         self.seq = seq;
     }
 
@@ -219,7 +235,7 @@ impl Overlay {
             keys.push(key);
         }
         self.written.push_back((self.seq, keys));
-        Batch { range_deletes: entry.range_deletes, rows }
+        Batch { range_deletes: entry.range_deletes, rows, messages: entry.messages }
     }
 
     /// Drops what entries up to `seq` wrote, unless a later one wrote it again. Call it only
@@ -241,9 +257,10 @@ impl Overlay {
         self.entry.bytes
     }
 
-    /// Whether the entry being built has written nothing.
+    /// Whether the entry being built has written and published nothing.
     pub fn entry_is_empty(&self) -> bool {
-        self.entry.rows.is_empty() && self.entry.range_deletes.is_empty()
+        let OpenEntry { rows, range_deletes, messages, .. } = &self.entry;
+        rows.is_empty() && range_deletes.is_empty() && messages.is_empty()
     }
 
     /// Bytes that it holds, about.
@@ -374,6 +391,13 @@ impl<'a> View<'a> {
         self.overlay.write(key, None, Parts::NONE);
     }
 
+    /// Adds a message to the current entry.
+    pub fn publish(&mut self, message: Message) {
+        self.overlay.entry.bytes += message.bytes() + ROW_OVERHEAD_BYTES;
+        self.overlay.entry.messages.push(message);
+        self.overlay.undo.message();
+    }
+
     /// Deletes the rows of a range in the current entry, without reading them.
     pub fn delete_range(&mut self, range: Range<Bytes>) {
         if range.start < range.end {
@@ -409,6 +433,13 @@ impl Rows for View<'_> {
         hidden: Option<HiddenRows>,
     ) -> RowIter<'a> {
         View::scan_collection(self, all, part, reverse, hidden)
+    }
+
+    fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
+        match &self.overlay.audience {
+            Some(audience) => audience.receivers(kind, channel),
+            None => self.rows.receivers(kind, channel),
+        }
     }
 }
 

@@ -17,6 +17,8 @@ enum Change {
     Row { key: Bytes, pending: Option<Pending>, of_entry: Option<Parts> },
     /// A deleted range, and which ones it replaced.
     Range { range: Range<Bytes>, replaced: Vec<Replaced> },
+    /// The last message of the open entry.
+    Message,
 }
 
 /// Changes since a command began, in order.
@@ -32,6 +34,12 @@ impl Undo {
     pub(super) fn row(&mut self, key: Bytes, pending: Option<Pending>, of_entry: Option<Parts>) {
         if self.is_on {
             self.changes.push(Change::Row { key, pending, of_entry });
+        }
+    }
+
+    pub(super) fn message(&mut self) {
+        if self.is_on {
+            self.changes.push(Change::Message);
         }
     }
 
@@ -60,6 +68,7 @@ impl Overlay {
                 self.entry.range_deletes.pop();
                 self.range_deletes.take_back(&range, replaced);
             }
+            Change::Message => drop(self.entry.messages.pop()),
         }
     }
 }
@@ -93,7 +102,7 @@ impl View<'_> {
     /// Bytes that the entry being built takes in the log, at most. [`View::entry_bytes`] is what it takes in memory.
     pub fn log_bytes(&self) -> usize {
         let entry = &self.overlay.entry;
-        let rows = entry.rows.len() + entry.range_deletes.len();
+        let rows = entry.rows.len() + entry.range_deletes.len() + entry.messages.len();
         entry.bytes - rows * (ROW_OVERHEAD_BYTES - OP_OVERHEAD_BYTES)
     }
 }

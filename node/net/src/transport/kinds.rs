@@ -33,6 +33,9 @@ pub const ASK: u16 = 23;
 /// Ask the leader to tell when a key is there.
 pub const WAIT: u16 = 24;
 
+/// Ask a node for the messages and changed keys of the groups that it leads.
+pub const FEED_POLL: u16 = 50;
+
 /// Merge a batch of another cluster's effects.
 pub const REMOTE_BATCH: u16 = 30;
 /// Ask for the cursors of remote streams.

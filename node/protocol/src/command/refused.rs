@@ -37,10 +37,6 @@ refused! {
         "function|dump" "function|flush" "function|help" "function|kill" "function|list"
         "function|load" "function|restore" "function|stats" "script" "script|debug" "script|exists"
         "script|flush" "script|help" "script|kill" "script|load";
-    "publish and subscribe", "pub/sub is not supported":
-        "psubscribe" "publish" "pubsub" "pubsub|channels" "pubsub|help" "pubsub|numpat"
-        "pubsub|numsub" "pubsub|shardchannels" "pubsub|shardnumsub" "punsubscribe" "spublish"
-        "ssubscribe" "subscribe" "sunsubscribe" "unsubscribe";
     "modules", "modules cannot be loaded":
         "module|load" "module|loadex" "module|unload";
     "replication", "Raft replicates within a cluster and the syncer between clusters":
@@ -54,10 +50,6 @@ refused! {
         "cluster|saveconfig" "cluster|set-config-epoch" "cluster|setslot";
     "swapping databases", "each database has its own Raft groups, so two cannot change atomically":
         "swapdb";
-    "client-side caching", "clients are not notified of changes":
-        "client|caching" "client|tracking";
-    "other connections", "a connection cannot monitor another one":
-        "monitor";
     "the process", "a supervisor and the node's config file control it":
         "config|rewrite" "debug" "shutdown";
     "the allocator", "it returns freed memory by itself and is not inspected: see MEMORY STATS":

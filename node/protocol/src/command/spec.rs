@@ -36,9 +36,9 @@ impl Spec {
         arity_fits(self.arity, args)
     }
 
-    /// Whether it may change data.
+    /// Whether it may change data, or otherwise write to the log.
     pub fn is_write(&self) -> bool {
-        self.flags.has(Flags::WRITE)
+        self.flags.0 & (Flags::WRITE.0 | Flags::MAY_REPLICATE.0) != 0
     }
 
     /// Whether it waits, outside of a transaction, while it finds nothing to do.
@@ -52,6 +52,7 @@ impl Spec {
         match self.family {
             Family::List | Family::SortedSet | Family::Geo => grows,
             Family::Keyspace => grows || matches!(self.id, Id::Rename | Id::RenameNx),
+            Family::PubSub => true,
             _ => false,
         }
     }
@@ -69,7 +70,7 @@ impl Spec {
         };
         let sorts = matches!(self.id, Id::Sort | Id::SortRo);
         add(self.family == Family::Keyspace && !sorts, "@keyspace");
-        add(self.is_write(), "@write");
+        add(self.flags.has(Flags::WRITE), "@write");
         add(self.flags.has(Flags::READONLY), "@read");
         add(self.family == Family::String, "@string");
         add(self.family == Family::Set || sorts, "@set");
@@ -80,7 +81,7 @@ impl Spec {
         add(self.family == Family::HyperLogLog, "@hyperloglog");
         add(self.family == Family::Geo, "@geo");
         add(self.family == Family::Stream, "@stream");
-        add(self.family == Family::PubSub, "@pubsub");
+        add(self.flags.has(Flags::PUBSUB), "@pubsub");
         let admin = self.flags.has(Flags::ADMIN) || matches!(self.id, Id::Role | Id::LastSave);
         add(admin, "@admin");
         add(self.flags.has(Flags::FAST), "@fast");

@@ -48,6 +48,7 @@ impl Subcommand {
         let all = [
             ("@keyspace", self.container == Id::Object),
             ("@read", self.flags.has(Flags::READONLY)),
+            ("@pubsub", self.flags.has(Flags::PUBSUB)),
             ("@admin", self.flags.has(Flags::ADMIN)),
             ("@slow", true),
             ("@dangerous", self.flags.has(Flags::ADMIN)),
@@ -62,6 +63,7 @@ const SESSION: Flags = ANY_TIME.and(Flags::NOSCRIPT);
 const ADMIN: Flags = SESSION.and(Flags::ADMIN);
 const INSPECT: Flags = ANY_TIME.and(Flags::ADMIN);
 const TOPOLOGY: Flags = Flags::STALE.and(Flags::ADMIN);
+const CHANNELS: Flags = ANY_TIME.and(Flags::PUBSUB);
 const LIST_NAMES: &str = "Lists the subcommands.";
 
 macro_rules! subcommands {
@@ -97,8 +99,9 @@ subcommands! {
     Acl "acl|users" 2 ADMIN, "The names of all users.";
     Acl "acl|whoami" 2 SESSION, "The name of the connection's user.";
 
+    Client "client|caching" 3 SESSION, "YES or NO: whether the keys of the next command are tracked, under OPTIN or OPTOUT.";
     Client "client|getname" 2 SESSION, "The connection's name.";
-    Client "client|getredir" 2 SESSION, "-1: there is no tracking whose messages could be redirected.";
+    Client "client|getredir" 2 SESSION, "The client that gets this one's invalidations: 0 for itself, -1 if tracking is off.";
     Client "client|help" 2 ANY_TIME, LIST_NAMES;
     Client "client|id" 2 SESSION, "The connection's id, never reused within this process.";
     Client "client|info" 2 SESSION, "The connection's line of CLIENT LIST.";
@@ -111,7 +114,8 @@ subcommands! {
     Client "client|reply" 3 SESSION, "ON, OFF or SKIP: which replies are sent.";
     Client "client|setinfo" 4 SESSION, "LIB-NAME or LIB-VER: what CLIENT LIST says of the client's library.";
     Client "client|setname" 3 SESSION, "Names the connection, for CLIENT LIST.";
-    Client "client|trackinginfo" 2 SESSION, "Reports that tracking is off; it is not supported.";
+    Client "client|tracking" -3 SESSION, "ON or OFF: invalidations for client-side caching, with REDIRECT, BCAST, PREFIX, OPTIN, OPTOUT and NOLOOP.";
+    Client "client|trackinginfo" 2 SESSION, "The connection's tracking options.";
     Client "client|unblock" -3 ADMIN, "Ends the wait of another connection of this node in a command such as BLPOP, as if its time were up (TIMEOUT) or with an error (ERROR): 1 if it waited, else 0.";
 
     Command "command|count" 2 ANY_TIME, "How many commands there are, without subcommands.";
@@ -147,6 +151,13 @@ subcommands! {
 
     Module "module|help" 2 ANY_TIME, LIST_NAMES;
     Module "module|list" 2 Flags::ADMIN.and(Flags::NOSCRIPT), "An empty list.";
+
+    PubSub "pubsub|channels" -2 CHANNELS, "The channels that have subscribers, all or by a pattern.";
+    PubSub "pubsub|help" 2 ANY_TIME, LIST_NAMES;
+    PubSub "pubsub|numpat" 2 CHANNELS, "How many different patterns have subscribers.";
+    PubSub "pubsub|numsub" -2 CHANNELS, "How many subscribers each of the channels has.";
+    PubSub "pubsub|shardchannels" -2 CHANNELS, "The shard channels that have subscribers, all or by a pattern.";
+    PubSub "pubsub|shardnumsub" -2 CHANNELS, "How many subscribers each of the shard channels has.";
 
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;

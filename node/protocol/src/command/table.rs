@@ -24,6 +24,9 @@ const WAIT_FAST: Flags = WAIT.and(Flags::FAST);
 const WAIT_MOVABLE: Flags = WRITE_MOVABLE.and(Flags::BLOCKING);
 const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
 const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
+const PUBLISHES: Flags =
+    ALWAYS_FAST.and(Flags::PUBSUB).and(Flags::MAY_REPLICATE).and(Flags::LEVEL_2);
+const SUBSCRIBES: Flags = ALWAYS.and(Flags::PUBSUB).and(Flags::NOSCRIPT);
 const SESSION: Flags = ALWAYS_FAST.and(Flags::NOSCRIPT).and(Flags::ALLOW_BUSY);
 const STRANGER: Flags = SESSION.and(Flags::NO_AUTH);
 
@@ -66,6 +69,7 @@ const MOVES: &str = "a delete of the old name and an overwrite of the new one; a
 const EXPIRY: &str = "the later change of the expiry wins; once it is reached, it removes what was written before it";
 const REMOVES_IF: &str =
     "the condition holds in this cluster only; removes what was written before it";
+const MESSAGE: &str = "stays in this cluster, unless the namespace publishes to the mesh: then delivered at most once in each";
 const NOTHING: &str = "concerns this connection only";
 const SERVER: &str = "describes this cluster only";
 
@@ -278,6 +282,17 @@ commands! {
     Watch "watch" -2 SESSION, ALL, Transaction, Transaction, No, "O(1) for each key", "notices what this cluster merges, not writes still in flight", "Makes EXEC return nil if one of the keys changes before it.";
     Unwatch "unwatch" 1 SESSION, NONE, Transaction, Transaction, No, "O(1)", NOTHING, "Unwatches all keys.";
     Txn "txn" -5 WRITE, SECOND, Transaction, Transaction, No, "that of the commands", ONE_UNIT, "TXN IF key EXISTS, NOTEXISTS, or EQ, NE, GT, GE, LT or LE value [IF ...] THEN [n command ...] [ELSE [n command ...]]: executes one list of commands or the other, all or nothing. n is the number of words of the command after it.";
+
+    Publish "publish" 3 PUBLISHES, NONE, PubSub, Group, No, "O(N+M) of N subscribers and M patterns", MESSAGE, "Sends a message to the subscribers of a channel on all nodes, and counts them.";
+    Spublish "spublish" 3 PUBLISHES, ONE, PubSub, Group, No, "O(N) of N subscribers", MESSAGE, "Sends a message to the subscribers of a shard channel, through the group of its slot.";
+    Subscribe "subscribe" -2 SUBSCRIBES, NONE, PubSub, Connection, No, "O(N) of N channels", NOTHING, "Subscribes to channels.";
+    Psubscribe "psubscribe" -2 SUBSCRIBES, NONE, PubSub, Connection, No, "O(N) of N patterns", NOTHING, "Subscribes to the channels that match glob patterns.";
+    Ssubscribe "ssubscribe" -2 SUBSCRIBES, ALL, PubSub, Connection, No, "O(N) of N channels", NOTHING, "Subscribes to shard channels, on any node.";
+    Unsubscribe "unsubscribe" -1 SUBSCRIBES, NONE, PubSub, Connection, No, "O(N) of N channels", NOTHING, "Unsubscribes from the given channels, or from all.";
+    Punsubscribe "punsubscribe" -1 SUBSCRIBES, NONE, PubSub, Connection, No, "O(N) of N patterns", NOTHING, "Unsubscribes from the given patterns, or from all.";
+    Sunsubscribe "sunsubscribe" -1 SUBSCRIBES, ALL, PubSub, Connection, No, "O(N) of N channels", NOTHING, "Unsubscribes from the given shard channels, or from all.";
+    PubSub "pubsub" -2 Flags::NONE, NONE, PubSub, Connection, No, "O(N) of N channels", SERVER, "The subscriptions of all nodes; on the cluster port, of this node.";
+    Monitor "monitor" 1 ALWAYS.and(Flags::ADMIN).and(Flags::NOSCRIPT), NONE, Server, Connection, No, "O(N) of N monitors, for each command", SERVER, "Streams the commands of this node's clients, without passwords.";
 
     Ping "ping" -1 Flags::FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers PONG, or its argument.";
     Echo "echo" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers its argument.";

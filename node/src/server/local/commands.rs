@@ -5,8 +5,8 @@ use super::syntax_error;
 use bytes::Bytes;
 use flotilla_protocol::acl::{KeyAccess, key_accesses};
 use flotilla_protocol::command::{
-    Command, Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches, is_container,
-    lookup, named_subcommand, subcommands_of,
+    Command, Family, Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches,
+    is_container, lookup, named_subcommand, subcommands_of,
 };
 use flotilla_protocol::resp::Reply;
 
@@ -90,6 +90,9 @@ fn key_specs(spec: &Spec) -> Vec<Reply> {
     let KeySpec { first, last, step, counted, options } = spec.keys;
     let (first, last, step) = (i64::from(first), i64::from(last), i64::from(step));
     let update = spec.is_write();
+    if spec.family == Family::PubSub && first > 0 {
+        return vec![not_a_key(key_range(update, first, last, step))];
+    }
     if options.is_some() || spec.id == Id::SortRo {
         let source = key_range(false, first, last, step);
         return std::iter::once(source).chain(named_specs(spec)).collect();
@@ -108,6 +111,14 @@ fn key_specs(spec: &Spec) -> Vec<Reply> {
         return vec![key_range(update, first, first, 1), key_range(update, first + 1, last, step)];
     }
     vec![key_range(update, first, last, step)]
+}
+
+/// A shard channel has a slot like a key, but is none.
+fn not_a_key(mut key_spec: Reply) -> Reply {
+    if let Reply::Map(fields) = &mut key_spec {
+        fields[0].1 = Reply::words(["not_key"]);
+    }
+    key_spec
 }
 
 fn key_range(update: bool, first: i64, last: i64, step: i64) -> Reply {

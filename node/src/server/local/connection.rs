@@ -181,13 +181,10 @@ pub(super) fn client(session: &mut Session, name: &str, args: &[Bytes]) -> Reply
             let name = session.record.state().name;
             if name.is_empty() { Reply::Null } else { Reply::Bulk(name) }
         }
-        // Nothing is tracked, so nothing is sent to anybody.
-        "getredir" => Reply::Int(-1),
-        "trackinginfo" => Reply::Map(vec![
-            (Reply::bulk("flags"), Reply::Set(vec![Reply::bulk("off")])),
-            (Reply::bulk("redirect"), Reply::Int(-1)),
-            (Reply::bulk("prefixes"), Reply::Array(vec![])),
-        ]),
+        "caching" => super::pubsub::caching(session, &args[2]),
+        "getredir" => super::pubsub::redirect(session),
+        "tracking" => Reply::error("ERR CLIENT TRACKING cannot be part of a transaction"),
+        "trackinginfo" => super::pubsub::tracking_info(session),
         "setname" => set_name(session, &args[2]),
         "setinfo" => set_info(session, &args[2], &args[3]),
         "info" => {

@@ -10,15 +10,19 @@ mod kill;
 mod latency;
 mod memory;
 mod process;
+mod pubsub;
 pub(super) mod replication;
 pub(super) mod slot_keys;
 mod slowlog;
+
+pub(super) use pubsub::{change_subscriptions, subscription_change};
 
 use super::backend::Door;
 use super::session::Session;
 use bytes::Bytes;
 use flotilla_protocol::command::{
-    Command, CommandError, Id, Place, is_container, named_subcommand, subcommand, subcommands_of,
+    Command, CommandError, Family, Id, Place, is_container, named_subcommand, subcommand,
+    subcommands_of,
 };
 use flotilla_protocol::resp::Reply;
 
@@ -63,6 +67,8 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
         Id::Latency => container(session, command, latency::latency),
         Id::Memory => container(session, command, memory::memory),
         Id::Module => container(session, command, |_, _, _| Reply::Array(Vec::new())),
+        Id::PubSub => container(session, command, pubsub::pubsub),
+        id if command.spec.family == Family::PubSub => pubsub::in_transaction(session, id, command),
         Id::Client => container(session, command, connection::client),
         Id::Config => container(session, command, config::config),
         Id::Cluster => container(session, command, cluster::cluster),

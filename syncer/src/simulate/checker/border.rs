@@ -148,6 +148,7 @@ pub fn touches_keys(entry: &Entry) -> bool {
     entry.ops.iter().any(|op| match op {
         RowOp::Put { key, .. } | RowOp::Delete { key } => is_key(key),
         RowOp::DeleteRange { from, .. } => is_key(from),
+        RowOp::Message(_) => false,
     })
 }
 

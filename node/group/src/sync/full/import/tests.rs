@@ -41,6 +41,7 @@ impl Led {
                     RowOp::Put { key, value, .. } => drop(self.rows.insert(key, value)),
                     RowOp::Delete { key } => drop(self.rows.remove(&key)),
                     RowOp::DeleteRange { .. } => panic!("nothing is deleted here"),
+                    RowOp::Message(_) => panic!("nothing is published here"),
                 }
             }
             self.leader.run.complete(proposal.seq, at);

@@ -1,0 +1,323 @@
+//! Pub/sub, client-side caching and MONITOR: through every node, while leaders die, and between
+//! clusters.
+
+use crate::harness::{Demo, PATIENCE, Process, Redis, alone, eventually, free_ports, show};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+const NODES: usize = 3;
+
+/// A connection that reads frames one by one, each as its words.
+struct Listener(BufReader<TcpStream>);
+
+impl Listener {
+    fn new(address: &str) -> Listener {
+        let stream = TcpStream::connect(address).expect("it connects");
+        stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        Listener(BufReader::new(stream))
+    }
+
+    fn resp3(address: &str) -> Listener {
+        let mut listener = Listener::new(address);
+        assert!(listener.call("HELLO 3").contains("proto 3"));
+        listener
+    }
+
+    fn subscribed(address: &str, command: &str) -> Listener {
+        let mut listener = Listener::new(address);
+        assert_eq!(listener.call(command), format!("{} 1", command.to_lowercase()));
+        listener
+    }
+
+    fn send(&mut self, line: &str) {
+        self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("it is sent");
+    }
+
+    fn call(&mut self, line: &str) -> String {
+        self.send(line);
+        self.frame()
+    }
+
+    fn frame(&mut self) -> String {
+        let mut line = String::new();
+        self.0.read_line(&mut line).expect("a frame comes");
+        let Some((kind, rest)) = line.trim_end().split_at_checked(1) else {
+            return "(closed)".to_owned();
+        };
+        match (kind, rest.parse::<usize>()) {
+            ("$" | "=", Ok(len)) => {
+                let mut text = vec![0; len + 2];
+                self.0.read_exact(&mut text).expect("the whole string comes");
+                String::from_utf8_lossy(&text[..len]).into_owned()
+            }
+            ("*" | ">" | "~" | "%", Ok(count)) => {
+                let count = if kind == "%" { 2 * count } else { count };
+                (0..count).map(|_| self.frame()).collect::<Vec<_>>().join(" ")
+            }
+            ("$" | "*" | "_", _) => "nil".to_owned(),
+            _ => rest.to_owned(),
+        }
+    }
+
+    /// The pushes for everything that has been acknowledged so far.
+    fn pushes(&mut self) -> Vec<String> {
+        self.send("PING");
+        let frames = std::iter::repeat_with(|| self.frame());
+        let pushes = frames.take_while(|frame| !frame.to_lowercase().starts_with("pong"));
+        pushes.inspect(|frame| assert_ne!(frame, "(closed)")).collect()
+    }
+}
+
+fn address(demo: &Demo, cluster: &str, node: usize, port: &str) -> String {
+    demo.cluster(cluster)["nodes"][node][port].as_str().expect("an address").to_owned()
+}
+
+/// The node that leads the group of slot 0, which takes every PUBLISH. The empty key is in slot 0.
+fn leader(demo: &Demo) -> usize {
+    eventually("a node leads", || {
+        let leads = |node: &usize| {
+            let mut port = Redis::new(&address(demo, "east", *node, "cluster_resp"));
+            port.try_call(&["EXISTS", ""]).is_ok()
+        };
+        (0..NODES).find(leads).ok_or_else(|| "all say MOVED".to_owned())
+    })
+}
+
+fn info(redis: &mut Redis, field: &str) -> String {
+    let all = redis.call(&["INFO"]);
+    let value = all.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.expect("INFO has the field").trim().to_owned()
+}
+
+#[test]
+fn messages_and_invalidations_reach_every_node_and_outlive_leaders() {
+    let _alone = alone();
+    let demo = Demo::start(&["--datacenters", "east"]);
+    demo.redis("east", 0).becomes(&["PUBLISH", "news", "early"], "0");
+    every_node_and_port_delivers_and_counts(&demo);
+    caches_are_invalidated_through_any_node(&demo);
+    nothing_is_lost_or_repeated_while_leaders_die(&demo);
+    demo.stop();
+}
+
+fn every_node_and_port_delivers_and_counts(demo: &Demo) {
+    let ports = (0..NODES).flat_map(|node| ["resp", "cluster_resp"].map(|port| (node, port)));
+    let addresses: Vec<String> = ports.map(|(n, port)| address(demo, "east", n, port)).collect();
+    let subscribe = |address: &String| Listener::subscribed(address, "SUBSCRIBE news");
+    let mut listeners: Vec<Listener> = addresses.iter().map(subscribe).collect();
+    for address in &addresses {
+        assert_eq!(Redis::new(address).call(&["PUBLISH", "news", address]), "6");
+    }
+    let all: Vec<String> = addresses.iter().map(|one| format!("message news {one}")).collect();
+    listeners.iter_mut().for_each(|listener| assert_eq!(listener.pushes(), all));
+    for pair in addresses.chunks(2) {
+        assert_eq!(Redis::new(&pair[0]).call(&["PUBSUB", "NUMSUB", "news"]), "news 6");
+        assert_eq!(Redis::new(&pair[1]).call(&["PUBSUB", "NUMSUB", "news"]), "news 2");
+    }
+    let mut shard = Listener::subscribed(&addresses[1], "SSUBSCRIBE news");
+    assert_eq!(demo.redis("east", 2).call(&["SPUBLISH", "news", "x"]), "1");
+    assert_eq!(shard.frame(), "smessage news x");
+    drop(listeners);
+    demo.redis("east", 1).becomes(&["PUBSUB", "CHANNELS"], "");
+}
+
+fn caches_are_invalidated_through_any_node(demo: &Demo) {
+    for node in 0..NODES {
+        let mut cache = Listener::resp3(&address(demo, "east", node, "resp"));
+        assert_eq!(cache.call("CLIENT TRACKING ON"), "OK");
+        let key = format!("cached{node}");
+        assert_eq!(cache.call(&format!("HGET {key} f")), "nil");
+        demo.redis("east", (node + 1) % NODES).call(&["HSET", &key, "f", "v"]);
+        assert_eq!(cache.frame(), format!("invalidate {key}"));
+    }
+}
+
+fn nothing_is_lost_or_repeated_while_leaders_die(demo: &Demo) {
+    for _ in 0..2 {
+        let killed = leader(demo);
+        let followers = [(killed + 1) % NODES, (killed + 2) % NODES];
+        let at = |node| address(demo, "east", node, "resp");
+        let mut listeners = followers.map(|node| Listener::subscribed(&at(node), "SUBSCRIBE n"));
+        let _dies = Listener::subscribed(&at(killed), "SUBSCRIBE n");
+        let mut publisher = Redis::new(&at(followers[0]));
+        let name = demo.cluster("east")["nodes"][killed]["name"].clone();
+        let name = name.as_str().expect("a name");
+        // The counter and the message are one entry, so the counter says which were published,
+        // whatever the replies were.
+        let script =
+            "local n = redis.call('INCR', KEYS[1]); redis.call('PUBLISH', 'n', n); return n";
+        publisher.becomes(&["SET", "", "0"], "OK");
+        let mut publish = || publisher.try_call(&["EVAL", script, "1", ""]).map(|n| show(&n));
+        std::thread::scope(|scope| {
+            let kill = scope.spawn(|| demo.ctl(&["kill", name]));
+            while !kill.is_finished() {
+                let _ = publish();
+            }
+        });
+        let last = (0..20).map(|_| eventually("it is published", &mut publish)).last();
+        let last: u64 = last.and_then(|last| last.parse().ok()).expect("a number");
+        for listener in &mut listeners {
+            (1..=last).for_each(|n| assert_eq!(listener.frame(), format!("message n {n}")));
+            assert_eq!(listener.pushes(), [""; 0]);
+        }
+        publisher.becomes(&["PUBSUB", "NUMSUB", "n"], "n 2");
+        demo.ctl(&["start", name]);
+        Redis::new(&at(killed)).becomes(&["PUBSUB", "NUMSUB", "n"], "n 2");
+        Redis::new(&at(killed)).becomes(&["GET", ""], &last.to_string());
+    }
+}
+
+#[test]
+fn messages_cross_clusters_only_from_a_mesh_namespace_and_do_not_echo() {
+    let _alone = alone();
+    let demo = Demo::start(&[]);
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    east.becomes(&["PUBLISH", "c", "early"], "0");
+    west.becomes(&["PUBLISH", "c", "early"], "0");
+    let subscribe =
+        |cluster| Listener::subscribed(&address(&demo, cluster, 1, "resp"), "SUBSCRIBE c");
+    let (mut here, mut there) = (subscribe("east"), subscribe("west"));
+    // A write to slot 0 follows the messages in the same log.
+    let follow_with_a_write = |from: &mut Redis, to: &mut Redis, value: &str| {
+        from.call(&["SET", "", value]);
+        to.becomes(&["GET", ""], value);
+    };
+    assert_eq!(east.call(&["PUBLISH", "c", "local"]), "1");
+    follow_with_a_write(&mut east, &mut west, "1");
+    assert_eq!((here.pushes().len(), there.pushes().len()), (1, 0));
+
+    for cluster in ["east", "west"] {
+        demo.does(&["namespace", "publish", "default", "mesh", "--cluster", cluster]);
+    }
+    eventually("the setting reaches the leader", || {
+        east.call(&["PUBLISH", "c", "probe"]);
+        follow_with_a_write(&mut east, &mut west, &here.pushes().len().to_string());
+        there.pushes().pop().ok_or_else(String::new)
+    });
+    assert_eq!(east.call(&["PUBLISH", "c", "once"]), "1");
+    follow_with_a_write(&mut east, &mut west, "there");
+    follow_with_a_write(&mut west, &mut east, "and back");
+    for listener in [&mut here, &mut there] {
+        let pushes = listener.pushes();
+        assert_eq!(pushes.iter().filter(|push| *push == "message c once").count(), 1, "{pushes:?}");
+    }
+
+    // A synced namespace writes nothing when a key expires.
+    let mut cache = Listener::resp3(&address(&demo, "west", 2, "resp"));
+    assert_eq!(cache.call("CLIENT TRACKING ON BCAST PREFIX short"), "OK");
+    east.call(&["SET", "short", "v", "PX", "1500"]);
+    assert_eq!([cache.frame(), cache.frame()], ["invalidate short"; 2]);
+    assert_eq!(west.call(&["GET", "short"]), "nil");
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+fn a_standalone_node_pushes_to_subscribers_caches_and_monitors() {
+    let _alone = alone();
+    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
+    let dir = temp.path().join("data").display().to_string();
+    let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
+    let _node = Process::start(&args, &temp.path().join("log"));
+    let address = format!("127.0.0.1:{port}");
+    Redis::new(&address).becomes(&["PUBLISH", "c", "early"], "0");
+    databases_share_their_channels(&address);
+    a_blocked_client_gets_its_pushes(&address);
+    tracking_follows_its_options(&address);
+    a_monitor_sees_commands_but_no_passwords(&address);
+    a_subscriber_that_does_not_read_is_disconnected(&address);
+}
+
+fn databases_share_their_channels(address: &str) {
+    let (mut redis, mut listener) =
+        (Redis::new(address), Listener::subscribed(address, "PSUBSCRIBE d*"));
+    redis.call(&["SELECT", "3"]);
+    for command in [&["MULTI"][..], &["SET", "k", "v"], &["PUBLISH", "db", "multi"]] {
+        redis.call(command);
+    }
+    assert_eq!(redis.call(&["EXEC"]), "OK 1");
+    assert_eq!(redis.call(&["EVAL", "return redis.call('PUBLISH', 'db', 'script')", "0"]), "1");
+    assert_eq!(listener.pushes(), ["pmessage d* db multi", "pmessage d* db script"]);
+    let list = redis.call(&["CLIENT", "LIST", "TYPE", "pubsub"]);
+    assert!(list.lines().count() == 1 && list.contains(" flags=P "), "{list}");
+    assert!(list.contains(" sub=0 psub=1 ssub=0 "), "{list}");
+    assert_eq!(info(&mut redis, "pubsub_patterns"), "1");
+    assert_eq!(redis.call(&["CLIENT", "KILL", "TYPE", "pubsub"]), "1");
+    assert_eq!(listener.frame(), "(closed)");
+    redis.becomes(&["PUBSUB", "NUMPAT"], "0");
+}
+
+fn a_blocked_client_gets_its_pushes(address: &str) {
+    let (mut redis, mut listener) = (Redis::new(address), Listener::resp3(address));
+    assert_eq!(listener.call("SUBSCRIBE b"), "subscribe b 1");
+    listener.send("BLPOP queue 0");
+    eventually("it blocks", || {
+        (info(&mut redis, "blocked_clients") == "1").then_some(()).ok_or_else(String::new)
+    });
+    redis.call(&["PUBLISH", "b", "meanwhile"]);
+    assert_eq!(listener.frame(), "message b meanwhile");
+    redis.call(&["RPUSH", "queue", "job"]);
+    assert_eq!(listener.frame(), "queue job");
+}
+
+fn tracking_follows_its_options(address: &str) {
+    let (mut redis, mut cache) = (Redis::new(address), Listener::resp3(address));
+    assert_eq!(cache.call("CLIENT TRACKING ON OPTIN"), "OK");
+    for line in ["GET skipped", "CLIENT CACHING YES", "MULTI", "GET a", "GET b", "EXEC", "GET c"] {
+        cache.call(line);
+    }
+    redis.call(&["MSET", "skipped", "1", "a", "1", "b", "1", "c", "1"]);
+    redis.call(&["SET", "a", "2"]);
+    assert_eq!(cache.pushes(), ["invalidate a", "invalidate b"]);
+
+    assert_eq!(cache.call("CLIENT TRACKING OFF"), "OK");
+    assert_eq!(cache.call("CLIENT TRACKING ON NOLOOP"), "OK");
+    for line in ["MGET a b", "SET a own", "SETNX b refused"] {
+        cache.call(line);
+    }
+    assert_eq!(cache.pushes(), ["invalidate b"], "its copy of b is no longer tracked");
+    redis.call(&["SET", "short", "v", "PX", "500"]);
+    cache.call("GET short");
+    assert_eq!(cache.frame(), "invalidate short");
+    redis.call(&["FLUSHDB"]);
+    assert_eq!(cache.frame(), "invalidate nil");
+    drop(cache);
+
+    let mut target = Listener::new(address);
+    let id = target.call("CLIENT ID");
+    target.call("SUBSCRIBE __redis__:invalidate");
+    redis.call(&["CLIENT", "TRACKING", "ON", "REDIRECT", &id, "BCAST", "PREFIX", "user:"]);
+    redis.call(&["MSET", "user:1", "x", "other", "x", "user:2", "x"]);
+    assert_eq!(target.frame(), "message __redis__:invalidate user:1 user:2");
+}
+
+fn a_monitor_sees_commands_but_no_passwords(address: &str) {
+    let (mut client, mut monitor) = (Listener::new(address), Listener::new(address));
+    assert_eq!(monitor.call("MONITOR"), "OK");
+    for line in ["AUTH user secret", "CONFIG GET port", "MULTI", "SET k v", "EXEC"] {
+        client.call(line);
+    }
+    for shown in
+        [r#""AUTH" "(redacted)" "(redacted)""#, r#""MULTI""#, r#""SET" "k" "v""#, r#""EXEC""#]
+    {
+        let line = monitor.frame();
+        assert!(line.contains(" [0 127.0.0.1:") && line.ends_with(shown), "{line}");
+    }
+}
+
+fn a_subscriber_that_does_not_read_is_disconnected(address: &str) {
+    let mut redis = Redis::new(address);
+    let _stalled = Listener::subscribed(address, "SUBSCRIBE flood");
+    let mut reader = Listener::subscribed(address, "SUBSCRIBE flood");
+    let payload = "x".repeat(1 << 20);
+    let published = (0..200).position(|_| {
+        let receivers = redis.call(&["PUBLISH", "flood", &payload]);
+        assert_eq!(reader.frame().len(), "message flood ".len() + payload.len());
+        receivers == "1"
+    });
+    assert!(published.is_some_and(|megabytes| megabytes >= 30), "{published:?}");
+    eventually("its memory is free", || match info(&mut redis, "mem_clients_normal") {
+        used if used.parse::<usize>().is_ok_and(|used| used < 4 << 20) => Ok(()),
+        used => Err(used),
+    });
+}

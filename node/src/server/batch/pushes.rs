@@ -1,0 +1,285 @@
+//! The commands that start and end pushes, and the rules for a connection that has them.
+//!
+//! The mailbox is emptied only after a flush, when every executed command has its reply.
+
+use super::{Answer, Batch};
+use crate::server::backend::Door;
+use crate::server::local::{self, change_subscriptions, subscription_change};
+use crate::server::push::{Pushes, TrackingOptions, space_of};
+use crate::server::socket::End;
+use flotilla_protocol::command::{Command, Flags, Id, Place, subcommand};
+use flotilla_protocol::resp::{Protocol, Reply};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// Whether [`Batch::push_command`] executes a connection-local command.
+pub(super) fn is_push_command(command: &Command) -> bool {
+    match command.spec.id {
+        Id::Monitor => true,
+        Id::Client => subcommand(Id::Client, &command.args).is_ok_and(|s| s.name() == "tracking"),
+        id => changes_subscriptions(id),
+    }
+}
+
+pub(super) fn changes_subscriptions(id: Id) -> bool {
+    subscription_change(id).is_some()
+}
+
+/// Whether a command sent after MULTI is queued rather than executed.
+fn is_queued(id: Id) -> bool {
+    !matches!(id, Id::Exec | Id::Discard | Id::Multi | Id::Watch | Id::Quit | Id::Reset)
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
+    /// Shows a request to MONITOR. A transaction is shown when it has been executed.
+    #[cold]
+    pub(super) fn show_request(&self, command: &Command) {
+        let id = command.spec.id;
+        if !(self.session.transaction.is_open() && (is_queued(id) || id == Id::Exec)) {
+            self.session.show_to_monitors(command);
+        }
+    }
+
+    /// Whether a command must begin a new run. On the cluster port PUBLISH is forwarded, not
+    /// redirected, so it shares no run with other commands.
+    pub(super) fn changes_door(&self, command: &Command) -> bool {
+        let is_publish = |command: &Command| command.spec.id == Id::Publish;
+        self.session.door == Door::Cluster
+            && self.run.last().is_some_and(|last| is_publish(last) != is_publish(command))
+    }
+
+    /// Executes a request of a connection that has pushes.
+    pub(super) async fn request_with_pushes(&mut self, command: Command) {
+        if let Some(refusal) = self.refusal_with_pushes(&command) {
+            let refusal = self.session.transaction.refused(false, refusal);
+            self.session.shared.stats.error(&refusal);
+            return self.answer(refusal);
+        }
+        let id = command.spec.id;
+        let queued = self.session.transaction.is_open() && is_queued(id);
+        if id == Id::Reset {
+            self.end_pushes().await;
+        } else if id == Id::Ping && !queued && self.uses_space() && command.args.len() <= 2 {
+            return self.ping_after_pushes(command).await;
+        }
+        let mut forgotten = None;
+        if let Some(pushes) = self.session.pushes.as_mut().filter(|_| !queued) {
+            pushes.before_executing(&command);
+            forgotten = pushes.forget_written(&command);
+        }
+        self.dispatch(command).await;
+        if let Some(key) = forgotten {
+            self.flush().await;
+            // The client keeps its copy if it sees that nothing was written, so it must be told
+            // that the key is no longer tracked.
+            let reply = self.answers.last().and_then(|answer| answer.reply.as_ref());
+            let is_refusal = |reply: &Reply| {
+                matches!(reply, Reply::Error(_) | Reply::Null | Reply::NullArray | Reply::Int(..=0))
+            };
+            if let Some(pushes) =
+                self.session.pushes.as_ref().filter(|_| reply.is_none_or(is_refusal))
+            {
+                pushes.invalidate(&key);
+            }
+        }
+        // CLIENT CACHING holds for the next command, or for all of the next transaction.
+        let keeps_caching = id == Id::Client || self.session.transaction.is_open();
+        if let Some(pushes) = &mut self.session.pushes {
+            pushes.caching &= keeps_caching;
+        }
+    }
+
+    fn uses_space(&self) -> bool {
+        self.session.pushes.as_ref().is_some_and(|pushes| pushes.space().is_some())
+    }
+
+    fn refusal_with_pushes(&self, command: &Command) -> Option<Reply> {
+        let (spec, pushes) = (command.spec, self.session.pushes.as_ref()?);
+        let is_allowed =
+            matches!(spec.id, Id::Ping | Id::Quit | Id::Reset) || changes_subscriptions(spec.id);
+        if pushes.is_subscriber() && self.session.protocol == Protocol::Resp2 && !is_allowed {
+            return Some(Reply::error(format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+                 RESET are allowed in this context",
+                local::display_name(command)
+            )));
+        }
+        let uses_data = spec.is_write() || spec.flags.has(Flags::READONLY);
+        if pushes.is_monitor() && uses_data && spec.place != Place::Connection {
+            return Some(Reply::error("ERR Replica can't interact with the keyspace"));
+        }
+        let space = pushes.space().filter(|_| spec.id == Id::Select)?;
+        let name = match &command.args[1][..] {
+            b"0" => crate::server::session::DEFAULT_NAMESPACE.as_bytes(),
+            name => name,
+        };
+        let map = self.session.shared.backend.map()?;
+        let selected = map.namespaces.iter().find(|info| info.spec.name.as_bytes() == name)?;
+        (space_of(selected) != space.id).then(|| {
+            Reply::error(
+                "ERR that namespace has other channels and keys: unsubscribe and turn tracking off \
+                 before SELECT",
+            )
+        })
+    }
+
+    /// Answers after the pushes for everything that was acknowledged before the PING.
+    async fn ping_after_pushes(&mut self, command: Command) {
+        self.catch_up().await;
+        if self.session.protocol == Protocol::Resp3 || !self.session.pushes().is_subscriber() {
+            return self.local(command).await;
+        }
+        let text = command.args.get(1).cloned().unwrap_or_default();
+        let reply = Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(text)]);
+        self.session.shared.stats.answered(command.spec, &reply, self.started.elapsed());
+        self.answer(reply)
+    }
+
+    /// Executes a command for which [`is_push_command`] holds.
+    pub(super) async fn push_command(&mut self, command: Command) {
+        self.flush().await;
+        if self.end.is_some() {
+            return;
+        }
+        if changes_subscriptions(command.spec.id) {
+            self.subscription_command(&command).await;
+        } else if let Some(reply) = self.monitor_or_track(&command).await {
+            self.session.shared.stats.answered(command.spec, &reply, self.started.elapsed());
+            self.answer(reply);
+        }
+        self.session.release_pushes();
+    }
+
+    async fn subscription_command(&mut self, command: &Command) {
+        let Some(change @ (_, adds)) = subscription_change(command.spec.id) else { return };
+        let replies = match self.before_subscriptions(adds).await {
+            Ok(()) => change_subscriptions(self.session.pushes(), command, change),
+            Err(reply) => vec![reply],
+        };
+        if !adds {
+            self.take_pushes(); // no message of a channel may follow the confirmation
+        }
+        self.session.pushes().round().await;
+        if let Some(last) = replies.last() {
+            self.session.shared.stats.answered(command.spec, last, self.started.elapsed());
+        }
+        // Confirmations are pushes, which CLIENT REPLY does not suppress.
+        let silent = self.silent();
+        for reply in replies {
+            let silent = silent && reply.is_error();
+            self.done(reply, silent);
+        }
+    }
+
+    /// Delivers the messages that precede a change of subscriptions.
+    async fn before_subscriptions(&mut self, adds: bool) -> Result<(), Reply> {
+        if adds {
+            let space = self.session.space()?;
+            self.session.pushes().prepare(space).await?;
+        } else {
+            self.session.pushes().round().await;
+        }
+        self.take_pushes();
+        Ok(())
+    }
+
+    /// The reply; a repeated MONITOR has none.
+    async fn monitor_or_track(&mut self, command: &Command) -> Option<Reply> {
+        if command.spec.id != Id::Monitor {
+            return Some(self.track(command).await.map_or_else(|error| error, |()| Reply::Ok));
+        }
+        let pushes = self.session.pushes();
+        let is_new = !pushes.is_monitor();
+        pushes.set_monitor(true);
+        is_new.then_some(Reply::Ok)
+    }
+
+    async fn track(&mut self, command: &Command) -> Result<(), Reply> {
+        let clients = &self.session.shared.clients;
+        let options = TrackingOptions::parse(&command.args[2..], |id| clients.find(id).is_some())?;
+        let Some(options) = options else {
+            self.session.pushes().untrack();
+            return Ok(());
+        };
+        let options = options.on_top_of(self.session.pushes().tracking())?;
+        let space = self.session.space()?;
+        self.session.pushes().track(space, options).await
+    }
+
+    /// EXEC. MONITOR shows it after the commands of its transaction.
+    pub(super) async fn exec_and_show(&mut self, exec: &Command) -> Reply {
+        let was_open = self.session.transaction.is_open();
+        let reply = self.exec().await;
+        if was_open && self.session.shared.monitors.any() {
+            self.session.show_to_monitors(exec);
+        }
+        reply
+    }
+
+    /// EXEC of a transaction with subscription commands, each of which nests its confirmations in
+    /// one push. As in Redis, every confirmation counts as an element, and the surplus follows the
+    /// array.
+    pub(super) async fn exec_with_subscriptions(&mut self, exec: Command) {
+        let adds = |id| matches!(subscription_change(id), Some((_, true)));
+        let reply = match self.before_subscriptions(self.session.transaction.has_local(adds)).await
+        {
+            Ok(()) => self.exec_and_show(&exec).await,
+            Err(reply) => self.session.transaction.refused(true, reply),
+        };
+        self.session.shared.stats.answered(exec.spec, &reply, self.started.elapsed());
+        self.session.pushes().round().await;
+        self.session.release_pushes();
+        let Reply::Array(replies) = reply else { return self.answer(reply) };
+        let count = replies.len();
+        let frames = replies.into_iter().flat_map(|reply| match reply {
+            Reply::Push(confirmations) => confirmations,
+            reply => vec![reply],
+        });
+        let mut frames: Vec<Reply> = frames.collect();
+        let surplus = frames.split_off(count);
+        self.answer(Reply::Array(frames));
+        surplus.into_iter().for_each(|frame| self.done(frame, false));
+    }
+
+    /// RESET: ends subscriptions, tracking and MONITOR.
+    async fn end_pushes(&mut self) {
+        self.catch_up().await;
+        let pushes = self.session.pushes();
+        pushes.unsubscribe_all();
+        pushes.round().await;
+        self.session.pushes = None;
+        self.take_pushes();
+    }
+
+    /// Answers all earlier requests, and adds the pushes for everything acknowledged so far.
+    async fn catch_up(&mut self) {
+        self.flush().await;
+        self.session.pushes().round().await;
+        self.take_pushes();
+    }
+
+    /// After the last reply: a client gets the pushes that its own writes caused together with their
+    /// replies, so that its cache cannot hide these writes from it.
+    pub(super) async fn end_with_pushes(&mut self) {
+        if self.end.is_none() && self.session.pushes.as_ref().is_some_and(|pushes| pushes.wrote) {
+            self.catch_up().await;
+        }
+    }
+
+    /// Appends the mailbox to the answers. Nothing may wait to be flushed.
+    fn take_pushes(&mut self) {
+        let protocol = self.session.protocol;
+        for reply in Pushes::take(&self.session.record, protocol) {
+            self.reply_bytes += reply.size();
+            self.answers.push(Answer { reply: Some(reply), protocol });
+        }
+    }
+
+    /// Writes the mailbox while no request is being executed. The connection may end by that.
+    pub(in crate::server) async fn write_pushes(&mut self) -> Result<(), End> {
+        let closed = self.session.record.mailbox.closed();
+        self.take_pushes();
+        self.write_answered().await;
+        let end = self.end.take().or(closed.map(|closed| End::Because(closed.reason())));
+        end.map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,106 @@
+//! MONITOR: one line for each command of this node's clients.
+
+use super::mailbox::Push;
+use crate::server::clients::ClientRecord;
+use crate::server::session::DEFAULT_NAMESPACE;
+use bytes::Bytes;
+use flotilla_protocol::command::{Command, Flags, named_subcommand};
+use flotilla_protocol::resp::Reply;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, SystemTime};
+
+/// Bytes of a command's arguments that a line shows. Escaping can make it four times as long.
+const SHOWN_BYTES_MAX: usize = 1 << 20;
+
+/// The connections that have sent MONITOR.
+#[derive(Debug, Default)]
+pub(in crate::server) struct Monitors {
+    any: AtomicBool,
+    clients: Mutex<BTreeMap<u64, Arc<ClientRecord>>>,
+}
+
+impl Monitors {
+    #[inline]
+    pub(in crate::server) fn any(&self) -> bool {
+        self.any.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set(&self, client: &Arc<ClientRecord>, monitors: bool) {
+        let mut clients = self.clients.lock();
+        match monitors {
+            true => clients.insert(client.id, client.clone()),
+            false => clients.remove(&client.id),
+        };
+        self.any.store(!clients.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Shows a command of the client at `peer`, unless it is an administrative one.
+    #[cold]
+    pub(in crate::server) fn show(&self, namespace: &str, peer: &str, command: &Command) {
+        let sub = command.args.get(1).and_then(|name| named_subcommand(command.spec.id, name));
+        if sub.map_or(command.spec.flags, |sub| sub.flags).has(Flags::ADMIN) {
+            return;
+        }
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let push = Push::Frame(Arc::new(Reply::Simple(line(now, namespace, peer, command).into())));
+        self.clients.lock().values().for_each(|client| client.mailbox.push(push.clone()));
+    }
+}
+
+pub(super) fn line(now: Duration, namespace: &str, peer: &str, command: &Command) -> String {
+    let database = if namespace == DEFAULT_NAMESPACE { "0" } else { namespace };
+    let mut line = format!("{}.{:06} [{database} {peer}]", now.as_secs(), now.subsec_micros());
+    let mut room = SHOWN_BYTES_MAX;
+    for (at, arg) in command.args.iter().enumerate() {
+        if room == 0 {
+            // Writing to a string cannot fail.
+            let _ = write!(line, " \"... ({} more arguments)\"", command.args.len() - at);
+            break;
+        }
+        let arg =
+            if is_secret(command.spec.name, &command.args, at) { b"(redacted)" } else { &arg[..] };
+        let (shown, rest) = arg.split_at(arg.len().min(room));
+        room = room.saturating_sub(shown.len() + 1);
+        line.push_str(" \"");
+        shown.iter().for_each(|byte| escape(*byte, &mut line));
+        if !rest.is_empty() {
+            let _ = write!(line, "... ({} more bytes)", rest.len());
+        }
+        line.push('"');
+    }
+    line
+}
+
+/// Whether the argument at `at` is a user name or a password.
+fn is_secret(name: &str, args: &[Bytes], at: usize) -> bool {
+    let follows = |word: &str, distance: usize| {
+        at > distance && args[at - distance].eq_ignore_ascii_case(word.as_bytes())
+    };
+    match name {
+        "auth" => at > 0,
+        "hello" => follows("auth", 1) || follows("auth", 2),
+        "migrate" => follows("auth", 1) || follows("auth2", 1) || follows("auth2", 2),
+        // Also a misspelled subcommand, which has no flags.
+        "acl" | "config" => at > 1,
+        _ => false,
+    }
+}
+
+fn escape(byte: u8, line: &mut String) {
+    match byte {
+        b'"' | b'\\' => line.extend(['\\', char::from(byte)]),
+        b'\n' => line.push_str("\\n"),
+        b'\r' => line.push_str("\\r"),
+        b'\t' => line.push_str("\\t"),
+        0x07 => line.push_str("\\a"),
+        0x08 => line.push_str("\\b"),
+        b' '..=b'~' => line.push(char::from(byte)),
+        _ => {
+            let _ = write!(line, "\\x{byte:02x}");
+        }
+    }
+}
