@@ -11,6 +11,7 @@ mod conflicts;
 mod damage;
 mod databases;
 mod demo_load;
+mod field_expiry;
 mod frameworks;
 mod full_state;
 mod handover;

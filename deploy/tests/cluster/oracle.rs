@@ -1,13 +1,14 @@
-//! The same steps against redis-server and a node, in both protocols, reply by reply. What there is to
-//! do are the files in `oracle/`; `steps` says how they are written.
+//! Sends the same commands to redis-server and to a node, in both protocols, and compares each
+//! reply. The commands are in the files in `oracle/`, whose format `steps` describes.
 
+mod redis8;
 mod servers;
 mod steps;
 mod talk;
 
 use crate::harness::{alone, eventually};
 use flotilla_protocol::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
-use servers::{Flotilla, Redis};
+use servers::{Flotilla, Redis, Release};
 use std::collections::{BTreeMap, BTreeSet};
 use steps::{File, How, Section, Step};
 use talk::{Connection, Reply};
@@ -101,47 +102,58 @@ fn run(pair: &Pair, files: &[File], wanted: impl Fn(&str) -> bool, wrong: &mut V
 
 #[test]
 fn replies_are_those_of_redis() {
+    compare(&Release::counted(), &steps::read_all());
+}
+
+/// Runs the files against a node and a release of Redis, and fails if any reply differs.
+fn compare(release: &Release, files: &[File]) {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let files = steps::read_all();
-    let redis_cluster = Redis::start_cluster(&temp.path().join("redis-cluster"));
-    let redis = Redis::start(&temp.path().join("redis"), &[]);
+    let redis_cluster = Redis::start_cluster(release, &temp.path().join("redis-cluster"));
+    let redis = Redis::start(release, &temp.path().join("redis"), &[]);
     let flotilla = Flotilla::start(temp.path());
     let mut wrong = Vec::new();
     for protocol in [2, 3] {
         let pair = Pair { ours: flotilla.port, theirs: redis.port, protocol };
-        run(&pair, &files, |family| family != CLUSTER, &mut wrong);
+        run(&pair, files, |family| family != CLUSTER, &mut wrong);
     }
     redis_cluster.ready();
     for protocol in [2, 3] {
         let pair = Pair { ours: flotilla.port + 1, theirs: redis_cluster.port, protocol };
-        run(&pair, &files, |family| family == CLUSTER, &mut wrong);
+        run(&pair, files, |family| family == CLUSTER, &mut wrong);
     }
     let shown = wrong[..wrong.len().min(SHOWN_MAX)].join("\n");
     assert!(wrong.is_empty(), "{} replies are not as expected:\n{shown}", wrong.len());
 }
 
-/// Names of all that Redis has as well, and whether they take arguments.
-fn supported() -> BTreeMap<&'static str, bool> {
+/// The names of commands and subcommands, and whether they take arguments.
+type Names = BTreeMap<&'static str, bool>;
+
+/// The supported commands and subcommands whose names are `wanted`.
+fn supported(wanted: impl Fn(&str) -> bool) -> Names {
     let commands = TABLE.iter().map(|spec| (spec.name, spec.arity != 1));
     let subs = SUBCOMMANDS.iter().map(|sub| (sub.full_name, sub.arity != 2));
-    commands.chain(subs).filter(|(name, _)| !BEYOND_REDIS.contains(name)).collect()
+    commands.chain(subs).filter(|(name, _)| wanted(name)).collect()
 }
 
 #[test]
 fn every_command_has_its_steps() {
-    let supported = supported();
+    let supported = supported(|name| !BEYOND_REDIS.contains(&name));
     assert!(supported.len() >= SUPPORTED_MIN, "{} commands are supported", supported.len());
-    let files = steps::read_all();
+    check_coverage(&steps::read_all(), &supported, &supported);
+}
+
+/// Checks that every section is of an `allowed` command, and that the `required` have their steps.
+fn check_coverage(files: &[File], allowed: &Names, required: &Names) {
     let mut own: BTreeMap<&str, usize> = BTreeMap::new();
     for (file, section) in
         files.iter().flat_map(|file| file.sections.iter().map(move |s| (file, s)))
     {
         let (family, name) = (&file.family, section.command.as_str());
-        assert!(supported.contains_key(name), "{family}.steps: no command `{name}` is supported");
+        assert!(allowed.contains_key(name), "{family}.steps: no command `{name}` is supported");
         *own.entry(name).or_default() += section.own();
     }
-    for (name, has_arguments) in supported {
+    for (&name, &has_arguments) in required {
         let wanted = if has_arguments { STEPS_MIN } else { 1 };
         let found = own.get(name).copied().unwrap_or(0);
         assert!(
@@ -164,7 +176,7 @@ fn every_difference_has_its_reason_in_the_docs() {
     let text = text.split("\n## ").next().unwrap_or_default();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` |"));
     let listed: BTreeSet<&str> = rows.map(|(key, _)| key).collect();
-    let files = steps::read_all();
+    let files: Vec<File> = steps::read_all().into_iter().chain(steps::read_redis8()).collect();
     let steps = files.iter().flat_map(|file| &file.sections).flat_map(|section| &section.steps);
     let known = steps.filter_map(|step| step.differs.as_ref());
     let used: BTreeSet<&str> = known.map(|known| known.key.as_str()).collect();

@@ -41,6 +41,12 @@ pub enum Flaw {
     LowForgotten,
     /// A key that is created again inherits the end of the one that was emptied.
     TtlInherited,
+    /// The tombstone of an expired field gets a new timestamp.
+    FieldExpiryRestamped,
+    /// An expired field is dropped without a tombstone.
+    FieldExpiryUntombed,
+    /// Merging the tombstone of an expired field does not advance the clock to its expiry.
+    FieldExpiresEarly,
     /// The stamp of a command need not lie above what was merged.
     ClockBehind,
     /// A batch that begins behind the cursor is taken.

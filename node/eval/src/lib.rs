@@ -39,6 +39,7 @@ pub use commands::shared::blocking::Awaited;
 pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, type_of_key};
 pub use commands::{command, too_large};
 pub use gc::expire::{DueOutcome, expire_due};
+pub use gc::fields::expire_fields;
 pub use gc::{CleanFrom, CleanRules, Cleaned, clean, garbage_waits};
 pub use limits::CHANNEL_BYTES_MAX;
 pub use limits::{COMMAND_BYTES_MAX, STEP_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX};

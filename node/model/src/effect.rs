@@ -70,13 +70,14 @@ pub fn effect_of(
 }
 
 fn cut_head(head: Head, origin: Origin, parts: Parts) -> Head {
-    let Head { claim, floor, expiry, string, count: _, forgotten: _ } = head;
+    let Head { claim, floor, expiry, string, count: _, expiring: _, forgotten: _ } = head;
     Head {
         claim: claim.filter(|_| parts.contains(Parts::CLAIM)),
         floor: if parts.contains(Parts::FLOOR) { floor } else { Default::default() },
         expiry: expiry.filter(|_| parts.contains(Parts::EXPIRY)),
         string: cut_element(string, origin, parts),
         count: None,
+        expiring: Default::default(),
         forgotten: 0,
     }
 }
@@ -143,6 +144,7 @@ impl Effect {
             KIND_HEAD => {
                 let mut head = decode_head(&input.bytes(usize::MAX)?)?;
                 head.count = None; // a count means nothing in another cluster
+                head.expiring = Default::default();
                 Ok(Effect::Head { slot, key, head })
             }
             KIND_ELEMENT => {

@@ -1,21 +1,65 @@
 //! One element, such as the value of a string or hash field: a last-writer-wins register plus
 //! per-cluster counter totals.
+//!
+//! A hash field's expiry is part of its register. An expired register reads as a tombstone with the
+//! same timestamp, and each cluster replaces it by that tombstone on its own ([`Element::expire`]).
+//! Methods that take no time treat a stored value as present, whether or not it has expired.
 
+use crate::expiry_stamp;
 use crate::floor::Floor;
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::Stamp;
+use std::cmp::Ordering;
 
-/// A value under the stamp of the command that wrote it. Fields are in the order that decides
-/// between equal stamps, which no two commands should ever have.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// A value with the timestamp of the command that wrote it. The greater register wins a merge.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Register {
     /// When and where it was written.
     pub stamp: Stamp,
     /// The value; none when it was removed.
     pub value: Option<Bytes>,
+    /// When the value expires, in milliseconds since 1970; 0 for never. Only hash fields have an
+    /// expiry. The tombstone of an expired value keeps it.
+    pub expires_ms: u64,
+}
+
+impl Register {
+    /// A register without an expiry.
+    pub fn new(stamp: Stamp, value: Option<Bytes>) -> Register {
+        Register { stamp, value, expires_ms: 0 }
+    }
+
+    /// Whether this is the tombstone of an expired value.
+    pub fn is_expired(&self) -> bool {
+        self.expires_ms != 0 && self.value.is_none()
+    }
+
+    /// Whether both come from the same write, of which one may have expired since.
+    pub fn is_same_write(&self, other: &Register) -> bool {
+        let same_value = self.value == other.value || self.is_expired() || other.is_expired();
+        (self.stamp, self.expires_ms) == (other.stamp, other.expires_ms) && same_value
+    }
+
+    /// The tombstone of an expired value ranks just above that value, so expiring is a step forward
+    /// in the merge order and a full sync cannot undo it.
+    fn rank(&self) -> (Stamp, u64, bool, &Option<Bytes>) {
+        (self.stamp, self.expires_ms, self.is_expired(), &self.value)
+    }
+}
+
+impl Ord for Register {
+    fn cmp(&self, other: &Register) -> Ordering {
+        self.rank().cmp(&other.rank())
+    }
+}
+
+impl PartialOrd for Register {
+    fn partial_cmp(&self, other: &Register) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// What one cluster, in one of its lives, has added to a counter since `start`. The sum is
@@ -81,7 +125,7 @@ pub struct Element {
 impl Element {
     /// An element with just a value.
     pub fn of(stamp: Stamp, value: Bytes) -> Element {
-        let register = Some(Register { stamp, value: Some(value) });
+        let register = Some(Register::new(stamp, Some(value)));
         Element { register, resets: Vec::new(), sums: Vec::new() }
     }
 
@@ -117,7 +161,7 @@ impl Element {
         let gone = Reset { slot: NOBODY, stamp, sum: 0, by: stamp };
         self.resets.retain(|reset| reset.slot != NOBODY);
         self.resets.insert(0, gone); // the least of all slots
-        self.register = Some(Register { stamp, value: None });
+        self.register = Some(Register::new(stamp, None));
     }
 
     /// When it was removed for good.
@@ -206,7 +250,48 @@ impl Element {
         let seen: Vec<Reset> = seen.collect();
         let resets = std::mem::take(&mut self.resets);
         self.resets = join_by_slot(resets, seen, |r| r.slot, |r| r.rank());
-        self.register = Some(Register { stamp, value });
+        self.register = Some(Register::new(stamp, value));
+    }
+
+    /// As [`Element::write`], for a value that expires at `expires_ms`, or never if that is 0.
+    pub fn write_until(&mut self, stamp: Stamp, value: Bytes, expires_ms: u64) {
+        self.write(stamp, Some(value));
+        if let Some(register) = &mut self.register {
+            register.expires_ms = expires_ms;
+        }
+    }
+
+    /// The expiry of the stored value, hidden or not; 0 if there is no value or it has no expiry.
+    pub fn expires_ms(&self) -> u64 {
+        let stored = self.register.as_ref().filter(|register| register.value.is_some());
+        stored.map_or(0, |register| register.expires_ms)
+    }
+
+    /// Whether it still stores a value that has expired by `ms`.
+    pub fn is_due(&self, ms: u64) -> bool {
+        (1..=ms).contains(&self.expires_ms())
+    }
+
+    /// Replaces a value that has expired by `ms` with its tombstone. The timestamp stays: a new one
+    /// would also delete a renewal that is still in flight from another cluster.
+    pub fn expire(&mut self, ms: u64) {
+        if self.is_due(ms)
+            && let Some(register) = &mut self.register
+        {
+            register.value = None;
+        }
+    }
+
+    /// Whether it has a value under `floor` at time `ms`. Counter totals that the register has not
+    /// overwritten outlive its expiry, as they outlive a removal.
+    pub fn exists_at(&self, floor: Floor, ms: u64) -> bool {
+        if self.is_due(ms) { self.contributions(floor).is_some() } else { self.exists(floor) }
+    }
+
+    /// When the value that is visible under `floor` at time `ms` will expire; 0 for never.
+    pub fn deadline(&self, floor: Floor, ms: u64) -> u64 {
+        let expires_ms = self.expires_ms();
+        if expires_ms > ms && self.counted(floor).is_some() { expires_ms } else { 0 }
     }
 
     /// Adds to the own sum of `slot` at `stamp`. A sum that is hidden or absorbed starts anew,
@@ -312,9 +397,15 @@ impl Element {
         self.resets.retain(|reset| !settled.contains(reset));
     }
 
-    /// The highest stamp in it.
+    /// The highest timestamp in it. The expiry of an expired value counts as one: a cluster that
+    /// merges the tombstone advances its clock to that time, so the value never vanishes early.
     pub fn max_stamp(&self) -> Stamp {
-        let register = self.register.iter().map(|register| register.stamp);
+        let register = self.register.iter().map(|register| {
+            match register.is_expired() && !flaws::has(Flaw::FieldExpiresEarly) {
+                true => register.stamp.max(expiry_stamp(register.expires_ms)),
+                false => register.stamp,
+            }
+        });
         let sums = self.sums.iter().map(|sum| sum.stamp);
         let resets = self.resets.iter().map(|reset| reset.by.max(reset.stamp));
         register.chain(sums).chain(resets).max().unwrap_or(Stamp::ZERO)

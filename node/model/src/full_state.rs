@@ -201,6 +201,7 @@ impl<'a> Units<'a> {
                 let next = resume(slot, &key, head_first, &row.0);
                 let mut head = decode_head_since(&row.1, since).map_err(corrupt)?;
                 head.count = None;
+                head.expiring = Default::default();
                 self.head = Some(head.clone());
                 if let Some(now) = self.lapsed_at {
                     head.string.trim(head.floor_at(now));

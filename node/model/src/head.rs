@@ -33,10 +33,27 @@ pub struct Expiry {
 /// How many elements are visible: each cluster's own upkeep, never joined or shipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Count {
-    /// Visible elements.
+    /// Visible elements, including hash fields that have expired and are still stored.
     pub live: u64,
     /// The floor under which they were counted; under any other the number means nothing.
     pub under: Floor,
+}
+
+/// A summary of a key's rows in the field expiry index. Local to each cluster: never merged or
+/// shipped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ExpiringFields {
+    /// The stored hash fields that have an expiry, including expired and hidden ones.
+    pub count: u64,
+    /// None of them expires before this time, in milliseconds since 1970; 0 if there are none.
+    pub earliest_ms: u64,
+}
+
+impl ExpiringFields {
+    /// Whether a stored field may have expired by `ms`.
+    pub fn may_be_due(self, ms: u64) -> bool {
+        self.count != 0 && self.earliest_ms <= ms
+    }
 }
 
 /// All of a key that is not an element row.
@@ -57,6 +74,8 @@ pub struct Head {
     pub string: Element,
     /// How many elements there are, if the type has elements.
     pub count: Option<Count>,
+    /// The hash fields that have an expiry.
+    pub expiring: ExpiringFields,
     /// Milliseconds since 1970: whatever of this key was stamped before and is not here any more was
     /// hidden by an end, and must stay hidden elsewhere too. 0 if nothing was forgotten that the
     /// floor does not hide. Each cluster's own memory: full states carry it, logs do not.
@@ -134,7 +153,7 @@ impl Head {
         self.forgotten = self.forgotten.max(end);
     }
 
-    /// The number of elements at time `ms`, if it is known without counting.
+    /// The number of elements at time `ms`, if it is known without counting. See [`Count::live`].
     pub fn known_count(&self, ms: u64) -> Option<u64> {
         let floor = self.floor_at(ms);
         match (self.claim, self.count) {
@@ -157,7 +176,7 @@ impl Head {
         }
     }
 
-    /// The two states as one; the count stays this side's.
+    /// The two states as one; the count and the summary of expiring fields stay this side's.
     pub fn join(mut self, other: Head) -> Head {
         self.floor = self.floor.max(other.floor);
         if let Some(claim) = other.claim {

@@ -5,19 +5,21 @@
 //! | bytes | content |
 //! |---|---|
 //! | 1 | version |
-//! | 1 | type number, 0 for none; plus 128 if the key has a GC horizon |
+//! | 1 | type number, 0 for none; plus 128 with a GC horizon, plus 64 with expiring fields |
 //! | 1 | flags for the parts that follow, see [`head_flag`] |
 //! | 9 | type register's timestamp, if any: the *base*, which other timestamps may refer to |
 //! | 9 | key tombstone's timestamp, if there is one and it is not the base |
 //! | 9 + 1 + n | expiry: timestamp if not the base, type if not the key's, `at`, `low` (varints) |
 //! | n | GC horizon (`forgotten`), if any (varint) |
+//! | n | expiring fields, if any: their number and the earliest expiry (varints) |
 //! | n | count: number (varint), form of its tombstone (1 byte), that timestamp if explicit |
 //! | rest | the string's element |
 //!
 //! An element: a flag byte, see [`element_flag`]; the register's timestamp if it is not the base;
-//! the counter totals (`Sum`) and the overwritten totals (`Reset`), each list preceded by its
-//! length; then the value up to the end of the row, without a length, so that it can share the
-//! row's buffer. An element row is a version byte followed by an element with base zero.
+//! its expiry, if any (varint); the counter totals (`Sum`) and the overwritten totals (`Reset`),
+//! each list preceded by its length; then the value up to the end of the row, without a length, so
+//! that it can share the row's buffer. An element row is a version byte followed by an element with
+//! base zero. Expiring fields need format level 2; a release at level 1 refuses both flags.
 //!
 //! In an unsynced namespace all timestamps are zero, so rows store none. If sync is enabled later,
 //! such rows are read with the timestamp of the enabling entry as their base, and are equivalent to
@@ -27,7 +29,7 @@
 use crate::Type;
 use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
-use crate::head::{Claim, Count, Expiry, Head};
+use crate::head::{Claim, Count, ExpiringFields, Expiry, Head};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::stamp::Stamp;
@@ -37,6 +39,8 @@ const VERSION: u8 = 1;
 
 /// Stands in the type byte of a head row: what was forgotten follows.
 const FORGOTTEN: u8 = 128;
+/// Set in the type byte of a metadata row: the summary of expiring fields follows.
+const EXPIRING: u8 = 64;
 
 /// Most sums or resets that one element may have: one per life of a cluster.
 const SLOTS_MAX: usize = 4096;
@@ -73,8 +77,10 @@ mod element_flag {
     pub const SUMS: u8 = 8;
     /// There are resets.
     pub const RESETS: u8 = 16;
+    /// The register has an expiry.
+    pub const EXPIRES: u8 = 32;
     /// The mask of all known flags.
-    pub const ALL: u8 = 31;
+    pub const ALL: u8 = 63;
 }
 
 /// How the floor of a count is given.
@@ -96,7 +102,8 @@ pub fn encode_head(head: &Head) -> Bytes {
     let base = head.claim.map_or(Stamp::ZERO, |claim| claim.stamp);
     out.put_u8(VERSION);
     let forgotten = if head.forgotten == 0 { 0 } else { FORGOTTEN };
-    out.put_u8(head.ty().map_or(0, Type::number) | forgotten);
+    let expiring = if head.expiring.count == 0 { 0 } else { EXPIRING };
+    out.put_u8(head.ty().map_or(0, Type::number) | forgotten | expiring);
     out.put_u8(head_flags(head, base));
     if !base.is_zero() {
         out.put_stamp(base);
@@ -116,6 +123,10 @@ pub fn encode_head(head: &Head) -> Bytes {
     }
     if head.forgotten != 0 {
         out.put_varint(head.forgotten);
+    }
+    if expiring != 0 {
+        out.put_varint(head.expiring.count);
+        out.put_varint(head.expiring.earliest_ms);
     }
     if let Some(count) = &head.count {
         put_count(&mut out, count, head.floor);
@@ -164,7 +175,7 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
     let first = input.u8()?;
-    let ty = match first & !FORGOTTEN {
+    let ty = match first & !(FORGOTTEN | EXPIRING) {
         0 => None,
         number => Some(type_of(&input, number)?),
     };
@@ -194,11 +205,21 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     if first & FORGOTTEN != 0 {
         head.forgotten = input.varint()?;
     }
+    if first & EXPIRING != 0 {
+        let count = positive(&mut input, "a positive number of expiring fields")?;
+        head.expiring = ExpiringFields { count, earliest_ms: input.varint()? };
+    }
     if has(head_flag::COUNT) {
         head.count = Some(take_count(&mut input, head.floor)?);
     }
     head.string = take_element(&mut input, base)?;
     Ok(head)
+}
+
+/// Reads a varint that a flag announced. Zero is encoded by leaving the flag unset.
+fn positive(input: &mut Decoder<'_>, expected: &'static str) -> Result<u64, DecodeError> {
+    let zero = input.error(expected);
+    Some(input.varint()?).filter(|number| *number != 0).ok_or(zero)
 }
 
 fn type_of(input: &Decoder<'_>, number: u8) -> Result<Type, DecodeError> {
@@ -247,14 +268,18 @@ fn put_element(out: &mut Encoder, element: &Element, base: Stamp) {
         set(element_flag::REGISTER, true);
         set(element_flag::GONE, register.value.is_none());
         set(element_flag::AT_BASE, register.stamp == base);
+        set(element_flag::EXPIRES, register.expires_ms != 0);
     }
     set(element_flag::SUMS, !element.sums.is_empty());
     set(element_flag::RESETS, !element.resets.is_empty());
     out.put_u8(flags);
-    if let Some(register) = &element.register
-        && register.stamp != base
-    {
-        out.put_stamp(register.stamp);
+    if let Some(register) = &element.register {
+        if register.stamp != base {
+            out.put_stamp(register.stamp);
+        }
+        if register.expires_ms != 0 {
+            out.put_varint(register.expires_ms);
+        }
     }
     if !element.sums.is_empty() {
         out.put_varint(element.sums.len() as u64);
@@ -292,12 +317,17 @@ fn take_element(input: &mut Decoder<'_>, base: Stamp) -> Result<Element, DecodeE
         true => Some(input.stamp()?),
         false => None,
     };
+    let expires_ms = match (has(element_flag::EXPIRES), stamp) {
+        (false, _) => 0,
+        (true, Some(_)) => positive(input, "the expiry time of a field")?,
+        (true, None) => return Err(input.error("a register for the expiry time")),
+    };
     let sums = if has(element_flag::SUMS) { take_sums(input)? } else { Vec::new() };
     let resets = if has(element_flag::RESETS) { take_resets(input)? } else { Vec::new() };
     let register = match stamp {
         None => None,
-        Some(stamp) if has(element_flag::GONE) => Some(Register { stamp, value: None }),
-        Some(stamp) => Some(Register { stamp, value: Some(input.rest_bytes()) }),
+        Some(stamp) if has(element_flag::GONE) => Some(Register { stamp, value: None, expires_ms }),
+        Some(stamp) => Some(Register { stamp, value: Some(input.rest_bytes()), expires_ms }),
     };
     if !input.is_empty() {
         return Err(input.error("the end of an element without a value"));

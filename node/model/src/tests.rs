@@ -3,7 +3,7 @@
 use crate::effect::{Effect, effect_of};
 use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
-use crate::head::{Claim, Count, Expiry, Head};
+use crate::head::{Claim, Count, ExpiringFields, Expiry, Head};
 use crate::row::{decode_element, decode_head, encode_element, encode_head};
 use crate::{Parts, Type, keys};
 use bytes::Bytes;
@@ -36,8 +36,9 @@ fn origin(cluster: u8, life: u32) -> Origin {
 
 fn registers() -> impl Strategy<Value = Register> {
     let value = prop_oneof![Just(""), Just("5"), Just("-7"), Just("x")];
-    (stamps(), proptest::option::of(value.prop_map(Bytes::from)))
-        .prop_map(|(stamp, value)| Register { stamp, value })
+    let expiry = prop_oneof![Just(0u64), 1u64..10];
+    (stamps(), proptest::option::of(value.prop_map(Bytes::from)), expiry)
+        .prop_map(|(stamp, value, expires_ms)| Register { stamp, value, expires_ms })
 }
 
 fn sums() -> impl Strategy<Value = Sum> {
@@ -96,6 +97,7 @@ pub(crate) fn heads() -> impl Strategy<Value = Head> {
         expiry,
         string,
         count: None,
+        expiring: ExpiringFields::default(),
         forgotten,
     })
 }
@@ -117,6 +119,34 @@ proptest! {
         prop_assert_eq!(a.clone().join(a.clone()), a.clone());
         let joined = a.join(b.clone());
         prop_assert_eq!(joined.clone().join(b), joined);
+    }
+
+    /// So clusters may replace an expired value by its tombstone at different times.
+    #[test]
+    fn expiring_before_a_join_gives_the_same_state(
+        a in elements(), b in elements(), early in 0u64..10, ms in 0u64..10
+    ) {
+        let expired = |mut element: Element, ms| {
+            element.expire(ms);
+            element
+        };
+        let (early, late) = (early.min(ms), ms);
+        let first = expired(a.clone(), early);
+        prop_assert_eq!(first.clone().join(a.clone()), first.clone(), "a merge does not undo it");
+        prop_assert_eq!(expired(first.join(b.clone()), late), expired(a.join(b), late));
+    }
+
+    #[test]
+    fn an_expired_value_reads_as_its_tombstone(
+        element in elements(), floor in floors(), ms in 0u64..10
+    ) {
+        let mut expired = element.clone();
+        expired.expire(ms);
+        prop_assert_eq!(element.exists_at(floor, ms), expired.exists(floor));
+        prop_assert_eq!(element.deadline(floor, ms), expired.deadline(floor, ms));
+        if element.is_due(ms) {
+            prop_assert!(expired.max_stamp().hlc.ms() >= element.expires_ms());
+        }
     }
 
     #[test]
@@ -161,6 +191,7 @@ proptest! {
     fn rows_keep_what_they_are_given(mut head in heads(), live in 0u64..300, under in floors()) {
         prop_assert_eq!(decode_head(&encode_head(&head)).unwrap(), head.clone());
         head.count = Some(Count { live, under });
+        head.expiring = ExpiringFields { count: live, earliest_ms: 1000 * live };
         prop_assert_eq!(decode_head(&encode_head(&head)).unwrap(), head.clone());
         let element = head.string;
         prop_assert_eq!(decode_element(&encode_element(&element)).unwrap(), element);
@@ -221,6 +252,24 @@ fn an_unsynced_string_costs_four_bytes() {
     let string = Element::of(Stamp::ZERO, Bytes::from_static(b"v"));
     let head = Head { claim, string, ..Head::default() };
     assert_eq!(&encode_head(&head)[..], b"\x01\x01\x00\x05v");
+}
+
+#[test]
+fn golden_rows_with_field_expiry() {
+    let claim = Some(Claim { stamp: Stamp::ZERO, ty: Type::Hash });
+    let expiring = ExpiringFields { count: 2, earliest_ms: 300 };
+    let head = Head { claim, expiring, ..Head::default() };
+    assert_eq!(&encode_head(&head)[..], b"\x01\x42\x00\x02\xAC\x02\x00");
+
+    let mut element = Element::default();
+    element.write_until(stamp(1, 2), Bytes::from_static(b"v"), 300);
+    assert_eq!(&encode_element(&element)[..], b"\x01\x21\0\0\0\0\0\x01\0\0\x02\xAC\x02v");
+    element.expire(300);
+    assert_eq!(&encode_element(&element)[..], b"\x01\x23\0\0\0\0\0\x01\0\0\x02\xAC\x02");
+    // An expiry of zero, and one without a register.
+    for row in [&b"\x01\x25\x00v"[..], b"\x01\x20\x01"] {
+        assert!(decode_element(&Bytes::from_static(row)).is_err(), "{row:?}");
+    }
 }
 
 #[test]

@@ -90,7 +90,7 @@ impl ClientRecord {
 
     pub(super) fn kind(&self) -> ClientKind {
         match self.mailbox.summary().is_subscriber() {
-            true => ClientKind::PubSub,
+            true => ClientKind::Subscriber,
             false => ClientKind::Normal,
         }
     }

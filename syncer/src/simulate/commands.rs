@@ -2,6 +2,7 @@
 //! namespace, which other tests compare with a real Redis.
 
 use super::dice::Dice;
+use super::fields;
 use super::group::{MemoryRows, SimGroup};
 use bytes::Bytes;
 use flotilla_eval::{EvalContext, Txn};
@@ -23,26 +24,37 @@ pub struct Mix {
     favours: usize,
     /// Counters also go down.
     pub down: bool,
+    /// The percentage of commands that are about hash field expiry.
+    field_expiry: usize,
 }
 
 impl Mix {
     /// One for a history.
     pub fn new(dice: &mut Dice) -> Mix {
-        Mix { favours: dice.roll(15), down: dice.chance(30) }
+        Mix { favours: dice.roll(15), down: dice.chance(30), field_expiry: 0 }
     }
 
     /// One thing only: a hash or a set is added to, or a hash is removed from.
     pub fn of_one(dice: &mut Dice) -> Mix {
-        Mix { favours: dice.pick(&[15, 16, 17]), down: false }
+        Mix { favours: dice.pick(&[15, 16, 17]), ..Mix::RESTS }
     }
 
     /// A set is added to.
-    pub const FILLS_SET: Mix = Mix { favours: 17, down: false };
+    pub const FILLS_SET: Mix = Mix { favours: 17, ..Mix::RESTS };
     /// Nothing is done.
-    pub const RESTS: Mix = Mix { favours: 18, down: false };
+    pub const RESTS: Mix = Mix { favours: 18, down: false, field_expiry: 0 };
+
+    /// Field expiry, among commands that meet it: on hashes, counters, key expiry and other types.
+    pub fn with_field_expiry(self, dice: &mut Dice) -> Mix {
+        let favours = dice.pick(&[0, 1, 2, 2, 3, 4, 6, 12, 14]);
+        Mix { favours, field_expiry: dice.pick(&[20, 40, 70]), ..self }
+    }
 
     /// A command on `key`.
     pub fn command(self, dice: &mut Dice, key: &str, now_ms: u64) -> String {
+        if self.field_expiry > 0 && dice.chance(self.field_expiry) {
+            return fields::command(dice, key, now_ms);
+        }
         let one = matches!(self.favours, 1..4 | 15..18);
         let field = FIELDS[if one { 0 } else { dice.roll(2) }];
         let value = dice.roll(40) as i64;
@@ -131,7 +143,8 @@ fn text(reply: &Reply) -> String {
     }
 }
 
-/// What a client can see of a key: type, value or elements, number of elements, end.
+/// What a client can see of a key: type, value or elements, number of elements, field expiries if
+/// there are any, and the expiry of the key.
 pub type Seen = Vec<String>;
 
 fn look(ask: &mut dyn FnMut(&str) -> String, key: &str) -> Seen {
@@ -146,6 +159,9 @@ fn look(ask: &mut dyn FnMut(&str) -> String, key: &str) -> Seen {
         _ => &[],
     };
     seen.extend(looks.iter().map(|line| ask(&line.replace('*', key))));
+    if ty == "hash" {
+        seen.extend(fields::look(ask, key, &seen[1]));
+    }
     seen.push(ask(&format!("PEXPIRETIME {key}")));
     seen
 }
@@ -194,7 +210,12 @@ pub fn expected(before: &Seen, ms: u64, key: &str, line: &str) -> Seen {
     let mut ask = |ms, line: &str| run(&rows, &mut overlay, at(ms), line);
     match before[0].as_str() {
         "string" => drop(ask(1, &format!("SET {key} {}", before[1]))),
-        "hash" => drop(ask(1, &format!("HSET {key} {}", before[1]))),
+        "hash" => {
+            ask(1, &format!("HSET {key} {}", before[1]));
+            for (field, ms) in before[3].split(' ').filter_map(|word| word.split_once('@')) {
+                ask(1, &format!("HPEXPIREAT {key} {ms} FIELDS 1 {field}"));
+            }
+        }
         "set" => drop(ask(1, &format!("SADD {key} {}", before[1]))),
         "zset" => {
             // Members and scores, the other way round.

@@ -16,6 +16,7 @@
 //!   tracked independently of the merge rules, which could be equally wrong everywhere.
 //! * `plain_rules`: commands and clusters agree with a second, naive implementation of the rules
 //!   that shares no code with the product (`checker`).
+//! * `field_index`: the indexes of hash field expiry match the stored fields.
 //! * `collected`: eventually no garbage is left to collect.
 //!
 //! `calibrate` shows that these checks work: it injects one bug at a time and counts the histories
@@ -32,6 +33,8 @@ mod counters;
 mod dead;
 
 mod dice;
+
+mod fields;
 
 mod group;
 
@@ -123,6 +126,7 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     for step in 0..steps {
         heed(world.step(step < writes))?;
     }
+    heed(world.check_field_indexes())?;
     world.end_faults();
     // Those that went on must agree also if the others never come back.
     if world.settle_apart()? && heed(world.settle(SETTLE_ROUNDS))? && heed(world.check_arrived())? {
@@ -145,6 +149,7 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     heed(world.converge(COLLECT_ROUNDS))?;
     heed(world.check_rules())?;
     heed(world.check_collected())?;
+    heed(world.check_field_indexes())?;
     Ok(())
 }
 

@@ -161,12 +161,17 @@ fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Optio
         };
         let head = heads.get(&key).cloned().unwrap_or_default();
         let counts = |register: &Register| {
-            ms == 0 || (head.ty() == Some(ty) && !head.floor_at(ms).hides(register.stamp))
+            let hidden = head.floor_at(ms).hides(register.stamp) || has_expired(register, ms);
+            ms == 0 || (head.ty() == Some(ty) && !hidden)
         };
         let register = element.register.filter(counts);
         found.insert(row.clone(), (head.floor, register));
     }
     found
+}
+
+fn has_expired(register: &Register, ms: u64) -> bool {
+    (1..=ms).contains(&register.expires_ms)
 }
 
 /// The slot of a row that [`registers`] found.
@@ -342,7 +347,8 @@ impl World {
                     };
                     let stamp = stamp.stamp;
                     let (floor, last) = deleted.get(&row).cloned().unwrap_or_default();
-                    let gone = last.is_some_and(|r| r.value.is_none() && r.stamp > stamp);
+                    let is_removal = |r: &Register| r.value.is_none() || has_expired(r, now_ms);
+                    let gone = last.is_some_and(|r| is_removal(&r) && r.stamp > stamp);
                     let deleted = (floor.hides(stamp) || gone) && self.mesh.fences > 0;
                     if deleted && !self.mesh.may_outlive_deletes(slot_of(&row), stamp) {
                         let what = format!(

@@ -29,6 +29,14 @@ fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
 }
 
 #[test]
+fn wrong_rules_for_field_expiry_are_found() {
+    for flaw in [Flaw::FieldExpiryRestamped, Flaw::FieldExpiryUntombed] {
+        let mut seeds = (1..SEEDS).filter(|seed| fields::is_used_by(*seed));
+        assert!(seeds.any(|seed| run(seed, Some(flaw)).is_err()), "{flaw:?} is not found");
+    }
+}
+
+#[test]
 fn a_search_tries_its_seeds_and_tells_the_lowest_that_goes_wrong() {
     let from_20 = |seed| if seed < 20 { Ok(()) } else { Err(()) };
     assert_eq!(first_broken(10, 10, from_20), (10, None));

@@ -4,6 +4,7 @@ use super::checker::Checker;
 use super::commands::{self, KEYS, Mix};
 use super::dead::Dead;
 use super::dice::Dice;
+use super::fields;
 use super::group::SimGroup;
 use super::link::{Call, Pending, Route, Tenure};
 use super::merge::Merge;
@@ -135,7 +136,10 @@ impl World {
             0 => 2 + dice.roll(2) + usize::from(dice.chance(8)),
             _ => dice.pick(&[2, 3, 3, 3, 4]),
         };
-        let taste = Taste::new(&mut dice, count, fences, seed.is_multiple_of(3));
+        let mut taste = Taste::new(&mut dice, count, fences, seed.is_multiple_of(3));
+        if taste.dead.is_none() && fields::is_used_by(seed) {
+            taste.mixes = vec![taste.mixes[0].with_field_expiry(&mut dice); count];
+        }
         let mut partitions = vec![1u32, 2, 3, 2];
         for last in (1..4).rev() {
             partitions.swap(last, dice.roll(last + 1));

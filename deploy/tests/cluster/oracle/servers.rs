@@ -3,8 +3,33 @@
 use super::talk::{Connection, Reply};
 use crate::harness::{Process, eventually, free_ports};
 use flotilla_protocol::command::REDIS_COUNTED;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+
+/// A build of Redis that replies are compared with.
+pub struct Release {
+    program: PathBuf,
+    /// The start of its `redis_version`.
+    version: String,
+    /// The command that installs it.
+    install: &'static str,
+}
+
+impl Release {
+    /// The version that the command table is counted against.
+    pub fn counted() -> Release {
+        let version = format!("{REDIS_COUNTED}\\r");
+        Release { program: "redis-server".into(), version, install: "apt-get install redis-server" }
+    }
+
+    /// Redis 8, where `.ci/setup-redis8` puts it.
+    pub fn redis8() -> Release {
+        let path = |name| std::env::var_os(name).filter(|path| !path.is_empty()).map(PathBuf::from);
+        let cache = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")));
+        let program = cache.expect("HOME is set").join("flotilla/redis8/bin/redis-server");
+        Release { program, version: "8.".to_owned(), install: ".ci/setup-redis8" }
+    }
+}
 
 /// A real Redis.
 pub struct Redis {
@@ -15,10 +40,10 @@ pub struct Redis {
 
 impl Redis {
     /// Starts one with its files in a directory.
-    pub fn start(dir: &Path, settings: &[&str]) -> Redis {
+    pub fn start(release: &Release, dir: &Path, settings: &[&str]) -> Redis {
         std::fs::create_dir_all(dir).expect("a directory");
         let ports = free_ports(2);
-        let child = Command::new("redis-server")
+        let child = Command::new(&release.program)
             .args(["--port", &ports.to_string(), "--bind", "127.0.0.1", "--save", ""])
             .args(["--cluster-port", &(ports + 1).to_string()])
             .args(settings)
@@ -27,7 +52,10 @@ impl Redis {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("redis-server is installed: apt-get install redis-server");
+            .unwrap_or_else(|error| {
+                let program = release.program.display();
+                panic!("cannot start {program} ({error}): run `{}`", release.install)
+            });
         let mut redis = Redis { child, port: ports };
         eventually("redis-server listens", || {
             if let Some(status) = redis.child.try_wait().expect("a child can be waited for") {
@@ -36,14 +64,14 @@ impl Redis {
             std::net::TcpStream::connect(("127.0.0.1", ports)).map_err(|error| error.to_string())
         });
         let info = Connection::open(ports, 2).ask(&["INFO", "server"]).shown();
-        let wanted = format!("redis_version:{REDIS_COUNTED}\\r");
-        assert!(info.contains(&wanted), "the oracle is redis-server {REDIS_COUNTED}, not {info}");
+        let wanted = format!("redis_version:{}", release.version);
+        assert!(info.contains(&wanted), "the oracle must have {wanted}, not {info}");
         redis
     }
 
     /// Starts one in cluster mode that has all slots; it is ready some two seconds later.
-    pub fn start_cluster(dir: &Path) -> Redis {
-        let redis = Redis::start(dir, &["--cluster-enabled", "yes"]);
+    pub fn start_cluster(release: &Release, dir: &Path) -> Redis {
+        let redis = Redis::start(release, dir, &["--cluster-enabled", "yes"]);
         let added =
             Connection::open(redis.port, 2).ask(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
         assert_eq!(added, Reply::Line(b"+OK".to_vec()));

@@ -1,4 +1,5 @@
-//! Steps as data: `oracle/*.steps`, one file for each family of commands.
+//! Steps as data: `oracle/*.steps`, one file for each family of commands. The files in
+//! `oracle/redis8/` are compared with Redis 8, for commands and options that Redis 7.0 lacks.
 //!
 //! ```text
 //! # A comment.
@@ -18,8 +19,6 @@
 //! ```
 //!
 //! Marks may be combined: `@b !key ~ KEYS *`. Every section begins without keys and with new connections.
-
-use std::path::Path;
 
 /// How replies are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,9 +96,18 @@ pub struct File {
     pub sections: Vec<Section>,
 }
 
-/// Reads all files, by name. Tests run in their crate's directory.
+/// Reads the files that are compared with Redis 7.0.
 pub fn read_all() -> Vec<File> {
-    let dir = Path::new("tests/cluster/oracle");
+    read_dir("tests/cluster/oracle")
+}
+
+/// Reads the files that are compared with Redis 8.
+pub fn read_redis8() -> Vec<File> {
+    read_dir("tests/cluster/oracle/redis8")
+}
+
+/// Reads the files of a directory, sorted by name. Tests run in their crate's directory.
+fn read_dir(dir: &str) -> Vec<File> {
     let entries = std::fs::read_dir(dir).expect("the directory of the steps");
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "steps"));

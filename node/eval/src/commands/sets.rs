@@ -10,9 +10,13 @@ use crate::commands::keys::element_scan;
 use crate::commands::shared::args::no_handler;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
+use flotilla_base::integer::parse_integer;
 use flotilla_model::Type;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
+
+/// The default of Redis' `set-max-intset-entries`.
+const INTSET_MEMBERS_MAX: usize = 512;
 
 /// Executes a set command.
 pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
@@ -134,9 +138,18 @@ pub(crate) fn algebra(txn: &mut Txn<'_>, names: &[Bytes], algebra: Algebra) -> O
     for member in Streams::new(txn, &keys, algebra)? {
         let member = member?;
         budget.take(member.len())?;
-        members.push(Reply::Bulk(member));
+        members.push(member);
     }
-    Ok(Reply::Set(members))
+    sort_if_integers(&mut members);
+    Ok(Reply::Set(members.into_iter().map(Reply::Bulk).collect()))
+}
+
+/// Sorts a small set of integers by value, as Redis returns it. Applications rely on that order.
+pub(crate) fn sort_if_integers(members: &mut [Bytes]) {
+    let is_integer = |member: &Bytes| parse_integer(member).is_some();
+    if members.len() <= INTSET_MEMBERS_MAX && members.iter().all(is_integer) {
+        members.sort_by_cached_key(|member| parse_integer(member));
+    }
 }
 
 /// SINTERSTORE, SUNIONSTORE and SDIFFSTORE: the target first, then the sources.

@@ -4,6 +4,7 @@
 //! replicas stay identical. In a synced namespace, expired rows stay until every cluster has seen
 //! them expire.
 
+use super::fields::expire_fields;
 use crate::limits::{STEP_BYTES_MAX, step};
 use crate::txn::{Txn, corrupt};
 use flotilla_model::keys::{self, RowKey};
@@ -12,13 +13,14 @@ use std::io;
 /// What one call did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DueOutcome {
-    /// Keys deleted.
+    /// Keys deleted; from [`expire_fields`], fields.
     pub deleted: usize,
     /// Whether more may have ended than the limit allowed to delete.
     pub more: bool,
 }
 
-/// Deletes keys that ended up to the transaction's time: at most `limit`, and as many as fit the entry.
+/// Deletes the keys and hash fields that have expired by the transaction's time: at most `limit` of
+/// each, and as many as fit the entry.
 ///
 /// # Panics
 /// In a synced namespace.
@@ -45,5 +47,6 @@ pub fn expire_due(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
         }
     }
     crate::counters::EXPIRED_KEYS.add(deleted as u64);
+    more |= expire_fields(txn, limit)?.more;
     Ok(DueOutcome { deleted, more })
 }

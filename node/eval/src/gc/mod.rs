@@ -19,6 +19,7 @@
 //!   this.
 
 pub(crate) mod expire;
+pub(crate) mod fields;
 
 use crate::limits::{STEP_BYTES_MAX, step};
 use crate::txn::{Key, Txn, corrupt};
@@ -225,7 +226,7 @@ impl Cleaner<'_, '_> {
         self.replace(&mut key, (ty, field), &before, after)?;
         if gone {
             self.finish(key, &loaded)?;
-        } else if key.head.count != loaded.count {
+        } else if key.head.count != loaded.count || key.expiring_changed(loaded.expiring) {
             self.txn.save(key);
         }
         Ok(waits)

@@ -2,10 +2,10 @@
 //! (anti-entropy).
 //!
 //! A slot's digest is the sum of 128-bit hashes of everything visible at one group time: each
-//! element with its key, type, name, value and timestamp, and each expiry with its time. Addition
-//! is commutative, so the digest does not depend on how many groups a cluster has. Element
-//! tombstones, key tombstones and type registers are excluded, because clusters collect them at
-//! different times.
+//! element with its key, type, name, value, timestamp and field expiry, and each key's expiry.
+//! Addition is commutative, so the digest does not depend on how many groups a cluster has. Element
+//! tombstones, expired fields, key tombstones and type registers are excluded, because clusters
+//! collect them at different times.
 
 use crate::txn::mix::Mix;
 use crate::txn::{Key, Txn};
@@ -102,7 +102,7 @@ fn of_key(txn: &Txn<'_>, key: &Key) -> io::Result<Option<u128>> {
             let mut sum = 0u128;
             for row in txn.view.scan(range, false) {
                 let (row, value) = row?;
-                let element = txn.read_element(&value)?;
+                let element = txn.current(txn.read_element(&value)?);
                 sum = sum.wrapping_add(of_element(key, ty, &row[prefix..], &element));
             }
             sum
@@ -125,6 +125,7 @@ fn of_key(txn: &Txn<'_>, key: &Key) -> io::Result<Option<u128>> {
 fn of_element(key: &Key, ty: Type, name: &[u8], element: &Element) -> u128 {
     let (value, stamp) = (element.value(key.floor), element.visible_stamp(key.floor));
     let (Some(value), Some(stamp)) = (value, stamp) else { return 0 };
+    let expires_ms = element.deadline(key.floor, 0);
     hash(|mix| {
         mix.number(ELEMENT);
         mix.bytes(&key.name);
@@ -132,6 +133,10 @@ fn of_element(key: &Key, ty: Type, name: &[u8], element: &Element) -> u128 {
         mix.bytes(name);
         mix.bytes(&value);
         put_stamp(mix, stamp);
+        // Only if there is one, so that other digests equal those of earlier releases.
+        if expires_ms != 0 {
+            mix.number(expires_ms);
+        }
     })
 }
 

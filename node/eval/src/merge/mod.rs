@@ -195,11 +195,12 @@ fn join_element(
     theirs: &Element,
     judge: &mut Judge<'_>,
 ) -> io::Result<()> {
-    let (count, forgotten) = (key.head.count, key.head.forgotten);
+    let (count, forgotten, expiring) = (key.head.count, key.head.forgotten, key.head.expiring);
     let (ours, joined) = txn.join_element(&mut key, (ty, name), theirs.clone())?;
     judge.element_arrived(&key, name, theirs, &joined);
     judge.element_replaced(&key, name, &ours, &joined);
-    if (key.head.count, key.head.forgotten) != (count, forgotten) {
+    if (key.head.count, key.head.forgotten) != (count, forgotten) || key.expiring_changed(expiring)
+    {
         txn.save(key);
     }
     Ok(())
@@ -282,7 +283,9 @@ impl Judge<'_> {
             let (lost, value) = (register.stamp, register.value.as_ref());
             if floor.hides(lost) {
                 self.arrived(LoserKind::Floor, key, name, (lost, floor.stamp), value);
-            } else if let Some(won) = joined.register.as_ref().filter(|won| *won != register) {
+            } else if let Some(won) =
+                joined.register.as_ref().filter(|won| !won.is_same_write(register))
+            {
                 self.arrived(LoserKind::Register, key, name, (lost, won.stamp), value);
             }
         }

@@ -1,5 +1,6 @@
 //! Reads, counts and writes a key's elements, and maintains the data derived from them.
 
+use super::field_expiry::FieldExpiry;
 use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
@@ -32,7 +33,7 @@ impl Txn<'_> {
     }
 
     /// The state of an element, empty if there is none.
-    fn element(&self, key: &Key, ty: Type, name: &[u8]) -> io::Result<Element> {
+    pub(crate) fn element(&self, key: &Key, ty: Type, name: &[u8]) -> io::Result<Element> {
         let row = self.view.get(&keys::element(key.slot, &key.name, ty, name))?;
         Ok(row.as_ref().map(|row| self.read_element(row)).transpose()?.unwrap_or_default())
     }
@@ -40,7 +41,7 @@ impl Txn<'_> {
     /// The value of a field or a member, if it and its key are visible.
     pub(crate) fn field(&self, key: &Key, name: &[u8]) -> io::Result<Option<Bytes>> {
         match key.ty.filter(|ty| ty.has_elements()) {
-            Some(ty) => Ok(self.element(key, ty, name)?.value(key.floor)),
+            Some(ty) => Ok(self.current(self.element(key, ty, name)?).value(key.floor)),
             None => Ok(None),
         }
     }
@@ -89,7 +90,7 @@ impl Txn<'_> {
         let all = keys::elements(key.slot, &key.name);
         self.view.scan_collection(all, range, reverse, hidden).map(move |row| {
             let (row, value) = row?;
-            Ok((row.slice(prefix..), self.read_element(&value)?.value(floor)))
+            Ok((row.slice(prefix..), self.current(self.read_element(&value)?).value(floor)))
         })
     }
 
@@ -115,11 +116,20 @@ impl Txn<'_> {
         (ty, range)
     }
 
+    /// The visible elements of a visible key whose names are in a span, in order.
+    pub(crate) fn fields_in(
+        &self,
+        key: &Key,
+        span: Span,
+    ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
+        let (ty, range) = Self::range_of(key, span);
+        self.visible(key, ty, range, false)
+    }
+
     /// The first visible element whose name is not below this one.
     pub(crate) fn first_from(&self, key: &Key, name: &[u8]) -> io::Result<Option<(Bytes, Bytes)>> {
         let start = Bytes::copy_from_slice(name);
-        let (ty, range) = Self::range_of(key, Span { start, end: None });
-        self.visible(key, ty, range, false).next().transpose()
+        self.fields_in(key, Span { start, end: None }).next().transpose()
     }
 
     /// The first or the last visible element whose name begins so.
@@ -137,12 +147,15 @@ impl Txn<'_> {
     /// How many elements are visible.
     pub(crate) fn count(&self, key: &Key) -> io::Result<u64> {
         match key.head.known_count(self.context.now_ms) {
+            Some(count) if count > 0 && self.has_due_fields(key) => {
+                Ok(count.saturating_sub(self.count_expired_fields(key)?))
+            }
             Some(count) => Ok(count),
             None => self.fields(key).try_fold(0, |count, field| field.map(|_| count + 1)),
         }
     }
 
-    /// The same, kept for the next who asks.
+    /// The same, and stores the count. Not for hashes, whose stored count includes expired fields.
     pub(crate) fn count_to_keep(&self, key: &mut Key) -> io::Result<u64> {
         let live = self.count(key)?;
         key.head.count = Some(Count { live, under: key.floor });
@@ -162,9 +175,12 @@ impl Txn<'_> {
         }
         let range = keys::elements_of_type(key.slot, &key.name, ty);
         let all = keys::elements(key.slot, &key.name);
-        if self.view.scan_collection(all, range, false, None).nth(RECOUNT_ROWS_MAX).is_none() {
-            let live =
-                self.elements_of(key, ty).try_fold(0, |count, one| one.map(|_| count + 1))?;
+        let rows = || self.view.scan_collection(all.clone(), range.clone(), false, None);
+        if rows().nth(RECOUNT_ROWS_MAX).is_none() {
+            let mut live = 0;
+            for row in rows() {
+                live += u64::from(self.read_element(&row?.1)?.exists(key.floor));
+            }
             key.head.count = Some(Count { live, under: key.floor });
         }
         Ok(())
@@ -172,7 +188,7 @@ impl Txn<'_> {
 
     fn put_element(
         &mut self,
-        key: &Key,
+        key: &mut Key,
         (ty, name): (Type, &[u8]),
         before: &Element,
         mut element: Element,
@@ -184,11 +200,11 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// The only writer of element rows, with what derives from them: an element without anything has no
-    /// row, and where elements have an order the index of it has them as they stand in theirs.
+    /// The only writer of element rows. An empty element has no row. It also maintains the order
+    /// index and the field expiry index; the latter changes the key's metadata, so save the key.
     pub(crate) fn store(
         &mut self,
-        key: &Key,
+        key: &mut Key,
         (ty, name): (Type, &[u8]),
         before: &Element,
         after: &Element,
@@ -198,6 +214,9 @@ impl Txn<'_> {
         match after.is_empty() {
             true => self.drop_row(row),
             false => self.put_row(row, encode_element(after), parts),
+        }
+        if ty == Type::Hash && before.expires_ms() != after.expires_ms() {
+            self.reindex_field(key, name, before.expires_ms(), after.expires_ms());
         }
         match ty.has_order() {
             true => self.reorder(key, (ty, name), before, after),
@@ -235,23 +254,40 @@ impl Txn<'_> {
         key.ty.filter(|ty| ty.has_elements()).expect("the key has a collection type")
     }
 
-    /// Sets a field, or adds a member; whether it is new. Claim the key before.
+    /// Sets a field without an expiry, or adds a member; whether it is new. Claim the key before.
     pub(crate) fn set_field(
         &mut self,
         key: &mut Key,
         name: &Bytes,
         value: Bytes,
     ) -> io::Result<bool> {
-        let ty = Self::type_of(key);
-        let before = self.element(key, ty, name)?;
-        let mut element = before.clone();
-        element.write(self.stamp(), Some(value));
-        Self::recount(key, &before, &element);
-        self.put_element(key, (ty, name), &before, element, Parts::REGISTER)?;
-        Ok(!before.exists(key.floor))
+        self.set_field_with(key, name, value, FieldExpiry::Never)
     }
 
-    /// Adds to a field's counter, which then shows `shown`. Claim the key before.
+    /// The same, for a hash field that may expire.
+    pub(crate) fn set_field_with(
+        &mut self,
+        key: &mut Key,
+        name: &Bytes,
+        value: Bytes,
+        expiry: FieldExpiry,
+    ) -> io::Result<bool> {
+        let (ty, now_ms) = (Self::type_of(key), self.context.now_ms);
+        let before = self.element(key, ty, name)?;
+        let expires_ms = match expiry {
+            FieldExpiry::Never => 0,
+            FieldExpiry::At(ms) => ms,
+            FieldExpiry::Keep => before.deadline(key.floor, now_ms),
+        };
+        let mut element = before.clone();
+        element.write_until(self.stamp(), value, expires_ms);
+        Self::recount(key, &before, &element);
+        self.put_element(key, (ty, name), &before, element, Parts::REGISTER)?;
+        Ok(!self.is_visible(key, &before))
+    }
+
+    /// Adds to a field's counter, which then shows `shown`. Claim the key before. A field with an
+    /// expiry is written as a value, because a per-cluster total would outlive the expiry.
     pub(crate) fn add_to_field(
         &mut self,
         key: &mut Key,
@@ -260,10 +296,13 @@ impl Txn<'_> {
         shown: Bytes,
     ) -> io::Result<()> {
         if !self.is_synced() {
-            return self.set_field(key, name, shown).map(|_| ());
+            return self.set_field_with(key, name, shown, FieldExpiry::Keep).map(|_| ());
         }
         let ty = Self::type_of(key);
         let before = self.element(key, ty, name)?;
+        if before.deadline(key.floor, self.context.now_ms) != 0 {
+            return self.set_field_with(key, name, shown, FieldExpiry::Keep).map(|_| ());
+        }
         let mut element = before.clone();
         element.add(self.context.origin, self.stamp(), amount, key.floor);
         Self::recount(key, &before, &element);
@@ -274,7 +313,7 @@ impl Txn<'_> {
     pub(crate) fn remove_field(&mut self, key: &mut Key, name: &Bytes) -> io::Result<bool> {
         let ty = Self::type_of(key);
         let before = self.element(key, ty, name)?;
-        if !before.exists(key.floor) {
+        if !self.is_visible(key, &before) {
             return Ok(false);
         }
         let mut element = before.clone();
@@ -292,8 +331,11 @@ impl Txn<'_> {
     }
 
     /// Saves a key after elements were removed; where nothing is synced an empty one goes.
-    pub(crate) fn save_or_drop(&mut self, key: Key) -> io::Result<()> {
-        if !self.is_synced() && self.count(&key)? == 0 {
+    pub(crate) fn save_or_drop(&mut self, mut key: Key) -> io::Result<()> {
+        if !self.is_synced() && !self.has_elements(&key)? {
+            if key.head.expiring.count != 0 {
+                self.erase(&mut key); // only expired fields are left
+            }
             self.drop_head(&key); // each element took its rows along
         } else {
             self.save(key);

@@ -11,9 +11,11 @@
 
 mod clear;
 pub(crate) mod elements;
+pub(crate) mod field_expiry;
 pub(crate) mod mix;
 pub(crate) mod order;
 pub(crate) mod ranks;
+pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
 
 use crate::limits::STEP_BYTES_MAX;
@@ -22,6 +24,7 @@ use crate::txn::scan_cursors::ScanMarks;
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::flaws::{self, Flaw};
+use flotilla_model::keys::fields::FieldIndex;
 use flotilla_model::keys::order::Span;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::View;
@@ -92,6 +95,10 @@ pub(crate) struct Key {
     stored: bool,
     /// The end that the expiry index has for it.
     indexed: u64,
+    /// The time of its row in the index of hashes with expiring fields; 0 if it has none.
+    fields_indexed: u64,
+    /// The field with the earliest expiry was changed, so the next one must be looked up.
+    earliest_is_stale: bool,
     /// What the garbage index has for the head.
     waits: Option<Hlc>,
     /// Elements of another type were hidden for good and must be swept.
@@ -238,14 +245,27 @@ impl<'a> Txn<'a> {
         let floor = head.floor_at(now);
         let indexed = head.expiry.map_or(0, |expiry| expiry.at);
         let waits = head.garbage().map(|stamp| stamp.hlc);
-        let parts = Parts::NONE;
-        Key { name, slot, head, ty: None, floor, parts, stored, indexed, waits, sweep: false }
+        Key {
+            name,
+            slot,
+            fields_indexed: head.expiring.earliest_ms,
+            head,
+            ty: None,
+            floor,
+            parts: Parts::NONE,
+            stored,
+            indexed,
+            earliest_is_stale: false,
+            waits,
+            sweep: false,
+        }
     }
 
     fn has_elements(&self, key: &Key) -> io::Result<bool> {
         match key.head.ty() {
             None => Ok(false),
             Some(Type::String) => Ok(key.head.string.exists(key.floor)),
+            Some(Type::Hash) if self.has_due_fields(key) => self.has_unexpired_field(key),
             Some(ty) => match key.head.known_count(self.context.now_ms) {
                 Some(count) => Ok(count > 0),
                 None => Ok(self.elements_of(key, ty).next().transpose()?.is_some()),
@@ -294,6 +314,9 @@ impl<'a> Txn<'a> {
         key.head.trim();
         let end = key.head.expiry.map_or(0, |expiry| expiry.at);
         self.reindex(&key, end);
+        if key.fields_indexed != 0 || key.head.expiring.count != 0 {
+            self.reindex_expiring(&mut key);
+        }
         self.queue(&key);
         let row = keys::head(key.slot, &key.name);
         self.put_row(row, encode_head(&key.head), key.parts);
@@ -302,6 +325,7 @@ impl<'a> Txn<'a> {
     /// Takes a head away of which nothing is left.
     pub(crate) fn drop_head(&mut self, key: &Key) {
         self.reindex(key, 0);
+        self.move_due_row(key, 0);
         self.drop_row(keys::head(key.slot, &key.name));
     }
 
@@ -372,6 +396,10 @@ impl<'a> Txn<'a> {
             let few = key.head.count.is_some_and(|count| count.live <= FEW_ELEMENTS);
             let elements = keys::elements(key.slot, &key.name);
             self.erase_rows(elements.clone(), [elements], few);
+            if key.head.expiring.count != 0 {
+                let index = FieldIndex::of(key.slot, &key.name).all();
+                self.erase_rows(index.clone(), [index], few);
+            }
             if ty.has_order() {
                 let order = order_of(key, ty);
                 let [entries, blocks] = order.all();
@@ -443,6 +471,11 @@ impl<'a> Txn<'a> {
         } else if creates {
             self.void_inherited_expiry(key, ty);
         }
+        // Expired fields stay in the count for as long as they are stored.
+        let keeps_count = creates
+            && ty == Type::Hash
+            && self.has_due_fields(key)
+            && key.head.known_count(self.context.now_ms) != Some(0);
         let floor = key.head.floor;
         key.head.join_claim(Claim { stamp: self.stamp(), ty });
         key.parts |= Parts::CLAIM;
@@ -452,7 +485,7 @@ impl<'a> Txn<'a> {
         }
         key.floor = key.head.floor_at(self.context.now_ms);
         key.ty = Some(ty);
-        if creates {
+        if creates && !keeps_count {
             // Nothing of it was visible, so nothing but what follows is.
             key.head.count = Self::none_of(key, ty);
         }

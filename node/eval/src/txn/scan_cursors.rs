@@ -10,6 +10,7 @@
 //!   is the guarantee that Redis gives.
 
 use super::mix::Mix;
+use super::sample_index::SampleIndexes;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -31,9 +32,10 @@ pub(crate) fn cursor_at(key: &[u8], name: &[u8]) -> u64 {
     (mix.finish() >> CURSOR_SHIFT).max(1)
 }
 
-/// The names behind the cursors that a replica has given, the latest of them.
+/// Positions in keys that a replica caches: the names for its latest cursors, and the indexes for
+/// random draws.
 #[derive(Debug, Default)]
-pub struct ScanMarks(Mutex<Generations>);
+pub struct ScanMarks(Mutex<Generations>, pub(crate) Mutex<SampleIndexes>);
 
 #[derive(Debug, Default)]
 struct Generations {

@@ -89,7 +89,9 @@ fn sum(cluster: u8, amount: i128) -> Sum {
 /// Elements: with each of their parts, and with all.
 pub fn elements() -> Vec<Element> {
     let value = Element::of(stamp(5, 1), Bytes::from_static(b"a value"));
-    let gone = Register { stamp: stamp(5, 1), value: None };
+    let gone = Register::new(stamp(5, 1), None);
+    let mut expiring = Element::default();
+    expiring.write_until(stamp(5, 1), Bytes::from_static(b"a value"), 1_700_000_000_000);
     let gone = Element { register: Some(gone), ..Element::default() };
     let sums = vec![sum(1, i128::MIN), sum(2, -7), sum(3, i128::from(u64::MAX))];
     let reset = Reset { slot: ORIGIN, stamp: stamp(4, 2), sum: 12, by: stamp(5, 1) };
@@ -100,6 +102,7 @@ pub fn elements() -> Vec<Element> {
         Element { sums: sums.clone(), ..Element::default() },
         Element { sums: sums.clone(), resets: vec![reset], ..value },
         Element { sums, resets: vec![reset], ..gone },
+        expiring,
     ]
 }
 

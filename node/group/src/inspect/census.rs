@@ -27,7 +27,7 @@ pub struct Census {
     pub dead_heads: u64,
     /// Floors that hide something, or may.
     pub floors: u64,
-    /// Elements that were removed or lie under a floor.
+    /// Elements that were removed, have expired or lie under a floor.
     pub tombstones: u64,
     /// Expiries that have passed or were taken back.
     pub lapsed: u64,
@@ -113,7 +113,7 @@ pub fn count(rows: &dyn Rows, now_ms: u64) -> io::Result<Census> {
         match effect {
             Effect::Head { head, .. } => open = Some(KeyCount::new(key, head, now_ms)),
             Effect::Element { ty, element, .. } => match &mut open {
-                Some(open) if open.shows(ty, &element) => open.visible += 1,
+                Some(open) if open.shows(ty, &element, now_ms) => open.visible += 1,
                 _ => census.tombstones += 1,
             },
         }
@@ -139,8 +139,8 @@ impl KeyCount {
         KeyCount { key, head, floor, visible: u64::from(string) }
     }
 
-    fn shows(&self, ty: Type, element: &Element) -> bool {
-        Some(ty) == self.head.ty() && element.exists(self.floor)
+    fn shows(&self, ty: Type, element: &Element, now_ms: u64) -> bool {
+        Some(ty) == self.head.ty() && element.exists_at(self.floor, now_ms)
     }
 
     fn end(self, now_ms: u64, census: &mut Census) {

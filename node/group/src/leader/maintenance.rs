@@ -89,9 +89,15 @@ impl Upkeep {
         let stamp = context.stamp(run.clock_at(clock.wall_ms));
         let synced = run.synced(context, rows)?;
         let at = eval_context(context, synced, stamp, stamp.hlc.ms(), stamp.hlc.ms());
+        // Expired fields become tombstones even while collection is paused.
+        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
+        let more_fields = flotilla_eval::expire_fields(&mut txn, CLEAN_ROWS)?.more;
+        if txn.wrote() {
+            run.observe(stamp);
+        }
         let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
         self.waits = flotilla_eval::garbage_waits(&txn)?;
-        (self.clean_more, self.pressing) = (false, false);
+        (self.clean_more, self.pressing) = (more_fields, more_fields);
         let view = txn.view();
         let set = LiveSet::read(view)?;
         self.linked = set.as_ref().is_some_and(|set| !set.live.is_empty());
@@ -107,7 +113,8 @@ impl Upkeep {
         let done = flotilla_eval::clean(&mut txn, &mut self.from, &rules)?;
         let wrote = txn.wrote();
         run.forget(rows, done.forgotten_ms)?;
-        (self.clean_more, self.pressing) = (done.more, done.more && wrote);
+        self.clean_more |= done.more;
+        self.pressing |= done.more && wrote;
         if wrote {
             // What was seen to have ended has ended for every later leader too.
             run.observe(stamp);

@@ -2,9 +2,9 @@
 //!
 //! A read is linearizable if the caller obtained a `Barrier` (read index) from the leader after the
 //! client's request. The replica waits for the barrier's position and evaluates expiry by the
-//! barrier's clock. If a key has expired by that clock but not yet in applied state, the read is
-//! answered only after a tick, because the next leader's clock may be slower and the key must not
-//! reappear.
+//! barrier's clock. If a key or hash field has expired by that clock but not yet in applied state,
+//! the read is answered only after a tick, because the next leader's clock may be slower and it
+//! must not reappear.
 
 use crate::context::eval_context;
 use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
@@ -66,7 +66,9 @@ impl Group {
     /// As [`Group::read`] at once, by the barrier of a read lease, whose clock is ahead of the leader's. None if that
     /// could be told from a reply, since a key is due by it or a command says how much time is left; or if it fails.
     pub fn read_leased(&self, commands: &[Command], barrier: Barrier) -> Option<Vec<Reply>> {
-        let tells_time = |command: &Command| matches!(command.spec.id, Id::Ttl | Id::Pttl);
+        let tells_time = |command: &Command| {
+            matches!(command.spec.id, Id::Ttl | Id::Pttl | Id::Httl | Id::HpTtl)
+        };
         if self.applied().log_id.index < barrier.log_id.index || commands.iter().any(tells_time) {
             return None;
         }

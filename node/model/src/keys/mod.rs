@@ -7,6 +7,7 @@
 //! | 0x30 `EXPIRY` index | expiry time in ms (8), slot, key | empty |
 //! | 0x31 `GARBAGE` index | HLC (8), slot, escaped key, [type, name] | GC scan position, or empty |
 //! | 0x32 `ORDER`, 0x33 `BLOCK` | see `order` | |
+//! | 0x34 `FIELD_EXPIRY`, 0x35 `FIELD_DUE` | see `fields` | |
 //! | 0x60 `CURSOR` | origin, source group | position in another cluster's log |
 //! | 0x61 `LINK_FLOOR` | peer cluster | position acknowledged by the peer |
 //! | 0x62 `RANGE_FLOOR` | reserved for key range deletes | |
@@ -26,6 +27,7 @@
 //! engine prefixes the node-local tablet number, which is not part of the row key: row keys appear
 //! in log entries and are identical on all replicas.
 
+pub mod fields;
 pub mod order;
 
 use crate::Type;
@@ -48,6 +50,10 @@ pub const GARBAGE: u8 = 0x31;
 pub const ORDER: u8 = 0x32;
 /// Rows of blocks of the order index, local upkeep.
 pub const BLOCK: u8 = 0x33;
+/// The expiring fields of each hash, by time; local to each cluster.
+pub const FIELD_EXPIRY: u8 = 0x34;
+/// The hashes that have expiring fields, by their earliest expiry; local to each cluster.
+pub const FIELD_DUE: u8 = 0x35;
 /// Cursor rows.
 pub const CURSOR: u8 = 0x60;
 /// Link floor rows.
@@ -378,9 +384,10 @@ pub fn elements(slot: Slot, key: &[u8]) -> Range<Bytes> {
     from.into()..to.into()
 }
 
-/// The rows of one kind whose slots are in `slots`; for heads and elements.
+/// The rows of one kind whose slots are in `slots`, for kinds whose keys begin with the slot.
 pub fn of_slots(kind: u8, slots: SlotRange) -> Range<Bytes> {
-    debug_assert!(matches!(kind, HEAD | ELEMENT), "kind {kind:#x} does not begin with a slot");
+    let by_slot = matches!(kind, HEAD | ELEMENT | ORDER | BLOCK | FIELD_EXPIRY);
+    debug_assert!(by_slot, "kind {kind:#x} does not begin with a slot");
     let bound = |slot: u16| {
         let [high, low] = slot.to_be_bytes();
         Bytes::copy_from_slice(&[kind, high, low])

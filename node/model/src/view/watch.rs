@@ -129,7 +129,7 @@ impl Watches {
         if self.is_empty() {
             return;
         }
-        if matches!(range.start.first(), Some(&(keys::ORDER | keys::BLOCK))) {
+        if matches!(range.start.first(), Some(&(keys::ORDER | keys::BLOCK | keys::FIELD_EXPIRY))) {
             return; // it goes with its key's elements
         }
         let own = keys::owner(&range.start).map(|name| 1 + name.len());

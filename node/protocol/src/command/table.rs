@@ -22,6 +22,10 @@ const WAIT: Flags = Flags::WRITE.and(Flags::NOSCRIPT).and(Flags::BLOCKING);
 const WAIT_GROW: Flags = WAIT.and(Flags::DENYOOM);
 const WAIT_FAST: Flags = WAIT.and(Flags::FAST);
 const WAIT_MOVABLE: Flags = WRITE_MOVABLE.and(Flags::BLOCKING);
+const FIELD_READ: Flags = READ_FAST.and(Flags::LEVEL_2);
+const FIELD_WRITE: Flags = WRITE_FAST.and(Flags::LEVEL_2);
+const FIELD_EXPIRE: Flags = WRITE_FAST.and(Flags::SHIPS_LEVEL_2);
+const FIELD_GROW: Flags = GROW_FAST.and(Flags::SHIPS_LEVEL_2);
 const ALWAYS: Flags = Flags::LOADING.and(Flags::STALE);
 const ALWAYS_FAST: Flags = ALWAYS.and(Flags::FAST);
 const PUBLISHES: Flags =
@@ -35,6 +39,7 @@ const SAVES: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADI
 const LOCAL: &str = "reads what this cluster has merged so far";
 const LATER: &str = "the later write wins";
 const LATER_FIELD: &str = "field by field, the later write wins";
+const FIELD_EXPIRY: &str = "field by field, the later write wins with its value and its expiry; changing the expiry writes the value again";
 const ADD_WINS: &str =
     "member by member: the later add or removal wins, and adding again counts as an add";
 const REMOVES_MEMBER: &str = "member by member: removes what was added before; an add that it has not seen and that is later survives";
@@ -175,6 +180,18 @@ commands! {
     HrandField "hrandfield" -2 READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "Random fields, with a count and WITHVALUES.";
     Hscan "hscan" -3 READ, ONE, Hash, Group, No, "O(N) of N fields per call, in at most about 64 calls", LOCAL, "Iterates over all fields and values, with MATCH and COUNT; up to 1024 fields come at once.";
     HincrByFloat "hincrbyfloat" 4 GROW_FAST, ONE, Hash, Group, No, "O(1)", WHOLE, "Adds to a float in a field; the sum is written as a value.";
+    Hexpire "hexpire" -6 FIELD_EXPIRE, ONE, Hash, Group, No, "O(N) of N fields", FIELD_EXPIRY, "Sets fields to expire after a number of seconds, with NX, XX, GT and LT.";
+    HpExpire "hpexpire" -6 FIELD_EXPIRE, ONE, Hash, Group, No, "O(N) of N fields", FIELD_EXPIRY, "Sets fields to expire after a number of milliseconds, with NX, XX, GT and LT.";
+    HexpireAt "hexpireat" -6 FIELD_EXPIRE, ONE, Hash, Group, No, "O(N) of N fields", FIELD_EXPIRY, "Sets fields to expire at a Unix time in seconds, with NX, XX, GT and LT.";
+    HpExpireAt "hpexpireat" -6 FIELD_EXPIRE, ONE, Hash, Group, No, "O(N) of N fields", FIELD_EXPIRY, "Sets fields to expire at a Unix time in milliseconds, with NX, XX, GT and LT.";
+    Httl "httl" -5 FIELD_READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "The seconds until fields expire.";
+    HpTtl "hpttl" -5 FIELD_READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "The milliseconds until fields expire.";
+    HexpireTime "hexpiretime" -5 FIELD_READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "The Unix times in seconds at which fields expire.";
+    HpExpireTime "hpexpiretime" -5 FIELD_READ, ONE, Hash, Group, No, "O(N) of N fields", LOCAL, "The Unix times in milliseconds at which fields expire.";
+    Hpersist "hpersist" -5 FIELD_WRITE, ONE, Hash, Group, No, "O(N) of N fields", FIELD_EXPIRY, "Removes the expiry of fields.";
+    HgetEx "hgetex" -5 FIELD_EXPIRE, ONE, Hash, Group, No, "O(N) of N fields", FIELD_EXPIRY, "Returns the values of fields and changes their expiry.";
+    HsetEx "hsetex" -6 FIELD_GROW, ONE, Hash, Group, No, "O(N) of N fields", FIELD_EXPIRY, "Sets fields and their expiry, with FNX, FXX and KEEPTTL.";
+    HgetDel "hgetdel" -5 FIELD_WRITE, ONE, Hash, Group, No, "O(N) of N fields", REMOVES, "Returns the values of fields and deletes them.";
 
     SetBit "setbit" 4 GROW, ONE, Bitmap, Group, No, "O(N) of the value's N bytes", WHOLE, "Sets or clears a bit; returns what it was.";
     GetBit "getbit" 3 READ_FAST, ONE, Bitmap, Group, No, "O(1)", LOCAL, "A bit.";

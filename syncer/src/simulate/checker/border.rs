@@ -43,6 +43,7 @@ fn element(from: &flotilla_model::Element) -> Element {
     let register = from.register.as_ref().map(|register| Register {
         stamp: plain_stamp(register.stamp),
         value: register.value.as_ref().map(|value| value.to_vec()),
+        until: register.expires_ms,
     });
     let sums = from.sums.iter().map(|sum| {
         let (start, stamp) = (plain_stamp(sum.start), plain_stamp(sum.stamp));
@@ -159,6 +160,7 @@ pub fn answer(reply: &Reply) -> Answer {
         Reply::Null => Answer::Null,
         Reply::Int(number) => Answer::Int(*number),
         Reply::Bulk(bytes) => Answer::Bulk(bytes.to_vec()),
+        Reply::Array(items) => Answer::List(items.iter().map(answer).collect()),
         Reply::Double(number) => Answer::Bulk(number.to_string().into_bytes()),
         Reply::Error(line) => {
             let code: Option<&[u8]> = line.split(|byte| *byte == b' ').next();

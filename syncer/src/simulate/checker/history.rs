@@ -80,7 +80,8 @@ pub struct History {
     all: BTreeMap<Text, Key>,
 }
 
-/// What is seen, as commands show it: type, value or elements, number of elements, end.
+/// What is seen, as commands show it: type, value or elements, number of elements, field
+/// expiries if there are any, and the expiry of the key.
 pub fn lines(seen: &Seen) -> Vec<String> {
     let text = |bytes: &Text| String::from_utf8_lossy(bytes).into_owned();
     let end = seen.end.map_or("-1".to_owned(), |end| end.to_string());
@@ -93,7 +94,12 @@ pub fn lines(seen: &Seen) -> Vec<String> {
         Some(Kind::Hash) => {
             let pairs = seen.values.iter().flat_map(|(name, value)| [text(name), text(value)]);
             let pairs: Vec<String> = pairs.collect();
-            vec!["hash".to_owned(), pairs.join(" "), seen.values.len().to_string(), end]
+            let mut lines = vec!["hash".to_owned(), pairs.join(" "), seen.values.len().to_string()];
+            let untils = seen.untils.iter().map(|(name, ms)| format!("{}@{ms}", text(name)));
+            let untils: Vec<String> = untils.collect();
+            lines.extend((!untils.is_empty()).then(|| untils.join(" ")));
+            lines.push(end);
+            lines
         }
         Some(Kind::Set) => {
             let members: Vec<String> = seen.values.keys().map(text).collect();
@@ -237,6 +243,15 @@ impl History {
                 command.line()
             ));
         }
+        let logged = Place { now: now.min(group.clock >> 16), ..place };
+        let words: Vec<&[u8]> = command.words.iter().map(|word| &word[..]).collect();
+        let expired = before.seen(logged.now).untils.values().any(|until| *until <= now);
+        if expired && carry_out(&before, &words, logged).answer != answer {
+            return Err(format!(
+                "{} observed a field's expiry, which no entry records",
+                command.line()
+            ));
+        }
         Ok(answer)
     }
 
@@ -260,6 +275,14 @@ impl History {
             let mut sources = self.groups.iter().filter(|((of, _), _)| *of == cluster);
             let source = sources.find(|(_, source)| source.owns(row.slot));
             let known = source.map(|(_, source)| source.key(&row.key)).unwrap_or_default();
+            let registers =
+                row.written.said.elements.values().flat_map(|element| &element.register);
+            let expired = registers.filter(|register| register.value.is_none());
+            if let Some(ms) = expired.map(|register| register.until).max()
+                && ms > entry.clock >> 16
+            {
+                return Err(format!("a full sync removes a field before its expiry at {ms}"));
+            }
             let both = known.with(&row.written.said);
             if both != known {
                 return Err(format!(

@@ -5,11 +5,11 @@
 //! changes: setting the same value again gives it a later timestamp. A failed condition writes
 //! nothing.
 
-use super::ordered;
 use super::plain::{
     Claim, Counter, Element, Expiry, Floor, Key, Kind, NOBODY, ONLY, Register, Reset, Seen, Stamp,
     Sum, Text, integer,
 };
+use super::{fields, ordered};
 use std::collections::BTreeMap;
 
 /// Where and when a command is carried out.
@@ -33,6 +33,8 @@ pub enum Answer {
     Int(i64),
     /// A value.
     Bulk(Text),
+    /// An array of replies.
+    List(Vec<Answer>),
     /// The code of an error.
     Error(Text),
     /// There is no rule for such a command.
@@ -79,6 +81,9 @@ pub fn carry_out(before: &Key, words: &[&[u8]], place: Place<'_>) -> Outcome {
         }
         ("HDEL", 3..) => remove(writer, Kind::Hash, &words[2..]),
         ("SREM", 3..) => remove(writer, Kind::Set, &words[2..]),
+        ("HPEXPIREAT" | "HPERSIST" | "HGETDEL" | "HGETEX" | "HSETEX", 5..) => {
+            fields::carry_out(writer, &name, &words[2..])
+        }
         ("SUNIONSTORE", 3) if words[1] == words[2] => store_again(writer),
         ("PEXPIREAT", 3) => expire(writer, number(2)),
         ("PERSIST", 2) => persist(writer),
@@ -131,6 +136,17 @@ impl Writer<'_> {
 
     /// The register of an element, over all sums that are there.
     pub(super) fn register(&mut self, kind: Kind, name: &[u8], value: Option<Text>) {
+        self.register_until(kind, name, value, 0);
+    }
+
+    /// The same, with the millisecond at which the value expires.
+    pub(super) fn register_until(
+        &mut self,
+        kind: Kind,
+        name: &[u8],
+        value: Option<Text>,
+        until: u64,
+    ) {
         let stamp = self.place.stamp;
         let name = (kind, name.to_vec());
         let sums = self.before.elements.get(&name).map(|element| &element.sums);
@@ -139,7 +155,7 @@ impl Writer<'_> {
             .flatten()
             .map(|(who, sum)| (*who, Reset { stamp: sum.stamp, sum: sum.sum, by: stamp }));
         let resets: BTreeMap<Counter, Reset> = resets.collect();
-        let register = Some(Register { stamp, value });
+        let register = Some(Register { stamp, value, until });
         self.said.elements.insert(name, Element { register, resets, ..Element::default() });
     }
 
@@ -147,7 +163,7 @@ impl Writer<'_> {
     pub(super) fn remove_for_good(&mut self, name: &[u8]) {
         let stamp = self.place.stamp;
         let resets = BTreeMap::from([(NOBODY, Reset { stamp, sum: 0, by: stamp })]);
-        let register = Some(Register { stamp, value: None });
+        let register = Some(Register { stamp, value: None, until: 0 });
         let gone = Element { register, resets, ..Element::default() };
         self.said.elements.insert((Kind::List, name.to_vec()), gone);
     }
@@ -236,7 +252,10 @@ fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) ->
     let Some(new) = old.checked_add(amount) else { return error("ERR") };
     let creates = !w.exists();
     w.claim(kind, creates);
-    w.add(kind, name, amount);
+    match w.seen.untils.get(name).copied() {
+        Some(until) => w.register_until(kind, name, Some(new.to_string().into_bytes()), until),
+        None => w.add(kind, name, amount),
+    }
     w.done(Answer::Int(new))
 }
 

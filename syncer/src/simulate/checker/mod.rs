@@ -20,6 +20,8 @@
 
 mod border;
 
+mod fields;
+
 mod history;
 
 mod judge;

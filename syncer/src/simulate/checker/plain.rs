@@ -107,6 +107,8 @@ pub struct Expiry {
 pub struct Register {
     pub stamp: Stamp,
     pub value: Option<Text>,
+    /// The millisecond from which the value counts as removed, or 0 for never.
+    pub until: u64,
 }
 
 /// Who counts: a cluster in one of its lives.
@@ -173,6 +175,22 @@ impl Element {
                 *mine = *reset;
             }
         }
+    }
+
+    /// The element at a time: an expired value is a removal with the same stamp.
+    fn at(&self, now: u64) -> Element {
+        let mut element = self.clone();
+        if let Some(register) = element.register.as_mut().filter(|r| r.until != 0 && r.until <= now)
+        {
+            register.value = None;
+        }
+        element
+    }
+
+    /// When the value that is visible will expire.
+    fn until(&self, floor: Floor) -> Option<u64> {
+        let register = self.register.as_ref().filter(|r| r.value.is_some() && r.until != 0)?;
+        (!floor.hides(register.stamp)).then_some(register.until)
     }
 
     /// What a counter adds, or none if nothing of it is left.
@@ -262,6 +280,8 @@ pub struct Seen {
     pub values: BTreeMap<Text, Text>,
     /// When it will end.
     pub end: Option<u64>,
+    /// The fields that will expire, and when.
+    pub untils: BTreeMap<Text, u64>,
 }
 
 impl Key {
@@ -305,18 +325,18 @@ impl Key {
         floor
     }
 
-    /// Elements of the kind that it is.
-    fn present(&self) -> impl Iterator<Item = (&Text, &Element)> {
+    /// Elements of the kind that it is, at a time.
+    fn present(&self, now: u64) -> impl Iterator<Item = (&Text, Element)> {
         let kind = self.claim.map(|claim| claim.kind);
         let elements = self.elements.iter().filter(move |((of, _), _)| Some(*of) == kind);
-        elements.map(|((_, name), element)| (name, element))
+        elements.map(move |((_, name), element)| (name, element.at(now)))
     }
 
     /// What can be seen of it at a time.
     pub fn seen(&self, now: u64) -> Seen {
         let floor = self.floor_at(now);
         let values = self
-            .present()
+            .present(now)
             .filter_map(|(name, element)| element.value(floor).map(|value| (name.clone(), value)));
         let values: BTreeMap<Text, Text> = values.collect();
         if values.is_empty() {
@@ -324,13 +344,16 @@ impl Key {
         }
         let expiry = self.counting_expiry().filter(|expiry| !floor.hides(expiry.stamp));
         let end = expiry.map(|expiry| expiry.end).filter(|end| *end > now);
-        Seen { kind: self.claim.map(|claim| claim.kind), values, end }
+        let untils = self.present(now);
+        let untils =
+            untils.filter_map(|(name, element)| Some((name.clone(), element.until(floor)?)));
+        Seen { kind: self.claim.map(|claim| claim.kind), values, end, untils: untils.collect() }
     }
 
     /// The lowest stamp of all that can be seen of it at a time.
     pub fn lowest_seen(&self, now: u64) -> Option<Stamp> {
         let floor = self.floor_at(now);
-        self.present().flat_map(|(_, element)| element.seen_stamps(floor)).min()
+        self.present(now).filter_map(|(_, element)| element.seen_stamps(floor).min()).min()
     }
 
     /// Whether an end hides anything of a kind that the floor does not hide.

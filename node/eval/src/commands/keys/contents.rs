@@ -2,9 +2,11 @@
 //! RESTORE. Row keys contain the key name, so every row is rewritten and the contents must fit in
 //! one command's write.
 
+use super::expiring_hash;
 use crate::commands::lists;
 use crate::commands::shared::args::Stop;
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
+use crate::txn::field_expiry::TimedField;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -18,6 +20,8 @@ pub(crate) enum Contents {
     /// Elements in order, with their values. Names of a list's elements are positions, which count for
     /// nothing elsewhere.
     Elements(Type, Vec<(Bytes, Bytes)>),
+    /// The fields of a hash of which at least one has an expiry.
+    ExpiringHash(Vec<TimedField>),
 }
 
 /// What a visible key holds, if it can be written under that name.
@@ -30,6 +34,9 @@ pub(crate) fn read(
     let Some(ty) = key.ty.filter(|ty| *ty != Type::String) else {
         return Ok(Contents::String(key.string().unwrap_or_default()));
     };
+    if ty == Type::Hash && key.head.expiring.count != 0 {
+        return expiring_hash::read(txn, key, target, command);
+    }
     let mut all = Vec::new();
     let (mut bytes, each) = (0, escaped_len(target) + ROW_OVERHEAD_BYTES);
     for element in txn.fields(key) {
@@ -53,8 +60,15 @@ pub(crate) fn write_over(
     contents: Contents,
     end: Option<u64>,
 ) -> Result<(), Stop> {
+    let Some(contents) = expiring_hash::admit(txn, contents)? else {
+        if target.ty.is_some() {
+            txn.delete(target);
+        }
+        return Ok(());
+    };
     txn.overwrite(&mut target);
     match contents {
+        Contents::ExpiringHash(fields) => expiring_hash::write(txn, &mut target, fields)?,
         Contents::String(value) => {
             txn.claim(&mut target, Type::String);
             txn.write_string(&mut target, value);

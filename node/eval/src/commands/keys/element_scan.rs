@@ -24,11 +24,21 @@ const STEP_BYTES_MAX: usize = 16 << 20;
 /// to be collected has rows too.
 const ROWS_PER_ITEM: usize = 16;
 
-/// MATCH and COUNT.
-fn options(args: &[Bytes]) -> Result<(Option<&Bytes>, usize), Stop> {
-    let (mut pattern, mut count) = (None, COUNT_DEFAULT);
-    for option in args.chunks(2) {
-        let [word, value] = option else { return Err(Stop::syntax()) };
+/// MATCH, COUNT, and whether NOVALUES is given.
+fn options(args: &[Bytes], ty: Type) -> Result<(Option<&Bytes>, usize, bool), Stop> {
+    let (mut pattern, mut count, mut no_values) = (None, COUNT_DEFAULT, false);
+    let mut words = args.iter();
+    while let Some(word) = words.next() {
+        if is(word, "NOVALUES") {
+            if ty != Type::Hash {
+                return Err(Stop::error(
+                    "ERR NOVALUES option can only be used in HSCAN".to_owned(),
+                ));
+            }
+            no_values = true;
+            continue;
+        }
+        let value = words.next().ok_or_else(Stop::syntax)?;
         if is(word, "COUNT") {
             let given = usize::try_from(integer(value)?).ok();
             count = given.filter(|count| *count > 0).ok_or_else(Stop::syntax)?;
@@ -38,7 +48,7 @@ fn options(args: &[Bytes]) -> Result<(Option<&Bytes>, usize), Stop> {
             return Err(Stop::syntax());
         }
     }
-    Ok((pattern, count))
+    Ok((pattern, count, no_values))
 }
 
 /// A step through a key of this type, whose elements are told with or without their values.
@@ -48,7 +58,7 @@ pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outco
     if key.ty.is_none() {
         return Ok(step(0, Vec::new()));
     }
-    let (pattern, count) = options(&args[3..])?;
+    let (pattern, count, no_values) = options(&args[3..], ty)?;
     let behind = if cursor == 0 { None } else { resume(txn, &key, cursor)? };
     let (fields, next) = read_on(txn, &key, behind, count.max(STEP_ITEMS_MIN))?;
     let wanted = |name: &[u8]| pattern.is_none_or(|pattern| glob_matches(pattern, name, false));
@@ -56,7 +66,12 @@ pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outco
     Ok(step(
         next,
         match ty {
-            Type::Set => found.map(|(name, _)| name).collect(),
+            Type::Set => {
+                let mut members: Vec<Bytes> = found.map(|(name, _)| name).collect();
+                crate::commands::sets::sort_if_integers(&mut members);
+                members
+            }
+            _ if no_values => found.map(|(name, _)| name).collect(),
             Type::SortedSet => found.flat_map(|(name, value)| [name, score(&value)]).collect(),
             _ => found.flat_map(|(name, value)| [name, value]).collect(),
         },

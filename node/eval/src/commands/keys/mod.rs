@@ -6,6 +6,7 @@ pub(crate) mod count;
 pub(crate) mod dump;
 pub(crate) mod element_scan;
 pub(crate) mod expire;
+mod expiring_hash;
 pub(crate) mod flush;
 mod ordered_scan;
 pub(crate) mod page;
@@ -183,6 +184,7 @@ fn encoding(txn: &Txn<'_>, key: &Key, ty: Type) -> Result<&'static str, Stop> {
             });
         }
         Type::List => return Ok("quicklist"),
+        Type::Hash if key.head.expiring.count != 0 => ("listpackex", "hashtable", HASH_LISTED_MAX),
         Type::Hash => ("listpack", "hashtable", HASH_LISTED_MAX),
         Type::Set => ("intset", "hashtable", SET_LISTED_MAX),
         Type::SortedSet => ("listpack", "skiplist", SORTED_SET_LISTED_MAX),

@@ -1,11 +1,13 @@
 //! Random sampling of elements without loading the whole key.
 //!
 //! A key is read in full if it is small or if the sample is a large part of it. In a large sorted
-//! set, a draw picks a random rank. In other keys, a draw descends the names like a trie: it picks
-//! random next bytes, between those of the first and the last name with the current prefix, until
-//! one exists. Names of equal length, numbered or random, are drawn about uniformly; in general,
-//! names with few neighbours are drawn more often. A draw reads a few rows for each byte in which
-//! names differ.
+//! set, a draw picks a random rank. In a large set or hash it uses a cached `SampleIndex`. All of
+//! these are uniform.
+//!
+//! A very large key takes several commands to index. Until then, a draw descends the names like a
+//! trie: it picks random next bytes, between those of the first and the last name with the current
+//! prefix, until one exists. That favours names with few neighbours, so the draw then moves on by a
+//! random number of elements.
 
 use super::args::Stop;
 use super::collection::Budget;
@@ -14,6 +16,7 @@ use crate::txn::order::value_of;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_model::keys::order::Span;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -27,6 +30,9 @@ const DRAWS_PER_ELEMENT: u64 = 8;
 /// Bytes that are tried at one place, before what follows the last of them is taken.
 const TRIES: u32 = 32;
 
+/// A draw by name moves on by fewer elements than this.
+const SPREAD: u64 = 256;
+
 type Field = (Bytes, Bytes);
 
 /// Whether it costs less to read all `known` elements than to draw `count` of them.
@@ -38,12 +44,14 @@ fn is_read_whole(known: u64, count: u64) -> bool {
 pub(crate) struct Sample {
     chance: Chance,
     drawn: u64,
+    /// Whether the command may still scan a step to build the key's index.
+    may_scan: bool,
 }
 
 impl Sample {
     /// Begins anew for each command.
     pub(crate) fn new(txn: &Txn<'_>, key: &Key) -> Sample {
-        Sample { chance: Chance::new(txn, &key.name), drawn: 0 }
+        Sample { chance: Chance::new(txn, &key.name), drawn: 0, may_scan: true }
     }
 
     /// A number below `end`, which is not 0.
@@ -82,7 +90,7 @@ impl Sample {
             if drawn.len() as u64 == count {
                 break;
             }
-            if let Some((name, value)) = self.draw(txn, key)?
+            if let Some((name, value)) = self.draw(txn, key, known)?
                 && !drawn.contains_key(&name)
             {
                 budget.take(name.len() + value.len())?;
@@ -115,7 +123,7 @@ impl Sample {
         }
         let mut drawn = Vec::new();
         for _ in 0..count {
-            let Some(field) = self.draw(txn, key)? else { break };
+            let Some(field) = self.draw(txn, key, known)? else { break };
             budget.take(field.0.len() + field.1.len())?;
             drawn.push(field);
         }
@@ -147,14 +155,29 @@ impl Sample {
         Ok(drawn.into_iter().map(|(_, field)| field).collect())
     }
 
-    /// One element of a visible key: by rank where there is an order, so each as often as any other.
-    fn draw(&mut self, txn: &Txn<'_>, key: &Key) -> io::Result<Option<Field>> {
+    /// One of the `known` elements of a visible key.
+    fn draw(&mut self, txn: &Txn<'_>, key: &Key, known: u64) -> io::Result<Option<Field>> {
         if key.ty != Some(Type::SortedSet) {
-            return self.draw_by_name(txn, key);
+            return self.draw_unranked(txn, key, known);
         }
-        let rank = self.below(txn.count(key)?.max(1));
+        let rank = self.below(known.max(1));
         let entry = txn.in_order_from(key, rank, false)?.next().transpose()?;
         Ok(entry.map(|entry| (entry.member(), value_of(entry.score))))
+    }
+
+    fn draw_unranked(&mut self, txn: &Txn<'_>, key: &Key, known: u64) -> io::Result<Option<Field>> {
+        let Some(marks) = txn.marks else { return self.draw_by_name(txn, key) };
+        let mut may_scan = self.may_scan;
+        let drawn = marks.1.lock().with(&key.name, |index| {
+            index.draw(txn, (key, known), &mut may_scan, &mut |end| self.below(end))
+        })?;
+        self.may_scan = may_scan;
+        if drawn.is_some() {
+            return Ok(drawn);
+        }
+        let Some((start, _)) = self.draw_by_name(txn, key)? else { return Ok(None) };
+        let mut onward = txn.fields_in(key, Span { start, end: None }).chain(txn.fields(key));
+        onward.nth(self.below(SPREAD) as usize).transpose()
     }
 
     fn draw_by_name(&mut self, txn: &Txn<'_>, key: &Key) -> io::Result<Option<Field>> {

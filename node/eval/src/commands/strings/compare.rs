@@ -99,11 +99,11 @@ pub fn is_met(txn: &Txn<'_>, condition: &Condition) -> io::Result<Result<bool, R
     }))
 }
 
-/// When a visible key will end, in milliseconds; 0: never, or there is none.
+/// When a visible key or the next of its fields will expire, in milliseconds; 0 for never.
 pub fn end_of_key(txn: &Txn<'_>, key: &Bytes) -> io::Result<u64> {
     let key = txn.load(key)?;
     let end = key.ty.and_then(|_| key.head.deadline(txn.context.now_ms));
-    Ok(end.unwrap_or(0))
+    Ok(end.into_iter().chain(txn.next_field_expiry(&key)?).min().unwrap_or(0))
 }
 
 /// The type of a visible key.

@@ -6,6 +6,7 @@ use crate::commands::hashes;
 use crate::commands::shared::args::{Outcome, Stop};
 use crate::commands::shared::long_double::LongDouble;
 use crate::txn::Txn;
+use crate::txn::field_expiry::FieldExpiry;
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
@@ -43,7 +44,7 @@ pub(crate) fn hincrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     };
     let new = sum(old, amount)?;
     txn.claim(&mut key, Type::Hash);
-    txn.set_field(&mut key, &args[2], new.clone())?;
+    txn.set_field_with(&mut key, &args[2], new.clone(), FieldExpiry::Keep)?;
     txn.save(key);
     Ok(Reply::Bulk(new))
 }

@@ -4,6 +4,8 @@ mod counters;
 
 mod ends;
 
+mod fields;
+
 mod floors;
 
 mod full_state;
@@ -176,11 +178,19 @@ fn part_of(written: &mut Written, kind: Kind, words: &[&str], at: Stamp) {
 }
 
 fn set(element: &mut Element, stamp: Stamp, value: Option<Text>) {
-    element.register = Some(Register { stamp, value });
+    element.register = Some(Register { stamp, value, until: 0 });
 }
 
 fn element_of(element: &mut Element, words: &[&str], at: Stamp) {
     match words {
+        ["is", value, "until", until] => {
+            let (value, until) = (Some((*value).into()), until.parse().unwrap());
+            element.register = Some(Register { stamp: at, value, until });
+        }
+        ["expired", until] => {
+            element.register =
+                Some(Register { stamp: at, value: None, until: until.parse().unwrap() });
+        }
         ["gone"] => set(element, at, None),
         ["sum", sum, "since", start] => {
             let start = stamp(number(start), at.cluster);

@@ -65,7 +65,7 @@ const NEGATIVE_INFINITY: u8 = 255;
 
 /// Takes the body of a payload apart.
 pub(super) fn contents(body: Bytes, budget: Budget) -> Result<Contents, Stop> {
-    let mut reader = Reader { input: Input::new(body), unpacked_left: UNPACKED_BYTES_MAX };
+    let mut reader = Reader::new(body);
     let form = reader.input.byte()?;
     let contents = match form {
         form::STRING => Contents::String(fitting(reader.text()?)?),
@@ -98,7 +98,9 @@ fn type_of(form: u8) -> Result<Type, Stop> {
         }
         form::MODULE | form::MODULE_2 => return not_supported("module values are not supported"),
         form::HASH_ZIPMAP => {
-            return not_supported("zipmaps are not supported; dump the key with Redis 2.6 to 7.2");
+            return not_supported(
+                "zipmaps are not supported; dump the key with Redis 2.6 or later",
+            );
         }
         _ => return Err(bad()),
     })
@@ -110,12 +112,16 @@ enum Len {
     Special(u8),
 }
 
-struct Reader {
-    input: Input,
+pub(super) struct Reader {
+    pub(super) input: Input,
     unpacked_left: usize,
 }
 
 impl Reader {
+    pub(super) fn new(body: Bytes) -> Reader {
+        Reader { input: Input::new(body), unpacked_left: UNPACKED_BYTES_MAX }
+    }
+
     fn len(&mut self) -> Result<Len, Stop> {
         let first = self.input.byte()?;
         let low = first & 0x3F;
@@ -129,14 +135,14 @@ impl Reader {
         })
     }
 
-    fn count(&mut self) -> Result<u64, Stop> {
+    pub(super) fn count(&mut self) -> Result<u64, Stop> {
         match self.len()? {
             Len::Of(count) => Ok(count),
             Len::Special(_) => Err(bad()),
         }
     }
 
-    fn text(&mut self) -> Result<Bytes, Stop> {
+    pub(super) fn text(&mut self) -> Result<Bytes, Stop> {
         Ok(match self.len()? {
             Len::Of(len) => self.input.take(len)?,
             Len::Special(INT_8) => format_integer(i64::from(self.input.byte()? as i8)),
@@ -216,7 +222,7 @@ impl Reader {
 }
 
 /// A value or a name that may be written.
-fn fitting(text: Bytes) -> Result<Bytes, Stop> {
+pub(super) fn fitting(text: Bytes) -> Result<Bytes, Stop> {
     if text.len() > VALUE_BYTES_MAX { Err(too_large()) } else { Ok(text) }
 }
 

@@ -11,7 +11,7 @@ const MIDDLE: usize = 1 << 14;
 const MIDDLE_MARK: u16 = 0x4000;
 pub(super) const LONG_MARK: u8 = 0x80;
 
-fn put_len(out: &mut Vec<u8>, len: usize) {
+pub(super) fn put_len(out: &mut Vec<u8>, len: usize) {
     match len {
         0..SHORT => out.push(len as u8),
         SHORT..MIDDLE => out.extend_from_slice(&(MIDDLE_MARK | len as u16).to_be_bytes()),
@@ -23,7 +23,7 @@ fn put_len(out: &mut Vec<u8>, len: usize) {
     }
 }
 
-fn put_text(out: &mut Vec<u8>, text: &[u8]) {
+pub(super) fn put_text(out: &mut Vec<u8>, text: &[u8]) {
     put_len(out, text.len());
     out.extend_from_slice(text);
 }
@@ -36,6 +36,7 @@ pub(super) fn body(contents: &Contents) -> Vec<u8> {
             put_text(&mut out, value);
             return out;
         }
+        Contents::ExpiringHash(fields) => return super::expiring::body(fields),
         Contents::Elements(ty, all) => (*ty, all),
     };
     out.push(match ty {

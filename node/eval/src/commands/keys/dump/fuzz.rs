@@ -1,7 +1,7 @@
 //! Fuzz target for RESTORE payloads. It covers the bytes before the footer, since the checksum
 //! would reject mutated input before it is decoded.
 
-use super::{decode, encode};
+use super::{encode, expiring};
 use crate::commands::keys::contents::Contents;
 use crate::commands::shared::collection::Budget;
 use crate::txn::order::value_of;
@@ -23,6 +23,10 @@ const PACKED: &[&[u8]] = &[
     // The list a, b in two nodes, one of them a listpack; the list a of a ziplist.
     b"\x12\x02\x01\x01a\x02\x0A\x0A\0\0\0\x01\0\x81b\x02\xFF",
     b"\x0E\x01\x0E\x0E\0\0\0\x0A\0\0\0\x01\0\0\x01a\xFF",
+    // Hashes with field expiries: Redis' table and listpack, and Valkey's table.
+    b"\x18\x01\x40\x94\x52\xA3\x03\0\0\x02\x05\x01c\x01y\0\x01b\x01x",
+    b"\x19\x07\0\0\0\0\0\0\0\x0E\x0E\0\0\0\x03\0\x81f\x02\x01\x01\x07\x01\xFF",
+    b"\x16\x01\x01f\x01v\x01\x40\x94\x52\xA3\x03\0\0",
     // A packed string, integers, and scores as text.
     b"\0\xC3\x05\x41\x09\0x\xE0\xFF\0",
     b"\x02\x03\xC0\xFF\xC1\0\x01\xC2\0\0\0\x01",
@@ -42,7 +46,9 @@ impl PartialEq for Body {
 }
 
 fn read(bytes: &Bytes) -> Result<Body, DecodeError> {
-    let contents = |body: Bytes| decode::contents(body, Budget::write_under(KEY_BYTES));
+    let under = |body, version| expiring::contents(body, version, Budget::write_under(KEY_BYTES));
+    // As a payload of Redis, or else of Valkey.
+    let contents = |body: Bytes| under(body.clone(), 12).or_else(|_| under(body, 80));
     let refused = |_| DecodeError { expected: "the body of a payload", offset: 0 };
     let read = contents(bytes.clone()).map_err(refused)?;
     let written = Bytes::from(encode::body(&read));

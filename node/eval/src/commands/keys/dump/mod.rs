@@ -2,7 +2,7 @@
 //!
 //! A payload consists of a type, a body and a footer: a two-byte version and a CRC64 of all
 //! preceding bytes. DUMP writes the simplest encoding of each type (`encode`), which Redis 4.0 and
-//! later can read. RESTORE reads every encoding that Redis has written up to 7.2 (`decode`), except
+//! later can read. RESTORE reads the encodings of Redis and Valkey (`decode`, `expiring`), except
 //! streams, module values and zipmaps.
 //!
 //! A payload is untrusted, even if its checksum is valid:
@@ -16,6 +16,7 @@
 
 mod decode;
 mod encode;
+mod expiring;
 #[cfg(feature = "lab")]
 pub(crate) mod fuzz;
 mod input;
@@ -36,8 +37,9 @@ pub const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// The oldest version that has all forms which are written, so that the oldest Redis reads them: 4.0.
 const VERSION_WRITTEN: u16 = 8;
-/// The newest version that is read: Redis 7.2.
-const VERSION_READ_MAX: u16 = 11;
+/// The newest version that is read. Redis 8.8 writes 14 and Valkey 9 writes 80. A later version
+/// adds forms and does not change existing ones, so the form decides whether a payload is read.
+const VERSION_READ_MAX: u16 = 89;
 
 const VERSION_BYTES: usize = size_of::<u16>();
 const CHECKSUM_BYTES: usize = size_of::<u64>();
@@ -45,20 +47,20 @@ const CHECKSUM_BYTES: usize = size_of::<u64>();
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// Adds the footer.
-fn sealed(mut body: Vec<u8>) -> Bytes {
-    body.extend_from_slice(&VERSION_WRITTEN.to_le_bytes());
+fn sealed(mut body: Vec<u8>, version: u16) -> Bytes {
+    body.extend_from_slice(&version.to_le_bytes());
     let checksum = CHECKSUM.checksum(&body);
     body.extend_from_slice(&checksum.to_le_bytes());
     body.into()
 }
 
-/// What stands before the footer, if that is right.
-fn unsealed(payload: &Bytes) -> Option<Bytes> {
+/// The body and the version, if the footer is valid.
+fn unsealed(payload: &Bytes) -> Option<(Bytes, u16)> {
     let (checked, checksum) = payload.split_last_chunk::<CHECKSUM_BYTES>()?;
     let (body, version) = checked.split_last_chunk::<VERSION_BYTES>()?;
     let known = u16::from_le_bytes(*version) <= VERSION_READ_MAX;
     let right = known && CHECKSUM.checksum(checked) == u64::from_le_bytes(*checksum);
-    right.then(|| payload.slice(..body.len()))
+    right.then(|| (payload.slice(..body.len()), u16::from_le_bytes(*version)))
 }
 
 pub(crate) fn dump(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
@@ -67,7 +69,11 @@ pub(crate) fn dump(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         return Ok(Reply::Null);
     }
     let contents = contents::read(txn, &key, &key.name, "dump")?;
-    let payload = sealed(encode::body(&contents));
+    let version = match contents {
+        contents::Contents::ExpiringHash(_) => expiring::VERSION_WRITTEN,
+        _ => VERSION_WRITTEN,
+    };
+    let payload = sealed(encode::body(&contents), version);
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Stop::error(format!(
             "ERR 'dump' of this key would take more than {PAYLOAD_BYTES_MAX} bytes: copy it in parts"
@@ -120,8 +126,9 @@ pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let ttl = u64::try_from(integer(&args[2])?);
     let ttl = ttl.map_err(|_| error("ERR Invalid TTL value, must be >= 0"))?;
     let body = unsealed(&args[3]);
-    let body = body.ok_or_else(|| error("ERR DUMP payload version or checksum are wrong"))?;
-    let contents = decode::contents(body, Budget::write(&target))?;
+    let (body, version) =
+        body.ok_or_else(|| error("ERR DUMP payload version or checksum are wrong"))?;
+    let contents = expiring::contents(body, version, Budget::write(&target))?;
     let now = txn.context.now_ms;
     let base = if options.absolute { 0 } else { now };
     let end = (ttl > 0).then(|| ttl.checked_add(base).filter(|end| i64::try_from(*end).is_ok()));

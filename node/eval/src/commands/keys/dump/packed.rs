@@ -48,7 +48,14 @@ pub(super) fn listpack(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
         }
         let item = listpack_item(&mut input, first)?;
         let (length, used) = back_length(before - input.left());
-        check(input.take(used as u64)? == length[..used])?;
+        // At a bound older servers write a leading zero, and current ones one byte fewer.
+        match input.byte()? {
+            first if first == length[0] => check(input.take(used as u64 - 1)? == length[1..used])?,
+            first if length[0] == 0 && used > 1 && first == length[1] & 0x7F => {
+                check(input.take(used as u64 - 2)? == length[2..used])?;
+            }
+            _ => return Err(bad()),
+        }
         each(item)?;
         seen += 1;
     }

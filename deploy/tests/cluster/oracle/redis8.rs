@@ -1,0 +1,63 @@
+//! The comparison with Redis 8, for commands and options that Redis 7.0 lacks.
+
+use super::servers::{Flotilla, Redis, Release};
+use super::talk::{Connection, Reply};
+use super::{check_coverage, compare, steps, supported};
+use crate::harness::alone;
+use flotilla_protocol::command::BEYOND_REDIS;
+
+/// Commands that Redis 8 lacks too, with their subcommands.
+const BEYOND_REDIS_8: &[&str] = &["cad", "cas", "delifeq", "flotilla", "txn"];
+
+/// Whether Redis 8 has a supported command or subcommand.
+fn is_in_redis8(name: &str) -> bool {
+    !BEYOND_REDIS_8.contains(&name.split_once('|').map_or(name, |(command, _)| command))
+}
+
+#[test]
+fn every_command_that_redis_8_adds_has_its_steps() {
+    let added = supported(|name| BEYOND_REDIS.contains(&name) && is_in_redis8(name));
+    check_coverage(&steps::read_redis8(), &supported(is_in_redis8), &added);
+}
+
+#[test]
+#[ignore = "needs Redis 8: run by make test-extra"]
+fn replies_are_those_of_redis_8() {
+    compare(&Release::redis8(), &steps::read_redis8());
+}
+
+/// The name, arity, flags, key positions and ACL categories in COMMAND INFO, if it is known.
+fn definition(connection: &mut Connection, name: &str) -> Option<Vec<Reply>> {
+    let reply = connection.ask(&["COMMAND", "INFO", name]);
+    let Reply::Nested(_, commands) = &reply else { panic!("{}", reply.shown()) };
+    let [Reply::Nested(_, parts)] = &commands[..] else { return None };
+    let mut parts = parts.get(..7)?.to_vec();
+    for part in &mut parts {
+        if let Reply::Nested(_, words) = part {
+            words.sort();
+        }
+    }
+    Some(parts)
+}
+
+#[test]
+#[ignore = "needs Redis 8: run by make test-extra"]
+fn commands_that_redis_8_adds_have_its_definitions() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let redis = Redis::start(&Release::redis8(), &temp.path().join("redis"), &[]);
+    let flotilla = Flotilla::start(temp.path());
+    let (mut ours, mut theirs) =
+        (Connection::open(flotilla.port, 2), Connection::open(redis.port, 2));
+    let mut wrong = Vec::new();
+    for name in BEYOND_REDIS {
+        let (ours, theirs) = (definition(&mut ours, name), definition(&mut theirs, name));
+        assert_eq!(theirs.is_some(), is_in_redis8(name), "{name}: does Redis 8 have it?");
+        if theirs.is_some() && ours != theirs {
+            let shown =
+                |parts: Option<Vec<Reply>>| Reply::Nested(b'*', parts.unwrap_or_default()).shown();
+            wrong.push(format!("ours   {}\ntheirs {}", shown(ours), shown(theirs)));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}

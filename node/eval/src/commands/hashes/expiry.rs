@@ -1,0 +1,168 @@
+//! The HEXPIRE and HTTL families, HPERSIST, HGETEX, HSETEX and HGETDEL.
+//!
+//! A field's expiry is stored with its value, so changing the expiry writes the visible value again
+//! with a new timestamp. An expiry that is not in the future removes the field, as HDEL does.
+
+use super::expiry_args::{Access, Form, access_options, expire_options, only_fields};
+use super::{load, load_to_write};
+use crate::commands::shared::args::{Outcome, Stop};
+use crate::commands::shared::collection::{self, Budget};
+use crate::txn::field_expiry::{FieldExpiry, TimedField};
+use crate::txn::{Key, Txn};
+use bytes::Bytes;
+use flotilla_model::Type;
+use flotilla_protocol::resp::Reply;
+
+/// The replies for one field.
+const NO_FIELD: i64 = -2;
+const NO_EXPIRY: i64 = -1;
+const CONDITION_FAILED: i64 = 0;
+const CHANGED: i64 = 1;
+const REMOVED: i64 = 2;
+
+/// A hash whose existing fields one command changes.
+struct Edit {
+    key: Key,
+    /// Values are written again, so the arguments do not bound the size of the write.
+    budget: Budget,
+    changed: bool,
+}
+
+impl Edit {
+    fn begin(txn: &mut Txn<'_>, name: &Bytes) -> Result<Edit, Stop> {
+        let key = load_to_write(txn, name)?;
+        Ok(Edit { budget: Budget::write(&key), key, changed: false })
+    }
+
+    fn remove(&mut self, txn: &mut Txn<'_>, name: &Bytes) -> Result<(), Stop> {
+        self.changed |= txn.remove_field(&mut self.key, name)?;
+        Ok(())
+    }
+
+    /// Gives a field another expiry. Returns the reply for that field.
+    fn set_expiry(
+        &mut self,
+        txn: &mut Txn<'_>,
+        field: TimedField,
+        expiry: FieldExpiry,
+    ) -> Result<i64, Stop> {
+        match expiry {
+            FieldExpiry::Never if field.expires_ms.is_none() => return Ok(NO_EXPIRY),
+            FieldExpiry::At(ms) if ms <= txn.context.now_ms => {
+                self.remove(txn, &field.name)?;
+                return Ok(REMOVED);
+            }
+            _ => {}
+        }
+        self.budget.take(field.name.len() + field.value.len())?;
+        txn.claim(&mut self.key, Type::Hash);
+        txn.set_field_with(&mut self.key, &field.name, field.value, expiry)?;
+        self.changed = true;
+        Ok(CHANGED)
+    }
+
+    /// Calls `change` for each named field that exists, saves the key and returns the replies.
+    fn each(
+        mut self,
+        txn: &mut Txn<'_>,
+        names: &[Bytes],
+        missing: &Reply,
+        mut change: impl FnMut(&mut Edit, &mut Txn<'_>, TimedField) -> Outcome,
+    ) -> Outcome {
+        let (mut replies, mut budget) = (Vec::with_capacity(names.len()), Budget::reply());
+        for name in names {
+            let reply = match txn.timed_field(&self.key, name)? {
+                Some(field) => change(&mut self, txn, field)?,
+                None => missing.clone(),
+            };
+            if let Reply::Bulk(value) = &reply {
+                budget.take(value.len())?;
+            }
+            replies.push(reply);
+        }
+        if self.changed {
+            txn.save_or_drop(self.key)?;
+        }
+        Ok(Reply::Array(replies))
+    }
+}
+
+/// HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT.
+pub(super) fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, command: &str) -> Outcome {
+    let edit = Edit::begin(txn, &args[1])?;
+    let ms = form.parse(&args[2], txn.context.now_ms, command)?;
+    let (condition, names) = expire_options(&args[3..])?;
+    edit.each(txn, names, &Reply::Int(NO_FIELD), |edit, txn, field| {
+        if condition.is_some_and(|condition| !condition.allows(field.expires_ms, ms)) {
+            return Ok(Reply::Int(CONDITION_FAILED));
+        }
+        edit.set_expiry(txn, field, FieldExpiry::At(ms)).map(Reply::Int)
+    })
+}
+
+/// HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
+pub(super) fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
+    let key = load(txn, &args[1])?;
+    let now_ms = txn.context.now_ms;
+    collection::array(only_fields(&args[2..])?.iter().map(|name| {
+        Ok(Reply::Int(match txn.timed_field(&key, name)? {
+            Some(field) => field.expires_ms.map_or(NO_EXPIRY, |ms| form.show(ms, now_ms)),
+            None => NO_FIELD,
+        }))
+    }))
+}
+
+pub(super) fn persist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let edit = Edit::begin(txn, &args[1])?;
+    edit.each(txn, only_fields(&args[2..])?, &Reply::Int(NO_FIELD), |edit, txn, field| {
+        edit.set_expiry(txn, field, FieldExpiry::Never).map(Reply::Int)
+    })
+}
+
+pub(super) fn hgetdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let edit = Edit::begin(txn, &args[1])?;
+    edit.each(txn, only_fields(&args[2..])?, &Reply::Null, |edit, txn, field| {
+        edit.remove(txn, &field.name)?;
+        Ok(Reply::Bulk(field.value))
+    })
+}
+
+pub(super) fn hgetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let edit = Edit::begin(txn, &args[1])?;
+    let options = access_options(Access::Get, &args[2..], txn.context.now_ms)?;
+    edit.each(txn, options.fields, &Reply::Null, |edit, txn, field| {
+        let value = field.value.clone();
+        if let Some(expiry) = options.expiry {
+            edit.set_expiry(txn, field, expiry)?;
+        }
+        Ok(Reply::Bulk(value))
+    })
+}
+
+pub(super) fn hsetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let options = access_options(Access::Set, &args[2..], txn.context.now_ms)?;
+    let mut key = load_to_write(txn, &args[1])?;
+    let names = || options.fields.iter().step_by(2);
+    if let Some(must_exist) = options.must_exist {
+        for name in names() {
+            if txn.field(&key, name)?.is_some() != must_exist {
+                return Ok(Reply::Int(CONDITION_FAILED));
+            }
+        }
+    }
+    match options.expiry.unwrap_or(FieldExpiry::Never) {
+        FieldExpiry::At(ms) if ms <= txn.context.now_ms => {
+            if key.ty.is_some() {
+                collection::remove(txn, key, names())?;
+            }
+        }
+        expiry => {
+            txn.claim(&mut key, Type::Hash);
+            for pair in options.fields.chunks_exact(2) {
+                txn.set_field_with(&mut key, &pair[0], pair[1].clone(), expiry)?;
+            }
+            txn.save(key);
+        }
+    }
+    Ok(Reply::Int(CHANGED))
+}

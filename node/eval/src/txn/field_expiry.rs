@@ -1,0 +1,214 @@
+//! Hash field expiry: how commands see expired fields, and the two indexes that find them.
+//!
+//! An expired field is invisible at once, and stays stored until `gc::fields` removes it.
+//! Invariants:
+//! * A stored field with an expiry has one row in its key's `FieldIndex`, also while a key
+//!   tombstone hides it. `Head::expiring` counts these rows and has a lower bound of their times.
+//! * A key with such rows has one row in the `FIELD_DUE` index, at that lower bound.
+//! * The key's element count includes expired fields. Readers subtract them.
+//! * A command whose result depends on an expiry that the applied clock has not reached asks for a
+//!   tick, so that a leader with a slower clock cannot show the field again.
+
+use super::{Key, Txn, corrupt};
+use bytes::Bytes;
+use flotilla_model::keys::fields::{self, FieldIndex};
+use flotilla_model::{Element, ExpiringFields, Parts, Type, keys};
+use std::io;
+use std::ops::RangeInclusive;
+
+/// The expiry that a write gives a field.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FieldExpiry {
+    Never,
+    /// At this time, in milliseconds since 1970.
+    At(u64),
+    /// The expiry that the field has, if any.
+    Keep,
+}
+
+/// A visible hash field.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TimedField {
+    pub(crate) name: Bytes,
+    pub(crate) value: Bytes,
+    /// When it expires, in milliseconds since 1970.
+    pub(crate) expires_ms: Option<u64>,
+}
+
+impl Key {
+    /// Whether an expiring field was written since the key was loaded, so that it must be saved.
+    pub(crate) fn expiring_changed(&self, loaded: ExpiringFields) -> bool {
+        self.earliest_is_stale || self.head.expiring != loaded
+    }
+
+    /// Makes the next save look up the earliest field expiry.
+    pub(crate) fn refresh_earliest(&mut self) {
+        self.earliest_is_stale = true;
+    }
+}
+
+impl Txn<'_> {
+    /// Records that the command's result depends on an expiry at `ms` having passed.
+    fn observe_expiry(&self, ms: u64) {
+        if ms > self.context.applied_clock_ms {
+            self.needs_tick.set(true);
+        }
+    }
+
+    /// An element as of the command's time: an expired value is replaced by its tombstone.
+    pub(crate) fn current(&self, mut element: Element) -> Element {
+        if element.is_due(self.context.now_ms) {
+            self.observe_expiry(element.expires_ms());
+            element.expire(self.context.now_ms);
+        }
+        element
+    }
+
+    /// Whether an element of the key is visible at the command's time.
+    pub(super) fn is_visible(&self, key: &Key, element: &Element) -> bool {
+        if element.is_due(self.context.now_ms) {
+            self.observe_expiry(element.expires_ms());
+        }
+        element.exists_at(key.floor, self.context.now_ms)
+    }
+
+    /// Whether the key is a hash that may still store expired fields.
+    pub(super) fn has_due_fields(&self, key: &Key) -> bool {
+        key.head.expiring.may_be_due(self.context.now_ms) && key.head.ty() == Some(Type::Hash)
+    }
+
+    /// The expiries and names of the key's stored fields that expire within `times`, by expiry.
+    fn expiring_fields(
+        &self,
+        key: &Key,
+        times: RangeInclusive<u64>,
+        reverse: bool,
+    ) -> impl Iterator<Item = io::Result<(u64, Bytes)>> {
+        let index = FieldIndex::of(key.slot, &key.name);
+        // Starting at the lower bound skips the RocksDB tombstones of fields that have expired.
+        let part = index.between(key.head.expiring.earliest_ms.max(*times.start()), *times.end());
+        let rows = self.view.scan_part(index.all(), part, reverse);
+        rows.map(move |row| index.decode(&row?.0).map_err(corrupt))
+    }
+
+    /// Whether a hash with expired fields has a visible one too.
+    pub(super) fn has_unexpired_field(&self, key: &Key) -> io::Result<bool> {
+        let now_ms = self.context.now_ms;
+        match key.head.known_count(now_ms) {
+            Some(0) => Ok(false),
+            Some(stored) if stored > key.head.expiring.count => Ok(true),
+            // Every field has an expiry, and nothing else hides or revives one: the last decides.
+            Some(_) if !self.is_synced() => {
+                let last = self.expiring_fields(key, 0..=u64::MAX, true).next().transpose()?;
+                let last_ms = last.map_or(0, |(ms, _)| ms);
+                if last_ms <= now_ms {
+                    self.observe_expiry(last_ms);
+                }
+                Ok(last_ms > now_ms)
+            }
+            _ => Ok(self.elements_of(key, Type::Hash).next().transpose()?.is_some()),
+        }
+    }
+
+    /// How many of the fields in the key's element count have expired.
+    pub(super) fn count_expired_fields(&self, key: &Key) -> io::Result<u64> {
+        let mut expired = 0;
+        for row in self.expiring_fields(key, 0..=self.context.now_ms, false) {
+            let (ms, name) = row?;
+            if self.is_synced() {
+                // A key tombstone may hide it, or another cluster's increments may keep it visible.
+                let element = self.element(key, Type::Hash, &name)?;
+                expired += u64::from(element.exists(key.floor) && !self.is_visible(key, &element));
+            } else {
+                self.observe_expiry(ms);
+                expired += 1;
+            }
+        }
+        Ok(expired)
+    }
+
+    /// When the next field of a hash will expire. It may be one that a key tombstone hides.
+    pub(crate) fn next_field_expiry(&self, key: &Key) -> io::Result<Option<u64>> {
+        if key.ty != Some(Type::Hash) || key.head.expiring.count == 0 {
+            return Ok(None);
+        }
+        let later = self.context.now_ms.saturating_add(1)..=u64::MAX;
+        Ok(self.expiring_fields(key, later, false).next().transpose()?.map(|(ms, _)| ms))
+    }
+
+    fn timed(&self, key: &Key, name: Bytes, element: Element) -> Option<TimedField> {
+        let element = self.current(element);
+        let deadline = element.deadline(key.floor, self.context.now_ms);
+        let value = element.value(key.floor)?;
+        Some(TimedField { name, value, expires_ms: (deadline != 0).then_some(deadline) })
+    }
+
+    /// A field with its expiry, if it and its key are visible.
+    pub(crate) fn timed_field(&self, key: &Key, name: &Bytes) -> io::Result<Option<TimedField>> {
+        if key.ty != Some(Type::Hash) {
+            return Ok(None);
+        }
+        Ok(self.timed(key, name.clone(), self.element(key, Type::Hash, name)?))
+    }
+
+    /// All visible fields of a visible hash with their expiries, in order.
+    pub(crate) fn timed_fields(&self, key: &Key) -> impl Iterator<Item = io::Result<TimedField>> {
+        let range = keys::elements_of_type(key.slot, &key.name, Type::Hash);
+        let (all, prefix) = (keys::elements(key.slot, &key.name), range.start.len());
+        self.view.scan_collection(all, range, false, None).filter_map(move |row| {
+            let field = row.and_then(|(row, value)| {
+                Ok(self.timed(key, row.slice(prefix..), self.read_element(&value)?))
+            });
+            field.transpose()
+        })
+    }
+
+    /// Moves a field's index row from one expiry to another; 0 is no row.
+    pub(super) fn reindex_field(&mut self, key: &mut Key, name: &[u8], from_ms: u64, to_ms: u64) {
+        let index = FieldIndex::of(key.slot, &key.name);
+        let expiring = &mut key.head.expiring;
+        if from_ms != 0 {
+            self.drop_row(index.row(from_ms, name));
+            expiring.count = expiring.count.saturating_sub(1);
+            key.earliest_is_stale |= from_ms == expiring.earliest_ms;
+        }
+        if to_ms != 0 {
+            self.put_row(index.row(to_ms, name), Bytes::new(), Parts::NONE);
+            let earliest_ms = if expiring.count == 0 { to_ms } else { expiring.earliest_ms };
+            *expiring =
+                ExpiringFields { count: expiring.count + 1, earliest_ms: earliest_ms.min(to_ms) };
+        }
+        if expiring.count == 0 {
+            *expiring = ExpiringFields::default();
+        }
+    }
+
+    /// Updates the earliest field expiry of a key that is being saved, and its `FIELD_DUE` row.
+    #[cold]
+    pub(super) fn reindex_expiring(&mut self, key: &mut Key) {
+        if key.earliest_is_stale && key.head.expiring.count != 0 {
+            let first = self.expiring_fields(key, 0..=u64::MAX, false).next();
+            match first {
+                Some(Ok((ms, _))) => key.head.expiring.earliest_ms = ms,
+                None => key.head.expiring = ExpiringFields::default(),
+                // The old time is still a lower bound. The next scan reports the error.
+                Some(Err(_)) => {}
+            }
+        }
+        self.move_due_row(key, key.head.expiring.earliest_ms);
+    }
+
+    /// Moves the key's `FIELD_DUE` row to `ms`; 0 is no row.
+    #[inline]
+    pub(super) fn move_due_row(&mut self, key: &Key, ms: u64) {
+        if key.fields_indexed == ms {
+            return;
+        }
+        if key.fields_indexed != 0 {
+            self.drop_row(fields::due(key.fields_indexed, key.slot, &key.name));
+        }
+        if ms != 0 {
+            self.put_row(fields::due(ms, key.slot, &key.name), Bytes::new(), Parts::NONE);
+        }
+    }
+}
