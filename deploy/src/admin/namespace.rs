@@ -23,6 +23,10 @@ pub struct NamespaceArgs {
     command: Command,
 }
 
+/// PD cannot see a namespace's keys, so `sync` always prints this.
+const GROUPS_END: &str = "consumer groups of streams do not work in a synced namespace: \
+                          XREADGROUP, XACK, XCLAIM, XAUTOCLAIM and XGROUP CREATE are refused there";
+
 #[derive(Debug, Subcommand)]
 enum Command {
     /// List the namespaces of every cluster.
@@ -142,6 +146,7 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
             for name in names {
                 change(&operator, PdRequest::SyncNamespace { name, dry_run: operator.dry_run })?;
             }
+            eprintln!("warning: {GROUPS_END}");
             Ok(ExitCode::SUCCESS)
         }
         Command::Colocate(ColocateArgs { name, off, operator }) => {

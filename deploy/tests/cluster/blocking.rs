@@ -4,10 +4,10 @@ use crate::harness::{Demo, PATIENCE, Redis, alone, eventually, show};
 use flotilla_chaos::resp::Client;
 use std::thread::{JoinHandle, spawn};
 
-const NODES: usize = 3;
+pub const NODES: usize = 3;
 
 /// A client that waits in one command; its reply.
-fn waiter(demo: &Demo, cluster: &str, node: usize, command: &str) -> JoinHandle<String> {
+pub fn waiter(demo: &Demo, cluster: &str, node: usize, command: &str) -> JoinHandle<String> {
     let before = waiting(demo, cluster, node);
     let address = address(demo, cluster, node, "resp");
     let args: Vec<String> = command.split(' ').map(str::to_owned).collect();

@@ -35,6 +35,7 @@ mod security;
 mod space;
 mod standalone;
 mod status;
+mod streams;
 mod stretched;
 mod switched_on;
 mod syncs;

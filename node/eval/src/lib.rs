@@ -36,6 +36,7 @@ pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
 pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;
 pub use commands::shared::blocking::Awaited;
+pub use commands::streams::wait::{StreamTail, StreamWait};
 pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, type_of_key};
 pub use commands::{command, too_large};
 pub use gc::expire::{DueOutcome, expire_due};

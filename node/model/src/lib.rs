@@ -66,6 +66,8 @@ pub enum Type {
     Set = 4,
     /// Members with scores, an element each: its value is the score's eight bytes, IEEE 754, big-endian.
     SortedSet = 5,
+    /// Entries, counters and consumer groups, an element each. Needs format level 2.
+    Stream = 6,
 }
 
 impl Type {
@@ -77,6 +79,7 @@ impl Type {
             3 => Some(Type::List),
             4 => Some(Type::Set),
             5 => Some(Type::SortedSet),
+            6 => Some(Type::Stream),
             _ => None,
         }
     }
@@ -88,7 +91,7 @@ impl Type {
 
     /// Whether its elements stand in an order of their own, which the order index has.
     pub fn has_order(self) -> bool {
-        matches!(self, Type::List | Type::SortedSet)
+        matches!(self, Type::List | Type::SortedSet | Type::Stream)
     }
 
     /// Its number in rows.
@@ -104,6 +107,7 @@ impl Type {
             Type::List => "list",
             Type::Set => "set",
             Type::SortedSet => "zset",
+            Type::Stream => "stream",
         }
     }
 }

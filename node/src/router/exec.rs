@@ -100,7 +100,7 @@ impl Router {
                 (pause, deadline) = (RETRY_PAUSE_MIN, Instant::now() + RETRY_DEADLINE);
             }
             // Who may wait is watched while it waits, and not here.
-            let waits = hint.is_none() && left.iter().any(|command| command.spec.is_blocking());
+            let waits = hint.is_none() && left.iter().any(Command::may_block);
             if waits || Instant::now() >= deadline {
                 if !waits {
                     crate::server::failures::count();

@@ -6,19 +6,20 @@
 //! * A poll has no side effects, so one that is lost or reaches a former leader is resent. A
 //!   blocked client does not notice a leader failure.
 //! * The command is retried on the ready key alone, as if it named no other.
+//! * XREAD polls only once its `$` is resolved, which its first attempt normally does.
 
 use crate::router::exec::moved_to;
 use crate::router::split::group_of;
 use crate::router::{RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Door, Patience, SessionView};
 use bytes::Bytes;
-use flotilla_eval::Awaited;
+use flotilla_eval::{Awaited, StreamWait};
 use flotilla_group::leader::blocking::{
     ROOM_BYTES_MAX, Told, WAIT_KEYS_MAX, WAIT_MAX, WAITERS_MAX, Wait, WaitRequest,
 };
 use flotilla_model::Type;
 use flotilla_net::transport::{Class, IN_FLIGHT_CALLS_MAX, kinds};
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, Role};
 use flotilla_topology::slot::Slot;
@@ -71,7 +72,9 @@ impl Waiting {
     fn poll(&self, left: Duration) -> Wait {
         let max = left.saturating_add(Duration::from_micros(999)).min(WAIT_MAX);
         let Awaited { keys, ty, .. } = &self.awaited;
-        Wait { keys: keys.clone(), ty: *ty, waited: self.began.elapsed(), max }
+        let conditions = Awaited::stream_waits(&self.command);
+        let keys = keys.iter().cloned().chain(conditions.iter().map(StreamWait::encode)).collect();
+        Wait { keys, ty: *ty, waited: self.began.elapsed(), max }
     }
 
     /// How long to pause after a poll that nobody took.
@@ -102,6 +105,21 @@ impl Router {
         let (began, pause) = (Instant::now(), RETRY_PAUSE_MIN);
         let mut waiting = Waiting { command, awaited, began, admitted: false, hint: None, pause };
         while let Some(left) = waiting.left() {
+            if let Some(resolving) = StreamWait::resolving(&waiting.command) {
+                // The first attempt found no leader. This one is a read, so it can be abandoned.
+                let attempt = tokio::time::timeout(left, self.once(session, resolving));
+                let reply = tokio::select! {
+                    biased;
+                    ended = patience.ended() => return ended.reply(),
+                    reply = attempt => reply.unwrap_or(Reply::NullArray),
+                };
+                match StreamWait::resolve(&mut waiting.command, reply) {
+                    Reply::NullArray => {}
+                    reply if reply.is_try_again() => tokio::time::sleep(waiting.pause(None)).await,
+                    reply => return Some(reply),
+                }
+                continue;
+            }
             let hint = waiting.hint.take();
             let wait = waiting.poll(left);
             let patient = left.min(wait.max + POLL_GRACE);
@@ -199,16 +217,32 @@ impl Router {
         let reply = self.once(session, Awaited::narrowed(command, key)).await;
         match &reply {
             Reply::Null | Reply::NullArray => None, // somebody was quicker
+            Reply::Error(line)
+                if command.spec.id == Id::XreadGroup
+                    && (line.starts_with(b"NOGROUP ") || line.starts_with(b"WRONGTYPE ")) =>
+            {
+                Some(Reply::error(match self.holds(session, key, Type::Stream).await {
+                    true => {
+                        "NOGROUP the consumer group this client was blocked on no longer exists"
+                    }
+                    false => "UNBLOCKED the stream key no longer exists",
+                }))
+            }
             // If the key is still what is waited for, it is the target of a move that is not.
             Reply::Error(line) if line.starts_with(b"WRONGTYPE ") => {
-                let args = vec![Bytes::from_static(b"TYPE"), key.clone()];
-                let ask = Command::parse(args).ok().filter(|_| Awaited::has_target(command))?;
-                let ty = self.once(session, ask).await;
-                let is_list = ty == Reply::Simple(Bytes::from_static(Type::List.name().as_bytes()));
-                is_list.then_some(reply)
+                let moves = Awaited::has_target(command);
+                (moves && self.holds(session, key, Type::List).await).then_some(reply)
             }
             _ => Some(reply),
         }
+    }
+
+    /// Whether a key has this type now.
+    async fn holds(self: &Arc<Self>, session: SessionView, key: &Bytes, ty: Type) -> bool {
+        let Ok(ask) = Command::parse(vec![Bytes::from_static(b"TYPE"), key.clone()]) else {
+            return false;
+        };
+        self.once(session, ask).await == Reply::status(ty.name())
     }
 
     /// Carries out one command whose keys are in one slot.

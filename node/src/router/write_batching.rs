@@ -117,7 +117,7 @@ impl<C: Carrier> Waves<C> {
     pub fn takes(&self, commands: &[Command]) -> bool {
         !self.0.wait_max.is_zero()
             && bytes_of(commands) < FULL_BYTES
-            && commands.iter().all(|command| !command.spec.is_blocking())
+            && commands.iter().all(|command| !command.may_block())
     }
 
     /// Has commands that it [takes](Waves::takes) tried once, with the next wave; one outcome for each.

@@ -18,6 +18,7 @@ use super::run_limits::{Executed, RunLimits, out_of_memory};
 use super::session::{Session, Silence};
 use super::socket::{End, Line};
 use bytes::Bytes;
+use flotilla_eval::StreamWait;
 use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::command::{
     Command, CommandError, Id, Place, Spec, is_container, subcommand,
@@ -194,7 +195,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             }
             return self.local(command).await;
         }
-        if command.spec.is_blocking() {
+        if command.may_block() {
             return self.blocking(command).await;
         }
         // What looks at all keys sees every write before it and none behind it: a run of its own.
@@ -254,13 +255,19 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     /// A command that may wait, outside of MULTI.
-    async fn blocking(&mut self, command: Command) {
+    async fn blocking(&mut self, mut command: Command) {
         self.flush().await;
         if self.end.is_some() {
             return;
         }
         let (spec, silent) = (command.spec, self.silent());
-        let mut reply = self.execute_run(vec![command.clone()]).await.replies.pop();
+        let resolving = StreamWait::resolving(&command);
+        let resolves = resolving.is_some();
+        let first = resolving.unwrap_or_else(|| command.clone());
+        let mut reply = self.execute_run(vec![first]).await.replies.pop();
+        if resolves {
+            reply = reply.map(|reply| StreamWait::resolve(&mut command, reply));
+        }
         let took = self.started.elapsed();
         self.timed_until(std::slice::from_ref(&command), took);
         if reply.as_ref().is_some_and(is_nothing_yet) {

@@ -8,7 +8,9 @@ pub(crate) mod lists;
 mod publish;
 mod sets;
 pub(crate) mod shared;
+pub(crate) mod streams;
 pub(crate) mod strings;
+mod unchanged;
 pub(crate) mod zsets;
 
 use crate::limits::{COMMAND_BYTES_MAX, ROW_OVERHEAD_BYTES, VALUE_BYTES_MAX, WRITE_BYTES_MAX};
@@ -70,7 +72,10 @@ fn read(txn: &mut Txn<'_>, command: &Command) -> Outcome {
 /// are refused before they write; the rollback is for limits that only the result shows.
 fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     txn.view.begin_command();
-    let outcome = within_limits(dispatch(txn, command));
+    let outcome = within_limits(match txn.view.watches().is_empty() {
+        true => dispatch(txn, command),
+        false => unchanged::watched(txn, command, dispatch),
+    });
     let written = txn.view.log_bytes();
     let outcome = match written <= COMMAND_BYTES_MAX {
         true => outcome,
@@ -94,6 +99,8 @@ fn check_size(command: &Command) -> Result<(), Stop> {
         Family::Geo | Family::Hash | Family::List | Family::Set | Family::SortedSet => {
             command.first_key().map_or(0, |key| escaped_len(key))
         }
+        // The fields of an entry share one row.
+        Family::Stream if command.spec.id == Id::Xdel => escaped_len(&command.args[1]),
         _ => 0,
     };
     let rows = command.args.len().saturating_mul(key + ROW_OVERHEAD_BYTES);
@@ -122,7 +129,7 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Family::Server if command.spec.id == Id::Memory => {
             keys::usage::memory_usage(txn, &command.args)
         }
-        Family::Stream => Err(no_handler(command)),
+        Family::Stream => streams::dispatch(txn, command),
         // Scripts are evaluated by the group's leader, which passes their inner commands here.
         Family::Scripting => Err(no_handler(command)),
         Family::PubSub => publish::dispatch(txn, command),

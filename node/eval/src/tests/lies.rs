@@ -95,9 +95,7 @@ fn old_forms_are_read_as_by_redis() {
     assert_eq!(world.cmd("SMEMBERS s"), world.cmd("SUNION s"));
     assert_eq!(world.cmd("SMISMEMBER s a 1 2"), "[1 1 1]");
     for (body, why) in [
-        (&b"\x0F"[..], "streams"),
-        (b"\x13\0", "streams"),
-        (b"\x07\0", "module"),
+        (&b"\x07\0"[..], "module"),
         (b"\x09\x02\0\xFF", "zipmap"),
         (b"\x16\0", "ERR Bad data format\""),
     ] {

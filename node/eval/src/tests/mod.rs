@@ -23,6 +23,8 @@ mod sets;
 mod simulation;
 mod sizes;
 mod sort;
+mod stream_merges;
+mod streams;
 mod switched;
 mod traces;
 mod world;

@@ -173,6 +173,9 @@ impl Txn<'_> {
         if key.head.known_count(self.context.now_ms).is_some() {
             return Ok(());
         }
+        if ty == Type::Stream {
+            return self.settle_stream_count(key);
+        }
         let range = keys::elements_of_type(key.slot, &key.name, ty);
         let all = keys::elements(key.slot, &key.name);
         let rows = || self.view.scan_collection(all.clone(), range.clone(), false, None);
@@ -243,6 +246,9 @@ impl Txn<'_> {
     /// Keeps the count right for the floor that it was made under, which may come back: a passed
     /// expiry can yet be replaced by a longer one that is still on its way.
     pub(crate) fn recount(key: &mut Key, before: &Element, after: &Element) {
+        if super::stream::is_uncounted(key, before, after) {
+            return;
+        }
         if let Some(count) = &mut key.head.count {
             let (before, after) = (before.exists(count.under), after.exists(count.under));
             count.live = count.live.saturating_add_signed(i64::from(after) - i64::from(before));

@@ -17,6 +17,7 @@ pub(crate) mod order;
 pub(crate) mod ranks;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
+pub(crate) mod stream;
 
 use crate::limits::STEP_BYTES_MAX;
 use crate::txn::order::order_of;
@@ -266,6 +267,7 @@ impl<'a> Txn<'a> {
             None => Ok(false),
             Some(Type::String) => Ok(key.head.string.exists(key.floor)),
             Some(Type::Hash) if self.has_due_fields(key) => self.has_unexpired_field(key),
+            Some(Type::Stream) => self.stream_exists(key),
             Some(ty) => match key.head.known_count(self.context.now_ms) {
                 Some(count) => Ok(count > 0),
                 None => Ok(self.elements_of(key, ty).next().transpose()?.is_some()),

@@ -1,9 +1,11 @@
-//! The order index of sorted sets and lists: a cluster-local index that returns elements in order.
+//! The order index of sorted sets, lists and streams: a cluster-local index that returns elements
+//! in order.
 //!
 //! Each index row mirrors an element row, visible or not, and holds the timestamp of the write that
 //! set the value. A scan of the index can therefore skip what the key tombstone hides without a
 //! second read. A removed element has no value and no index row.
 
+use super::stream::is_entry;
 use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -53,7 +55,10 @@ pub(crate) fn order_of(key: &Key, ty: Type) -> OrderOf<'_> {
 /// What the index says of an element: its place, the stamp of its value, and a member's score.
 fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<(Bytes, Stamp, f64)> {
     let (stamp, value) = element.last_value()?;
-    if ty == Type::List {
+    if ty == Type::Stream && !is_entry(name) {
+        return None;
+    }
+    if ty != Type::SortedSet {
         return Some((Bytes::copy_from_slice(name), stamp, 0.0));
     }
     let score = score_of(value)?;
@@ -99,13 +104,16 @@ impl<'a> Txn<'a> {
         let order = order_of(key, ty);
         let (from, to) = (old.map(|(place, ..)| place), new.as_ref().map(|(place, ..)| place));
         let moves = from.as_ref() != to;
+        let ranked = ty != Type::Stream;
         if let Some(place) = from.filter(|_| moves) {
             self.drop_row(order.at(0, &place));
-            self.leave(order, &place)?;
+            if ranked {
+                self.leave(order, &place)?;
+            }
         }
         if let Some((place, stamp, score)) = new {
             self.put_row(order.at(0, &place), encode(ty, stamp, score), Parts::NONE);
-            if moves {
+            if moves && ranked {
                 self.enter(order, &place)?;
             }
         }
@@ -119,7 +127,18 @@ impl<'a> Txn<'a> {
         span: &Span,
         reverse: bool,
     ) -> impl Iterator<Item = io::Result<Entry>> + use<'t, 'a> {
-        let rows = key.ty.map(|ty| {
+        self.in_order_of(key, key.ty, span, reverse)
+    }
+
+    /// The same for a given type, whether or not the key is known to be visible.
+    pub(super) fn in_order_of<'t>(
+        &'t self,
+        key: &Key,
+        ty: Option<Type>,
+        span: &Span,
+        reverse: bool,
+    ) -> impl Iterator<Item = io::Result<Entry>> + use<'t, 'a> {
+        let rows = ty.map(|ty| {
             let order = order_of(key, ty);
             // Removed elements have no index row, so only a key tombstone hides any.
             let hidden =

@@ -1,8 +1,9 @@
 //! Blocking commands on the leader: the long-poll request (RPC kind 24), and how the leader wakes
 //! blocked clients.
 //!
-//! A poll waits for any of a set of keys to exist with a given type. The leader responds when one
-//! does, or when the poll's short timeout expires; the poll is then repeated against the current
+//! A poll waits for any of a set of keys to exist with a given type, or for any of a set of streams
+//! to have something to read. The leader responds when that happens,
+//! or when the poll's short timeout expires; the poll is then repeated against the current
 //! leader. A poll pops nothing. A woken client executes its command as if it had just arrived, so a
 //! disconnected client loses nothing and a lost poll is harmless.
 //!
@@ -11,6 +12,7 @@
 //! A woken client's command is evaluated after the write that woke it. The wait queue (`Room`)
 //! decides which client is woken.
 
+mod readers;
 mod room;
 #[cfg(test)]
 mod tests;
@@ -20,11 +22,13 @@ pub use room::{NEXT_AFTER, ROOM_BYTES_MAX, WAITERS_MAX};
 
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::decode_name;
+use crate::proposer::{Job, Verdict};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_eval::Txn;
+use flotilla_eval::{StreamTail, StreamWait, Txn};
 use flotilla_model::Type;
 use flotilla_model::view::{Rows, View};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::GroupId;
 use std::io;
 use std::time::{Duration, Instant};
@@ -39,7 +43,8 @@ pub const WAIT_KEYS_MAX: usize = 1024;
 /// One poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wait {
-    /// One of these must be there, each named once; the first one counts.
+    /// One of these must be there, each named once; the first one counts. If the type is stream,
+    /// the keys are followed by one encoded [`StreamWait`] each.
     pub keys: Vec<Bytes>,
     /// And be of this type.
     pub ty: Type,
@@ -47,6 +52,19 @@ pub struct Wait {
     pub waited: Duration,
     /// For how long it may wait now, [`WAIT_MAX`] at most; to a millisecond.
     pub max: Duration,
+}
+
+impl Wait {
+    /// The keys, and what is awaited in each if they are streams. None if the poll is malformed.
+    fn split(&self) -> Option<(&[Bytes], Vec<StreamWait>)> {
+        if self.ty != Type::Stream {
+            return Some((&self.keys[..], Vec::new()));
+        }
+        let (keys, conditions) = self.keys.split_at(self.keys.len() / 2);
+        let conditions: Vec<_> =
+            conditions.iter().map(StreamWait::decode).collect::<Option<_>>()?;
+        (keys.len() == conditions.len()).then_some((keys, conditions))
+    }
 }
 
 /// A poll of one group.
@@ -94,7 +112,7 @@ impl WaitRequest {
         input.version(VERSION)?;
         let group = input.group()?;
         let none = input.error("keys to wait for");
-        let count = input.count(WAIT_KEYS_MAX, 1)?;
+        let count = input.count(2 * WAIT_KEYS_MAX, 1)?;
         if count == 0 {
             return Err(none);
         }
@@ -107,8 +125,11 @@ impl WaitRequest {
         if max > WAIT_MAX {
             return Err(long);
         }
+        let malformed = input.error("keys within the limit, and a condition for each stream");
         input.finish()?;
-        Ok(WaitRequest { group, wait: Wait { keys, ty, waited, max } })
+        let wait = Wait { keys, ty, waited, max };
+        let fits = wait.split().is_some_and(|(keys, _)| keys.len() <= WAIT_KEYS_MAX);
+        if fits { Ok(WaitRequest { group, wait }) } else { Err(malformed) }
     }
 }
 
@@ -150,6 +171,26 @@ impl Told {
         };
         input.finish()?;
         Ok(told)
+    }
+}
+
+/// Wakes readers of a stream once the write that they waited for is applied. XREAD reads applied
+/// state, so an earlier wake-up would find nothing and poll again at once.
+struct WakeJob {
+    key: Bytes,
+    readers: Vec<oneshot::Sender<Told>>,
+}
+
+impl Job for WakeJob {
+    fn record(&mut self, _: usize, _: Reply) {}
+
+    // If the write was not applied, the readers find nothing and poll again.
+    fn settle(&mut self, _: usize, _: usize, _: Verdict) {}
+
+    fn finish(self: Box<Self>) {
+        for reader in self.readers {
+            let _ = reader.send(Told::Ready(self.key.clone())); // it may have disconnected
+        }
     }
 }
 
@@ -223,7 +264,27 @@ impl Leader {
         let txn = Txn::new(View::new(rows, &mut self.run.overlay), at);
         // It is looked at by who executes a command: what has ended by now needs no tick.
         let there = flotilla_eval::type_of_key(&txn, &key)?;
-        self.room.seen(name, there, popped, clock.now, &mut self.run.overlay.waited);
+        let mut readable = None;
+        if let Some(groups) = self.room.awaited_groups(name) {
+            let tail = StreamTail::of(&txn, &key)?;
+            let mut served = Vec::new();
+            for group in groups {
+                if tail.serves(&txn, &group)? {
+                    served.push(group);
+                }
+            }
+            readable = Some((tail.last_entry(), served));
+        }
+        let waited = &mut self.run.overlay.waited;
+        let Some((last_entry, served)) = readable else {
+            self.room.seen(name, there, popped, clock.now, waited);
+            return Ok(());
+        };
+        let readers = self.room.take_readers(name, last_entry, waited);
+        self.room.seen_with_groups(name, (there, &served), popped, clock.now, waited);
+        if !readers.is_empty() {
+            self.job(clock, WakeJob { key, readers }, false);
+        }
         Ok(())
     }
 }

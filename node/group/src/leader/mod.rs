@@ -424,3 +424,5 @@ impl Leader {
 
 #[cfg(test)]
 pub(crate) mod tests;
+#[cfg(test)]
+mod watch_tests;

@@ -154,6 +154,7 @@ impl Leader {
         let now_ms = self.run.clock_at(clock.wall_ms).ms();
         let unchanged = |watch: &Watch| self.run.is_unchanged(watch, now_ms);
         let mut draft = Draft::new();
+        draft.overlay.watches = self.run.overlay.watches.for_draft();
         let reply = match transaction.watches.iter().all(unchanged) {
             true => self.carry_out(rows, clock, transaction, &mut draft)?,
             false => {
@@ -199,7 +200,9 @@ impl Leader {
             return Ok(refused(draft, Reply::error(too_much())));
         }
         self.upkeep.moved |= !batch.is_empty();
+        self.run.overlay.watches.mute(true);
         batch.write_to(&mut View::new(rows, &mut self.run.overlay));
+        self.run.overlay.watches.adopt(std::mem::take(&mut draft.overlay.watches));
         metrics::counter!("flotilla_transactions_total", "outcome" => "done").increment(1);
         let replies = Reply::Array(std::mem::take(&mut draft.replies));
         Ok(match transaction.conditions.is_empty() {

@@ -7,7 +7,8 @@
 //! | 0x33 | slot, escaped key, type, level, place of the first entry | entries in the block |
 //!
 //! A *place* is an element's sort key, compared bytewise: for a sorted set member, its
-//! order-preserving score followed by its name; for a list element, its position unchanged.
+//! order-preserving score followed by its name; for a list element, its position unchanged; for a
+//! stream entry, its element name. A stream has no blocks, since nothing asks for its ranks.
 
 use super::{BLOCK, ORDER, start};
 use crate::Type;

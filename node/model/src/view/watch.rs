@@ -8,10 +8,11 @@
 //! * A watch lasts at least [`WATCH_AGE`], unless [`WATCHED_KEYS_MAX`] other keys or
 //!   [`WATCHED_BYTES_MAX`] bytes are watched in the meantime.
 
+use super::View;
 use crate::keys;
 use bytes::Bytes;
 use flotilla_topology::slot::Slot;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,24 @@ pub struct Watches {
     young: Generation,
     old: Generation,
     turned: Option<Instant>,
+    /// Writes do not count as changes.
+    muted: bool,
+    /// In a draft: what it has changed.
+    recorded: Option<Recorded>,
+}
+
+/// The changes of a draft, which count only if the draft is adopted.
+#[derive(Debug, Default)]
+struct Recorded {
+    names: HashSet<Bytes>,
+    everything: bool,
+}
+
+impl View<'_> {
+    /// The watches of the overlay that this view writes to.
+    pub fn watches(&mut self) -> &mut Watches {
+        &mut self.overlay.watches
+    }
 }
 
 /// Keys by slot and escaped name, each with the number of its last change.
@@ -91,7 +110,41 @@ impl Watches {
 
     /// Whether no key is watched.
     pub fn is_empty(&self) -> bool {
-        self.young.changes.is_empty() && self.old.changes.is_empty()
+        self.young.changes.is_empty() && self.old.changes.is_empty() && self.recorded.is_none()
+    }
+
+    /// Whether a change of this key would be noted.
+    pub fn is_watching(&self, slot: Slot, key: &[u8]) -> bool {
+        let name = name_of(slot, key);
+        let known = |generation: &Generation| generation.changes.contains_key(&name);
+        self.recorded.is_some() || known(&self.young) || known(&self.old)
+    }
+
+    /// While muted, writes do not count as changes. For writes that leave the visible value alone.
+    pub fn mute(&mut self, muted: bool) {
+        self.muted = muted;
+    }
+
+    /// Counts a key as changed.
+    pub fn touch_key(&mut self, slot: Slot, key: &[u8]) {
+        self.touch(&keys::head(slot, key));
+    }
+
+    /// The watches for a draft on top of this overlay. They record which keys the draft changes,
+    /// which its rows do not show. Mute these watches while the rows are adopted, then call
+    /// [`Watches::adopt`].
+    pub fn for_draft(&self) -> Watches {
+        Watches { recorded: (!self.is_empty()).then(Recorded::default), ..Watches::default() }
+    }
+
+    /// Counts the changes of an adopted draft, and ends muting.
+    pub fn adopt(&mut self, draft: Watches) {
+        self.muted = false;
+        match draft.recorded {
+            Some(Recorded { everything: true, .. }) => self.forget(),
+            Some(Recorded { names, .. }) => names.iter().for_each(|name| self.changed(name)),
+            None => {}
+        }
     }
 
     /// Forgets what has been watched for long.
@@ -109,13 +162,21 @@ impl Watches {
 
     /// A row is written or deleted.
     pub(crate) fn touch(&mut self, row: &[u8]) {
-        if self.is_empty() {
+        if self.is_empty() || self.muted {
             return;
         }
         if row.first() == Some(&keys::RANGE_FLOOR) {
             self.forget(); // it may hide any key
         }
-        let Some(name) = keys::owner(row) else { return };
+        if let Some(name) = keys::owner(row) {
+            self.changed(name);
+        }
+    }
+
+    fn changed(&mut self, name: &[u8]) {
+        if let Some(recorded) = self.recorded.as_mut().filter(|all| !all.names.contains(name)) {
+            recorded.names.insert(Bytes::copy_from_slice(name));
+        }
         for generation in [&mut self.young, &mut self.old] {
             if let Some(change) = generation.changes.get_mut(name) {
                 self.change += 1;
@@ -126,7 +187,7 @@ impl Watches {
 
     /// All rows of a range are deleted. Of a range that is not one key's all watches break.
     pub(crate) fn touch_range(&mut self, range: &Range<Bytes>) {
-        if self.is_empty() {
+        if self.is_empty() || self.muted {
             return;
         }
         if matches!(range.start.first(), Some(&(keys::ORDER | keys::BLOCK | keys::FIELD_EXPIRY))) {
@@ -148,6 +209,9 @@ impl Watches {
     /// Every key counts as changed.
     fn forget(&mut self) {
         (self.young, self.old) = Default::default();
+        if let Some(recorded) = &mut self.recorded {
+            recorded.everything = true;
+        }
     }
 }
 

@@ -1,10 +1,11 @@
 //! Which arguments of a request are keys.
 
 use super::parse::Command;
-use super::spec::{KeySpec, Place};
+use super::spec::{KeySpec, Options, Place};
 use super::table::Id;
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
+use std::ops::Range;
 
 impl KeySpec {
     /// Positions of the keys in a request.
@@ -42,28 +43,56 @@ impl KeySpec {
         (1..args.len() - at).contains(&number).then_some(number)
     }
 
-    /// Whether the number before counted keys is one, where there are such keys.
+    /// Whether the arguments state a valid number of keys, in a command where that varies.
     pub fn counts(self, args: &[Bytes]) -> bool {
+        if let Some(options) = self.options.filter(|_| self.is_listed()) {
+            return options.listed(args).is_some();
+        }
         self.counted == 0 || self.number(args).is_some()
     }
 }
 
 impl KeySpec {
-    /// The key that an option names. Options are read as the command itself reads them: where that finds
-    /// one wrong it does nothing.
-    fn named(self, args: &[Bytes]) -> Option<usize> {
-        let options = self.options?;
-        let (mut at, mut key) = (usize::from(options.from), None);
-        while let Some(word) = args.get(at) {
-            let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-            let other = options.other_words.iter().find(|(name, _)| is(name));
-            at += 1 + other.map_or(0, |(_, arguments)| usize::from(*arguments));
-            if options.key_words.iter().any(|name| is(name)) && at < args.len() {
-                key = Some(at);
-                at += 1;
-            }
+    /// The keys that an option names. Options are read as the command itself reads them, and a
+    /// command with an invalid option does nothing.
+    fn named(self, args: &[Bytes]) -> Range<usize> {
+        let Some(options) = self.options else { return 0..0 };
+        if self.is_listed() {
+            // A malformed command needs some key, so that a group reports its syntax error.
+            return options.listed(args).unwrap_or(1..args.len().min(2));
+        }
+        let (mut at, mut key) = (usize::from(options.from), 0..0);
+        while let Some(found) = options.after_key_word(args, at) {
+            (at, key) = (found + 1, found..found + 1);
         }
         key
+    }
+}
+
+impl Options {
+    /// The position of the first option from `at` on that is one of `wanted`.
+    fn find(self, args: &[Bytes], mut at: usize, wanted: &[&str]) -> Option<usize> {
+        loop {
+            let word = args.get(at)?;
+            let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+            if wanted.iter().any(|name| is(name)) {
+                return Some(at);
+            }
+            let other = self.other_words.iter().find(|(name, _)| is(name));
+            at += 1 + other.map_or(0, |(_, arguments)| usize::from(*arguments));
+        }
+    }
+
+    /// The position of the argument that follows the first key word from `at` on.
+    fn after_key_word(self, args: &[Bytes], at: usize) -> Option<usize> {
+        self.find(args, at, self.key_words).map(|word| word + 1).filter(|key| *key < args.len())
+    }
+
+    /// The first half of the arguments after the key word, if their number is even.
+    fn listed(self, args: &[Bytes]) -> Option<Range<usize>> {
+        let first = self.after_key_word(args, usize::from(self.from))?;
+        let rest = args.len() - first;
+        rest.is_multiple_of(2).then_some(first..first + rest / 2)
     }
 }
 
@@ -83,6 +112,15 @@ impl Command {
     #[inline]
     pub fn spans_groups(&self) -> bool {
         self.spec.place == Place::EveryGroup || self.copies_to_database()
+    }
+
+    /// Whether it waits while it finds nothing to do. XREAD and XREADGROUP do so only with BLOCK.
+    pub fn may_block(&self) -> bool {
+        let has_block = |options: Options| {
+            let found = options.find(&self.args, 1, &["BLOCK", "STREAMS"]);
+            found.is_some_and(|at| self.args[at].eq_ignore_ascii_case(b"BLOCK"))
+        };
+        self.spec.is_blocking() && self.spec.keys.options.is_none_or(has_block)
     }
 
     /// Its first key.

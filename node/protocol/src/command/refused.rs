@@ -27,11 +27,6 @@ macro_rules! refused {
 }
 
 refused! {
-    "streams", "streams are not supported":
-        "xack" "xadd" "xautoclaim" "xclaim" "xdel" "xgroup" "xgroup|create" "xgroup|createconsumer"
-        "xgroup|delconsumer" "xgroup|destroy" "xgroup|help" "xgroup|setid" "xinfo" "xinfo|consumers"
-        "xinfo|groups" "xinfo|help" "xinfo|stream" "xlen" "xpending" "xrange" "xread" "xreadgroup"
-        "xrevrange" "xsetid" "xtrim";
     "scripts and functions", "there is no server-side scripting: use MULTI, WATCH or TXN":
         "eval" "eval_ro" "evalsha" "evalsha_ro" "fcall" "fcall_ro" "function" "function|delete"
         "function|dump" "function|flush" "function|help" "function|kill" "function|list"

@@ -46,20 +46,26 @@ impl Spec {
         self.flags.has(Flags::BLOCKING)
     }
 
-    /// Whether it may write what others wait for in BLPOP, BZPOPMIN and their kind.
+    /// Whether it may write what others wait for in BLPOP, BZPOPMIN, XREAD and their kind.
     pub fn may_wake(&self) -> bool {
         let grows = self.flags.has(Flags::DENYOOM);
         match self.family {
-            Family::List | Family::SortedSet | Family::Geo => grows,
+            Family::List | Family::SortedSet | Family::Geo | Family::Stream => grows,
             Family::Keyspace => grows || matches!(self.id, Id::Rename | Id::RenameNx),
             Family::PubSub => true,
             _ => false,
         }
     }
 
+    /// Whether it is a container whose subcommands work on a key. COMMAND shows the flags and the
+    /// key with the subcommands only.
+    pub fn is_keyed_container(&self) -> bool {
+        matches!(self.id, Id::Object | Id::Memory | Id::Xgroup | Id::Xinfo)
+    }
+
     /// Access control categories, as COMMAND shows them.
     pub fn categories(&self) -> Vec<&'static str> {
-        if matches!(self.id, Id::Object | Id::Memory) {
+        if self.is_keyed_container() {
             return vec!["@slow"]; // Redis gives the others to its subcommands
         }
         let mut categories = Vec::new();
@@ -213,7 +219,8 @@ pub struct KeySpec {
     pub step: u8,
     /// Where the number of further keys stands, which follow it; 0: there are none.
     pub counted: u8,
-    /// Options of which one names a further key.
+    /// Options of which one names a further key. In a command without other keys, the key word
+    /// ends the options, and the first half of the remaining arguments are keys.
     pub options: Option<Options>,
 }
 
@@ -268,6 +275,16 @@ impl KeySpec {
         ..KeySpec::ONE
     };
 
+    /// The keys after STREAMS, in XREAD.
+    pub const STREAMS: KeySpec = KeySpec {
+        options: Some(Options {
+            from: 1,
+            key_words: &["STREAMS"],
+            other_words: &[("COUNT", 1), ("BLOCK", 1), ("GROUP", 2)],
+        }),
+        ..KeySpec::NONE
+    };
+
     const fn of(first: u8, last: i8, step: u8) -> KeySpec {
         KeySpec { first, last, step, counted: 0, options: None }
     }
@@ -280,7 +297,12 @@ impl KeySpec {
 
     /// Whether the command takes any keys.
     pub fn has_keys(self) -> bool {
-        self.first > 0 || self.counted > 0
+        self.first > 0 || self.counted > 0 || self.options.is_some()
+    }
+
+    /// Whether all keys follow a key word, as in [`KeySpec::STREAMS`].
+    pub fn is_listed(self) -> bool {
+        self.first == 0 && self.options.is_some()
     }
 }
 

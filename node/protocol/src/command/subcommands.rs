@@ -47,8 +47,10 @@ impl Subcommand {
     pub fn categories(&self) -> Vec<&'static str> {
         let all = [
             ("@keyspace", self.container == Id::Object),
+            ("@write", self.flags.has(Flags::WRITE)),
             ("@read", self.flags.has(Flags::READONLY)),
             ("@pubsub", self.flags.has(Flags::PUBSUB)),
+            ("@stream", matches!(self.container, Id::Xgroup | Id::Xinfo)),
             ("@admin", self.flags.has(Flags::ADMIN)),
             ("@slow", true),
             ("@dangerous", self.flags.has(Flags::ADMIN)),
@@ -98,6 +100,18 @@ subcommands! {
     Acl "acl|setuser" -3 ADMIN, "Creates a user or applies rules to it, on all nodes of the cluster.";
     Acl "acl|users" 2 ADMIN, "The names of all users.";
     Acl "acl|whoami" 2 SESSION, "The name of the connection's user.";
+
+    Xgroup "xgroup|create" -5 Flags::WRITE.and(Flags::DENYOOM), "key group id [MKSTREAM] [ENTRIESREAD n]: creates a consumer group that reads after an ID, or after the last one if that is $.";
+    Xgroup "xgroup|createconsumer" 5 Flags::WRITE.and(Flags::DENYOOM), "key group consumer: creates a consumer.";
+    Xgroup "xgroup|delconsumer" 5 Flags::WRITE, "key group consumer: removes a consumer and its pending entries.";
+    Xgroup "xgroup|destroy" 4 Flags::WRITE, "key group: removes a consumer group.";
+    Xgroup "xgroup|help" 2 ANY_TIME, LIST_NAMES;
+    Xgroup "xgroup|setid" -5 Flags::WRITE, "key group id [ENTRIESREAD n]: sets a group's last delivered ID.";
+
+    Xinfo "xinfo|consumers" 4 Flags::READONLY, "key group: the consumers of a group.";
+    Xinfo "xinfo|groups" 3 Flags::READONLY, "key: the consumer groups of a stream.";
+    Xinfo "xinfo|help" 2 ANY_TIME, LIST_NAMES;
+    Xinfo "xinfo|stream" -3 Flags::READONLY, "key [FULL [COUNT n]]: a stream's counters, and with FULL its entries and groups.";
 
     Client "client|caching" 3 SESSION, "YES or NO: whether the keys of the next command are tracked, under OPTIN or OPTOUT.";
     Client "client|getname" 2 SESSION, "The connection's name.";

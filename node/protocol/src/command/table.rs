@@ -63,6 +63,9 @@ const POPS_ELEMENT: &str = "two clusters may pop the same element: consume a que
 const MOVES_ELEMENT: &str = "a removal and a push: two clusters that move the same element duplicate it: consume a queue in one cluster only";
 const REMOVES_ELEMENT: &str =
     "removes the elements that this cluster has; what was pushed elsewhere meanwhile stays";
+const REMOVES_ENTRIES: &str =
+    "removes the entries that this cluster has; what was added elsewhere meanwhile stays";
+const UNSYNCED_ONLY: &str = "refused in a synced namespace";
 const WHOLE: &str = "the later result wins as a whole";
 const ADDS: &str = "both sides' increments add up";
 const CONDITION: &str = "the condition holds in this cluster only; the later write wins";
@@ -283,6 +286,22 @@ commands! {
     BzPopMin "bzpopmin" -3 WAIT_FAST, BUT_LAST, SortedSet, Group, No, "O(K+log(N)) of K keys and N members", POPS, "Removes the member with the lowest score of the first of the keys that is not empty; waits for one, for so many seconds, 0 for no timeout.";
     BzPopMax "bzpopmax" -3 WAIT_FAST, BUT_LAST, SortedSet, Group, No, "O(K+log(N)) of K keys and N members", POPS, "Removes the member with the highest score of the first of the keys that is not empty; waits for one, for so many seconds, 0 for no timeout.";
     BzmPop "bzmpop" -5 WAIT_MOVABLE, COUNTED_SECOND, SortedSet, Group, No, "O(K) of K keys and O(N*log(M)) of N popped, M in the set", POPS, "ZMPOP; waits for a member, for so many seconds, 0 for no timeout.";
+
+    Xadd "xadd" -5 GROW_FAST.and(Flags::SHIPS_LEVEL_2), ONE, Stream, Group, No, "O(1), and O(N) of N entries trimmed", "entries are united and generated IDs never collide; of two equal explicit IDs the later write wins", "Appends an entry to a stream, and trims it if MAXLEN or MINID is given.";
+    Xrange "xrange" -4 READ.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(N) of N entries returned", LOCAL, "The entries in a range of IDs.";
+    XrevRange "xrevrange" -4 READ.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(N) of N entries returned", LOCAL, "The entries in a range of IDs, the newest first.";
+    Xlen "xlen" 2 READ_FAST.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(1)", LOCAL, "The number of entries in a stream.";
+    Xdel "xdel" -3 WRITE_FAST.and(Flags::SHIPS_LEVEL_2), ONE, Stream, Group, No, "O(1) for each ID", REMOVES_ENTRIES, "Removes entries by ID.";
+    Xtrim "xtrim" -4 WRITE.and(Flags::SHIPS_LEVEL_2), ONE, Stream, Group, No, "O(N) of N entries removed", REMOVES_ENTRIES, "Removes the oldest entries, by MAXLEN or MINID.";
+    XsetId "xsetid" -3 GROW_FAST.and(Flags::SHIPS_LEVEL_2), ONE, Stream, Group, No, "O(1)", "the highest ID of any cluster counts, so it cannot lower one that another cluster has recorded", "Sets a stream's last ID and counters.";
+    Xread "xread" -4 READ_MOVABLE.and(Flags::BLOCKING).and(Flags::LEVEL_2), STREAMS, Stream, Group, No, "O(N) of N entries returned", "misses an entry from another cluster that arrives below an ID it has passed: write a stream in one cluster only", "The entries after given IDs in one or more streams; with BLOCK it waits for one.";
+    XreadGroup "xreadgroup" -7 WAIT_MOVABLE.and(Flags::LEVEL_2), STREAMS, Stream, Group, No, "O(N) of N entries returned", UNSYNCED_ONLY, "Delivers a group's new entries to a consumer, or its pending ones again; with BLOCK it waits for one.";
+    Xgroup "xgroup" -2 GROW.and(Flags::SHIPS_LEVEL_2), SECOND, Stream, Group, No, "O(1); DELCONSUMER O(N) of N pending entries", "refused in a synced namespace, except DESTROY", "Creates and removes consumer groups and consumers.";
+    Xack "xack" -4 WRITE_FAST.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(1) for each ID", UNSYNCED_ONLY, "Acknowledges pending entries of a consumer group.";
+    Xpending "xpending" -3 READ.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(N) of N pending entries examined, or of N consumers for the summary", LOCAL, "The pending entries of a consumer group.";
+    Xclaim "xclaim" -6 WRITE_FAST.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(1) for each ID", UNSYNCED_ONLY, "Moves pending entries to a consumer, by ID.";
+    XautoClaim "xautoclaim" -6 WRITE_FAST.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(COUNT)", UNSYNCED_ONLY, "Moves idle pending entries to a consumer, and returns a cursor.";
+    Xinfo "xinfo" -2 READ.and(Flags::LEVEL_2), SECOND, Stream, Group, No, "O(N) of N groups, consumers and entries listed", LOCAL, "Describes a stream, its groups or a group's consumers.";
     ZrandMember "zrandmember" -2 READ, ONE, SortedSet, Group, No, "O(N) of N returned", LOCAL, "Random members, with their scores if WITHSCORES.";
     Zscan "zscan" -3 READ, ONE, SortedSet, Group, No, "O(N) of N members per call, in at most about 64 calls", LOCAL, "Iterates over all members and scores, with MATCH and COUNT; up to 1024 members come at once.";
     Zunion "zunion" -3 READ_MOVABLE, COUNTED, SortedSet, Group, No, "O(N*log(N)) of N members in all keys", LOCAL, "Members that are in any of the keys, sorted sets or sets, with WEIGHTS, AGGREGATE and WITHSCORES.";

@@ -40,7 +40,7 @@ fn errors_have_the_words_of_redis() {
     assert_eq!(error(&["foo", "bar", "baz"]), {
         "ERR unknown command 'foo', with args beginning with: 'bar' 'baz' "
     });
-    assert_eq!(error(&["XADD", "s"]), "ERR unknown command 'XADD': streams are not supported");
+    assert_eq!(error(&["MODULE", "x"]), "ERR unknown command 'MODULE': modules cannot be loaded");
     assert_eq!(error(&["foo", &"b".repeat(300), "x"]), {
         format!("ERR unknown command 'foo', with args beginning with: '{}' ", "b".repeat(128))
     });
@@ -91,6 +91,10 @@ fn keys_stand_where_the_table_says() {
     assert_eq!(around(&["count", "store", "b", "any", "store"]), ["a"]);
     assert_eq!(keys(&["georadiusbymember", "a", "store", "1", "km", "StoreDist", "b"]), ["a", "b"]);
     assert_eq!(keys(&["georadius_ro", "a", "1", "2", "1", "km", "store", "b"]), ["a"]);
+    assert_eq!(keys(&["xread", "count", "streams", "STREAMS", "a", "b", "0", "$"]), ["a", "b"]);
+    assert_eq!(keys(&["xreadgroup", "group", "streams", "c", "streams", "block", ">"]), ["block"]);
+    assert!(!command(&["xreadgroup", "group", "block", "c", "streams", "block", ">"]).may_block());
+    assert!(command(&["xread", "count", "1", "Block", "0", "streams", "a", "$"]).may_block());
     assert!(keys(&["scan", "0"]).is_empty());
     assert!(keys(&["ping", "0"]).is_empty());
 }
@@ -122,7 +126,7 @@ fn the_documentation_names_every_command() {
     let (count, refused) = refused.split_once("\n\n").unwrap();
     assert!(count.contains(" of the 366 commands and subcommands of Redis 7.0.15 "), "{count}");
     assert!(refused.lines().all(|line| line.matches('|').count() == 4));
-    assert!(refused.contains(", `XGROUP CREATE`, "));
+    assert!(refused.contains(", `MODULE LIST`, "));
 }
 
 proptest! {

@@ -53,6 +53,16 @@ impl Reply {
                     value.encode(protocol, out);
                 }
             }
+            Reply::Keyed(pairs) => {
+                integer(pick(protocol, b'*', b'%'), pairs.len() as i64, out);
+                for (key, value) in pairs {
+                    if protocol == Protocol::Resp2 {
+                        encode_array_header(2, out);
+                    }
+                    key.encode(protocol, out);
+                    value.encode(protocol, out);
+                }
+            }
             Reply::Double(value) => double(*value, protocol, out),
             Reply::Bool(value) => boolean(*value, protocol, out),
             Reply::Verbatim(text) => verbatim(text, protocol, out),

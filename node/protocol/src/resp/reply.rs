@@ -58,6 +58,8 @@ pub enum Reply {
     Push(Vec<Reply>),
     /// Pairs in order, an array each; a flat array in RESP2.
     Pairs(Vec<(Reply, Reply)>),
+    /// A map; in RESP2 an array with an array for each pair.
+    Keyed(Vec<(Reply, Reply)>),
 }
 
 mod kind {
@@ -76,6 +78,7 @@ mod kind {
     pub const VERBATIM: u8 = 12;
     pub const PUSH: u8 = 13;
     pub const PAIRS: u8 = 14;
+    pub const KEYED: u8 = 75;
 }
 
 impl Reply {
@@ -138,7 +141,7 @@ impl Reply {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 items.iter().map(Reply::size).sum()
             }
-            Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
                 pairs.iter().map(|(k, v)| k.size() + v.size()).sum()
             }
             _ => 0,
@@ -154,7 +157,7 @@ impl Reply {
             Reply::Array(items) | Reply::Set(items) | Reply::Push(items) => {
                 items.iter_mut().for_each(Reply::unshare);
             }
-            Reply::Map(pairs) | Reply::Pairs(pairs) => {
+            Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
                 pairs.iter_mut().flat_map(|(key, value)| [key, value]).for_each(Reply::unshare);
             }
             _ => {}
@@ -192,6 +195,7 @@ impl Reply {
             }
             Reply::Map(pairs) => pairs_to_wire(kind::MAP, pairs, out),
             Reply::Pairs(pairs) => pairs_to_wire(kind::PAIRS, pairs, out),
+            Reply::Keyed(pairs) => pairs_to_wire(kind::KEYED, pairs, out),
         }
     }
 
@@ -236,6 +240,7 @@ fn read(input: &mut Decoder<'_>, depth: usize) -> Result<Reply, DecodeError> {
         kind::VERBATIM => Reply::Verbatim(input.bytes(usize::MAX)?),
         kind::PUSH => Reply::Push(read_items(input, depth)?),
         kind::PAIRS => Reply::Pairs(read_pairs(input, depth)?),
+        kind::KEYED => Reply::Keyed(read_pairs(input, depth)?),
         _ => return Err(unknown),
     };
     Ok(reply)

@@ -50,7 +50,7 @@ fn find_subcommand(name: &[u8]) -> Option<&'static Subcommand> {
 fn entry(spec: &Spec) -> Reply {
     // Redis shows the keys of OBJECT with its subcommands.
     let bare = Spec { keys: KeySpec::NONE, flags: Flags::NONE, ..*spec };
-    let spec = if matches!(spec.id, Id::Object | Id::Memory) { &bare } else { spec };
+    let spec = if spec.is_keyed_container() { &bare } else { spec };
     let subs = subcommands_of(spec.id).map(sub_entry).collect();
     elements(spec, spec.categories(), subs)
 }
@@ -92,6 +92,13 @@ fn key_specs(spec: &Spec) -> Vec<Reply> {
     let update = spec.is_write();
     if spec.family == Family::PubSub && first > 0 {
         return vec![not_a_key(key_range(update, first, last, step))];
+    }
+    if spec.keys.is_listed() {
+        let from = Reply::Int(if spec.id == Id::XreadGroup { 4 } else { 1 });
+        let begin = map([("keyword", Reply::bulk("STREAMS")), ("startfrom", from)]);
+        let half = [("lastkey", -1), ("keystep", 1), ("limit", 2)];
+        let half = map(half.map(|(name, value)| (name, Reply::Int(value))));
+        return vec![key_spec(false, "keyword", begin, ("range", half))];
     }
     if options.is_some() || spec.id == Id::SortRo {
         let source = key_range(false, first, last, step);

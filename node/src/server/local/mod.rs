@@ -30,7 +30,7 @@ use flotilla_protocol::resp::Reply;
 /// whose other subcommands are answered by groups.
 pub(super) fn answers(command: &Command) -> bool {
     match command.spec.id {
-        Id::Flotilla | Id::Object => {
+        Id::Flotilla | Id::Object | Id::Xgroup | Id::Xinfo => {
             subcommand(command.spec.id, &command.args).map_or(true, |sub| sub.name() == "help")
         }
         Id::Memory => {
@@ -72,9 +72,11 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
         Id::Client => container(session, command, connection::client),
         Id::Config => container(session, command, config::config),
         Id::Cluster => container(session, command, cluster::cluster),
-        Id::Flotilla | Id::Object => container(session, command, |_, name, _| {
-            unreachable!("{name} of such a command is answered by groups")
-        }),
+        Id::Flotilla | Id::Object | Id::Xgroup | Id::Xinfo => {
+            container(session, command, |_, name, _| {
+                unreachable!("{name} of such a command is answered by groups")
+            })
+        }
         Id::Command if args.len() == 1 => commands::all(),
         Id::Command => container(session, command, commands::command),
         _ => unreachable!("{} is not answered by connections", command.spec.name),

@@ -114,6 +114,44 @@ const AT_ONCE: &[&str] = &[
     "a EXISTS z",
 ];
 
+const KEYS_IN_TURN: &[&str] = &[
+    "a> BLPOP k j 0",
+    "b> BLPOP k j 0",
+    "c MULTI",
+    "c RPUSH k k1 k2",
+    "c RPUSH j j1",
+    "c EXEC",
+    "a<",
+    "b<",
+];
+
+const STREAMS: &[&str] = &[
+    "a> XREAD BLOCK 0 STREAMS k j $ $",
+    "b> XREAD BLOCK 0 STREAMS j 0",
+    "c XADD j 1 f v",
+    "a<",
+    "b<",
+    "a> XREAD BLOCK 0 STREAMS j $",
+    "c DEL j",
+    "c XADD j 1 f again",
+    "c XADD j 2 f v",
+    "a<",
+    "c XGROUP CREATE j g $",
+    "a> XREADGROUP GROUP g one BLOCK 0 STREAMS j >",
+    "b> XREADGROUP GROUP g two BLOCK 0 STREAMS j >",
+    "c XADD j 3 f v",
+    "a<",
+    "c XGROUP DESTROY j g",
+    "b<",
+    "c XGROUP CREATE j g $",
+    "a> XREADGROUP GROUP g one BLOCK 0 STREAMS j >",
+    "c SET j text",
+    "a<",
+    "a> XREAD BLOCK 0 STREAMS k $",
+    "c CLIENT UNBLOCK $a",
+    "a<",
+];
+
 const TIMES_UP: &[&str] = &[
     "a BLPOP k 0.01",
     "a BRPOP k j 0.01",
@@ -260,7 +298,7 @@ const WAITS: &[&[&str]] = &[
 async fn waiting_clients_are_answered_as_by_redis() {
     let redis = Redis::start(&[]).await;
     let whole = Whole::start().await;
-    let stories = [AT_ONCE, TIMES_UP, WRONG, IN_MULTI];
+    let stories = [AT_ONCE, TIMES_UP, WRONG, IN_MULTI, KEYS_IN_TURN, STREAMS];
     for hello in ["HELLO 2", "HELLO 3"] {
         for steps in stories.iter().chain(WAITS) {
             // All keys in one slot here, under the same names there.

@@ -5,6 +5,7 @@
 use super::expiring_hash;
 use crate::commands::lists;
 use crate::commands::shared::args::Stop;
+use crate::commands::streams::image::StreamImage;
 use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
 use crate::txn::field_expiry::TimedField;
 use crate::txn::{Key, Txn};
@@ -22,6 +23,8 @@ pub(crate) enum Contents {
     Elements(Type, Vec<(Bytes, Bytes)>),
     /// The fields of a hash of which at least one has an expiry.
     ExpiringHash(Vec<TimedField>),
+    /// A stream with its consumer groups.
+    Stream(StreamImage),
 }
 
 /// What a visible key holds, if it can be written under that name.
@@ -39,15 +42,22 @@ pub(crate) fn read(
     }
     let mut all = Vec::new();
     let (mut bytes, each) = (0, escaped_len(target) + ROW_OVERHEAD_BYTES);
-    for element in txn.fields(key) {
-        let (name, value) = element?;
-        bytes += each + name.len() + value.len();
+    let mut count = |row_bytes: usize| {
+        bytes += each + row_bytes;
         if bytes > WRITE_BYTES_MAX {
             return Err(Stop::error(format!(
                 "ERR '{command}' of this key would write more than {WRITE_BYTES_MAX} bytes: copy \
                  its elements in batches"
             )));
         }
+        Ok(())
+    };
+    if ty == Type::Stream {
+        return StreamImage::read(txn, key, count).map(Contents::Stream);
+    }
+    for element in txn.fields(key) {
+        let (name, value) = element?;
+        count(name.len() + value.len())?;
         all.push((name, value));
     }
     Ok(Contents::Elements(ty, all))
@@ -73,6 +83,7 @@ pub(crate) fn write_over(
             txn.claim(&mut target, Type::String);
             txn.write_string(&mut target, value);
         }
+        Contents::Stream(image) => target = image.write(txn, target)?,
         Contents::Elements(ty, all) => {
             txn.claim(&mut target, ty);
             for (index, (name, value)) in (0..).zip(all) {

@@ -185,6 +185,7 @@ fn encoding(txn: &Txn<'_>, key: &Key, ty: Type) -> Result<&'static str, Stop> {
         }
         Type::List => return Ok("quicklist"),
         Type::Hash if key.head.expiring.count != 0 => ("listpackex", "hashtable", HASH_LISTED_MAX),
+        Type::Stream => return Ok("stream"),
         Type::Hash => ("listpack", "hashtable", HASH_LISTED_MAX),
         Type::Set => ("intset", "hashtable", SET_LISTED_MAX),
         Type::SortedSet => ("listpack", "skiplist", SORTED_SET_LISTED_MAX),

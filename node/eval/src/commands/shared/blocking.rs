@@ -5,9 +5,10 @@
 
 use super::args::Stop;
 use super::long_double::LongDouble;
+use crate::commands::streams::wait::{self, StreamWait};
 use bytes::Bytes;
 use flotilla_model::Type;
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::Reply;
 use std::time::Duration;
 
@@ -28,6 +29,13 @@ pub(crate) fn keys_before_timeout(args: &[Bytes]) -> Result<&[Bytes], Stop> {
     Ok(names)
 }
 
+fn reply_of(stop: Stop) -> Reply {
+    match stop {
+        Stop::Reply(reply) => reply,
+        Stop::Io(error) => Reply::error(format!("ERR {error}")),
+    }
+}
+
 /// What a blocking command waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Awaited {
@@ -42,6 +50,12 @@ pub struct Awaited {
 impl Awaited {
     /// That of a blocking command. The error is its answer.
     pub fn of(command: &Command) -> Result<Awaited, Reply> {
+        let timeout_of = |ms| (ms > 0).then(|| Duration::from_millis(ms));
+        if command.spec.family == Family::Stream && command.may_block() {
+            let waits = wait::waits(command).map_err(reply_of)?;
+            let timeout = timeout_of(waits.timeout_ms);
+            return Ok(Awaited { keys: waits.keys, ty: Type::Stream, timeout });
+        }
         let args = &command.args;
         let (ty, max_wait) = match command.spec.id {
             Id::BlPop | Id::BrPop | Id::BlMove | Id::BrpopLpush => (Type::List, args.last()),
@@ -53,11 +67,7 @@ impl Awaited {
                 return Err(Reply::error(line));
             }
         };
-        let ms = match timeout(max_wait.map_or(&[], |arg| arg)) {
-            Ok(ms) => ms,
-            Err(Stop::Reply(reply)) => return Err(reply),
-            Err(Stop::Io(error)) => return Err(Reply::error(format!("ERR {error}"))),
-        };
+        let ms = timeout(max_wait.map_or(&[], |arg| arg)).map_err(reply_of)?;
         // A move waits for its source only.
         let count = if Awaited::has_target(command) { 1 } else { usize::MAX };
         let mut keys: Vec<Bytes> = Vec::new();
@@ -65,7 +75,14 @@ impl Awaited {
         for key in command.keys().take(count).filter(|key| seen.insert(*key)) {
             keys.push(key.clone());
         }
-        Ok(Awaited { keys, ty, timeout: (ms > 0).then(|| Duration::from_millis(ms)) })
+        Ok(Awaited { keys, ty, timeout: timeout_of(ms) })
+    }
+
+    /// What a blocking read of streams waits for in each of its [`Awaited::keys`]. Empty for other
+    /// commands.
+    pub fn stream_waits(command: &Command) -> Vec<StreamWait> {
+        let waits = (command.spec.family == Family::Stream).then(|| wait::waits(command).ok());
+        waits.flatten().map(|waits| waits.conditions).unwrap_or_default()
     }
 
     /// The same command on this one of its keys alone: others may be of another type by now, which must
@@ -79,6 +96,9 @@ impl Awaited {
                 let head = [name, args[1].clone(), Bytes::from_static(b"1"), key.clone()];
                 let options = args.get(options..).unwrap_or_default();
                 head.into_iter().chain(options.iter().cloned()).collect()
+            }
+            Id::Xread | Id::XreadGroup => {
+                wait::narrowed(command, key).unwrap_or_else(|| args.clone())
             }
             _ if Awaited::has_target(command) => args.clone(),
             _ => [name, key.clone()].into_iter().chain(args.last().cloned()).collect(),

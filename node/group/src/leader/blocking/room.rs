@@ -5,11 +5,16 @@
 //! * Among the clients that want the key's type, the one that has waited longest is woken first.
 //! * Clients are woken one at a time. The next is woken when a blocking command has popped and
 //!   elements remain, or after [`NEXT_AFTER`], since the woken client may have disconnected.
+//! * Keys serve their clients in the order in which they became ready. A key whose next client also
+//!   waits for an earlier key is held until that key has served it or run empty.
+//! * A stream wakes all clients of XREAD at once, and one consumer of each group at a time.
 //!
 //! Limitation: a new request can take an element ahead of the blocked clients.
 
+use super::readers::Readers;
 use super::{Told, Wait};
 use bytes::Bytes;
+use flotilla_eval::StreamWait;
 use flotilla_model::Type;
 use flotilla_model::view::waited::Waited;
 use std::collections::{BTreeSet, HashMap};
@@ -32,10 +37,12 @@ const KEY_BYTES: usize = 384;
 pub type WaiterId = u64;
 
 /// When a client began to wait, in microseconds since the room was opened. It may be before that.
-type Began = i64;
+pub(super) type Began = i64;
 
 struct Waiter {
     names: Vec<Bytes>,
+    /// For each name, if the type is stream.
+    conditions: Vec<StreamWait>,
     ty: Type,
     began: Began,
     until: Instant,
@@ -44,12 +51,27 @@ struct Waiter {
 }
 
 /// All who wait for one key.
+#[derive(Default)]
 struct Line {
     key: Bytes,
     /// By type, and then the most senior first.
     waiting: BTreeSet<(u8, Began, WaiterId)>,
     /// Somebody was woken, and has until then.
     woken_until: Option<Instant>,
+    /// The clients that wait for a stream.
+    readers: Readers,
+    /// Set while the key has elements and is serving clients.
+    ready: Option<Ready>,
+    /// The keys that are held until this one has served its next client.
+    holds: BTreeSet<(u64, Bytes)>,
+}
+
+/// A key that has elements.
+#[derive(Clone, Copy)]
+struct Ready {
+    /// Orders the keys by when they became ready.
+    turn: u64,
+    ty: Type,
 }
 
 /// The wait queue of one leader.
@@ -65,6 +87,9 @@ pub struct Room {
     ends: BTreeSet<(Instant, WaiterId)>,
     /// When the next one is woken.
     lapses: BTreeSet<(Instant, Bytes)>,
+    turns: u64,
+    /// Keys that are no longer held and must be served, by turn. Empty between calls.
+    released: BTreeSet<(u64, Bytes)>,
 }
 
 impl Room {
@@ -83,27 +108,36 @@ impl Room {
             |room: &Room| room.waiters.len() < WAITERS_MAX && room.bytes + bytes <= ROOM_BYTES_MAX;
         if !fits(self) {
             self.sweep(waited);
+            self.serve_released(now, waited);
         }
         if !fits(self) {
             let _ = answer.send(Told::Full); // or it is gone
             return None;
         }
+        let Some((keys, conditions)) = wait.split() else {
+            let _ = answer.send(Told::Nothing);
+            return None;
+        };
         let opened = *self.opened.get_or_insert(now);
         let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         let began = micros(now.saturating_duration_since(opened)) - micros(wait.waited);
         let (id, until) = (self.next, now + wait.max);
         self.next += 1;
-        let names: Vec<Bytes> = wait.keys.iter().map(|key| Waited::name(key)).collect();
-        for (name, key) in names.iter().zip(wait.keys) {
+        let names: Vec<Bytes> = keys.iter().map(|key| Waited::name(key)).collect();
+        for (at, (name, key)) in names.iter().zip(keys).enumerate() {
             let line = self.lines.entry(name.clone()).or_insert_with(|| {
                 waited.add(name.clone());
-                Line { key, waiting: BTreeSet::new(), woken_until: None }
+                Line { key: key.clone(), ..Line::default() }
             });
-            line.waiting.insert((wait.ty.number(), began, id));
+            match conditions.get(at) {
+                Some(condition) => line.readers.insert(condition, began, id),
+                None => drop(line.waiting.insert((wait.ty.number(), began, id))),
+            }
         }
         self.bytes += bytes;
         self.ends.insert((until, id));
-        let waiter = Waiter { names: names.clone(), ty: wait.ty, began, until, bytes, answer };
+        let waiter =
+            Waiter { names: names.clone(), conditions, ty: wait.ty, began, until, bytes, answer };
         self.waiters.insert(id, waiter);
         Some((id, names))
     }
@@ -128,28 +162,95 @@ impl Room {
         now: Instant,
         waited: &mut Waited,
     ) {
-        if popped || there.is_none() {
+        self.seen_with_groups(name, (there, &[]), popped, now, waited);
+    }
+
+    /// The consumer groups that clients wait for under a key. None if no client waits for a stream.
+    pub fn awaited_groups(&self, name: &Bytes) -> Option<Vec<Bytes>> {
+        let line = self.lines.get(name).filter(|line| !line.readers.is_empty())?;
+        Some(line.readers.groups())
+    }
+
+    /// Removes the clients of XREAD that wait after an ID below `last_entry`. The caller wakes them.
+    pub fn take_readers(
+        &mut self,
+        name: &Bytes,
+        last_entry: [u8; 16],
+        waited: &mut Waited,
+    ) -> Vec<oneshot::Sender<Told>> {
+        let ids = self.lines.get(name).map(|line| line.readers.behind(last_entry));
+        let left = ids.into_iter().flatten().filter_map(|id| self.leave(id, waited));
+        left.map(|waiter| waiter.answer).collect()
+    }
+
+    /// As [`Room::seen`], with the consumer groups that have something for their next client.
+    pub fn seen_with_groups(
+        &mut self,
+        name: &Bytes,
+        (there, groups): (Option<Type>, &[Bytes]),
+        popped: bool,
+        now: Instant,
+        waited: &mut Waited,
+    ) {
+        let drained = there == Some(Type::Stream) && groups.is_empty();
+        if popped || there.is_none() || drained {
             self.lapse(name);
         }
-        while let Some(ty) = there {
-            let next = match self.lines.get(name) {
-                Some(line) if line.woken_until.is_none() => {
-                    let of_type =
-                        (ty.number(), Began::MIN, 0)..=(ty.number(), Began::MAX, u64::MAX);
-                    line.waiting.range(of_type).next().copied()
-                }
-                _ => None,
-            };
-            let Some((_, _, id)) = next else { break };
-            if self.wake(id, name, waited) {
-                let until = now + NEXT_AFTER;
-                if let Some(line) = self.lines.get_mut(name) {
-                    line.woken_until = Some(until);
-                    self.lapses.insert((until, name.clone()));
-                }
+        if self.lines.get(name).is_some_and(|line| line.woken_until.is_none()) {
+            for group in groups {
+                while let Some(id) = self.lines.get(name).and_then(|line| line.readers.next(group))
+                    && !self.wake(id, name, now, waited)
+                {}
             }
         }
+        if let Some(line) = self.lines.get_mut(name) {
+            self.turns += 1;
+            let still = line.ready.filter(|ready| Some(ready.ty) == there);
+            line.ready = still.or(there.map(|ty| Ready { turn: self.turns, ty }));
+        }
+        self.serve(name, now, waited);
+        self.serve_released(now, waited);
+    }
+
+    /// Wakes the next client of a key, unless one is on its way or the key is held.
+    fn serve(&mut self, name: &Bytes, now: Instant, waited: &mut Waited) {
+        while let Some(line) = self.lines.get_mut(name) {
+            self.released.append(&mut line.holds);
+            let Some(ready) = line.ready.filter(|_| line.woken_until.is_none()) else { break };
+            let ty = ready.ty.number();
+            let of_type = (ty, Began::MIN, 0)..=(ty, Began::MAX, u64::MAX);
+            let Some(&(_, _, id)) = line.waiting.range(of_type).next() else {
+                line.ready = None;
+                break;
+            };
+            if let Some(earlier) = self.earlier_key(id, ready)
+                && let Some(earlier) = self.lines.get_mut(&earlier)
+            {
+                earlier.holds.insert((ready.turn, name.clone()));
+                break;
+            }
+            self.wake(id, name, now, waited);
+        }
         self.close(name, waited);
+    }
+
+    /// A key of this client that became ready before `ready`, and may still have an element for it.
+    fn earlier_key(&self, id: WaiterId, ready: Ready) -> Option<Bytes> {
+        let is_earlier = |name: &&Bytes| {
+            let other = self.lines.get(*name).and_then(|line| line.ready);
+            other.is_some_and(|other| other.ty == ready.ty && other.turn < ready.turn)
+        };
+        self.waiters.get(&id)?.names.iter().find(is_earlier).cloned()
+    }
+
+    /// This ends because a key holds only keys of later turns.
+    fn serve_released(&mut self, now: Instant, waited: &mut Waited) {
+        while let Some((turn, name)) = self.released.pop_first() {
+            let ready = self.lines.get(&name).and_then(|line| line.ready);
+            if ready.is_some_and(|ready| ready.turn == turn) {
+                self.serve(&name, now, waited);
+            }
+        }
     }
 
     /// When [`Room::pass`] has something to do.
@@ -173,18 +274,24 @@ impl Room {
             self.close(&name, waited);
             again.push(name);
         }
+        self.serve_released(now, waited);
         again
     }
 
-    /// Whether it could be told.
-    fn wake(&mut self, id: WaiterId, name: &Bytes, waited: &mut Waited) -> bool {
+    /// Wakes a client and gives it [`NEXT_AFTER`] to come. False if it has disconnected.
+    fn wake(&mut self, id: WaiterId, name: &Bytes, now: Instant, waited: &mut Waited) -> bool {
         let Some(key) = self.key(name) else { return false };
         // The line stays open: it is the caller's.
         let Some(waiter) = self.take(id) else { return false };
         for other in waiter.names.iter().filter(|other| *other != name) {
             self.close(other, waited);
         }
-        waiter.answer.send(Told::Ready(key)).is_ok()
+        let is_woken = waiter.answer.send(Told::Ready(key)).is_ok();
+        if is_woken && let Some(line) = self.lines.get_mut(name) {
+            let until = *line.woken_until.get_or_insert(now + NEXT_AFTER);
+            self.lapses.insert((until, name.clone()));
+        }
+        is_woken
     }
 
     fn leave(&mut self, id: WaiterId, waited: &mut Waited) -> Option<Waiter> {
@@ -198,9 +305,11 @@ impl Room {
         let waiter = self.waiters.remove(&id)?;
         self.bytes -= waiter.bytes;
         self.ends.remove(&(waiter.until, id));
-        for name in &waiter.names {
-            if let Some(line) = self.lines.get_mut(name) {
-                line.waiting.remove(&(waiter.ty.number(), waiter.began, id));
+        for (at, name) in waiter.names.iter().enumerate() {
+            let Some(line) = self.lines.get_mut(name) else { continue };
+            match waiter.conditions.get(at) {
+                Some(condition) => line.readers.remove(condition, waiter.began, id),
+                None => drop(line.waiting.remove(&(waiter.ty.number(), waiter.began, id))),
             }
         }
         Some(waiter)
@@ -217,9 +326,13 @@ impl Room {
 
     /// Forgets a line that nobody stands in.
     fn close(&mut self, name: &Bytes, waited: &mut Waited) {
-        let empty = |line: &Line| line.waiting.is_empty() && line.woken_until.is_none();
-        if self.lines.get(name).is_some_and(empty) {
-            self.lines.remove(name);
+        let empty = |line: &Line| {
+            line.waiting.is_empty() && line.readers.is_empty() && line.woken_until.is_none()
+        };
+        if self.lines.get(name).is_some_and(empty)
+            && let Some(line) = self.lines.remove(name)
+        {
+            self.released.extend(line.holds);
             waited.remove(name);
         }
     }

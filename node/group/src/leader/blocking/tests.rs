@@ -389,3 +389,87 @@ fn polls_survive_the_wire_and_long_ones_do_not() {
         assert!(WaitRequest::decode(&request.encode()).is_err());
     }
 }
+
+#[test]
+fn keys_serve_their_clients_in_the_order_in_which_they_became_ready() {
+    for (pushed, second, third) in [("RPUSH a 1 2", "a", Some("b")), ("RPUSH a 1", "b", None)] {
+        let mut solo = Solo::new(true);
+        let [mut one, mut two, mut three] =
+            [("b a", 3), ("b a", 2), ("b", 1)].map(|(keys, ms)| solo.lists(keys, ms));
+        solo.transact(vec![], &[pushed, "RPUSH b 1"]);
+        assert_eq!(one.try_recv(), ready("a"));
+        assert!(two.try_recv().is_err() && three.try_recv().is_err(), "a may have more");
+        solo.run("BLPOP a 0");
+        assert_eq!(two.try_recv(), ready(second));
+        assert_eq!(three.try_recv().ok(), third.map(|name| Told::Ready(key(name))));
+    }
+}
+
+#[test]
+fn a_held_key_is_released_when_the_woken_client_does_not_come() {
+    let mut solo = Solo::new(true);
+    let mut told = [3, 2, 1].map(|ms| solo.lists("a b c", ms));
+    solo.transact(vec![], &["RPUSH a 1", "RPUSH b 1", "RPUSH c 1"]);
+    assert_eq!(count_ready(&mut told), [true, false, false]);
+    solo.pass(NEXT_AFTER);
+    assert_eq!(told[1].try_recv(), ready("a"));
+    solo.run("DEL b a");
+    assert_eq!(told[2].try_recv(), ready("c"));
+}
+
+fn stream_poll(condition: &StreamWait, waited_ms: u32) -> Wait {
+    Wait { keys: vec![key("s"), condition.encode()], ..poll("s", Type::Stream, waited_ms) }
+}
+
+fn after(ms: u64) -> StreamWait {
+    StreamWait::After((u128::from(ms) << 64).to_be_bytes())
+}
+
+#[test]
+fn an_entry_wakes_all_readers_before_it_once_it_is_applied() {
+    let mut solo = Solo::new(true);
+    solo.run("XADD s 1-0 f v");
+    let mut told = [1, 1, 5].map(|ms| solo.wait(stream_poll(&after(ms), 0)));
+    solo.run("XSETID s 2-0");
+    assert_eq!(count_ready(&mut told), [false; 3]);
+    let commands = vec![crate::testing::command("XADD s 5-0 f v")];
+    solo.submit(crate::leader::Work::Exec { commands, answer: oneshot::channel().0 });
+    assert_eq!(count_ready(&mut told), [false; 3], "a read would not find it yet");
+    solo.land();
+    assert_eq!(count_ready(&mut told), [true, true, false]);
+    solo.run("DEL s");
+    assert_eq!(count_ready(&mut told), [false; 3]);
+    let mut west = Solo::new(true);
+    west.wall_ms = solo.wall_ms + 10;
+    west.run("XADD s 6-0 f v");
+    solo.merge(0, &west.shipped(west.log.last().unwrap()));
+    assert_eq!(count_ready(&mut told), [false, false, true]);
+    assert_eq!(solo.leader.room.sizes(), [0; 5]);
+}
+
+#[test]
+fn an_entry_wakes_one_consumer_of_each_group() {
+    let mut solo = Solo::new(false);
+    solo.run("XGROUP CREATE s g 0 MKSTREAM");
+    solo.run("XGROUP CREATE s h 0");
+    let mut told = [("g", 1), ("g", 3), ("g", 2), ("h", 0)]
+        .map(|(group, ms)| solo.wait(stream_poll(&StreamWait::Undelivered(key(group)), ms)));
+    solo.transact(vec![], &["XADD s 1-0 f v", "XADD s 2-0 f v"]);
+    assert_eq!(count_ready(&mut told), [false, true, false, true]);
+    solo.run("XREADGROUP GROUP g c COUNT 1 STREAMS s >");
+    assert_eq!(count_ready(&mut told), [false, false, true, false]);
+    solo.run("XREADGROUP GROUP g d COUNT 1 STREAMS s >");
+    assert_eq!(count_ready(&mut told), [false; 4]);
+    solo.run("XGROUP DESTROY s g");
+    assert_eq!(count_ready(&mut told), [true, false, false, false], "it gets an error");
+}
+
+#[test]
+fn a_poll_for_streams_needs_a_condition_for_each_key() {
+    let request = WaitRequest { group: GroupId(4), wait: stream_poll(&after(3), 0) };
+    assert_eq!(WaitRequest::decode(&request.encode()).unwrap(), request);
+    for keys in ["s", "s x", "s t \u{1}g"] {
+        let request = WaitRequest { wait: poll(keys, Type::Stream, 0), ..request.clone() };
+        assert!(WaitRequest::decode(&request.encode()).is_err(), "{keys}");
+    }
+}

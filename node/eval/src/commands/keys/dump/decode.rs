@@ -1,9 +1,9 @@
 //! Decodes a payload body into a key's contents, in every encoding that Redis has written since
 //! 2.6.
 
-use super::encode::LONG_MARK;
+use super::encode::{LONG_MARK, LONGER_MARK};
 use super::input::{Input, bad};
-use super::{lzf, packed, too_large};
+use super::{lzf, packed, stream, too_large};
 use crate::commands::keys::contents::Contents;
 use crate::commands::shared::args::Stop;
 use crate::commands::shared::collection::Budget;
@@ -56,8 +56,6 @@ const INT_16: u8 = 1;
 const INT_32: u8 = 2;
 const PACKED: u8 = 3;
 
-const LONGER_MARK: u8 = 0x81;
-
 /// Of a score as text, instead of its length.
 const NOT_A_NUMBER: u8 = 253;
 const POSITIVE_INFINITY: u8 = 254;
@@ -69,6 +67,9 @@ pub(super) fn contents(body: Bytes, budget: Budget) -> Result<Contents, Stop> {
     let form = reader.input.byte()?;
     let contents = match form {
         form::STRING => Contents::String(fitting(reader.text()?)?),
+        form::STREAM | form::STREAM_2 | form::STREAM_3 => {
+            Contents::Stream(stream::decode(&mut reader, form, budget)?)
+        }
         form => {
             let mut elements = Elements { ty: type_of(form)?, all: Vec::new(), name: None, budget };
             reader.elements(form, &mut elements)?;
@@ -93,9 +94,6 @@ fn type_of(form: u8) -> Result<Type, Stop> {
         | form::SORTED_SET_OF_TEXT
         | form::SORTED_SET_ZIPLIST
         | form::SORTED_SET_LISTPACK => Type::SortedSet,
-        form::STREAM | form::STREAM_2 | form::STREAM_3 => {
-            return not_supported("streams are not supported");
-        }
         form::MODULE | form::MODULE_2 => return not_supported("module values are not supported"),
         form::HASH_ZIPMAP => {
             return not_supported(

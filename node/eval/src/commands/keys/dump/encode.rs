@@ -1,6 +1,7 @@
 //! Encodes a key's contents as a payload body, with raw strings and each type's simplest encoding.
 
 use super::decode::form;
+use super::stream;
 use crate::commands::keys::contents::Contents;
 use crate::txn::order::score_of;
 use flotilla_model::Type;
@@ -10,6 +11,8 @@ const SHORT: usize = 1 << 6;
 const MIDDLE: usize = 1 << 14;
 const MIDDLE_MARK: u16 = 0x4000;
 pub(super) const LONG_MARK: u8 = 0x80;
+/// Precedes a number of eight bytes.
+pub(super) const LONGER_MARK: u8 = 0x81;
 
 pub(super) fn put_len(out: &mut Vec<u8>, len: usize) {
     match len {
@@ -19,6 +22,16 @@ pub(super) fn put_len(out: &mut Vec<u8>, len: usize) {
             out.push(LONG_MARK);
             // Contents are far below 4 GiB.
             out.extend_from_slice(&(len as u32).to_be_bytes());
+        }
+    }
+}
+
+pub(super) fn put_number(out: &mut Vec<u8>, number: u64) {
+    match u32::try_from(number) {
+        Ok(number) => put_len(out, number as usize),
+        Err(_) => {
+            out.push(LONGER_MARK);
+            out.extend_from_slice(&number.to_be_bytes());
         }
     }
 }
@@ -37,10 +50,14 @@ pub(super) fn body(contents: &Contents) -> Vec<u8> {
             return out;
         }
         Contents::ExpiringHash(fields) => return super::expiring::body(fields),
+        Contents::Stream(image) => {
+            stream::encode(&mut out, image);
+            return out;
+        }
         Contents::Elements(ty, all) => (*ty, all),
     };
     out.push(match ty {
-        Type::String => form::STRING,
+        Type::String | Type::Stream => unreachable!("these types have contents of their own"),
         Type::List => form::LIST,
         Type::Set => form::SET,
         Type::SortedSet => form::SORTED_SET,
@@ -57,7 +74,7 @@ pub(super) fn body(contents: &Contents) -> Vec<u8> {
                 out.extend_from_slice(&score.to_le_bytes());
             }
             Type::Hash | Type::List => put_text(&mut out, value),
-            Type::Set | Type::String => {}
+            Type::Set | Type::String | Type::Stream => {}
         }
     }
     out

@@ -2,8 +2,8 @@
 //!
 //! A payload consists of a type, a body and a footer: a two-byte version and a CRC64 of all
 //! preceding bytes. DUMP writes the simplest encoding of each type (`encode`), which Redis 4.0 and
-//! later can read. RESTORE reads the encodings of Redis and Valkey (`decode`, `expiring`), except
-//! streams, module values and zipmaps.
+//! later can read; a stream needs Redis 7.0. RESTORE reads the encodings of Redis and Valkey
+//! (`decode`, `expiring`, `stream`), except module values and zipmaps.
 //!
 //! A payload is untrusted, even if its checksum is valid:
 //! * Every length is checked against the remaining input before memory is allocated for it.
@@ -22,8 +22,9 @@ pub(crate) mod fuzz;
 mod input;
 mod lzf;
 mod packed;
+mod stream;
 
-use super::contents;
+use super::contents::{self, Contents};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::commands::shared::collection::Budget;
 use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
@@ -37,6 +38,8 @@ pub const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
 /// The oldest version that has all forms which are written, so that the oldest Redis reads them: 4.0.
 const VERSION_WRITTEN: u16 = 8;
+/// The version of a stream's payload. Older ones lack the stream's counters.
+const VERSION_OF_STREAMS: u16 = 10;
 /// The newest version that is read. Redis 8.8 writes 14 and Valkey 9 writes 80. A later version
 /// adds forms and does not change existing ones, so the form decides whether a payload is read.
 const VERSION_READ_MAX: u16 = 89;
@@ -71,6 +74,7 @@ pub(crate) fn dump(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let contents = contents::read(txn, &key, &key.name, "dump")?;
     let version = match contents {
         contents::Contents::ExpiringHash(_) => expiring::VERSION_WRITTEN,
+        contents::Contents::Stream(_) => VERSION_OF_STREAMS,
         _ => VERSION_WRITTEN,
     };
     let payload = sealed(encode::body(&contents), version);
@@ -129,6 +133,9 @@ pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let (body, version) =
         body.ok_or_else(|| error("ERR DUMP payload version or checksum are wrong"))?;
     let contents = expiring::contents(body, version, Budget::write(&target))?;
+    if let Contents::Stream(image) = &contents {
+        image.check_restorable(txn)?;
+    }
     let now = txn.context.now_ms;
     let base = if options.absolute { 0 } else { now };
     let end = (ttl > 0).then(|| ttl.checked_add(base).filter(|end| i64::try_from(*end).is_ok()));

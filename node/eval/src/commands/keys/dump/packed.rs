@@ -173,3 +173,43 @@ pub(super) fn intset(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     }
     Ok(())
 }
+
+/// Builds a listpack.
+#[derive(Debug, Default)]
+pub(super) struct ListpackWriter {
+    items: Vec<u8>,
+    count: usize,
+}
+
+impl ListpackWriter {
+    pub(super) fn int(&mut self, value: i64) {
+        match (u8::try_from(value), i16::try_from(value)) {
+            (Ok(small @ 0..=0x7F), _) => self.item(&[small], &[]),
+            (_, Ok(short)) => self.item(&[0xF1], &short.to_le_bytes()),
+            _ => self.item(&[0xF4], &value.to_le_bytes()),
+        }
+    }
+
+    pub(super) fn text(&mut self, text: &[u8]) {
+        let [low, middle, high, top] = (text.len() as u32).to_le_bytes();
+        match text.len() {
+            0..0x40 => self.item(&[0x80 | low], text),
+            0x40..0x1000 => self.item(&[0xE0 | middle, low], text),
+            _ => self.item(&[0xF0, low, middle, high, top], text),
+        }
+    }
+
+    fn item(&mut self, header: &[u8], body: &[u8]) {
+        let (length, used) = back_length(header.len() + body.len());
+        for part in [header, body, &length[..used]] {
+            self.items.extend_from_slice(part);
+        }
+        self.count += 1;
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        let bytes = (size_of::<u32>() + size_of::<u16>() + self.items.len() + 1) as u32;
+        let count = u16::try_from(self.count).unwrap_or(u16::MAX);
+        [&bytes.to_le_bytes()[..], &count.to_le_bytes(), &self.items, &[END]].concat()
+    }
+}

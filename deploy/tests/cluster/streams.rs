@@ -1,0 +1,52 @@
+//! Streams with real processes: blocking reads while a leader dies, and two datacenters.
+
+use crate::blocking::{NODES, leader_of, waiter};
+use crate::harness::{Demo, alone, eventually};
+
+#[test]
+fn blocked_stream_readers_outlive_their_leader() {
+    let _alone = alone();
+    let demo = Demo::start(&["--datacenters", "east"]);
+    eventually("streams are allowed", || demo.redis("east", 0).try_call(&["XLEN", "s"]));
+    let leader = leader_of(&demo, "east", "s");
+    let (first, second) = ((leader + 1) % NODES, (leader + 2) % NODES);
+    let mut writer = demo.redis("east", second);
+    assert_eq!(writer.call(&["XADD", "s", "1-1", "f", "old"]), "1-1");
+    let readers =
+        [first, second].map(|node| waiter(&demo, "east", node, "XREAD BLOCK 0 STREAMS s $"));
+    let name = demo.cluster("east")["nodes"][leader]["name"].as_str().expect("a name").to_owned();
+    demo.ctl(&["kill", &name]);
+    eventually("another node leads", || writer.try_call(&["SET", "probe{s}", "x"]));
+    assert_eq!(writer.call(&["XADD", "s", "2-1", "f", "new"]), "2-1");
+    for reader in readers {
+        assert_eq!(reader.join().expect("it is served"), "s 2-1 f new");
+    }
+    demo.ctl(&["restart", &name]);
+    demo.redis("east", leader).becomes(&["XLEN", "s"], "2");
+    demo.stop();
+}
+
+#[test]
+fn streams_are_united_between_datacenters() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "20ms"]);
+    let [mut east, mut west] = ["east", "west"].map(|cluster| demo.redis(cluster, 0));
+    for redis in [&mut east, &mut west] {
+        eventually("streams are allowed", || redis.try_call(&["XDEL", "s", "1"]));
+    }
+    let reader = waiter(&demo, "west", 1, "XREAD BLOCK 0 STREAMS s $");
+    assert_eq!(east.call(&["XADD", "s", "1-1", "f", "v"]), "1-1");
+    assert_eq!(reader.join().expect("it is served"), "s 1-1 f v");
+    let mut ids = std::collections::BTreeSet::new();
+    for _ in 0..10 {
+        ids.extend([&mut east, &mut west].map(|redis| redis.call(&["XADD", "s", "9-*", "f", "v"])));
+    }
+    assert_eq!(ids.len(), 20, "{ids:?}");
+    east.becomes(&["XLEN", "s"], "21");
+    assert_eq!(east.call(&["XTRIM", "s", "MAXLEN", "5"]), "16");
+    west.becomes(&["XRANGE", "s", "-", "+"], &east.call(&["XRANGE", "s", "-", "+"]));
+    let refused = west.try_call(&["XGROUP", "CREATE", "s", "g", "0"]).expect_err("it is synced");
+    assert!(refused.contains("not supported in a synced namespace"), "{refused}");
+    demo.verify_equal();
+    demo.stop();
+}

@@ -1,0 +1,265 @@
+//! Streams in a payload body.
+//!
+//! The entries come in nodes: a base ID and a listpack. A listpack starts with its numbers of live
+//! and deleted entries and a list of field names, which entries with the same fields share. Each
+//! entry has flags, its ID relative to the base, its fields and values, and its number of items.
+//! The stream's counters and its consumer groups follow the nodes.
+
+use super::decode::{Reader, form};
+use super::encode::{put_number, put_text};
+use super::input::bad;
+use super::{packed, too_large};
+use crate::commands::shared::args::Stop;
+use crate::commands::shared::collection::Budget;
+use crate::commands::streams::id::StreamId;
+use crate::commands::streams::image::{
+    BLOCK_BYTES, BLOCK_ENTRIES_MAX, GroupImage, StreamImage, check_name,
+};
+use crate::commands::streams::rows::{Fields, Pending};
+use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
+use bytes::Bytes;
+use flotilla_base::integer::parse_integer;
+use std::collections::BTreeMap;
+
+/// The flag of an entry that XDEL has removed.
+const DELETED: i64 = 1;
+/// The flag of an entry that has the node's field names.
+const SAME_FIELDS: i64 = 2;
+
+/// The most items in one node. More would not fit a write.
+const ITEMS_MAX: usize = WRITE_BYTES_MAX / size_of::<Bytes>();
+
+/// Writes the body of a stream in the form of Redis 7.0.
+pub(super) fn encode(out: &mut Vec<u8>, image: &StreamImage) {
+    out.push(form::STREAM_2);
+    let (mut nodes, mut rest) = (Vec::new(), &image.entries[..]);
+    while !rest.is_empty() {
+        let mut bytes = 0;
+        let has_room = |(_, fields): &&(StreamId, Fields)| {
+            let had_room = bytes < BLOCK_BYTES;
+            bytes += fields.bytes();
+            had_room
+        };
+        let (node, after) =
+            rest.split_at(rest.iter().take(BLOCK_ENTRIES_MAX).take_while(has_room).count());
+        nodes.push(node);
+        rest = after;
+    }
+    put_number(out, nodes.len() as u64);
+    for node in nodes {
+        put_text(out, &node[0].0.to_bytes());
+        put_text(out, &encode_node(node));
+    }
+    put_number(out, image.entries.len() as u64);
+    let first_id = image.entries.first().map_or(StreamId::ZERO, |(id, _)| *id);
+    for id in [image.mark.last_id, first_id, image.mark.max_deleted_id] {
+        put_id(out, id);
+    }
+    put_number(out, image.mark.entries_added as u64);
+    put_number(out, image.groups.len() as u64);
+    for (name, group) in &image.groups {
+        put_text(out, name);
+        encode_group(out, group);
+    }
+}
+
+fn put_id(out: &mut Vec<u8>, id: StreamId) {
+    put_number(out, id.ms);
+    put_number(out, id.seq);
+}
+
+fn encode_node(entries: &[(StreamId, Fields)]) -> Vec<u8> {
+    let (base, Fields(first)) = &entries[0];
+    let mut pack = packed::ListpackWriter::default();
+    for number in [entries.len(), 0, first.len() / 2] {
+        pack.int(number as i64);
+    }
+    first.iter().step_by(2).for_each(|name| pack.text(name));
+    pack.int(0);
+    for (id, Fields(words)) in entries {
+        let same = words.iter().step_by(2).eq(first.iter().step_by(2));
+        pack.int(if same { SAME_FIELDS } else { 0 });
+        pack.int(id.ms.wrapping_sub(base.ms) as i64);
+        pack.int(id.seq.wrapping_sub(base.seq) as i64);
+        let pairs = (words.len() / 2) as i64;
+        if same {
+            words.iter().skip(1).step_by(2).for_each(|value| pack.text(value));
+        } else {
+            pack.int(pairs);
+            words.iter().for_each(|word| pack.text(word));
+        }
+        pack.int(if same { pairs + 3 } else { 2 * pairs + 4 });
+    }
+    pack.finish()
+}
+
+fn encode_group(out: &mut Vec<u8>, group: &GroupImage) {
+    put_id(out, group.last_delivered);
+    put_number(out, group.entries_read.unwrap_or(-1) as u64);
+    put_number(out, group.pending.len() as u64);
+    for (id, pending) in &group.pending {
+        out.extend_from_slice(&id.to_bytes());
+        out.extend_from_slice(&pending.delivered_ms.to_le_bytes());
+        put_number(out, pending.deliveries);
+    }
+    let owned = group.owned();
+    put_number(out, group.consumers.len() as u64);
+    for (name, seen_ms) in &group.consumers {
+        put_text(out, name);
+        out.extend_from_slice(&seen_ms.to_le_bytes());
+        let ids = owned.get(name).map_or(&[][..], |ids| ids);
+        put_number(out, ids.len() as u64);
+        ids.iter().for_each(|id| out.extend_from_slice(&id.to_bytes()));
+    }
+}
+
+/// Reads a stream in the form of Redis 5.0, 7.0 or 7.2.
+pub(super) fn decode(reader: &mut Reader, form: u8, budget: Budget) -> Result<StreamImage, Stop> {
+    let mut decoder = StreamDecoder { reader, form, budget, image: StreamImage::default() };
+    for _ in 0..decoder.reader.count()? {
+        decoder.node()?;
+    }
+    decoder.counters()?;
+    for _ in 0..decoder.reader.count()? {
+        decoder.group()?;
+    }
+    Ok(decoder.image)
+}
+
+fn check(holds: bool) -> Result<(), Stop> {
+    if holds { Ok(()) } else { Err(bad()) }
+}
+
+/// The items of a node that are not read yet.
+struct Items<'a>(&'a [Bytes]);
+
+impl<'a> Items<'a> {
+    fn take(&mut self, many: i64) -> Result<&'a [Bytes], Stop> {
+        let split = usize::try_from(many).ok().and_then(|many| self.0.split_at_checked(many));
+        let (taken, rest) = split.ok_or_else(bad)?;
+        self.0 = rest;
+        Ok(taken)
+    }
+
+    fn int(&mut self) -> Result<i64, Stop> {
+        parse_integer(&self.take(1)?[0]).ok_or_else(bad)
+    }
+}
+
+struct StreamDecoder<'r> {
+    reader: &'r mut Reader,
+    form: u8,
+    budget: Budget,
+    image: StreamImage,
+}
+
+impl StreamDecoder<'_> {
+    fn count_row(&mut self, bytes: usize) -> Result<(), Stop> {
+        self.budget.take(bytes).map_err(|_| too_large())
+    }
+
+    fn id(&mut self) -> Result<StreamId, Stop> {
+        Ok(StreamId { ms: self.reader.count()?, seq: self.reader.count()? })
+    }
+
+    fn raw_id(&mut self) -> Result<StreamId, Stop> {
+        self.reader.input.array().map(StreamId::from_bytes)
+    }
+
+    fn time(&mut self) -> Result<u64, Stop> {
+        Ok(u64::try_from(i64::from_le_bytes(self.reader.input.array()?)).unwrap_or(0))
+    }
+
+    fn last_entry(&self) -> StreamId {
+        self.image.entries.last().map_or(StreamId::ZERO, |(id, _)| *id)
+    }
+
+    fn node(&mut self) -> Result<(), Stop> {
+        let base = self.reader.text()?[..].try_into().map_err(|_| bad())?;
+        let base = StreamId::from_bytes(base);
+        let mut all = Vec::new();
+        packed::listpack(self.reader.text()?, &mut |item| {
+            all.push(item);
+            if all.len() > ITEMS_MAX { Err(too_large()) } else { Ok(()) }
+        })?;
+        let mut items = Items(&all);
+        let (live, deleted, names) = (items.int()?, items.int()?, items.int()?);
+        let names = items.take(names)?;
+        check(items.int()? == 0)?;
+        let mut seen = (0, 0);
+        while !items.0.is_empty() {
+            let before = items.0.len();
+            let (flags, ms, seq) = (items.int()?, items.int()? as u64, items.int()? as u64);
+            let id = StreamId { ms: base.ms.wrapping_add(ms), seq: base.seq.wrapping_add(seq) };
+            let fields = Fields(if flags & SAME_FIELDS != 0 {
+                let pairs = names.iter().zip(items.take(names.len() as i64)?);
+                pairs.flat_map(|(name, value)| [name.clone(), value.clone()]).collect()
+            } else {
+                let pairs = items.int()?;
+                items.take(pairs.saturating_mul(2))?.to_vec()
+            });
+            let used = (before - items.0.len()) as i64;
+            check(items.int()? == used)?;
+            if flags & DELETED != 0 {
+                seen.1 += 1;
+                continue;
+            }
+            seen.0 += 1;
+            check(id > self.last_entry() && !fields.0.is_empty())?;
+            if fields.bytes() > VALUE_BYTES_MAX {
+                return Err(too_large());
+            }
+            self.count_row(fields.bytes() + fields.0.len() * size_of::<Bytes>())?;
+            self.image.entries.push((id, fields));
+        }
+        check(seen == (live, deleted))
+    }
+
+    fn counters(&mut self) -> Result<(), Stop> {
+        let length = self.image.entries.len();
+        check(self.reader.count()? == length as u64)?;
+        self.image.mark.last_id = self.id()?;
+        self.image.mark.entries_added = length as i64;
+        if self.form != form::STREAM {
+            self.id()?; // the first ID, which follows from the entries
+            self.image.mark.max_deleted_id = self.id()?;
+            let added = self.reader.count()?;
+            self.image.mark.entries_added = i64::try_from(added).map_err(|_| bad())?;
+        }
+        check(self.image.mark.last_id >= self.last_entry())
+    }
+
+    fn group(&mut self) -> Result<(), Stop> {
+        let name = self.reader.text()?;
+        check_name(&name)?;
+        self.count_row(name.len())?;
+        let mut group = GroupImage { last_delivered: self.id()?, ..GroupImage::default() };
+        if self.form != form::STREAM {
+            group.entries_read = i64::try_from(self.reader.count()?).ok();
+        }
+        let mut unowned = BTreeMap::new();
+        for _ in 0..self.reader.count()? {
+            let (id, delivered_ms, deliveries) =
+                (self.raw_id()?, self.time()?, self.reader.count()?);
+            self.count_row(name.len())?;
+            check(unowned.insert(id, (delivered_ms, deliveries)).is_none())?;
+        }
+        for _ in 0..self.reader.count()? {
+            let consumer = self.reader.text()?;
+            check_name(&consumer)?;
+            self.count_row(name.len() + consumer.len())?;
+            check(group.consumers.insert(consumer.clone(), self.time()?).is_none())?;
+            if self.form == form::STREAM_3 {
+                self.time()?; // the time of the last successful read, which is not kept
+            }
+            for _ in 0..self.reader.count()? {
+                let id = self.raw_id()?;
+                let (delivered_ms, deliveries) = unowned.remove(&id).ok_or_else(bad)?;
+                self.count_row(name.len() + 2 * consumer.len())?;
+                let consumer = consumer.clone();
+                group.pending.insert(id, Pending { delivered_ms, deliveries, consumer });
+            }
+        }
+        check(unowned.is_empty() && self.image.groups.insert(name, group).is_none())
+    }
+}

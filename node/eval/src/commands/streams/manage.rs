@@ -1,0 +1,179 @@
+//! XGROUP: creates and removes consumer groups and consumers.
+
+use super::group::{OpenGroup, check_name, no_such_group, require_unsynced};
+use super::id::StreamId;
+use super::rows::{self, Group, Mark};
+use super::stream::{ALL, Stream, span_under};
+use super::{error, int, subcommand_syntax};
+use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::commands::shared::collection::Budget;
+use crate::txn::Txn;
+use bytes::Bytes;
+use flotilla_model::{Type, keys};
+use flotilla_protocol::command::{Id, subcommand};
+use flotilla_protocol::resp::Reply;
+
+/// A group with more consumers and pending entries is destroyed by range deletes, which cost the
+/// same for any size but slow down reads until they are compacted.
+const DESTROYED_ROWS_MAX: u64 = 256;
+
+/// The options of CREATE and SETID.
+#[derive(Debug, Default)]
+struct Options {
+    creates_stream: bool,
+    entries_read: Option<i64>,
+}
+
+impl Options {
+    fn parse(args: &[Bytes], is_create: bool) -> Result<Options, Stop> {
+        let (mut options, mut rest) = (Options::default(), args.get(5..).unwrap_or_default());
+        loop {
+            rest = match rest {
+                [] => return Ok(options),
+                [word, after @ ..] if is_create && is(word, "MKSTREAM") => {
+                    options.creates_stream = true;
+                    after
+                }
+                [word, value, after @ ..] if is(word, "ENTRIESREAD") => {
+                    options.entries_read = match integer(value)? {
+                        ..-1 => {
+                            return Err(error("ERR value for ENTRIESREAD must be positive or -1"));
+                        }
+                        read => Some(read).filter(|read| *read >= 0),
+                    };
+                    after
+                }
+                _ => return Err(subcommand_syntax("XGROUP", args)),
+            };
+        }
+    }
+}
+
+pub(super) fn xgroup(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let action = subcommand(Id::Xgroup, args).map_err(|error| Stop::Reply(error.reply()))?.name();
+    let [_, _, key, name, ..] = args else { return Err(subcommand_syntax("XGROUP", args)) };
+    // DESTROY remains, so that groups from before sync was enabled can be removed.
+    if action != "destroy" {
+        require_unsynced(txn)?;
+    }
+    let options = Options::parse(args, action == "create")?;
+    let stream = match Stream::load(txn, key)? {
+        Some(stream) => stream,
+        None if options.creates_stream => return create(txn, None, args, &options),
+        None => {
+            return Err(error(
+                "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may \
+                 want to use the MKSTREAM option to create an empty stream automatically.",
+            ));
+        }
+    };
+    if action == "create" {
+        return create(txn, Some(stream), args, &options);
+    }
+    let mut group = match OpenGroup::of(txn, stream, name)? {
+        Some(group) if action == "destroy" => return destroy(txn, group),
+        Some(group) => group,
+        None if action == "destroy" => return Ok(Reply::Int(0)),
+        None => return Err(no_such_group(key, name)),
+    };
+    let reply = match action {
+        "setid" => set_id(txn, &mut group, args, &options)?,
+        "createconsumer" => create_consumer(txn, &mut group, &args[4])?,
+        _ => delete_consumer(txn, &mut group, &args[4])?,
+    };
+    group.save(txn)?;
+    Ok(reply)
+}
+
+fn create(txn: &mut Txn<'_>, stream: Option<Stream>, args: &[Bytes], options: &Options) -> Outcome {
+    if args.len() > 8 {
+        return Err(subcommand_syntax("XGROUP", args));
+    }
+    let last_delivered = match (&args[4][..], &stream) {
+        (b"$", Some(stream)) => stream.marks(txn)?.total().last_id,
+        (b"$", None) => StreamId::ZERO,
+        (id, _) => StreamId::parse(id)?,
+    };
+    check_name(&args[3])?;
+    let mut stream = match stream {
+        Some(stream) => stream,
+        None => {
+            let mut stream = Stream::create(txn, &args[2])?;
+            stream.put_mark(txn, Mark::default())?;
+            stream
+        }
+    };
+    let name = rows::name(rows::GROUPS, &args[3]);
+    if stream.get::<Group>(txn, &name)?.is_some() {
+        return Err(error("BUSYGROUP Consumer Group name already exists"));
+    }
+    let group = Group { last_delivered, entries_read: options.entries_read, ..Group::default() };
+    stream.put(txn, &name, &group)?;
+    stream.save(txn);
+    Ok(Reply::Ok)
+}
+
+fn set_id(txn: &Txn<'_>, group: &mut OpenGroup, args: &[Bytes], options: &Options) -> Outcome {
+    if args.len() > 7 {
+        return Err(subcommand_syntax("XGROUP", args));
+    }
+    group.state.last_delivered = match &args[4][..] {
+        b"$" => group.stream.marks(txn)?.total().last_id,
+        id => StreamId::parse_bound(id, 0)?,
+    };
+    group.state.entries_read = options.entries_read;
+    Ok(Reply::Ok)
+}
+
+fn create_consumer(txn: &Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Outcome {
+    let is_new = group.stored_consumer(txn, name)?.is_none();
+    if is_new {
+        group.see(txn, name)?;
+    }
+    Ok(Reply::Int(i64::from(is_new)))
+}
+
+fn delete_consumer(txn: &mut Txn<'_>, group: &mut OpenGroup, name: &Bytes) -> Outcome {
+    let Some(consumer) = group.stored_consumer(txn, name)? else { return Ok(Reply::Int(0)) };
+    // Each pending entry has two rows. Checked first, so that the list below is bounded.
+    let too_many = |_| {
+        error(
+            "ERR this consumer has too many pending entries to delete at once: acknowledge or claim \
+             them first",
+        )
+    };
+    let budget = Budget::write_under(group.stream.key.name.len() + group.name.len() + name.len());
+    budget.check_count(consumer.pending.saturating_mul(2)).map_err(too_many)?;
+    let owned = group.pending_in(txn, Some(name), ALL).collect::<Result<Vec<_>, _>>()?;
+    for (id, pending) in &owned {
+        group.release(txn, *id, pending)?;
+    }
+    group.remove_consumer(txn, name)?;
+    Ok(int(consumer.pending))
+}
+
+fn destroy(txn: &mut Txn<'_>, group: OpenGroup) -> Outcome {
+    let OpenGroup { mut stream, name, state, .. } = group;
+    let is_large = state.consumers.saturating_add(state.pending) > DESTROYED_ROWS_MAX;
+    let mut budget = Budget::write(&stream.key);
+    for prefix in rows::parts_of(&name) {
+        if is_large && !txn.is_synced() {
+            // These elements are neither counted nor indexed.
+            let key = &stream.key;
+            txn.view.delete_range(keys::elements_under(key.slot, &key.name, Type::Stream, &prefix));
+            continue;
+        }
+        let mut names = Vec::new();
+        for element in stream.raw(txn, span_under(&prefix), false) {
+            let (name, _) = element?;
+            budget.take(name.len())?;
+            names.push(name);
+        }
+        for name in &names {
+            stream.remove(txn, name)?;
+        }
+    }
+    stream.remove(txn, &rows::name(rows::GROUPS, &name))?;
+    stream.save(txn);
+    Ok(Reply::Int(1))
+}

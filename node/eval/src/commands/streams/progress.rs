@@ -1,0 +1,67 @@
+//! How far a consumer group has come: `entries-read` and `lag`.
+//!
+//! Both follow from counters, without a scan. They are unknown while a deleted entry may lie in the
+//! part of the stream that they describe.
+
+use super::id::StreamId;
+use super::rows::{Group, Mark};
+use super::stream::Stream;
+use crate::txn::Txn;
+use std::io;
+
+/// The counters of a stream.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Counters {
+    pub(super) mark: Mark,
+    pub(super) length: i64,
+    /// Zero if the stream is empty.
+    pub(super) first_id: StreamId,
+}
+
+impl Counters {
+    pub(super) fn of(txn: &Txn<'_>, stream: &mut Stream) -> io::Result<Counters> {
+        Ok(Counters {
+            mark: stream.marks(txn)?.total(),
+            length: i64::try_from(stream.length(txn)?).unwrap_or(i64::MAX),
+            first_id: stream.edge(txn, false)?.unwrap_or_default(),
+        })
+    }
+
+    /// Whether XDEL may have left a hole among the entries, at or after `id`.
+    fn has_hole_from(&self, id: StreamId) -> bool {
+        let deleted = self.mark.max_deleted_id;
+        self.length > 0 && deleted != StreamId::ZERO && deleted >= self.first_id.max(id)
+    }
+
+    /// How many entries were ever added up to `id`. It is known only at the ends of the stream.
+    fn added_up_to(&self, id: StreamId) -> Option<i64> {
+        let Mark { last_id, entries_added, .. } = self.mark;
+        if entries_added == 0 || id == last_id || (self.length == 0 && id < last_id) {
+            return Some(entries_added);
+        }
+        let known = id < last_id && id <= self.first_id && !self.has_hole_from(StreamId::ZERO);
+        known.then(|| entries_added - self.length + i64::from(id == self.first_id))
+    }
+
+    /// Moves a group on to the entry `id`, which is the next one.
+    pub(super) fn advance(&self, group: &mut Group, id: StreamId) {
+        match group.entries_read {
+            Some(read) if !self.has_hole_from(id) => {
+                group.entries_read = Some(read.saturating_add(1));
+            }
+            _ if self.mark.entries_added > 0 => group.entries_read = self.added_up_to(id),
+            _ => {}
+        }
+        group.last_delivered = id;
+    }
+
+    /// The number of entries that a group has yet to deliver.
+    pub(super) fn lag(&self, group: &Group) -> Option<i64> {
+        if self.mark.entries_added == 0 {
+            return Some(0);
+        }
+        let counted = group.entries_read.filter(|_| !self.has_hole_from(group.last_delivered));
+        let read = counted.or_else(|| self.added_up_to(group.last_delivered))?;
+        Some(self.mark.entries_added.saturating_sub(read))
+    }
+}

@@ -1,0 +1,249 @@
+//! XREAD and XREADGROUP. Evaluation never blocks: it returns null if there is nothing to read, and
+//! the router waits (see `wait`).
+
+use super::group::{OpenGroup, require_unsynced};
+use super::id::StreamId;
+use super::progress::Counters;
+use super::rows::Pending;
+use super::stream::Stream;
+use super::{ReplySize, entry_reply, error, error_with, unlimited_if_zero};
+use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::txn::Txn;
+use bytes::Bytes;
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
+use std::ops::RangeInclusive;
+
+/// An option that the server adds to a blocking XREAD with `$`. If there is nothing to read, the
+/// reply is then the array of IDs to wait after, with each `$` resolved.
+pub(super) const RESOLVE: &str = "FLOTILLA-RESOLVE";
+
+/// Entries that are read at a time, between the writes of XREADGROUP.
+const PAGE_ENTRIES: usize = 1024;
+
+/// The arguments of XREAD or XREADGROUP.
+#[derive(Debug, Default)]
+pub(super) struct Read<'a> {
+    /// 0 or below: no limit.
+    pub(super) count: i64,
+    /// 0: without end.
+    pub(super) block_ms: Option<u64>,
+    /// The group and the consumer.
+    pub(super) group: Option<(&'a Bytes, &'a Bytes)>,
+    no_ack: bool,
+    resolves: bool,
+    pub(super) keys: &'a [Bytes],
+    pub(super) ids: &'a [Bytes],
+}
+
+/// Where reading starts in one stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Position {
+    After(StreamId),
+    /// `$`.
+    End,
+    /// `>`.
+    Undelivered,
+}
+
+impl<'a> Read<'a> {
+    pub(super) fn parse(command: &'a Command) -> Result<Read<'a>, Stop> {
+        let in_group = command.spec.id == Id::XreadGroup;
+        let only_in_group = |option: &str| {
+            Stop::error(format!(
+                "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+            ))
+        };
+        let (mut read, mut rest) = (Read::default(), &command.args[1..]);
+        let streams = loop {
+            rest = match rest {
+                [word, streams @ ..] if is(word, "STREAMS") && !streams.is_empty() => {
+                    break streams;
+                }
+                [word, value, after @ ..] if is(word, "BLOCK") => {
+                    read.block_ms = Some(timeout(value)?);
+                    after
+                }
+                [word, value, after @ ..] if is(word, "COUNT") => {
+                    read.count = integer(value)?;
+                    after
+                }
+                [word, group, consumer, after @ ..] if is(word, "GROUP") => {
+                    in_group.then_some(()).ok_or_else(|| only_in_group("GROUP"))?;
+                    read.group = Some((group, consumer));
+                    after
+                }
+                [word, after @ ..] if is(word, "NOACK") => {
+                    in_group.then_some(()).ok_or_else(|| only_in_group("NOACK"))?;
+                    read.no_ack = true;
+                    after
+                }
+                [word, after @ ..] if word == RESOLVE && !in_group => {
+                    read.resolves = true;
+                    after
+                }
+                _ => return Err(Stop::syntax()),
+            };
+        };
+        if !streams.len().is_multiple_of(2) {
+            return Err(error(
+                "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
+                 specified.",
+            ));
+        }
+        if in_group && read.group.is_none() {
+            return Err(error("ERR Missing GROUP option for XREADGROUP"));
+        }
+        (read.keys, read.ids) = streams.split_at(streams.len() / 2);
+        Ok(read)
+    }
+
+    pub(super) fn position(&self, id: &[u8]) -> Result<Position, Stop> {
+        match (id, self.group) {
+            (b"$", None) => Ok(Position::End),
+            (b">", Some(_)) => Ok(Position::Undelivered),
+            (b"$", Some(_)) => Err(error(
+                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
+                 history of this consumer by specifying a proper ID, or use the > ID to get new \
+                 messages. The $ ID would just return an empty result set.",
+            )),
+            (b">", None) => Err(error(
+                "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
+                 <group> <consumer> option.",
+            )),
+            _ => StreamId::parse(id).map(Position::After),
+        }
+    }
+}
+
+fn timeout(arg: &[u8]) -> Result<u64, Stop> {
+    let ms = integer(arg).map_err(|_| error("ERR timeout is not an integer or out of range"))?;
+    u64::try_from(ms).map_err(|_| error("ERR timeout is negative"))
+}
+
+/// The IDs above one.
+fn after(id: StreamId) -> RangeInclusive<StreamId> {
+    id.next().map_or(StreamId::MAX..=StreamId::ZERO, |next| next..=StreamId::MAX)
+}
+
+pub(super) fn xread(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+    let read = Read::parse(command)?;
+    if read.group.is_some() {
+        require_unsynced(txn)?;
+    }
+    let (mut found, mut resolved, mut size) = (Vec::new(), Vec::new(), ReplySize::default());
+    // An error at a later key undoes what was delivered from earlier ones.
+    for (key, id) in read.keys.iter().zip(read.ids) {
+        let entries = match read.group {
+            Some(names) => read_in_group(txn, &read, (key, id), names, &mut size)?,
+            None => {
+                let stream = Stream::load(txn, key)?;
+                let last = match (read.position(id)?, &stream) {
+                    (Position::After(id), _) => id,
+                    (_, Some(stream)) => stream.marks(txn)?.total().last_id,
+                    (_, None) => StreamId::ZERO,
+                };
+                resolved.extend(read.resolves.then(|| last.reply()));
+                let Some(stream) = stream else { continue };
+                let entries = stream.entries(txn, after(last), false);
+                let entries = entries.take(unlimited_if_zero(read.count));
+                let entries = size.array(entries.map(|entry| entry.map(entry_reply)))?;
+                Some(entries).filter(|entries| *entries != Reply::Array(Vec::new()))
+            }
+        };
+        if let Some(entries) = entries {
+            found.push((size.add(Reply::Bulk(key.clone()))?, entries));
+        }
+    }
+    Ok(match found.is_empty() {
+        false => Reply::Keyed(found),
+        true if read.resolves => Reply::Array(resolved),
+        true => Reply::NullArray,
+    })
+}
+
+/// Reads one stream for a consumer. The result is none if the stream is left out of the reply.
+fn read_in_group(
+    txn: &mut Txn<'_>,
+    read: &Read<'_>,
+    (key, id): (&Bytes, &Bytes),
+    (name, consumer): (&Bytes, &Bytes),
+    size: &mut ReplySize,
+) -> Result<Option<Reply>, Stop> {
+    let line = "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option";
+    let group = OpenGroup::load(txn, key, name)?;
+    let mut group = group.ok_or_else(|| error_with(line, &[key, name]))?;
+    let entries = match read.position(id)? {
+        Position::After(id) => redeliver(txn, &mut group, (read, consumer), id, size)?,
+        _ => match deliver(txn, &mut group, (read, consumer), size)? {
+            entries if entries.is_empty() => return Ok(None),
+            entries => entries,
+        },
+    };
+    group.see(txn, consumer)?;
+    group.save(txn)?;
+    Ok(Some(Reply::Array(entries)))
+}
+
+/// Delivers the entries that the group has not delivered yet.
+fn deliver(
+    txn: &mut Txn<'_>,
+    group: &mut OpenGroup,
+    (read, consumer): (&Read<'_>, &Bytes),
+    size: &mut ReplySize,
+) -> Result<Vec<Reply>, Stop> {
+    let (mut ids, mut replies) = (Vec::new(), Vec::new());
+    let entries = group.stream.entries(txn, after(group.state.last_delivered), false);
+    for entry in entries.take(unlimited_if_zero(read.count)) {
+        let entry = entry?;
+        ids.push(entry.0);
+        replies.push(size.add(entry_reply(entry))?);
+    }
+    if ids.is_empty() {
+        return Ok(replies);
+    }
+    let counters = Counters::of(txn, &mut group.stream)?;
+    let delivered_ms = txn.context.now_ms;
+    let pending = Pending { delivered_ms, deliveries: 1, consumer: consumer.clone() };
+    for id in ids {
+        counters.advance(&mut group.state, id);
+        if !read.no_ack {
+            // It is already pending if XGROUP SETID has moved the group back.
+            let before = group.pending(txn, id)?;
+            group.assign(txn, id, before.as_ref(), &pending)?;
+        }
+    }
+    Ok(replies)
+}
+
+/// Delivers a consumer's pending entries again, from above `last`.
+fn redeliver(
+    txn: &mut Txn<'_>,
+    group: &mut OpenGroup,
+    (read, consumer): (&Read<'_>, &Bytes),
+    mut last: StreamId,
+    size: &mut ReplySize,
+) -> Result<Vec<Reply>, Stop> {
+    let (count, mut replies) = (unlimited_if_zero(read.count), Vec::new());
+    loop {
+        let wanted = (count - replies.len()).min(PAGE_ENTRIES);
+        let page = group.pending_in(txn, Some(consumer), after(last)).take(wanted);
+        let page = page.collect::<Result<Vec<_>, _>>()?;
+        let is_last_page = page.len() < PAGE_ENTRIES;
+        for (id, before) in page {
+            last = id;
+            let Some(fields) = group.stream.entry(txn, id)? else {
+                replies.push(size.add(Reply::Array(vec![id.reply(), Reply::NullArray]))?);
+                continue;
+            };
+            replies.push(size.add(entry_reply((id, fields)))?);
+            let (delivered_ms, deliveries) =
+                (txn.context.now_ms, before.deliveries.saturating_add(1));
+            let again = Pending { delivered_ms, deliveries, consumer: consumer.clone() };
+            group.assign(txn, id, Some(&before), &again)?;
+        }
+        if is_last_page {
+            return Ok(replies);
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! One stream as a command sees it: typed access to its elements, entries and counters.
+//!
+//! Invariant: every command that writes a value also writes this cluster's mark, or runs in an
+//! unsynced namespace. So a key tombstone that leaves an entry visible leaves a mark visible too.
+
+use super::id::StreamId;
+use super::rows::{self, Fields, Mark, Value};
+use crate::commands::shared::args::Stop;
+use crate::commands::shared::collection;
+use crate::txn::{Key, Txn, corrupt};
+use bytes::Bytes;
+use flotilla_model::keys::behind;
+use flotilla_model::keys::order::Span;
+use flotilla_model::{Count, Type};
+use std::io;
+use std::ops::RangeInclusive;
+
+/// All IDs.
+pub(crate) const ALL: RangeInclusive<StreamId> = StreamId::ZERO..=StreamId::MAX;
+
+/// An entry with its ID.
+pub(crate) type Entry = (StreamId, Fields);
+
+/// A key that holds a stream, or is about to.
+pub(crate) struct Stream {
+    pub(crate) key: Key,
+}
+
+/// A stream's marks.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Marks {
+    /// The mark that this cluster writes.
+    pub(crate) own: Mark,
+    /// The marks of other clusters and of earlier incarnations, together.
+    pub(crate) others: Mark,
+}
+
+impl Marks {
+    /// The counters of the stream.
+    pub(crate) fn total(self) -> Mark {
+        let total = self.own.and(self.others);
+        Mark { entries_added: total.entries_added.max(0), ..total }
+    }
+}
+
+/// The names under a prefix, whose first byte is below 255.
+pub(crate) fn span_under(prefix: &[u8]) -> Span {
+    let grows = prefix.iter().rposition(|byte| *byte != u8::MAX);
+    let end = grows.map(|at| rows::name(&prefix[..at], &[prefix[at] + 1]));
+    Span { start: Bytes::copy_from_slice(prefix), end }
+}
+
+/// The names that consist of a prefix and one of some IDs.
+fn span_of(prefix: &[u8], ids: &RangeInclusive<StreamId>) -> Span {
+    let name = |id: &StreamId| rows::name(prefix, &id.to_bytes());
+    let start = name(ids.start());
+    let end = behind(&name(ids.end())).max(start.clone());
+    Span { start, end: Some(end) }
+}
+
+impl Stream {
+    /// Reads a key that holds a stream or nothing.
+    pub(crate) fn load(txn: &mut Txn<'_>, name: &Bytes) -> Result<Option<Stream>, Stop> {
+        let key = collection::load(txn, name, Type::Stream)?;
+        Ok(key.ty.is_some().then_some(Stream { key }))
+    }
+
+    /// Creates a stream under a key that does not exist. The caller must write its mark.
+    pub(crate) fn create(txn: &mut Txn<'_>, name: &Bytes) -> io::Result<Stream> {
+        let mut key = txn.load(name)?;
+        txn.claim(&mut key, Type::Stream);
+        Ok(Stream { key })
+    }
+
+    /// Writes the key's metadata row. Call it once, after the last change.
+    pub(crate) fn save(self, txn: &mut Txn<'_>) {
+        txn.save(self.key);
+    }
+
+    pub(crate) fn get<V: Value>(&self, txn: &Txn<'_>, name: &[u8]) -> io::Result<Option<V>> {
+        txn.field(&self.key, name)?.map(|value| V::decode(&value).map_err(corrupt)).transpose()
+    }
+
+    pub(crate) fn put(
+        &mut self,
+        txn: &mut Txn<'_>,
+        name: &Bytes,
+        value: &impl Value,
+    ) -> io::Result<()> {
+        txn.claim(&mut self.key, Type::Stream);
+        txn.set_field(&mut self.key, name, value.encode()).map(drop)
+    }
+
+    /// Removes an element, and returns whether it was there.
+    pub(crate) fn remove(&mut self, txn: &mut Txn<'_>, name: &Bytes) -> io::Result<bool> {
+        txn.remove_field(&mut self.key, name)
+    }
+
+    /// The visible elements in a span, with their undecoded values.
+    pub(crate) fn raw(
+        &self,
+        txn: &Txn<'_>,
+        span: Span,
+        reverse: bool,
+    ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
+        txn.element_rows(&self.key, span, reverse).filter_map(|row| match row {
+            Ok((name, value)) => Some(Ok((name, value?))),
+            Err(error) => Some(Err(error)),
+        })
+    }
+
+    /// The elements under a prefix, each with the rest of its name.
+    pub(crate) fn named<'t, 'a, V: Value>(
+        &'t self,
+        txn: &'t Txn<'a>,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = io::Result<(Bytes, V)>> + use<'t, 'a, V> {
+        let skipped = prefix.len();
+        self.raw(txn, span_under(prefix), false).map(move |row| {
+            let (name, value) = row?;
+            Ok((name.slice(skipped..), V::decode(&value).map_err(corrupt)?))
+        })
+    }
+
+    /// The elements under a prefix whose names end in one of some IDs.
+    pub(crate) fn by_id<'t, 'a, V: Value>(
+        &'t self,
+        txn: &'t Txn<'a>,
+        prefix: &[u8],
+        ids: RangeInclusive<StreamId>,
+        reverse: bool,
+    ) -> impl Iterator<Item = io::Result<(StreamId, V)>> + use<'t, 'a, V> {
+        self.raw(txn, span_of(prefix, &ids), reverse).map(|row| {
+            let (name, value) = row?;
+            Ok((rows::id_in(&name).map_err(corrupt)?, V::decode(&value).map_err(corrupt)?))
+        })
+    }
+
+    /// The IDs of entries, from the order index, which has no rows for removed entries.
+    pub(crate) fn ids(
+        &self,
+        txn: &Txn<'_>,
+        ids: RangeInclusive<StreamId>,
+        reverse: bool,
+    ) -> impl Iterator<Item = io::Result<StreamId>> {
+        let places = txn.in_order(&self.key, &span_of(rows::ENTRIES, &ids), reverse);
+        places.map(|entry| rows::id_in(&entry?.place).map_err(corrupt))
+    }
+
+    /// The ID of the first entry, or of the last one.
+    pub(crate) fn edge(&self, txn: &Txn<'_>, last: bool) -> io::Result<Option<StreamId>> {
+        self.ids(txn, ALL, last).next().transpose()
+    }
+
+    pub(crate) fn entry(&self, txn: &Txn<'_>, id: StreamId) -> io::Result<Option<Fields>> {
+        self.get(txn, &rows::entry_name(id))
+    }
+
+    /// The entries in a range of IDs.
+    pub(crate) fn entries<'t>(
+        &'t self,
+        txn: &'t Txn<'_>,
+        ids: RangeInclusive<StreamId>,
+        reverse: bool,
+    ) -> Box<dyn Iterator<Item = io::Result<Entry>> + 't> {
+        if !txn.is_synced() {
+            return Box::new(self.by_id(txn, rows::ENTRIES, ids, reverse));
+        }
+        // The elements include tombstones, of which a trimmed stream may have any number.
+        let with_fields = move |id: StreamId| -> io::Result<Option<Entry>> {
+            Ok(self.entry(txn, id)?.map(|fields| (id, fields)))
+        };
+        let ids = self.ids(txn, ids, reverse);
+        Box::new(ids.filter_map(move |id| id.and_then(with_fields).transpose()))
+    }
+
+    /// The number of entries. If a key tombstone from another cluster has invalidated the stored
+    /// count, this counts them, and saving the stream stores the result.
+    pub(crate) fn length(&mut self, txn: &Txn<'_>) -> io::Result<u64> {
+        if let Some(count) = self.key.head.known_count(txn.context.now_ms) {
+            return Ok(count);
+        }
+        let live = self.ids(txn, ALL, false).try_fold(0, |count, id| id.map(|_| count + 1))?;
+        self.key.head.count = Some(Count { live, under: self.key.floor });
+        Ok(live)
+    }
+
+    pub(crate) fn marks(&self, txn: &Txn<'_>) -> io::Result<Marks> {
+        let own_name = rows::mark_name(txn.context.origin).slice(rows::MARKS.len()..);
+        let mut marks = Marks::default();
+        for mark in self.named::<Mark>(txn, rows::MARKS) {
+            match mark? {
+                (name, mark) if name == own_name => marks.own = mark,
+                (_, mark) => marks.others = marks.others.and(mark),
+            }
+        }
+        Ok(marks)
+    }
+
+    /// Writes this cluster's mark.
+    pub(crate) fn put_mark(&mut self, txn: &mut Txn<'_>, mark: Mark) -> io::Result<()> {
+        let name = rows::mark_name(txn.context.origin);
+        self.put(txn, &name, &mark)
+    }
+}

@@ -1,0 +1,196 @@
+//! Removal of entries: XDEL, XTRIM, and the trimming options of XADD.
+//!
+//! Removals are ordinary element tombstones. They cannot be permanent like those of a list, because
+//! an explicit ID may be used again after DEL.
+//!
+//! With `~`, entries are removed in blocks of about the size of Redis' nodes. A capped stream then
+//! has the lengths that clients know from Redis, and most appends remove nothing.
+
+use super::id::StreamId;
+use super::rows::{self, Mark};
+use super::stream::{ALL, Stream};
+use super::{error, int};
+use crate::commands::shared::args::{Outcome, Stop, integer, is};
+use crate::limits::{ROW_OVERHEAD_BYTES, WRITE_BYTES_MAX};
+use crate::txn::Txn;
+use bytes::Bytes;
+use flotilla_model::keys::escaped_len;
+use flotilla_protocol::resp::Reply;
+
+/// The most entries in a block: Redis' default `stream-node-max-entries`.
+pub(crate) const BLOCK_ENTRIES_MAX: usize = 100;
+/// The bytes in a block: Redis' default `stream-node-max-bytes`.
+pub(crate) const BLOCK_BYTES: usize = 4096;
+/// The most entries that `~` removes without a LIMIT, as in Redis.
+const DEFAULT_LIMIT: usize = 100 * BLOCK_ENTRIES_MAX;
+/// A removal writes the element, its order index row and a garbage index row.
+const ROWS_PER_REMOVAL: usize = 3;
+
+/// Which entries stay.
+#[derive(Debug, Clone, Copy)]
+enum Keep {
+    Newest(u64),
+    From(StreamId),
+}
+
+/// The trimming options that were read so far.
+#[derive(Debug, Default)]
+pub(super) struct TrimOptions {
+    keep: Option<Keep>,
+    approximate: bool,
+    limit: Option<usize>,
+}
+
+impl TrimOptions {
+    /// Takes a trimming option from the front of `rest`, if there is one.
+    pub(super) fn take(&mut self, rest: &mut &[Bytes]) -> Result<bool, Stop> {
+        let [word, value, after @ ..] = *rest else { return Ok(false) };
+        if is(word, "LIMIT") {
+            let negative = |_| error("ERR The LIMIT argument must be >= 0.");
+            self.limit = Some(usize::try_from(integer(value)?).map_err(negative)?);
+            *rest = after;
+            return Ok(true);
+        }
+        if !is(word, "MAXLEN") && !is(word, "MINID") {
+            return Ok(false);
+        }
+        if self.keep.is_some() {
+            return Err(error(
+                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
+        }
+        let (threshold, after) = match after.split_first() {
+            Some(threshold) if matches!(&value[..], b"~" | b"=") => threshold,
+            _ => (value, after),
+        };
+        self.approximate = value == "~";
+        self.keep = Some(if is(word, "MINID") {
+            Keep::From(StreamId::parse(threshold)?)
+        } else {
+            let negative = |_| error("ERR The MAXLEN argument must be >= 0.");
+            Keep::Newest(u64::try_from(integer(threshold)?).map_err(negative)?)
+        });
+        *rest = after;
+        Ok(true)
+    }
+
+    /// Checks the options together. XTRIM `requires` a threshold.
+    pub(super) fn finish(self, requires: bool) -> Result<Option<Trim>, Stop> {
+        let problem = match (self.keep, self.limit) {
+            (None, Some(1..)) => {
+                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+            }
+            (None, _) if requires => {
+                "ERR syntax error, XTRIM must be called with a trimming strategy"
+            }
+            (_, Some(_)) if !self.approximate => {
+                "ERR syntax error, LIMIT cannot be used without the special ~ option"
+            }
+            (keep, limit) => {
+                let limit = match limit {
+                    Some(0) => usize::MAX,
+                    limit => limit.unwrap_or(DEFAULT_LIMIT),
+                };
+                let limit = self.approximate.then_some(limit);
+                return Ok(keep.map(|keep| Trim { keep, limit }));
+            }
+        };
+        Err(error(problem))
+    }
+}
+
+/// How a stream is trimmed.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Trim {
+    keep: Keep,
+    /// With `~`, the most entries to remove.
+    limit: Option<usize>,
+}
+
+impl Trim {
+    /// Removes the oldest entries, and returns how many.
+    pub(super) fn apply(self, txn: &mut Txn<'_>, stream: &mut Stream) -> Result<usize, Stop> {
+        let ids = self.select(txn, stream)?;
+        for id in &ids {
+            stream.remove(txn, &rows::entry_name(*id))?;
+        }
+        Ok(ids.len())
+    }
+
+    fn select(self, txn: &Txn<'_>, stream: &mut Stream) -> Result<Vec<StreamId>, Stop> {
+        let length = usize::try_from(stream.length(txn)?).unwrap_or(usize::MAX);
+        let (excess, kept_from) = match self.keep {
+            Keep::Newest(kept) => {
+                (length.saturating_sub(usize::try_from(kept).unwrap_or(usize::MAX)), None)
+            }
+            Keep::From(id) => (length, Some(id)),
+        };
+        if excess == 0 {
+            return Ok(Vec::new());
+        }
+        let row_bytes = escaped_len(&stream.key.name) + ROW_OVERHEAD_BYTES;
+        let fitting = WRITE_BYTES_MAX / (ROWS_PER_REMOVAL * row_bytes);
+        let block = match self.limit {
+            Some(_) => block_entries(txn, stream)?.min(fitting.max(1)),
+            None => 1,
+        };
+        let whole_blocks = |many: usize| if many == length { many } else { many - many % block };
+        let most = excess.min(self.limit.map_or(fitting + 1, |limit| limit.min(fitting)));
+        let goes = |id: &StreamId| kept_from.is_none_or(|kept| *id < kept);
+        let oldest = stream.ids(txn, ALL, false).take(whole_blocks(most));
+        let oldest = oldest.take_while(|id| id.as_ref().map_or(true, goes));
+        let mut ids = oldest.collect::<Result<Vec<_>, _>>()?;
+        if ids.len() > fitting {
+            return Err(Stop::error(format!(
+                "ERR one command may trim at most {fitting} entries of this stream: repeat XTRIM \
+                 with ~ until it returns 0"
+            )));
+        }
+        ids.truncate(whole_blocks(ids.len()));
+        Ok(ids)
+    }
+}
+
+/// The number of entries in a block, estimated from the size of the oldest one.
+fn block_entries(txn: &Txn<'_>, stream: &Stream) -> Result<usize, Stop> {
+    let oldest = stream.entries(txn, ALL, false).next().transpose()?;
+    let bytes = oldest.map_or(0, |(_, fields)| fields.bytes());
+    Ok((BLOCK_BYTES / bytes.max(1)).clamp(1, BLOCK_ENTRIES_MAX))
+}
+
+pub(super) fn xtrim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let (mut options, mut rest) = (TrimOptions::default(), &args[2..]);
+    while !rest.is_empty() {
+        if !options.take(&mut rest)? {
+            return Err(Stop::syntax());
+        }
+    }
+    let trim = options.finish(true)?;
+    let (Some(trim), Some(mut stream)) = (trim, Stream::load(txn, &args[1])?) else {
+        return Ok(Reply::Int(0));
+    };
+    let removed = trim.apply(txn, &mut stream)?;
+    if removed > 0 {
+        stream.save(txn);
+    }
+    Ok(int(removed as u64))
+}
+
+pub(super) fn xdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+    let Some(mut stream) = Stream::load(txn, &args[1])? else { return Ok(Reply::Int(0)) };
+    let (mut removed, mut highest) = (0, StreamId::ZERO);
+    for id in StreamId::parse_all(&args[2..])? {
+        if stream.remove(txn, &rows::entry_name(id))? {
+            removed += 1;
+            highest = highest.max(id);
+        }
+    }
+    if removed > 0 {
+        let marks = stream.marks(txn)?;
+        if highest > marks.total().max_deleted_id {
+            stream.put_mark(txn, Mark { max_deleted_id: highest, ..marks.own })?;
+        }
+        stream.save(txn);
+    }
+    Ok(Reply::Int(removed))
+}
