@@ -14,6 +14,7 @@ use flotilla_group::messages::exec::{
     encode_barrier, encode_barriers, encode_outcomes,
 };
 use flotilla_group::messages::feed::Poll;
+use flotilla_group::messages::script::CacheRequest;
 use flotilla_group::messages::sync::{
     Answer, CursorsAnswer, CursorsRequest, FloorAnswer, LinkFloor, RemoteBatch, Seed, SeedAnswer,
     SeedRequest,
@@ -404,6 +405,7 @@ impl Service for NodeService {
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
             kinds::REPLICATED | kinds::REPLICA_PORT => peer.role == Role::Node,
             kinds::FEED_POLL => peer.role == Role::Node,
+            kinds::SCRIPTS => peer.role == Role::Node,
             DIGEST | CENSUS => peer.role != Role::Node,
             _ => true,
         };
@@ -433,6 +435,10 @@ impl Service for NodeService {
             }
             READ_INDEX | TICK => self.barrier(peer.name.clone(), &payload),
             ASK => self.ask(&payload),
+            kinds::SCRIPTS => {
+                let request = CacheRequest::decode(&payload).map_err(|e| bad_payload(&e));
+                return reply.send(request.map(|request| self.places.scripts.serve(&request)));
+            }
             WAIT => self.wait(&payload),
             REMOTE_BATCH => self.remote(&payload),
             CURSORS => self.cursors(&payload),

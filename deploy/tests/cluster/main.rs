@@ -31,6 +31,7 @@ mod release;
 mod replaced;
 mod returns;
 mod rolling_restart;
+mod scripts;
 mod security;
 mod space;
 mod standalone;

@@ -32,6 +32,9 @@ pub use commands::keys::conflicts::{CONFLICTS_MAX, ConflictOptions, LoserRow, ne
 pub use commands::keys::count::{KeyTally, count_keys};
 #[cfg(feature = "lab")]
 pub use commands::keys::dump::fuzz::target as fuzz_target;
+#[cfg(feature = "lab")]
+pub use commands::keys::dump::libraries::libraries_fuzz_target;
+pub use commands::keys::dump::libraries::{LIBRARIES_MAX, dump_libraries, read_libraries};
 pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
 pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;

@@ -1,1 +1,36 @@
 //! The Lua sandbox in which scripts and functions run.
+//!
+//! The sandbox knows nothing of rows or groups: a script's commands go to a [`Host`]. Invariants:
+//! * A call ends within its time limit, plus the duration of one Lua instruction or host command.
+//! * A broken limit is a [`Stop`], which no script can catch. The host discards the call's effects.
+//! * A call leaves nothing behind that a later call can read. Globals and libraries are read-only,
+//!   and a function's library is executed again for every call.
+//! * No Rust function calls code of the script, and no parser recurses without a small bound, so
+//!   Lua's own limit of 200 nested C calls bounds the native stack.
+
+mod digest;
+mod limits;
+mod shebang;
+
+mod native;
+
+mod compile;
+mod convert;
+mod library;
+
+mod libs;
+
+mod sandbox;
+
+#[cfg(any(test, feature = "lab"))]
+pub mod fuzz;
+#[cfg(test)]
+mod tests;
+
+pub use compile::check_script;
+pub use digest::Digest;
+pub use library::{FunctionInfo, Library};
+pub use libs::REDIS_VERSION;
+pub use limits::{Stop, TIME_MAX};
+pub use sandbox::{Host, Invocation, Sandbox};
+pub use shebang::ScriptFlags;

@@ -100,6 +100,9 @@ pub struct Config {
     /// know this node as a replica. 0 picks a free port.
     #[serde(default)]
     pub replica_port: Option<u16>,
+    /// Whether this node runs Lua scripts and functions. Default: true.
+    #[serde(default = "scripts_by_default")]
+    pub scripts: bool,
     /// How the kernel treats the process's threads.
     #[serde(default)]
     pub scheduling: Scheduling,
@@ -107,6 +110,10 @@ pub struct Config {
     /// are PD's.
     #[serde(skip)]
     pub partitions: Option<u32>,
+}
+
+fn scripts_by_default() -> bool {
+    true
 }
 
 /// How the kernel treats a process's threads.
@@ -260,6 +267,7 @@ impl Config {
             read_lease_ms: 0,
             reply_deadline_ms: 0,
             replica_port: None,
+            scripts: true,
             scheduling: Scheduling::default(),
             partitions: None,
         }

@@ -6,8 +6,9 @@ use crate::router::split::Part;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Deadline, Door, RunLimits, SessionView, unknown_outcome};
 use flotilla_group::messages::exec::{Barrier, Outcome};
+use flotilla_group::messages::script::without_bodies;
 use flotilla_group::replica::{Group, ReadError};
-use flotilla_protocol::command::{Command, Flags};
+use flotilla_protocol::command::{Command, Family, Flags};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
@@ -144,10 +145,19 @@ impl Router {
             Try::First => (true, None),
             Try::Again(hint) => (false, hint),
         };
+        let leader = self.places.leader(map, group, hint.as_deref());
+        // A leader has usually compiled a script before. If not, the retry carries the body.
+        let is_forwarded = first && !reads && matches!(leader, Target::Node(_));
+        let shortened = if is_forwarded { without_bodies(commands) } else { None };
+        let commands = shortened.as_deref().unwrap_or(commands);
         let with_wave = first && !reads && self.waves.takes(commands);
-        match self.places.leader(map, group, hint.as_deref()) {
+        match leader {
             Target::Unknown => Tried::Elsewhere(None),
-            Target::Node(node) if session.door == Door::Cluster => self.moved_to(map, &node),
+            Target::Node(node)
+                if session.door == Door::Cluster && !are_keyless_scripts(commands) =>
+            {
+                self.moved_to(map, &node)
+            }
             _ if with_wave => Tried::Outcomes(self.waves.join(group, commands).await),
             Target::Local(leader) if reads => self.read_at_leader(&leader, commands).await,
             Target::Local(leader) => Tried::Outcomes(leader.exec(commands.to_vec()).await),
@@ -226,6 +236,11 @@ impl Router {
             None => Tried::Elsewhere(None),
         }
     }
+}
+
+/// Cluster clients send such commands to any node, and need not expect a redirection.
+fn are_keyless_scripts(commands: &[Command]) -> bool {
+    commands.iter().all(|one| one.spec.family == Family::Scripting && one.first_key().is_none())
 }
 
 /// Appends the replies up to the first command that was not applied, and returns the leader that

@@ -41,6 +41,7 @@ impl Router {
             Id::Scan => self.scan(session, map, command, limits).await,
             Id::DbSize => self.db_size(session, map, command, limits).await,
             Id::Flotilla => self.conflicts(session, map, command, limits).await,
+            Id::Function => self.function(session, map, command, limits).await,
             Id::Keys => self.keys(session, map, command, limits).await,
             Id::RandomKey => self.random_key(session, map, command, limits).await,
             _ => Reply::error(format!("ERR '{}' cannot be executed here", command.spec.name)),

@@ -29,6 +29,8 @@ mod migrate;
 mod policies;
 mod replicas;
 mod routes;
+mod script_cache;
+mod scripts;
 mod shard_keys;
 mod split;
 #[cfg(test)]
@@ -83,6 +85,8 @@ pub struct Router {
     leaders: Leaders,
     /// Whether voters are in one datacenter.
     is_near: bool,
+    /// Whether clients may use scripts and functions.
+    has_scripts: bool,
     /// Which group RANDOMKEY asks first.
     turn: AtomicUsize,
     /// Polls of clients that wait, in the hands of other nodes.
@@ -109,6 +113,7 @@ impl Router {
             waves,
             leaders,
             is_near: config.raft.is_near(),
+            has_scripts: config.scripts,
             turn,
             polls_forwarded,
         })
@@ -347,6 +352,15 @@ impl Backend for Router {
 
     fn follow(&self, space: Arc<Space>) {
         self.places.workers.spawn(feed::follow(self.places.clone(), space));
+    }
+
+    fn prepare_script(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+        rights: Bytes,
+    ) -> BoxFuture<'static, Result<Command, Reply>> {
+        Box::pin(self.prepare(session, command, rights))
     }
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {

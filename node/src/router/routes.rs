@@ -3,6 +3,7 @@
 use crate::router::count::KeyCounts;
 use crate::router::policies::Policies;
 use crate::router::replicas::ReplicaPorts;
+use crate::router::script_cache::ScriptCache;
 use crate::server::{Budget, Hub, ReplyMemory};
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;
@@ -45,6 +46,8 @@ pub struct Places {
     pub workers: Workers,
     /// The subscriptions and tracked keys of this node's clients.
     pub hub: Hub,
+    /// The bodies of scripts.
+    pub(crate) scripts: ScriptCache,
     /// For entries that other nodes lack because they were away.
     catch_up: Pace,
     lease_waits: LeaseWaits,
@@ -78,6 +81,7 @@ impl Places {
             raft,
             workers,
             hub: Hub::default(),
+            scripts: ScriptCache::default(),
             catch_up,
             lease_waits: LeaseWaits::default(),
             map: ArcSwapOption::empty(),
@@ -202,6 +206,13 @@ impl Places {
                     ("groups_led", leads.to_string()),
                     ("groups_parked", parked.to_string()),
                     ("durability", "synced-majority".to_owned()),
+                ]
+            }
+            "memory" => {
+                let (count, bytes) = self.scripts.usage();
+                vec![
+                    ("number_of_cached_scripts", count.to_string()),
+                    ("used_memory_scripts", bytes.to_string()),
                 ]
             }
             "replication" => vec![

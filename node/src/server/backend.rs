@@ -145,6 +145,17 @@ pub trait Backend: Send + Sync + 'static {
     /// Starts the task that delivers the messages and changed keys of a space.
     fn follow(&self, _space: Arc<Space>) {}
 
+    /// Prepares a scripting command of a client with these access `rights`. Returns the command to
+    /// execute or to put into a transaction. The error is its reply, if no group is needed.
+    fn prepare_script(
+        self: Arc<Self>,
+        _session: SessionView,
+        _command: Command,
+        _rights: Bytes,
+    ) -> BoxFuture<'static, Result<Command, Reply>> {
+        Box::pin(async { Err(Reply::error("ERR this server does not run scripts")) })
+    }
+
     /// The namespace of that name, if there is one.
     fn namespace(&self, name: &str) -> Option<NamespaceId>;
 

@@ -15,6 +15,7 @@ use super::deadline::Deadline;
 use super::local;
 use super::memory::FREE_BYTES;
 use super::run_limits::{Executed, RunLimits, out_of_memory};
+use super::scripting;
 use super::session::{Session, Silence};
 use super::socket::{End, Line};
 use bytes::Bytes;
@@ -176,7 +177,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     /// Executes, queues or collects a command that the client may send.
-    async fn dispatch(&mut self, command: Command) {
+    async fn dispatch(&mut self, mut command: Command) {
         if self.session.shared.pause.may_be_on() && !Box::pin(self.sit_out_pause(&command)).await {
             return;
         }
@@ -188,6 +189,16 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
         if self.session.transaction.is_open() && !matches!(command.spec.id, Id::Quit | Id::Reset) {
             return self.queue(command);
+        }
+        if scripting::is_scripting(&command) {
+            let spec = command.spec;
+            command = match scripting::prepare(self.session, command).await {
+                Ok(prepared) => prepared,
+                Err(reply) => {
+                    self.session.shared.stats.answered(spec, &reply, self.started.elapsed());
+                    return self.answer(reply);
+                }
+            };
         }
         if local::answers(&command) {
             if pushes::is_push_command(&command) {
@@ -379,6 +390,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Ok(closed) => closed,
             Err(reply) => return reply,
         };
+        for (index, command) in closed.scripts() {
+            closed.prepared(index, scripting::prepare(self.session, command).await);
+        }
         let reply = match closed.transaction() {
             None => Reply::Array(Vec::new()),
             Some(transaction) => match self.session.view() {
@@ -404,7 +418,12 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     async fn txn(&mut self, args: &[Bytes]) -> Reply {
         match (Transaction::parse(args), self.session.view()) {
             (Err(reply), _) | (_, Err(reply)) => reply,
-            (Ok(transaction), Ok(view)) => self.transact(view, transaction).await,
+            (Ok(transaction), Ok(view)) => {
+                match scripting::prepare_all(self.session, transaction).await {
+                    Ok(transaction) => self.transact(view, transaction).await,
+                    Err(reply) => reply,
+                }
+            }
         }
     }
 

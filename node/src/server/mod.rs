@@ -38,6 +38,7 @@ mod memory;
 mod pause;
 mod push;
 mod run_limits;
+mod scripting;
 mod session;
 mod settings;
 pub(crate) mod shards;

@@ -15,6 +15,8 @@ enum Queued {
     Group(Command),
     /// The connection answers it by itself (PING, ECHO, TIME, UNWATCH).
     Local(Command),
+    /// A scripting command that the node answered when EXEC began.
+    Answered(Command, Reply),
 }
 
 /// The commands queued since MULTI.
@@ -50,7 +52,11 @@ impl Pending {
     /// The commands queued since MULTI.
     pub(super) fn queued(&self) -> impl Iterator<Item = &Command> {
         let all = self.queue.iter().flat_map(|queue| &queue.commands);
-        all.map(|(Queued::Group(command) | Queued::Local(command))| command)
+        all.map(
+            |(Queued::Group(command) | Queued::Local(command) | Queued::Answered(command, _))| {
+                command
+            },
+        )
     }
 
     /// Whether a queued command meets a condition.
@@ -124,6 +130,7 @@ impl Pending {
             || (command.spec.family, command.spec.place) == (Family::PubSub, Place::Connection);
         let refused = match (local, refusal(&command)) {
             (true, _) => None,
+            _ if command.spec.id == Id::Script => None, // answered by `Closed::prepared`
             (false, Some(reply)) => Some(reply),
             (false, None) => may(&command).err(),
         };
@@ -207,12 +214,32 @@ impl Pending {
 }
 
 impl Closed {
+    /// The scripting commands with their positions. Each must be [prepared](Closed::prepared).
+    pub(super) fn scripts(&self) -> Vec<(usize, Command)> {
+        let script = |(index, queued): (usize, &Queued)| match queued {
+            Queued::Group(command) if command.spec.family == Family::Scripting => {
+                Some((index, command.clone()))
+            }
+            _ => None,
+        };
+        self.commands.iter().enumerate().filter_map(script).collect()
+    }
+
+    /// Replaces a scripting command by its prepared form, or by its reply.
+    pub(super) fn prepared(&mut self, index: usize, prepared: Result<Command, Reply>) {
+        let Queued::Group(command) = &self.commands[index] else { return };
+        self.commands[index] = match prepared {
+            Ok(prepared) => Queued::Group(prepared),
+            Err(reply) => Queued::Answered(command.clone(), reply),
+        };
+    }
+
     /// The group's part; none if the connection can answer by itself.
     pub(super) fn transaction(&mut self) -> Option<Transaction> {
         let watches = std::mem::take(&mut self.watches);
         let of_group = |queued: &Queued| match queued {
             Queued::Group(command) => Some(command.clone()),
-            Queued::Local(_) => None,
+            Queued::Local(_) | Queued::Answered(..) => None,
         };
         let then: Vec<Command> = self.commands.iter().filter_map(of_group).collect();
         let nothing = watches.is_empty() && then.is_empty();
@@ -233,6 +260,7 @@ impl Closed {
             let (command, reply) = match queued {
                 Queued::Local(command) => (command, Some(local(command))),
                 Queued::Group(command) => (command, replies.next()),
+                Queued::Answered(command, reply) => (command, Some(reply.clone())),
             };
             let reply = reply.unwrap_or_else(|| Reply::error("ERR the group returned no reply"));
             each(command, &reply);

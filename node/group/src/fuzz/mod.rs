@@ -4,6 +4,7 @@ mod feed;
 mod history;
 mod messages;
 pub mod sample;
+mod scripts;
 
 pub use history::sample_history;
 
@@ -29,6 +30,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(crate::fuzz::messages::targets());
     all.extend(history::targets());
     all.extend(feed::targets());
+    all.extend(scripts::targets());
     all.extend(flotilla_raft::fuzz::targets());
     all.push(flotilla_base::cgroup::fuzz_target());
     all.extend(flotilla_protocol::acl::fuzz::targets());

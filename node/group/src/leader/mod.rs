@@ -13,6 +13,7 @@ pub mod blocking;
 mod history;
 pub mod maintenance;
 mod policy;
+pub(crate) mod script;
 pub(crate) mod transaction;
 mod write_and_watch;
 
@@ -33,18 +34,23 @@ use flotilla_eval::{EvalContext, MeteredRows, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Family};
+use flotilla_script::Sandbox;
 use flotilla_topology::policy::Policy;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// A larger entry is never proposed: no follower could be sent it, and the group would stand still. Commands are
 /// refused before ([`eval::COMMAND_BYTES_MAX`]), and what a leader does by itself goes in steps.
 const PROPOSAL_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (64 << 10);
 const _: () = assert!(flotilla_eval::COMMAND_BYTES_MAX + ENTRY_BYTES_SOFT_MAX < PROPOSAL_BYTES_MAX);
+
+/// A request that has run scripts for this long starts no further one. The rest is not applied, and
+/// is sent again after the requests of other clients.
+const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// What the evaluator is asked to do.
 pub enum Work {
@@ -157,6 +163,8 @@ pub struct Leader {
     /// Clients blocked on keys.
     pub(crate) room: Room,
     history: history::Tracking,
+    /// The Lua state, once a script has needed it.
+    sandbox: Option<Box<Sandbox>>,
 }
 
 impl Leader {
@@ -171,6 +179,7 @@ impl Leader {
             upkeep,
             room,
             history: Default::default(),
+            sandbox: None,
         }
     }
 
@@ -256,11 +265,21 @@ impl Leader {
         let job = self.run.begin_job(Box::new(job), clock.now);
         let mut failed = Ok(());
         let mut bytes = 0;
+        let mut first_script: Option<Instant> = None;
         for (index, command) in commands.iter().enumerate() {
             if self.run.is_stopped() || bytes > REPLY_BYTES_MAX {
                 break; // what is not evaluated is not applied, and asked for again
             }
-            let evaluated = self.command(rows, clock, (job, index), command);
+            let evaluated = if command.spec.family != Family::Scripting {
+                self.command(rows, clock, (job, index), command)
+            } else if first_script.get_or_insert_with(Instant::now).elapsed() > SCRIPTS_TIME_MAX {
+                break;
+            } else {
+                match self.script_command(rows, clock, (job, index), command).transpose() {
+                    Some(evaluated) => evaluated,
+                    None => break,
+                }
+            };
             // Command by command: who waits hears of what one wrote before the next one takes it.
             let popped = command.spec.is_blocking();
             match evaluated.and_then(|reply| self.rouse(rows, clock, popped).map(|()| reply)) {

@@ -10,6 +10,7 @@
 //! only after everything evaluated before it has taken effect, so the client's next read is at
 //! least as new.
 
+use crate::leader::script::Ended;
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::Outcome;
 use crate::messages::transaction::{Ask, Since, Transaction, Watch, told};
@@ -18,7 +19,7 @@ use crate::proposer::{JobId, Run};
 use bytes::Bytes;
 use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
@@ -34,17 +35,21 @@ const DRAFT_BYTES_MAX: usize = 64 << 20;
 /// does not count: it would take as long by itself, and a disk that stalls holds up one command as a rule.
 const DRAFT_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// What a transaction has come to so far.
-struct Draft {
+/// The writes and replies of a transaction or a script so far.
+pub(super) struct Draft {
     /// What its commands took, and the longest of them.
     took: (Duration, Duration),
-    overlay: Overlay,
+    pub(super) overlay: Overlay,
     replies: Vec<Reply>,
     reply_bytes: usize,
     /// Stamps of the first and the last command with effects.
     stamps: Option<(Stamp, Stamp)>,
     /// A key was found ended that the log does not know to have ended: the entry must say so.
     ticks: bool,
+    /// The slot of its first key, which in a synced namespace may be the only one.
+    pub(super) slot: Option<Slot>,
+    /// How long its scripts have run. They share one time limit.
+    pub(super) script_time: Duration,
 }
 
 impl Draft {
@@ -58,7 +63,27 @@ impl Draft {
             reply_bytes: 0,
             stamps: None,
             ticks: false,
+            slot: None,
+            script_time: Duration::ZERO,
         }
+    }
+
+    /// Whether anything was written.
+    pub(super) fn has_writes(&self) -> bool {
+        !self.overlay.entry_is_empty()
+    }
+
+    /// The error if it holds too much to go on.
+    pub(super) fn too_large(&self) -> Option<Reply> {
+        (self.overlay.entry_bytes() > DRAFT_BYTES_MAX).then(too_much)
+    }
+
+    /// Gives up its writes, and returns `error`. Keys that it saw expire have expired all the same.
+    pub(super) fn discard(&mut self, error: Reply) -> Reply {
+        if !self.ticks {
+            self.stamps = None;
+        }
+        error
     }
 
     /// Another command has taken so long.
@@ -72,21 +97,21 @@ impl Draft {
         let (all, longest) = self.took;
         let line = if self.reply_bytes > COMMAND_REPLY_BYTES_MAX {
             "ERR not executed: the replies of this transaction are larger than 48 MiB".to_owned()
-        } else if self.overlay.entry_bytes() > DRAFT_BYTES_MAX {
-            too_much()
         } else if !done && all - longest > DRAFT_TIME_MAX {
             "ERR not executed: this transaction takes more than a second, excluding its longest \
              command: split it, or try again if the disk was slow"
                 .to_owned()
         } else {
-            return None;
+            return self.too_large();
         };
         Some(Reply::error(line))
     }
 }
 
-fn too_much() -> String {
-    format!("ERR not executed: a transaction may write at most {WRITE_BYTES_MAX} bytes: split it")
+fn too_much() -> Reply {
+    Reply::error(format!(
+        "ERR not executed: a transaction may write at most {WRITE_BYTES_MAX} bytes: split it"
+    ))
 }
 
 impl Run {
@@ -153,8 +178,7 @@ impl Leader {
     ) -> io::Result<()> {
         let now_ms = self.run.clock_at(clock.wall_ms).ms();
         let unchanged = |watch: &Watch| self.run.is_unchanged(watch, now_ms);
-        let mut draft = Draft::new();
-        draft.overlay.watches = self.run.overlay.watches.for_draft();
+        let mut draft = self.begin_draft();
         let reply = match transaction.watches.iter().all(unchanged) {
             true => self.carry_out(rows, clock, transaction, &mut draft)?,
             false => {
@@ -163,13 +187,43 @@ impl Leader {
                 Reply::NullArray
             }
         };
+        self.record_draft((job, 0), &draft, reply);
+        Ok(())
+    }
+
+    /// An empty draft on top of the proposer's overlay.
+    pub(super) fn begin_draft(&self) -> Draft {
+        let mut draft = Draft::new();
+        draft.overlay.watches = self.run.overlay.watches.for_draft();
+        draft
+    }
+
+    /// Adds a command whose draft was adopted or discarded to the open entry.
+    pub(super) fn record_draft(
+        &mut self,
+        (job, index): (JobId, usize),
+        draft: &Draft,
+        reply: Reply,
+    ) {
         let run = &mut self.run;
-        run.record(job, 0, reply);
+        run.record(job, index, reply);
         let (first, last) = draft.stamps.unzip();
-        run.add(job, 0, first, draft.ticks);
+        run.add(job, index, first, draft.ticks);
         if last > first {
-            run.add(job, 0, last, draft.ticks);
+            run.add(job, index, last, draft.ticks);
         }
+    }
+
+    /// Moves a draft's writes into the open entry. If they are too large, it discards them.
+    pub(super) fn adopt(&mut self, rows: &dyn Rows, draft: &mut Draft) -> Result<(), Reply> {
+        let batch = draft.overlay.finish();
+        if batch.bytes() > WRITE_BYTES_MAX {
+            return Err(draft.discard(too_much()));
+        }
+        self.upkeep.moved |= !batch.is_empty();
+        self.run.overlay.watches.mute(true);
+        batch.write_to(&mut View::new(rows, &mut self.run.overlay));
+        self.run.overlay.watches.adopt(std::mem::take(&mut draft.overlay.watches));
         Ok(())
     }
 
@@ -189,20 +243,27 @@ impl Leader {
         let mut left = commands.iter();
         while let Some(command) = left.next() {
             let began = Instant::now();
-            self.draft(rows, clock, command, draft)?;
+            let reply = if command.spec.family != Family::Scripting {
+                self.draft(rows, clock, command, draft)?
+            } else {
+                draft.slot =
+                    draft.slot.or_else(|| transaction.keys().next().map(|key| Slot::of(key)));
+                match self.script(rows, clock, command, draft)? {
+                    Ended::Replied(reply) => reply,
+                    Ended::Stopped(error) => return Ok(refused(draft, error)),
+                    Ended::NeedsBody => Reply::error("ERR the script was sent without its body"),
+                }
+            };
+            draft.reply_bytes += reply.size();
+            draft.replies.push(reply);
             draft.count(began.elapsed());
             if let Some(reply) = draft.refusal(left.len() == 0) {
                 return Ok(refused(draft, reply));
             }
         }
-        let batch = draft.overlay.finish();
-        if batch.bytes() > WRITE_BYTES_MAX {
-            return Ok(refused(draft, Reply::error(too_much())));
+        if let Err(error) = self.adopt(rows, draft) {
+            return Ok(refused(draft, error));
         }
-        self.upkeep.moved |= !batch.is_empty();
-        self.run.overlay.watches.mute(true);
-        batch.write_to(&mut View::new(rows, &mut self.run.overlay));
-        self.run.overlay.watches.adopt(std::mem::take(&mut draft.overlay.watches));
         metrics::counter!("flotilla_transactions_total", "outcome" => "done").increment(1);
         let replies = Reply::Array(std::mem::take(&mut draft.replies));
         Ok(match transaction.conditions.is_empty() {
@@ -232,18 +293,18 @@ impl Leader {
         Ok(Ok(true))
     }
 
-    /// Evaluates one command into the draft.
-    fn draft(
+    /// Evaluates one command into the draft, and returns its reply.
+    pub(super) fn draft(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
         command: &Command,
         draft: &mut Draft,
-    ) -> io::Result<()> {
+    ) -> io::Result<Reply> {
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let below = View::new(rows, &mut self.run.overlay);
         let below = MeteredRows::new(&below);
-        let mut txn = Txn::new(View::new(&below, &mut draft.overlay), at);
+        let mut txn = Txn::new(View::new(&below, &mut draft.overlay), at).with_policy(&self.policy);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         below.detach(&mut reply);
         let (wrote, ticks) = (txn.wrote(), txn.needs_tick());
@@ -252,12 +313,11 @@ impl Leader {
             // Who waits is served by what was written first.
             self.run.overlay.waited.foretell(command.keys());
         }
-        draft.reply_bytes += reply.size();
-        draft.replies.push(reply);
-        Ok(())
+        Ok(reply)
     }
 
-    fn note(&mut self, at: EvalContext, draft: &mut Draft, wrote: bool, ticks: bool) {
+    /// Records the timestamp of a command that wrote, or that saw a key expire.
+    pub(super) fn note(&mut self, at: EvalContext, draft: &mut Draft, wrote: bool, ticks: bool) {
         if ticks {
             // What it saw end must have ended for every later leader too.
             self.run.observe(at.stamp);
@@ -270,13 +330,10 @@ impl Leader {
     }
 }
 
-/// Nothing of the draft is taken over; what it read to have ended has ended all the same.
+/// Discards the draft of a transaction that broke a limit.
 fn refused(draft: &mut Draft, reply: Reply) -> Reply {
-    if !draft.ticks {
-        draft.stamps = None;
-    }
     metrics::counter!("flotilla_transactions_total", "outcome" => "refused").increment(1);
-    reply
+    draft.discard(reply)
 }
 
 #[cfg(test)]

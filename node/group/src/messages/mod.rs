@@ -2,5 +2,6 @@
 
 pub mod exec;
 pub mod feed;
+pub mod script;
 pub mod sync;
 pub mod transaction;

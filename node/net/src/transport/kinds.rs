@@ -61,6 +61,9 @@ pub const LINK_HISTORY: u16 = 39;
 /// Ask how far a node's replicas of several groups have applied.
 pub const APPLIED: u16 = 40;
 
+/// Ask a node's script cache.
+pub const SCRIPTS: u16 = 55;
+
 /// Ask a node for the key counts of its replicas of several groups.
 pub const KEY_COUNTS: u16 = 60;
 

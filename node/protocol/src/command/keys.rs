@@ -28,7 +28,8 @@ impl KeySpec {
     /// where there is no such key, the first of them.
     fn counted(self, args: &[Bytes]) -> impl Iterator<Item = usize> {
         let first = usize::from(self.counted) + 1;
-        let number = self.number(args).unwrap_or(usize::from(self.first == 0));
+        let number =
+            self.number(args).unwrap_or(usize::from(self.first == 0 && !self.may_count_none));
         let end = if self.counted == 0 { first } else { first + number };
         (first..end).take_while({
             let args = args.len();
@@ -48,7 +49,7 @@ impl KeySpec {
         if let Some(options) = self.options.filter(|_| self.is_listed()) {
             return options.listed(args).is_some();
         }
-        self.counted == 0 || self.number(args).is_some()
+        self.counted == 0 || self.may_count_none || self.number(args).is_some()
     }
 }
 

@@ -27,11 +27,8 @@ macro_rules! refused {
 }
 
 refused! {
-    "scripts and functions", "there is no server-side scripting: use MULTI, WATCH or TXN":
-        "eval" "eval_ro" "evalsha" "evalsha_ro" "fcall" "fcall_ro" "function" "function|delete"
-        "function|dump" "function|flush" "function|help" "function|kill" "function|list"
-        "function|load" "function|restore" "function|stats" "script" "script|debug" "script|exists"
-        "script|flush" "script|help" "script|kill" "script|load";
+    "debugging scripts", "there is no Lua debugger: use redis.log":
+        "script|debug";
     "modules", "modules cannot be loaded":
         "module|load" "module|loadex" "module|unload";
     "replication", "Raft replicates within a cluster and the syncer between clusters":

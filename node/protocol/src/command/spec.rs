@@ -52,7 +52,7 @@ impl Spec {
         match self.family {
             Family::List | Family::SortedSet | Family::Geo | Family::Stream => grows,
             Family::Keyspace => grows || matches!(self.id, Id::Rename | Id::RenameNx),
-            Family::PubSub => true,
+            Family::PubSub | Family::Scripting => true,
             _ => false,
         }
     }
@@ -67,6 +67,10 @@ impl Spec {
     pub fn categories(&self) -> Vec<&'static str> {
         if self.is_keyed_container() {
             return vec!["@slow"]; // Redis gives the others to its subcommands
+        }
+        if self.family == Family::Scripting {
+            let is_container = self.place != Place::Group;
+            return if is_container { vec!["@slow"] } else { vec!["@slow", "@scripting"] };
         }
         let mut categories = Vec::new();
         let mut add = |wanted, category| {
@@ -219,6 +223,8 @@ pub struct KeySpec {
     pub step: u8,
     /// Where the number of further keys stands, which follow it; 0: there are none.
     pub counted: u8,
+    /// Whether that number may be 0.
+    pub may_count_none: bool,
     /// Options of which one names a further key. In a command without other keys, the key word
     /// ends the options, and the first half of the remaining arguments are keys.
     pub options: Option<Options>,
@@ -259,6 +265,8 @@ impl KeySpec {
     pub const COUNTED: KeySpec = KeySpec { counted: 1, ..KeySpec::NONE };
     /// As many as the second argument says.
     pub const COUNTED_SECOND: KeySpec = KeySpec { counted: 2, ..KeySpec::NONE };
+    /// As many as the second argument says, which may be none.
+    pub const SCRIPT: KeySpec = KeySpec { may_count_none: true, ..KeySpec::COUNTED_SECOND };
     /// All arguments but the last.
     pub const BUT_LAST: KeySpec = KeySpec::of(1, -2, 1);
     /// The first argument, and the target of GEORADIUS.
@@ -286,7 +294,7 @@ impl KeySpec {
     };
 
     const fn of(first: u8, last: i8, step: u8) -> KeySpec {
-        KeySpec { first, last, step, counted: 0, options: None }
+        KeySpec { first, last, step, counted: 0, may_count_none: false, options: None }
     }
 
     const fn around(from: u8) -> KeySpec {

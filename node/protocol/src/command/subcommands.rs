@@ -55,6 +55,7 @@ impl Subcommand {
             ("@slow", true),
             ("@dangerous", self.flags.has(Flags::ADMIN)),
             ("@connection", matches!(self.container, Id::Client | Id::Command)),
+            ("@scripting", matches!(self.container, Id::Script | Id::Function)),
         ];
         all.into_iter().filter(|(_, has)| *has).map(|(category, _)| category).collect()
     }
@@ -66,6 +67,9 @@ const ADMIN: Flags = SESSION.and(Flags::ADMIN);
 const INSPECT: Flags = ANY_TIME.and(Flags::ADMIN);
 const TOPOLOGY: Flags = Flags::STALE.and(Flags::ADMIN);
 const CHANNELS: Flags = ANY_TIME.and(Flags::PUBSUB);
+const KILLS: Flags = Flags::NOSCRIPT.and(Flags::ALLOW_BUSY);
+const UNLOADS: Flags = Flags::NOSCRIPT.and(Flags::WRITE);
+const LOADS: Flags = UNLOADS.and(Flags::DENYOOM);
 const LIST_NAMES: &str = "Lists the subcommands.";
 
 macro_rules! subcommands {
@@ -172,6 +176,22 @@ subcommands! {
     PubSub "pubsub|numsub" -2 CHANNELS, "How many subscribers each of the channels has.";
     PubSub "pubsub|shardchannels" -2 CHANNELS, "The shard channels that have subscribers, all or by a pattern.";
     PubSub "pubsub|shardnumsub" -2 CHANNELS, "How many subscribers each of the shard channels has.";
+
+    Script "script|exists" -3 Flags::NOSCRIPT, "Whether a node of this cluster has cached the scripts with these digests.";
+    Script "script|flush" -2 Flags::NOSCRIPT, "Empties the script cache of every node that can be reached.";
+    Script "script|help" 2 ANY_TIME, LIST_NAMES;
+    Script "script|kill" 2 KILLS, "Answers NOTBUSY: a script is stopped by its time limit.";
+    Script "script|load" 3 Flags::NOSCRIPT.and(Flags::STALE), "Compiles and caches a script, and returns its digest.";
+
+    Function "function|delete" 3 UNLOADS, "Deletes a library.";
+    Function "function|dump" 2 Flags::NOSCRIPT, "All libraries as one payload, in the format of Redis.";
+    Function "function|flush" -2 UNLOADS, "Deletes all libraries.";
+    Function "function|help" 2 ANY_TIME, LIST_NAMES;
+    Function "function|kill" 2 KILLS, "Answers NOTBUSY: a function is stopped by its time limit.";
+    Function "function|list" -2 Flags::NOSCRIPT, "The libraries and their functions, with LIBRARYNAME and WITHCODE.";
+    Function "function|load" -3 LOADS, "Stores a library, with REPLACE.";
+    Function "function|restore" -3 LOADS, "Stores the libraries of a payload, with APPEND, REPLACE or FLUSH.";
+    Function "function|stats" 2 KILLS, "The numbers of libraries and functions.";
 
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;

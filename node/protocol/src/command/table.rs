@@ -36,6 +36,16 @@ const STRANGER: Flags = SESSION.and(Flags::NO_AUTH);
 
 const SAVES: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
 
+const SCRIPTING: Flags = Flags::MAY_REPLICATE.and(Flags::LEVEL_2);
+const SCRIPT: Flags = SCRIPTING
+    .and(Flags::NOSCRIPT)
+    .and(Flags::STALE)
+    .and(Flags::SKIP_MONITOR)
+    .and(Flags::NO_MANDATORY_KEYS)
+    .and(Flags::MOVABLE_KEYS);
+const SCRIPT_RO: Flags = SCRIPT.and(Flags::READONLY);
+
+const SCRIPTED: &str = "its writes arrive elsewhere as one unit, and each is merged as if it came alone; what it checks holds in this cluster only";
 const LOCAL: &str = "reads what this cluster has merged so far";
 const LATER: &str = "the later write wins";
 const LATER_FIELD: &str = "field by field, the later write wins";
@@ -329,6 +339,15 @@ commands! {
     Sunsubscribe "sunsubscribe" -1 SUBSCRIBES, ALL, PubSub, Connection, No, "O(N) of N channels", NOTHING, "Unsubscribes from the given shard channels, or from all.";
     PubSub "pubsub" -2 Flags::NONE, NONE, PubSub, Connection, No, "O(N) of N channels", SERVER, "The subscriptions of all nodes; on the cluster port, of this node.";
     Monitor "monitor" 1 ALWAYS.and(Flags::ADMIN).and(Flags::NOSCRIPT), NONE, Server, Connection, No, "O(N) of N monitors, for each command", SERVER, "Streams the commands of this node's clients, without passwords.";
+
+    Eval "eval" -3 SCRIPT, SCRIPT, Scripting, Group, No, "that of the script", SCRIPTED, "Runs a Lua script atomically. It may use keys that it does not declare.";
+    EvalRo "eval_ro" -3 SCRIPT_RO, SCRIPT, Scripting, Group, No, "that of the script", LOCAL, "EVAL for a script that only reads.";
+    EvalSha "evalsha" -3 SCRIPT, SCRIPT, Scripting, Group, No, "that of the script", SCRIPTED, "Runs a script that a node of this cluster has cached, by its SHA-1 digest.";
+    EvalShaRo "evalsha_ro" -3 SCRIPT_RO, SCRIPT, Scripting, Group, No, "that of the script", LOCAL, "EVALSHA for a script that only reads.";
+    Fcall "fcall" -3 SCRIPT, SCRIPT, Scripting, Group, No, "that of the function", SCRIPTED, "Runs a function of the namespace atomically.";
+    FcallRo "fcall_ro" -3 SCRIPT_RO, SCRIPT, Scripting, Group, No, "that of the function", LOCAL, "FCALL for a function with the flag no-writes.";
+    Script "script" -2 Flags::LEVEL_2, NONE, Scripting, Connection, No, "O(N) of N bytes or digests", "each cluster has its own cache", "The cache of scripts.";
+    Function "function" -2 SCRIPTING, NONE, Scripting, EveryGroup, No, "O(N) of N bytes in all libraries", "libraries are not shipped: load them in each cluster", "The function libraries of the namespace.";
 
     Ping "ping" -1 Flags::FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers PONG, or its argument.";
     Echo "echo" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers its argument.";

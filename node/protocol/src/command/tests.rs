@@ -109,6 +109,7 @@ fn places_and_splits_agree_with_keys() {
         assert!(spec.keys.last < 0 || spec.split == Split::No, "{}", spec.name);
         let data = spec.place != Place::Connection || spec.id == Id::Lolwut; // as in Redis
         let flagged = spec.flags.has(Flags::WRITE) != spec.flags.has(Flags::READONLY);
+        let flagged = flagged || spec.flags.has(Flags::MAY_REPLICATE);
         assert_eq!(data, flagged, "{}: a data command reads or writes", spec.name);
     }
 }

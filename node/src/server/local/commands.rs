@@ -87,7 +87,7 @@ fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
 
 /// Redis' newer form of first, last and step.
 fn key_specs(spec: &Spec) -> Vec<Reply> {
-    let KeySpec { first, last, step, counted, options } = spec.keys;
+    let KeySpec { first, last, step, counted, options, .. } = spec.keys;
     let (first, last, step) = (i64::from(first), i64::from(last), i64::from(step));
     let update = spec.is_write();
     if spec.family == Family::PubSub && first > 0 {
@@ -177,7 +177,8 @@ fn counted_spec(spec: &Spec) -> Reply {
     let at = i64::from(spec.keys.counted);
     let number = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
     let number = map(number.map(|(name, value)| (name, Reply::Int(value))));
-    key_spec(false, "index", map([("index", Reply::Int(at))]), ("keynum", number))
+    let update = spec.keys.may_count_none && !spec.flags.has(Flags::READONLY);
+    key_spec(update, "index", map([("index", Reply::Int(at))]), ("keynum", number))
 }
 
 fn docs(names: &[Bytes]) -> Reply {

@@ -108,7 +108,7 @@ pub(super) fn display_name(command: &Command) -> &'static str {
     sub.map_or(spec.name, |sub| sub.full_name)
 }
 
-fn help(command: &Command) -> Reply {
+pub(super) fn help(command: &Command) -> Reply {
     let name = command.spec.name.to_ascii_uppercase();
     let first = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
     let rows = subcommands_of(command.spec.id)

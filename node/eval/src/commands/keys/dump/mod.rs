@@ -20,6 +20,7 @@ mod expiring;
 #[cfg(feature = "lab")]
 pub(crate) mod fuzz;
 mod input;
+pub(crate) mod libraries;
 mod lzf;
 mod packed;
 mod stream;

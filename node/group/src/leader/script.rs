@@ -1,0 +1,170 @@
+//! How a group's leader runs scripts and functions.
+//!
+//! A script is evaluated into a draft, like a transaction, so it is one entry in the log. Its own
+//! error keeps the writes before it, as in Redis. A broken limit drops the draft, and with it the
+//! whole transaction that the script may be part of.
+
+mod functions;
+mod host;
+pub(crate) mod libraries;
+
+use crate::leader::transaction::Draft;
+use crate::leader::{Leader, LeaderClock};
+use crate::messages::script::ScriptCall;
+use crate::proposer::JobId;
+use flotilla_eval::admission::admit;
+use flotilla_model::view::{Rows, View};
+use flotilla_protocol::command::{Command, Flags, Id};
+use flotilla_protocol::resp::Reply;
+use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags, TIME_MAX};
+use flotilla_topology::slot::Slot;
+use host::Commands;
+use std::io;
+use std::time::Instant;
+
+/// How a command of the scripting family ended.
+pub(super) enum Ended {
+    /// With this reply. Its writes count, even if the reply is an error.
+    Replied(Reply),
+    /// At a limit, with this error. The draft must be dropped.
+    Stopped(Reply),
+    /// Before it began: the script is not compiled, and its body was left out.
+    NeedsBody,
+}
+
+/// Compiled code that is ready to run.
+struct Program {
+    /// The script, or the function's library.
+    digest: Digest,
+    /// `None` for a script without a shebang.
+    flags: Option<ScriptFlags>,
+    function: Option<String>,
+}
+
+impl Leader {
+    /// Evaluates a scripting command of a job into the open entry, and returns the size of its
+    /// reply. `None` if it was not applied, and must be sent again with the script's body.
+    pub(super) fn script_command(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        (job, index): (JobId, usize),
+        command: &Command,
+    ) -> io::Result<Option<usize>> {
+        let mut draft = self.begin_draft();
+        let reply = match self.script(rows, clock, command, &mut draft)? {
+            Ended::Replied(reply) => self.adopt(rows, &mut draft).err().unwrap_or(reply),
+            Ended::Stopped(error) => draft.discard(error),
+            Ended::NeedsBody => return Ok(None),
+        };
+        let bytes = reply.size();
+        self.record_draft((job, index), &draft, reply);
+        Ok(Some(bytes))
+    }
+
+    /// Evaluates a scripting command into a draft.
+    pub(super) fn script(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        command: &Command,
+        draft: &mut Draft,
+    ) -> io::Result<Ended> {
+        let started = admit(&self.policy, command)
+            .and_then(|()| self.sandbox.take().map_or_else(|| Sandbox::new().map(Box::new), Ok));
+        let mut sandbox = match started {
+            Ok(sandbox) => sandbox,
+            Err(reply) => return Ok(Ended::Replied(reply)),
+        };
+        let ended = match command.spec.id {
+            Id::Function => self.function(rows, clock, command, draft, &mut sandbox)?,
+            _ => self.call(rows, clock, command, draft, &mut sandbox)?,
+        };
+        match ended {
+            // Dropping the sandbox frees whatever the script had allocated.
+            Ended::Stopped(_) => metrics::counter!("flotilla_scripts_stopped_total").increment(1),
+            _ => self.sandbox = Some(sandbox),
+        }
+        Ok(ended)
+    }
+
+    fn call(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        command: &Command,
+        draft: &mut Draft,
+        sandbox: &mut Sandbox,
+    ) -> io::Result<Ended> {
+        let began = Instant::now();
+        let call = match ScriptCall::of(command) {
+            Ok(call) => call,
+            Err(reply) => return Ok(Ended::Replied(reply)),
+        };
+        let program = match call.seal.digest {
+            Some(digest) if !sandbox.has(&digest) && call.lacks_body(&digest) => {
+                return Ok(Ended::NeedsBody);
+            }
+            Some(digest) => compiled_script(sandbox, digest, call.target),
+            None => {
+                let view = View::new(rows, &mut self.run.overlay);
+                functions::compiled_function(&view, sandbox, call.target)?
+            }
+        };
+        let allowed = program.and_then(|it| Ok((may_write(command, &call, it.flags)?, it)));
+        let (may_write, program) = match allowed {
+            Ok(allowed) => allowed,
+            Err(reply) => return Ok(Ended::Replied(reply)),
+        };
+        draft.slot = draft.slot.or_else(|| call.keys.first().map(|key| Slot::of(key)));
+        let invocation = Invocation {
+            keys: call.keys,
+            args: call.args,
+            // No two calls in a group get the same timestamp.
+            seed: self.run.next_stamp(clock.wall_ms).hlc.0 ^ u64::from(self.context.group.0) << 48,
+            time_max: TIME_MAX.saturating_sub(draft.script_time + began.elapsed()),
+        };
+        let caller = &call.seal.caller;
+        let mut host = Commands { leader: self, rows, clock, draft, caller, may_write, end: None };
+        let result = match &program.function {
+            Some(name) => sandbox.run_function(&program.digest, name, invocation, &mut host),
+            None => sandbox.run_script(&program.digest, invocation, &mut host),
+        };
+        let ended = match (host.end, result) {
+            (Some(end), _) => Ended::Stopped(end?),
+            (None, Ok(reply)) => Ended::Replied(reply),
+            (None, Err(stop)) => Ended::Stopped(stop.reply()),
+        };
+        draft.script_time += began.elapsed();
+        Ok(ended)
+    }
+}
+
+fn compiled_script(sandbox: &mut Sandbox, digest: Digest, body: &[u8]) -> Result<Program, Reply> {
+    if !sandbox.has(&digest) {
+        sandbox.load_script(digest, body)?;
+    }
+    Ok(Program { digest, flags: sandbox.flags(&digest), function: None })
+}
+
+/// Whether a call may write. The error says why its flags do not allow it at all.
+fn may_write(
+    command: &Command,
+    call: &ScriptCall<'_>,
+    flags: Option<ScriptFlags>,
+) -> Result<bool, Reply> {
+    let is_read_only = command.spec.flags.has(Flags::READONLY);
+    let Some(flags) = flags else { return Ok(!is_read_only) };
+    if flags.has(ScriptFlags::NO_CLUSTER) && call.seal.caller.is_cluster_client {
+        return Err(Reply::error("ERR Can not run script on cluster, 'no-cluster' flag is set."));
+    }
+    let writes = !flags.has(ScriptFlags::NO_WRITES);
+    if writes && is_read_only {
+        let line = "ERR Can not execute a script with write flag using *_ro command.";
+        return Err(Reply::error(line));
+    }
+    Ok(writes)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,185 @@
+//! Executes the commands of a script. They have passed no router, so every check that a client's
+//! command gets on its way is repeated here.
+
+use crate::leader::transaction::Draft;
+use crate::leader::{Leader, LeaderClock};
+use crate::messages::script::Caller;
+use bytes::Bytes;
+use flotilla_eval::admission::admit;
+use flotilla_model::view::Rows;
+use flotilla_protocol::command::{
+    Command, CommandError, Family, Flags, Id, Place, is_container, lookup, refusal_of, subcommand,
+};
+use flotilla_protocol::resp::Reply;
+use flotilla_script::{Host, REDIS_VERSION};
+use flotilla_topology::policy::{DiskRoom, Policy};
+use flotilla_topology::slot::{Slot, SlotRange};
+use std::io;
+
+/// The host of one call.
+pub(super) struct Commands<'a> {
+    pub(super) leader: &'a mut Leader,
+    pub(super) rows: &'a dyn Rows,
+    pub(super) clock: LeaderClock,
+    pub(super) draft: &'a mut Draft,
+    pub(super) caller: &'a Caller,
+    pub(super) may_write: bool,
+    /// Why the host ended the call: the client's error, or rows that could not be read.
+    pub(super) end: Option<io::Result<Reply>>,
+}
+
+/// Why a command was not executed.
+enum Refusal {
+    /// The script gets this error, and may go on.
+    Error(Reply),
+    /// The call ends without effect.
+    End(io::Result<Reply>),
+}
+
+impl From<Reply> for Refusal {
+    fn from(error: Reply) -> Refusal {
+        Refusal::Error(error)
+    }
+}
+
+impl From<io::Error> for Refusal {
+    fn from(error: io::Error) -> Refusal {
+        Refusal::End(Err(error))
+    }
+}
+
+impl Host for Commands<'_> {
+    fn call(&mut self, args: Vec<Bytes>) -> Option<Reply> {
+        match self.execute(args) {
+            Ok(reply) | Err(Refusal::Error(reply)) => Some(reply),
+            Err(Refusal::End(end)) => {
+                self.end = Some(end);
+                None
+            }
+        }
+    }
+
+    fn is_allowed(&mut self, args: Vec<Bytes>) -> Option<bool> {
+        let spec = lookup(args.first()?)?;
+        Some(self.check_rights(&Command { spec, args }).is_ok())
+    }
+}
+
+impl Commands<'_> {
+    fn execute(&mut self, args: Vec<Bytes>) -> Result<Reply, Refusal> {
+        let command = parse(args)?;
+        self.check_kind(&command)?;
+        self.check_rights(&command)?;
+        if command.spec.is_write() && !self.may_write {
+            let line = "ERR Write commands are not allowed from read-only scripts.";
+            return Err(Reply::error(line).into());
+        }
+        if command.spec.place == Place::Connection {
+            return Ok(self.answer(&command));
+        }
+        self.check_policy(&command)?;
+        self.check_keys(&command)?;
+        let reply = self.leader.draft(self.rows, self.clock, &command, self.draft)?;
+        match self.draft.too_large() {
+            Some(error) => Err(Refusal::End(Ok(error))),
+            None => Ok(reply),
+        }
+    }
+
+    /// Refuses commands that have no meaning inside one group's entry.
+    fn check_kind(&self, command: &Command) -> Result<(), Reply> {
+        let spec = command.spec;
+        let is_allowed = match spec.place {
+            Place::Connection => matches!(spec.id, Id::Ping | Id::Echo | Id::Time | Id::Info),
+            // A blocking command is evaluated once, and does not wait.
+            Place::Group => spec.is_blocking() || !spec.flags.has(Flags::NOSCRIPT),
+            Place::EveryGroup => spec.family == Family::Keyspace && !spec.is_write(),
+            Place::Transaction => false,
+        };
+        if !is_allowed {
+            return Err(Reply::error("ERR This Redis command is not allowed from script"));
+        }
+        if spec.place == Place::EveryGroup && self.leader.context.slots != SlotRange::ALL {
+            return Err(Reply::error(format!(
+                "ERR a script can call '{}' only in a namespace with one partition",
+                spec.name
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks a command against the caller's access rights.
+    fn check_rights(&self, _command: &Command) -> Result<(), Reply> {
+        match self.caller.rights.is_empty() {
+            true => Ok(()),
+            false => Err(Reply::error("ERR the caller's access rights cannot be read")),
+        }
+    }
+
+    fn check_policy(&self, command: &Command) -> Result<(), Refusal> {
+        let Err(error) = admit(&self.leader.policy, command) else { return Ok(()) };
+        // A full disk allows the removal from one list and refuses the push to the next. Scripts
+        // do not expect that, because Redis checks its memory only before the first write.
+        let mut with_room: Policy = self.leader.policy;
+        with_room.disk = DiskRoom::Enough;
+        match self.draft.has_writes() && admit(&with_room, command).is_ok() {
+            true => Err(Refusal::End(Ok(error))),
+            false => Err(Refusal::Error(error)),
+        }
+    }
+
+    /// A key of another group would be stored where no client finds it. In a synced namespace a
+    /// peer may have other groups, and would refuse an entry with several slots for good.
+    fn check_keys(&mut self, command: &Command) -> Result<(), Refusal> {
+        let leader = &mut *self.leader;
+        let is_synced = leader.run.synced(&leader.context, self.rows)?.is_on();
+        let is_one_slot = is_synced && !leader.policy.options.colocated;
+        let mut pinned = self.draft.slot;
+        for slot in command.keys().map(|key| Slot::of(key)) {
+            if !leader.context.slots.contains(slot)
+                || (is_one_slot && *pinned.get_or_insert(slot) != slot)
+            {
+                return Err(Refusal::Error(Reply::error(
+                    "CROSSSLOT Script attempted to access a key outside its slot: declare a key and \
+                     give all keys one {hash tag}, or use a colocated namespace",
+                )));
+            }
+        }
+        self.draft.slot = pinned;
+        Ok(())
+    }
+
+    /// Answers a command that a connection would answer itself.
+    fn answer(&self, command: &Command) -> Reply {
+        match (command.spec.id, &command.args[1..]) {
+            (Id::Time, _) => {
+                let ms = self.leader.run.clock_at(self.clock.wall_ms).ms();
+                Reply::bulks([ms / 1000, ms % 1000 * 1000].map(|number| number.to_string()))
+            }
+            (Id::Info, _) => {
+                let mode = if self.caller.is_cluster_client { "cluster" } else { "standalone" };
+                Reply::Verbatim(Bytes::from(format!(
+                    "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:{mode}\r\n\r\n\
+                     # Replication\r\nrole:master\r\n"
+                )))
+            }
+            (_, []) => Reply::status("PONG"),
+            (_, [text]) => Reply::Bulk(text.clone()),
+            _ => CommandError::arity(command.spec.name).reply(),
+        }
+    }
+}
+
+fn parse(args: Vec<Bytes>) -> Result<Command, Reply> {
+    let unknown = || Reply::error("ERR Unknown Redis command called from script");
+    let name = args.first().cloned().unwrap_or_default();
+    let command = Command::parse(args).map_err(|error| match lookup(&name) {
+        Some(_) => Reply::error("ERR Wrong number of args calling Redis command from script"),
+        None if refusal_of(&name).is_some() => error.reply(),
+        None => unknown(),
+    })?;
+    if command.args.len() > 1 && is_container(command.spec.id) {
+        subcommand(command.spec.id, &command.args).map_err(|error| error.reply())?;
+    }
+    Ok(command)
+}

@@ -1,0 +1,409 @@
+//! One Lua state with its compiled scripts, and the calls into it.
+
+use crate::compile::{Compiler, load_error};
+use crate::convert::{ToReply, strings};
+use crate::digest::Digest;
+use crate::library::{Library, Registry};
+use crate::libs;
+use crate::libs::redis::{Exchange, Session};
+use crate::limits::{LOAD_TIME_MAX, MEMORY_BYTES_MAX, Stop};
+use crate::native::{
+    Call, Failure, Module, Native, PRELUDE_NAME, Shared, caught, position, root_cause, type_name,
+};
+use crate::shebang::{self, ScriptFlags};
+use bytes::Bytes;
+use flotilla_protocol::resp::{Protocol, Reply};
+use mlua::{Error, Function, Lua, LuaOptions, RegistryKey, StdLib, Table, Value};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// The text of the compiled chunks that a sandbox keeps. Beyond it, all of them are dropped.
+const CACHE_BYTES_MAX: usize = 4 << 20;
+/// What a chunk counts for in addition to its text.
+const CHUNK_OVERHEAD_BYTES: usize = 1024;
+/// A call that leaves a larger heap is followed by a full collection.
+const IDLE_HEAP_BYTES_MAX: usize = 24 << 20;
+/// The longest error message of a script. The rest is cut off.
+const ERROR_BYTES_MAX: usize = 1 << 20;
+
+/// Executes the commands of a script.
+pub trait Host {
+    /// Executes a command. An error of the command is a reply; `None` ends the call with
+    /// [`Stop::Host`].
+    fn call(&mut self, args: Vec<Bytes>) -> Option<Reply>;
+
+    /// Whether the caller's rights allow a command, for `redis.acl_check_cmd`. `None` if there is
+    /// no such command.
+    fn is_allowed(&mut self, args: Vec<Bytes>) -> Option<bool>;
+}
+
+/// The input of one call.
+#[derive(Debug, Clone, Copy)]
+pub struct Invocation<'a> {
+    /// The declared keys.
+    pub keys: &'a [Bytes],
+    /// The other arguments.
+    pub args: &'a [Bytes],
+    /// The seed of `math.random`.
+    pub seed: u64,
+    /// How long the call may take, not counting its slowest command.
+    pub time_max: Duration,
+}
+
+struct Chunk {
+    function: RegistryKey,
+    flags: Option<ScriptFlags>,
+}
+
+/// An error that a script did not catch.
+struct Uncaught {
+    /// The error line, with its code.
+    line: Vec<u8>,
+    position: Option<(String, usize)>,
+}
+
+/// A Lua state. After a [`Stop`] it should be dropped, which frees its memory at once.
+pub struct Sandbox {
+    lua: Lua,
+    shared: Arc<Shared>,
+    session: Arc<Mutex<Session>>,
+    uncaught: Arc<Mutex<Option<Uncaught>>>,
+    compiler: Compiler,
+    /// The read-only globals of all scripts.
+    environment: Table,
+    /// The prelude's entry points.
+    enter_script: Function,
+    enter_function: Function,
+    chunks: HashMap<Digest, Chunk>,
+    chunk_bytes: usize,
+}
+
+impl Sandbox {
+    /// Starts a Lua state. The error is the reply.
+    pub fn new() -> Result<Sandbox, Reply> {
+        Sandbox::start().map_err(|error| load_error("cannot start Lua", error.into()))
+    }
+
+    fn start() -> mlua::Result<Sandbox> {
+        let standard = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
+        let lua = Lua::new_with(standard, LuaOptions::default())?;
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        let (shared, session, uncaught) = (Shared::new(), Arc::default(), Arc::default());
+        let compiler = Compiler::new(&lua)?;
+        let environment = lua.create_table()?;
+        let libraries = libs::open(&lua, &shared, &session)?;
+        let support = support(&lua, &shared, &uncaught, &compiler, &environment)?;
+        let prelude = lua.load(include_str!("prelude.lua")).set_name(PRELUDE_NAME);
+        let (enter_script, enter_function) = prelude.call((&environment, libraries, support))?;
+        Ok(Sandbox {
+            lua,
+            shared,
+            session,
+            uncaught,
+            compiler,
+            environment,
+            enter_script,
+            enter_function,
+            chunks: HashMap::new(),
+            chunk_bytes: 0,
+        })
+    }
+
+    /// Whether the script or library with this digest is compiled.
+    pub fn has(&self, digest: &Digest) -> bool {
+        self.chunks.contains_key(digest)
+    }
+
+    /// The flags of a compiled script, if it has a shebang.
+    pub fn flags(&self, digest: &Digest) -> Option<ScriptFlags> {
+        self.chunks.get(digest)?.flags
+    }
+
+    /// Compiles a script. The error is the reply.
+    pub fn load_script(&mut self, digest: Digest, body: &[u8]) -> Result<(), Reply> {
+        self.begin(0, LOAD_TIME_MAX);
+        let compiled = self.compiler.script(&self.lua, &self.shared.budget, body);
+        let loaded = compiled.and_then(|(function, flags)| {
+            let kept = self.keep(digest, body.len(), &function, flags);
+            kept.map_err(|error| load_error("Error compiling script", error.into()))
+        });
+        self.tidy();
+        loaded
+    }
+
+    /// Compiles a library and executes it, to learn its functions. The error is the reply.
+    pub fn load_library(&mut self, text: &[u8]) -> Result<Library, Reply> {
+        let library = self.try_library(text);
+        self.tidy();
+        library
+    }
+
+    fn try_library(&mut self, text: &[u8]) -> Result<Library, Reply> {
+        let (name, code) =
+            shebang::library(text).map_err(|line| Reply::error(format!("ERR {line}")))?;
+        self.begin(0, LOAD_TIME_MAX);
+        let not_compiled = |failure| load_error("Error compiling function", failure);
+        let chunk = self.compiler.compile(&self.lua, &self.shared.budget, "@user_function", code);
+        let chunk = chunk.map_err(not_compiled)?;
+        let kept = self.keep(Digest::of(text), text.len(), &chunk, None);
+        kept.map_err(|error| not_compiled(error.into()))?;
+        let registry = self.register(&chunk).map_err(|failure| {
+            let stop = self.shared.budget.stopped();
+            load_error("Error registering functions", stop.map_or(failure, Failure::Stop))
+        })?;
+        if registry.0.is_empty() {
+            return Err(Reply::error("ERR No functions registered"));
+        }
+        Ok(Library { name, functions: registry.0.into_values().map(|(info, _)| info).collect() })
+    }
+
+    fn keep(
+        &mut self,
+        digest: Digest,
+        text_bytes: usize,
+        function: &Function,
+        flags: Option<ScriptFlags>,
+    ) -> mlua::Result<()> {
+        function.set_environment(self.environment.clone())?;
+        let bytes = text_bytes + CHUNK_OVERHEAD_BYTES;
+        if self.chunk_bytes + bytes > CACHE_BYTES_MAX {
+            self.chunks.clear();
+            self.chunk_bytes = 0;
+            self.lua.expire_registry_values();
+        }
+        let function = self.lua.create_registry_value(function)?;
+        if self.chunks.insert(digest, Chunk { function, flags }).is_none() {
+            self.chunk_bytes += bytes;
+        }
+        Ok(())
+    }
+
+    /// Runs a compiled script. An error of the script is a reply, and its earlier commands count.
+    pub fn run_script(
+        &mut self,
+        digest: &Digest,
+        invocation: Invocation<'_>,
+        host: &mut dyn Host,
+    ) -> Result<Reply, Stop> {
+        self.begin(invocation.seed, invocation.time_max);
+        let result = self
+            .chunk(digest)
+            .and_then(|script| self.invoke(&self.enter_script, &script, invocation, host));
+        self.finish(result, digest)
+    }
+
+    /// Runs a function of a compiled library, as [`Sandbox::run_script`] does a script.
+    pub fn run_function(
+        &mut self,
+        library: &Digest,
+        name: &str,
+        invocation: Invocation<'_>,
+        host: &mut dyn Host,
+    ) -> Result<Reply, Stop> {
+        // With the seed that it was loaded with, the library registers the same functions.
+        self.begin(0, invocation.time_max);
+        let result = self.chunk(library).and_then(|chunk| {
+            let registered = self.register(&chunk)?.0.remove(&name.to_ascii_lowercase());
+            let (_, function) = registered.ok_or_else(|| Failure::reply("Function not found"))?;
+            self.shared.random.store(invocation.seed, Relaxed);
+            self.invoke(&self.enter_function, &function, invocation, host)
+        });
+        self.finish(result, &name)
+    }
+
+    fn chunk(&self, digest: &Digest) -> Native<Function> {
+        let chunk = self.chunks.get(digest).ok_or("the script is not compiled")?;
+        Ok(self.lua.registry_value(&chunk.function)?)
+    }
+
+    fn begin(&self, seed: u64, time_max: Duration) {
+        self.shared.budget.restart(time_max);
+        self.shared.call.fetch_add(1, Relaxed);
+        self.shared.random.store(seed, Relaxed);
+        self.session.lock().protocol = Protocol::Resp2;
+        *self.uncaught.lock() = None;
+    }
+
+    /// Executes a library's code.
+    fn register(&self, chunk: &Function) -> Native<Registry> {
+        self.session.lock().registry = Some(Registry::default());
+        let executed = self.enter(&self.enter_function, chunk, None);
+        let registry = self.session.lock().registry.take();
+        executed.map(|_| registry.unwrap_or_default())
+    }
+
+    fn invoke(
+        &self,
+        entry: &Function,
+        function: &Function,
+        invocation: Invocation<'_>,
+        host: &mut dyn Host,
+    ) -> Native<Reply> {
+        let (lua, budget) = (&self.lua, &self.shared.budget);
+        let input =
+            (strings(lua, budget, invocation.keys)?, strings(lua, budget, invocation.args)?);
+        let mut slowest = Duration::ZERO;
+        let value = lua.scope(|scope| {
+            let serve = scope.create_function_mut(|_, ()| {
+                let began = Instant::now();
+                self.serve(host);
+                // A stalled disk holds up one command as a rule, which is not the script's fault.
+                let excess = began.elapsed().saturating_sub(slowest);
+                budget.extend(excess);
+                slowest += excess;
+                Ok(())
+            })?;
+            self.session.lock().host = Some(serve);
+            let value = self.enter(entry, function, Some(input));
+            self.session.lock().host = None;
+            Ok(value)
+        })??;
+        let protocol = self.session.lock().protocol;
+        ToReply::convert(budget, protocol, &value)
+    }
+
+    /// Answers the request that the `redis` library has left in the session.
+    fn serve(&self, host: &mut dyn Host) {
+        let mut session = self.session.lock();
+        session.exchange = match std::mem::take(&mut session.exchange) {
+            Exchange::Call(args) => host.call(args).map_or(Exchange::None, Exchange::Reply),
+            Exchange::Check(args) => Exchange::Allowed(host.is_allowed(args)),
+            other => other,
+        };
+    }
+
+    fn enter(
+        &self,
+        entry: &Function,
+        function: &Function,
+        input: Option<(Table, Table)>,
+    ) -> Native<Value> {
+        self.shared.pace(&self.lua)?;
+        let (keys, args) = input.unzip();
+        let (returned, value): (bool, Value) = entry.call((function, keys, args))?;
+        self.shared.budget.stopped().map_or(Ok(()), Err)?;
+        if returned {
+            return Ok(value);
+        }
+        if let Some(uncaught) = &*self.uncaught.lock() {
+            return Err(Failure::Reply(uncaught.line.clone()));
+        }
+        // Lua calls no handler when it is out of memory, and gives up on one that has no stack.
+        caught(&self.lua, &self.shared.budget, value)?;
+        Err(Stop::Recursion.into())
+    }
+
+    fn finish(&self, result: Native<Reply>, name: &dyn Display) -> Result<Reply, Stop> {
+        if let Some(stop) = self.shared.budget.stopped() {
+            return Err(stop);
+        }
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(Failure::Stop(stop)) => return Err(stop),
+            Err(Failure::Lua(error)) => match root_cause(&error) {
+                Error::MemoryError(_) => return Err(Stop::Memory),
+                other => Reply::error(format!("ERR {other}")),
+            },
+            Err(Failure::Message(message)) => Reply::error(format!("ERR {message}")),
+            Err(Failure::Reply(line)) => {
+                let place = match self.uncaught.lock().take().and_then(|error| error.position) {
+                    Some((chunk, number)) => format!(" script: {name}, on @{chunk}:{number}."),
+                    None => format!(" script: {name}"),
+                };
+                Reply::error([&line[..], place.as_bytes()].concat())
+            }
+        };
+        self.tidy();
+        Ok(reply)
+    }
+
+    /// Keeps the garbage of one call from counting against the next one.
+    fn tidy(&self) {
+        if self.lua.used_memory() > IDLE_HEAP_BYTES_MAX
+            && let Err(error) = self.lua.gc_collect()
+        {
+            tracing::warn!(%error, "cannot collect the garbage of a script");
+        }
+    }
+}
+
+/// The native functions that only the prelude calls.
+fn support(
+    lua: &Lua,
+    shared: &Arc<Shared>,
+    uncaught: &Arc<Mutex<Option<Uncaught>>>,
+    compiler: &Compiler,
+    environment: &Table,
+) -> mlua::Result<Table> {
+    let module = Module::new(lua, shared)?;
+    module.define("caught", |call| caught(call.lua, call.budget(), call.value(0)))?;
+    module.define("is_stopped", |call| Ok(call.budget().stopped().is_some()))?;
+    module.define("check_time", |call| Ok(call.budget().check()?))?;
+    module.define("check_overflow", |call| match is_overflow(&call.value(0)) {
+        true => Err(Stop::Recursion.into()),
+        false => Ok(()),
+    })?;
+    // Every native function adapts the hook when it returns.
+    module.define("pace", |_| Ok(()))?;
+    module.define("rearm", |call| Ok(call.shared.rearm(call.lua)?))?;
+    let uncaught = Arc::clone(uncaught);
+    module.define("report", move |call| {
+        // A handler that raises an error would be called again.
+        match error_line(call) {
+            Ok(line) => *uncaught.lock() = Some(Uncaught { line, position: position(call.lua) }),
+            Err(Failure::Stop(stop)) => _ = call.budget().stop(stop),
+            Err(_) => _ = call.budget().stop(Stop::Memory),
+        }
+        Ok(())
+    })?;
+    let (compiler, environment) = (compiler.clone(), environment.clone());
+    module.define("loadstring", move |call| {
+        let code = call.bytes(0)?;
+        let name = call.bytes(if call.is_absent(1) { 0 } else { 1 })?;
+        let name = String::from_utf8_lossy(&name[..name.len().min(128)]).into_owned();
+        match compiler.compile(call.lua, call.budget(), &name, &code) {
+            Ok(function) => {
+                function.set_environment(environment.clone())?;
+                Ok((Some(function), None))
+            }
+            Err(Failure::Message(message)) => Ok((None, Some(message))),
+            Err(failure) => Err(failure),
+        }
+    })?;
+    Ok(module.table)
+}
+
+fn is_overflow(error: &Value) -> bool {
+    matches!(error, Value::String(text) if text.as_bytes().ends_with(b"stack overflow"))
+}
+
+/// The error line for the value that a script raised.
+fn error_line(call: &Call<'_>) -> Native<Vec<u8>> {
+    let error = caught(call.lua, call.budget(), call.value(0))?;
+    // A script may raise the same words itself, but then the raising function is `error`.
+    let is_explicit = || {
+        let raiser = call.lua.inspect_stack(1, |frame| frame.function());
+        let standard = call.lua.globals().raw_get::<Function>("error").ok();
+        raiser.is_some() && raiser == standard
+    };
+    if is_overflow(&error) && !is_explicit() {
+        return Err(Stop::Recursion.into());
+    }
+    let (code, text): (&[u8], _) = match &error {
+        Value::Table(table) => match table.raw_get("err")? {
+            Value::String(line) => (b"", line),
+            _ => return Ok(b"ERR unknown error".to_vec()),
+        },
+        Value::Boolean(truth) => return Ok(format!("ERR {truth}").into_bytes()),
+        other => match call.lua.coerce_string(other.clone())? {
+            Some(text) => (b"ERR ", text),
+            None => return Ok(format!("ERR {}", type_name(other)).into_bytes()),
+        },
+    };
+    let text = text.as_bytes();
+    Ok([code, &text[..text.len().min(ERROR_BYTES_MAX)]].concat())
+}

@@ -1,0 +1,264 @@
+//! The part of scripting that the client's node does: SCRIPT, finding the body for EVALSHA, and
+//! repeating a change of functions in every group.
+//!
+//! A connection pool may load a script through one node and call it through another, so a node
+//! asks the others before it answers `NOSCRIPT`.
+
+use crate::router::Router;
+use crate::server::{Door, RunLimits, SessionView, unknown_outcome};
+use bytes::Bytes;
+use flotilla_base::codec::Decoder;
+use flotilla_eval::admission::require_level_2;
+use flotilla_group::messages::script::{
+    CacheRequest, Caller, DIGESTS_MAX, is_function_call, key_count, seal,
+};
+use flotilla_net::transport::{Class, kinds};
+use flotilla_protocol::command::{Command, Flags, Id, subcommand};
+use flotilla_protocol::resp::Reply;
+use flotilla_script::{Digest, check_script};
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::{GroupId, Role};
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, Stream, StreamExt};
+use std::slice::from_ref;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long another node's cache is waited for. A client can recover from `NOSCRIPT`.
+const CACHE_DEADLINE: Duration = Duration::from_millis(500);
+/// A longer script is compiled on a thread of its own.
+const QUICK_BODY_BYTES: usize = 16 << 10;
+/// A forwarded command has at most 2^20 arguments, and sealing adds one.
+const CALL_ARGS_MAX: usize = (1 << 20) - 1;
+/// How often the functions are copied to the other groups while other clients keep changing them.
+const COPIES_MAX: usize = 8;
+
+const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
+
+impl Router {
+    /// See [`Backend::prepare_script`](crate::server::Backend::prepare_script).
+    pub(super) async fn prepare(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+        rights: Bytes,
+    ) -> Result<Command, Reply> {
+        if !self.has_scripts {
+            return Err(Reply::error("ERR scripts are turned off on this node (scripts = false)"));
+        }
+        let (id, args) = (command.spec.id, &command.args);
+        if id == Id::Script {
+            self.check_level(session, &command)?;
+            let (Ok(reply) | Err(reply)) = Box::pin(self.script(args)).await;
+            return Err(reply);
+        }
+        if id == Id::Function {
+            let kills = args[1].eq_ignore_ascii_case(b"kill");
+            return if kills { Err(Reply::error(NOT_BUSY)) } else { Ok(command) };
+        }
+        let is_by_digest = matches!(id, Id::EvalSha | Id::EvalShaRo);
+        let digest = match is_by_digest {
+            true => Some(Digest::parse(&args[1]).ok_or_else(|| Reply::error(NO_SCRIPT))?),
+            false => (!is_function_call(id)).then(|| Digest::of(&args[1])),
+        };
+        key_count(id, args)?;
+        if args.len() > CALL_ARGS_MAX {
+            let line = format!("ERR a script can be called with at most {CALL_ARGS_MAX} arguments");
+            return Err(Reply::error(line));
+        }
+        let script = match digest.map(|digest| (digest, self.places.scripts.get(&digest))) {
+            None => None,
+            Some((digest, Some(body))) => Some((digest, body)),
+            Some((digest, None)) => {
+                self.check_level(session, &command)?;
+                let body = match is_by_digest {
+                    true => Box::pin(self.fetch(digest)).await?,
+                    false => Box::pin(self.load(digest, args[1].clone())).await?,
+                };
+                Some((digest, body))
+            }
+        };
+        let caller = Caller { rights, is_cluster_client: session.door == Door::Cluster };
+        Ok(seal(command, script, caller))
+    }
+
+    fn check_level(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
+        let Some(map) = self.places.map() else { return Ok(()) };
+        require_level_2(&map.policy(session.namespace), command.spec.name, false)
+    }
+
+    async fn script(&self, args: &[Bytes]) -> Result<Reply, Reply> {
+        let name = subcommand(Id::Script, args).map_err(|error| error.reply())?.name();
+        let is_mode = |word: &Bytes| {
+            word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async")
+        };
+        match (name, &args[2..]) {
+            ("load", [body]) => {
+                let digest = Digest::of(body);
+                if self.places.scripts.get(&digest).is_none() {
+                    self.load(digest, body.clone()).await?;
+                }
+                Ok(Reply::bulk(digest.to_string()))
+            }
+            ("exists", digests) => Ok(self.exist(digests).await),
+            ("flush", mode) if mode.len() > 1 || !mode.iter().all(is_mode) => {
+                Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))
+            }
+            ("flush", _) => {
+                self.ask_other_nodes(&CacheRequest::Flush).count().await;
+                self.places.scripts.flush();
+                Ok(Reply::Ok)
+            }
+            // KILL. A script ends by itself at its time limit.
+            _ => Err(Reply::error(NOT_BUSY)),
+        }
+    }
+
+    /// Caches a body if it compiles, and returns it.
+    async fn load(&self, digest: Digest, body: Bytes) -> Result<Bytes, Reply> {
+        let cache = &self.places.scripts;
+        if body.len() <= QUICK_BODY_BYTES {
+            check_script(&body)?;
+        } else {
+            let (_permit, body) = (cache.compilers.acquire().await, body.clone());
+            let checked = tokio::task::spawn_blocking(move || check_script(&body)).await;
+            checked.map_err(|error| Reply::error(format!("ERR compiling failed: {error}")))??;
+        }
+        cache.insert(digest, &body);
+        Ok(body)
+    }
+
+    /// Copies a body from the first other node that has it.
+    async fn fetch(&self, digest: Digest) -> Result<Bytes, Reply> {
+        let mut answers = self.ask_other_nodes(&CacheRequest::Fetch(digest));
+        while let Some(answer) = answers.next().await {
+            if let Some(Reply::Bulk(body)) = answer {
+                self.places.scripts.insert(digest, &body);
+                return Ok(body);
+            }
+        }
+        Err(Reply::error(NO_SCRIPT))
+    }
+
+    async fn exist(&self, names: &[Bytes]) -> Reply {
+        let (mut found, mut missing) = (vec![Reply::Int(0); names.len()], Vec::new());
+        for (index, name) in names.iter().enumerate() {
+            match Digest::parse(name) {
+                Some(it) if self.places.scripts.get(&it).is_some() => found[index] = Reply::Int(1),
+                digest => missing.extend(digest.map(|digest| (index, digest))),
+            }
+        }
+        for some in missing.chunks(DIGESTS_MAX) {
+            let request = CacheRequest::Exists(some.iter().map(|(_, digest)| *digest).collect());
+            let mut answers = self.ask_other_nodes(&request);
+            while some.iter().any(|(index, _)| found[*index] == Reply::Int(0))
+                && let Some(answer) = answers.next().await
+            {
+                let Some(Reply::Array(there)) = answer else { continue };
+                for ((index, _), exists) in some.iter().zip(there) {
+                    if exists == Reply::Int(1) {
+                        found[*index] = exists;
+                    }
+                }
+            }
+        }
+        Reply::Array(found)
+    }
+
+    /// The answers of the other nodes as they arrive. `None` for a node that gave none.
+    fn ask_other_nodes(
+        &self,
+        request: &CacheRequest,
+    ) -> impl Stream<Item = Option<Reply>> + Unpin + use<> {
+        let (map, payload) = (self.places.map(), request.encode());
+        let others = map.iter().flat_map(|map| &map.nodes).filter(|it| it.name != self.places.node);
+        let clients = others.filter_map(|node| self.places.client(Role::Node, &node.name));
+        let calls = clients.map(|client| {
+            let payload = payload.clone();
+            async move {
+                let answer = client.call(Class::Forward, kinds::SCRIPTS, payload, CACHE_DEADLINE);
+                Reply::from_wire(&mut Decoder::shared(&answer.await.ok()?)).ok()
+            }
+        });
+        calls.collect::<FuturesUnordered<_>>()
+    }
+
+    /// Executes FUNCTION. The namespace's first group decides, and its libraries are then copied to
+    /// the others. That is done even if the command was refused, so repeating a command that was
+    /// interrupted makes the groups equal again.
+    pub(super) async fn function(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        command: &Command,
+        limits: &RunLimits,
+    ) -> Reply {
+        let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
+        let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
+        let Some((first, others)) = groups.split_first() else {
+            return Reply::error("TRYAGAIN the namespace has no groups yet, or is gone");
+        };
+        let reply = self.function_in(session, map, *first, command, limits).await;
+        let writes =
+            subcommand(Id::Function, &command.args).is_ok_and(|sub| sub.flags.has(Flags::WRITE));
+        if others.is_empty() || !writes || reply.is_try_again() {
+            return reply;
+        }
+        match self.copy_functions(session, map, (*first, others), command).await {
+            Err(Reply::Error(why)) if !reply.is_error() => {
+                tracing::warn!(why = ?String::from_utf8_lossy(&why), "functions were not copied");
+                unknown_outcome(
+                    "UNKNOWN outcome: the functions were changed in some partitions only: repeat \
+                     the command",
+                )
+            }
+            _ => reply,
+        }
+    }
+
+    /// Copies until the source is unchanged afterwards, so that the copy of a concurrent older
+    /// change cannot stay.
+    async fn copy_functions(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        (source, others): (GroupId, &[GroupId]),
+        function: &Command,
+    ) -> Result<(), Reply> {
+        let command = |words: &[Bytes]| Command {
+            spec: function.spec,
+            args: [&function.args[..1], words].concat(),
+        };
+        let (dump, mut copied) = (command(&["DUMP".into()]), None);
+        for _ in 0..COPIES_MAX {
+            let limits = RunLimits::new(&[], usize::MAX, None, self.deadline());
+            let payload = match self.function_in(session, map, source, &dump, &limits).await {
+                Reply::Bulk(payload) if copied.as_ref() == Some(&payload) => return Ok(()),
+                Reply::Bulk(payload) => payload,
+                error => return Err(error),
+            };
+            let restore = command(&["RESTORE".into(), payload.clone(), "FLUSH".into()]);
+            let copies =
+                others.iter().map(|it| self.function_in(session, map, *it, &restore, &limits));
+            if let Some(error) = join_all(copies).await.into_iter().find(Reply::is_error) {
+                return Err(error);
+            }
+            copied = Some(payload);
+        }
+        Err(Reply::error("ERR other clients keep changing the functions"))
+    }
+
+    async fn function_in(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        group: GroupId,
+        command: &Command,
+        limits: &RunLimits,
+    ) -> Reply {
+        let mut replies =
+            self.execute_in_group(session, map, group, from_ref(command), limits).await;
+        replies.pop().unwrap_or_else(|| Reply::error("ERR FUNCTION was not answered"))
+    }
+}
