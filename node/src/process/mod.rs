@@ -138,8 +138,9 @@ impl Node {
         let identity = identity::open(&config.dir, config.cluster, &config.name, partitions)?;
         let tls = load_tls(&config, standalone)?;
         let client_tls = security::client_tls(&config)?;
-        let users = security::open_users(&config, tls.as_ref()).await?;
         let integrity = open_checked(&config, standalone).await?;
+        // Under the lock of the directory, which keeps `flotilla user --dir` out.
+        let users = security::open_users(&config, tls.as_ref()).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
         let threads = NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?;
         let raft_handle = threads.raft();

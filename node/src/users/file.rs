@@ -46,16 +46,7 @@ fn about(path: &Path, verb: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{verb} {}: {error}", path.display()))
 }
 
-/// Marks the directory as used by a running node, until the result is dropped.
-pub(super) fn lock_shared(dir: &Path) -> io::Result<File> {
-    let lock = File::open(dir)?;
-    match lock.try_lock_shared() {
-        Err(TryLockError::WouldBlock) => Err(io::Error::other("`flotilla user` is changing it")),
-        // Some network file systems cannot lock directories, and a node runs there all the same.
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(lock),
-    }
-}
-
+/// A running node holds the same lock.
 fn lock_exclusive(dir: &Path) -> Result<File, EditError> {
     let refused = |why: String| EditError::Refused(format!("{}: {why}", dir.display()));
     let lock = File::open(dir).map_err(|error| refused(error.to_string()))?;

@@ -48,8 +48,6 @@ pub struct Users {
     saved: Mutex<u64>,
     /// The file could not be read at start, so there are users, whatever the cached map says.
     is_cache_damaged: bool,
-    /// Keeps `flotilla user --dir` from changing the file of a running node.
-    _lock: Option<std::fs::File>,
 }
 
 impl Users {
@@ -60,9 +58,8 @@ impl Users {
 
     /// The users of a standalone node. A damaged file is an error: ignoring it would open the node.
     pub fn standalone(dir: &Path, requirepass: Option<&str>) -> io::Result<Users> {
-        let lock = file::lock_shared(dir)?;
         let users = Users::new(requirepass, read_directory(dir)?, true);
-        Ok(Users { dir: Some(dir.to_owned()), _lock: Some(lock), ..users })
+        Ok(Users { dir: Some(dir.to_owned()), ..users })
     }
 
     /// The cached users of a cluster member. `wanted` is the table version in its cached map.
@@ -86,7 +83,6 @@ impl Users {
             accounts: watch::Sender::new(Arc::new(Accounts::new(table.into(), configured, known))),
             generation: AtomicU64::new(1),
             is_cache_damaged: false,
-            _lock: None,
         }
     }
 
