@@ -216,7 +216,17 @@ pub struct ClusterMap {
     pub level: FormatLevel,
     /// The format levels of peer clusters. A peer that has never been heard from is absent.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "levels_by_cluster")]
     pub peer_levels: BTreeMap<ClusterId, FormatLevel>,
+}
+
+/// JSON keys are strings, and inside a tagged enum serde does not convert them to numbers.
+fn levels_by_cluster<'de, D: serde::Deserializer<'de>>(
+    input: D,
+) -> Result<BTreeMap<ClusterId, FormatLevel>, D::Error> {
+    let by_text = BTreeMap::<String, FormatLevel>::deserialize(input)?;
+    let parsed = by_text.into_iter().map(|(id, level)| id.parse().map(|id| (ClusterId(id), level)));
+    parsed.collect::<Result<_, _>>().map_err(serde::de::Error::custom)
 }
 
 impl ClusterMap {
