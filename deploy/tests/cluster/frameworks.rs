@@ -92,7 +92,7 @@ fn two_nodes(demo: &Demo) -> [String; 2] {
 fn frameworks_run_their_jobs_on_a_standalone_node_and_in_the_demo() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let demo = Demo::start(&[]);
+    let demo = Demo::start_colocated(&[]);
     let node = Standalone::start(&temp.path().join("data"), &temp.path().join("log"));
     node.write("ready");
     let standalone = format!("127.0.0.1:{}", node.port);
@@ -114,7 +114,7 @@ fn frameworks_run_their_jobs_on_a_standalone_node_and_in_the_demo() {
 fn bullmq_loses_no_job_while_its_leader_is_killed() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let demo = Demo::start(&["--datacenters", "east"]);
+    let demo = Demo::start_colocated(&["--datacenters", "east"]);
     let mut program = Program::start(("node", "bullmq_kills.js"), &two_nodes(&demo), temp.path());
     let completed = ["ZCARD", "bull:kills:completed"];
     for jobs in [50, 300, 550] {
