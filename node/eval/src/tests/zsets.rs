@@ -164,7 +164,8 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
     }
     let Words { dice, mut words } = words;
     match dice.roll(60) {
-        0 => words.push("extra".to_owned()),
+        // Redis 7.0 has no WITHSCORE, so it reports an extra word there as a wrong arity.
+        0 if !matches!(name, "ZRANK" | "ZREVRANK") => words.push("extra".to_owned()),
         1 if words.len() > 1 => drop(words.pop()),
         _ => {}
     }
