@@ -14,6 +14,7 @@ use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Batch, RowWrite};
 use flotilla_raft::{Body, Committed, Outcome};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
+use flotilla_topology::policy::NamespaceOptions;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Instant;
@@ -178,7 +179,16 @@ impl SimGroup {
     fn begin_run(&mut self) {
         let (fence, clock) = (self.state.meta.fence, self.state.meta.clock);
         let run = Run::start(self.term, fence, clock, self.context.origin);
+        let policy = self.leader.policy;
         self.leader = Leader::new(self.context.clone(), run);
+        self.leader.set_policy(policy);
+    }
+
+    /// Makes it the only group of a colocated namespace.
+    pub fn colocate(&mut self) {
+        let mut policy = self.leader.policy;
+        policy.options = NamespaceOptions::COLOCATED;
+        self.leader.set_policy(policy);
     }
 
     /// All nodes start anew, in another life of their cluster.

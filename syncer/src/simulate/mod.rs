@@ -46,6 +46,8 @@ mod mesh;
 
 mod oracle;
 
+mod scripts;
+
 mod story;
 
 mod traffic;

@@ -10,6 +10,7 @@ use super::link::{Call, Pending, Route, Tenure};
 use super::merge::Merge;
 use super::mesh::Mesh;
 use super::oracle::Oracle;
+use super::scripts;
 use super::story::Story;
 use crate::inbound::receiver;
 use flotilla_group::context::GroupContext;
@@ -36,7 +37,11 @@ pub(super) type Step<T = ()> = Result<T, Broken>;
 pub(super) struct Taste {
     /// Of each cluster.
     pub(super) mixes: Vec<Mix>,
-    keys: usize,
+    pub(super) keys: usize,
+    /// Whether some writes are scripts or FLUSHDB.
+    scripts: bool,
+    /// Whether every cluster has one group, so that a script may use any keys.
+    pub(super) colocated: bool,
     /// Weights: writing, cleaning, leaders.
     writes: usize,
     upkeep: usize,
@@ -75,6 +80,8 @@ impl Taste {
         Taste {
             mixes,
             keys: if dead.is_some() { 1 } else { 1 + dice.roll(3) },
+            scripts: false,
+            colocated: false,
             writes: 10 + dice.roll(20),
             upkeep: dice.pick(&[6, 14, 26]),
             slow,
@@ -140,7 +147,11 @@ impl World {
         if taste.dead.is_none() && fields::is_used_by(seed) {
             taste.mixes = vec![taste.mixes[0].with_field_expiry(&mut dice); count];
         }
-        let mut partitions = vec![1u32, 2, 3, 2];
+        if taste.dead.is_none() && scripts::is_used_by(seed) {
+            (taste.scripts, taste.colocated) = (true, scripts::is_colocated(seed));
+            taste.keys = taste.keys.max(2);
+        }
+        let mut partitions = if taste.colocated { vec![1u32; 4] } else { vec![1, 2, 3, 2] };
         for last in (1..4).rev() {
             partitions.swap(last, dice.roll(last + 1));
         }
@@ -173,6 +184,9 @@ impl World {
                 })
             };
             world.clusters.push((0..partitions).map(group).collect());
+        }
+        if world.taste.colocated {
+            world.clusters.iter_mut().flatten().for_each(SimGroup::colocate);
         }
         world.checker = Checker::new(&world.clusters);
         world.link_all(count);
@@ -312,6 +326,9 @@ impl World {
     }
 
     fn write(&mut self, cluster: usize) -> Step {
+        if self.taste.scripts && self.dice.chance(45) {
+            return self.write_several(cluster);
+        }
         let key = KEYS[self.dice.roll(self.taste.keys)];
         let slot = Slot::of(key.as_bytes());
         let at = (cluster, self.group_of(cluster, slot));

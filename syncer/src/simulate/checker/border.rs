@@ -13,6 +13,7 @@ use flotilla_group::sync::cursor::Cursor;
 use flotilla_model::entry::{Entry, Header, RowOp};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::{Effect, Parts, Type};
+use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::stamp;
@@ -158,6 +159,7 @@ pub fn touches_keys(entry: &Entry) -> bool {
 pub fn answer(reply: &Reply) -> Answer {
     match reply {
         Reply::Ok => Answer::Ok,
+        Reply::Simple(line) if line == "OK" => Answer::Ok,
         Reply::Null => Answer::Null,
         Reply::Int(number) => Answer::Int(*number),
         Reply::Bulk(bytes) => Answer::Bulk(bytes.to_vec()),
@@ -171,7 +173,13 @@ pub fn answer(reply: &Reply) -> Answer {
     }
 }
 
-/// Words of a command.
-pub fn words(args: &[Bytes]) -> Vec<Text> {
+/// The words of a command. For a script they are its name, its declared key and its steps.
+pub fn command(command: &Command) -> Vec<Text> {
+    let args = match (command.spec.id, &command.args[..]) {
+        (Id::Eval, [name, _body, _count, rest @ .., _seal]) => {
+            [std::slice::from_ref(name), rest].concat()
+        }
+        (_, args) => args.to_vec(),
+    };
     args.iter().map(|arg| arg.to_vec()).collect()
 }

@@ -5,6 +5,8 @@
 //! brings everything that group wrote up to that position. Only full-sync rows arrive without a
 //! cursor; they must contain nothing that their source did not know.
 
+mod compound;
+
 use super::judge::{Case, Written};
 use super::local::{Answer, Place, carry_out};
 use super::ordered::shown;
@@ -78,6 +80,8 @@ pub struct History {
     groups: BTreeMap<At, Group>,
     /// Everything that was ever said.
     all: BTreeMap<Text, Key>,
+    /// Whether a script may use other keys than the one that it declares.
+    pub colocated: bool,
 }
 
 /// What is seen, as commands show it: type, value or elements, number of elements, field
@@ -126,6 +130,19 @@ impl Command {
         let words = self.words.iter().map(|word| String::from_utf8_lossy(word));
         format!("{} at {}", words.collect::<Vec<_>>().join(" "), self.now)
     }
+
+    /// What it writes to its key, and its reply.
+    fn apply(&self, before: &Key, place: Place<'_>) -> Verdict<(Key, Answer)> {
+        let words: Vec<&[u8]> = self.words.iter().map(|word| &word[..]).collect();
+        let outcome = carry_out(before, &words, place);
+        match outcome.answer {
+            Answer::NoRule => Err(format!(
+                "there is no rule for {}: write one in simulate/checker/local.rs",
+                self.line()
+            )),
+            answer => Ok((outcome.said, answer)),
+        }
+    }
 }
 
 impl Group {
@@ -149,15 +166,8 @@ impl Group {
         if let Some(found) = command.before.as_ref().filter(|found| **found != want) {
             return Err(format!("{} found {found:?}, expected {want:?}", command.line()));
         }
-        let words: Vec<&[u8]> = command.words.iter().map(|word| &word[..]).collect();
-        let outcome = carry_out(&before, &words, place);
-        match outcome.answer {
-            Answer::NoRule => Err(format!(
-                "there is no rule for {}: write one in simulate/checker/local.rs",
-                command.line()
-            )),
-            answer => Ok((before, outcome.said, answer)),
-        }
+        let (said, answer) = command.apply(&before, place)?;
+        Ok((before, said, answer))
     }
 
     /// An entry that says anything has one stamp, and one that is above all that was known here.
@@ -206,7 +216,9 @@ impl History {
             return Err(format!("the clock goes from {} back to {}", group.clock, entry.clock));
         }
         let mut answer = None;
-        if let Some(command) = command {
+        if let Some(command) = command.filter(|command| command.is_compound()) {
+            answer = Some(group.compound(entry, &told, command, self.colocated)?);
+        } else if let Some(command) = command {
             if !told.is_empty() {
                 group.check_stamp(entry)?;
             }
@@ -226,6 +238,9 @@ impl History {
 
     /// A command that wrote nothing, as the group stands now.
     pub fn idle(&self, at: At, command: &Command) -> Verdict<Answer> {
+        if command.is_compound() {
+            return self.idle_compound(at, command);
+        }
         let group = &self.groups[&at];
         let now = command.now;
         let counter = group.is.counter;
@@ -244,9 +259,8 @@ impl History {
             ));
         }
         let logged = Place { now: now.min(group.clock >> 16), ..place };
-        let words: Vec<&[u8]> = command.words.iter().map(|word| &word[..]).collect();
         let expired = before.seen(logged.now).untils.values().any(|until| *until <= now);
-        if expired && carry_out(&before, &words, logged).answer != answer {
+        if expired && command.apply(&before, logged)?.1 != answer {
             return Err(format!(
                 "{} observed a field's expiry, which no entry records",
                 command.line()

@@ -9,7 +9,8 @@
 //!
 //! It checks, as the invariant `plain_rules`:
 //! * A command saw its key as the rules show it there, so garbage collection is unobservable.
-//! * Its reply and its entry match the rules (`judge`).
+//! * Its reply and its entry match the rules (`judge`). A script or FLUSHDB is judged as the
+//!   sequence of its commands (`history::compound`).
 //! * Its timestamp is above all that were known where it ran; an expiry that it observed is
 //!   recorded in an entry; an entry without a command writes no keys.
 //! * A reply is valid only if the entries that it depends on took effect, and vice versa.
@@ -75,7 +76,7 @@ impl Heard {
     pub fn of(work: &Work, now: u64, log: usize) -> Option<Heard> {
         let what = match work {
             Work::Exec { commands, .. } => {
-                let words = border::words(&commands.first()?.args);
+                let words = border::command(commands.first()?);
                 What::Command(Command { words, now, before: None }, None)
             }
             Work::State { request, .. } => match &request.step {
@@ -98,6 +99,13 @@ impl Heard {
     pub fn with(&mut self, seen: Seen, hears: Reply) {
         if let What::Command(command, reply) = &mut self.what {
             command.before = Some(seen);
+            *reply = Some(hears);
+        }
+    }
+
+    /// Sets where the client gets its reply, for a command on several keys.
+    pub fn with_reply(&mut self, hears: Reply) {
+        if let What::Command(_, reply) = &mut self.what {
             *reply = Some(hears);
         }
     }
@@ -133,6 +141,8 @@ fn broken(what: &str) -> Step {
 impl Checker {
     pub fn new(clusters: &[Vec<SimGroup>]) -> Checker {
         let mut checker = Checker::default();
+        let mut all = clusters.iter().flatten();
+        checker.history.colocated = all.all(|group| group.leader.policy.options.colocated);
         for (cluster, groups) in clusters.iter().enumerate() {
             for (group, is) in groups.iter().map(|group| &group.context).enumerate() {
                 let slots = (is.slots.first.0, is.slots.last.0);

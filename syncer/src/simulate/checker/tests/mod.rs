@@ -1,5 +1,7 @@
 //! Small scripted histories: the checker accepts what the rules allow and rejects anything else.
 
+mod compound;
+
 mod counters;
 
 mod ends;
