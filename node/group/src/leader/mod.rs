@@ -30,7 +30,7 @@ use crate::sync::full::import::{self, StateEnd};
 use crate::sync::full::import_request::{StateRequest, StateVerdict};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
-use flotilla_eval::{EvalContext, MeteredRows, Txn};
+use flotilla_eval::{EvalContext, MeteredRows, ScanMarks, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
@@ -165,6 +165,8 @@ pub struct Leader {
     history: history::Tracking,
     /// The Lua state, once a script has needed it.
     sandbox: Option<Box<Sandbox>>,
+    /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
+    marks: ScanMarks,
 }
 
 impl Leader {
@@ -180,6 +182,7 @@ impl Leader {
             room,
             history: Default::default(),
             sandbox: None,
+            marks: ScanMarks::default(),
         }
     }
 
@@ -308,7 +311,8 @@ impl Leader {
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let (run, stamp) = (&mut self.run, at.stamp);
         let rows = MeteredRows::new(rows);
-        let mut txn = Txn::new(View::new(&rows, &mut run.overlay), at).with_policy(&self.policy);
+        let txn = Txn::new(View::new(&rows, &mut run.overlay), at).with_policy(&self.policy);
+        let mut txn = txn.with_marks(&self.marks);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());

@@ -304,7 +304,8 @@ impl Leader {
         let at = self.next_context(rows, clock, command.spec.is_write())?;
         let below = View::new(rows, &mut self.run.overlay);
         let below = MeteredRows::new(&below);
-        let mut txn = Txn::new(View::new(&below, &mut draft.overlay), at).with_policy(&self.policy);
+        let txn = Txn::new(View::new(&below, &mut draft.overlay), at).with_policy(&self.policy);
+        let mut txn = txn.with_marks(&self.marks);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         below.detach(&mut reply);
         let (wrote, ticks) = (txn.wrote(), txn.needs_tick());
