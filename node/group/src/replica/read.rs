@@ -67,7 +67,8 @@ impl Group {
     /// could be told from a reply, since a key is due by it or a command says how much time is left; or if it fails.
     pub fn read_leased(&self, commands: &[Command], barrier: Barrier) -> Option<Vec<Reply>> {
         let tells_time = |command: &Command| {
-            matches!(command.spec.id, Id::Ttl | Id::Pttl | Id::Httl | Id::HpTtl)
+            let id = command.spec.id;
+            matches!(id, Id::Ttl | Id::Pttl | Id::Httl | Id::HpTtl | Id::Xpending | Id::Xinfo)
         };
         if self.applied().log_id.index < barrier.log_id.index || commands.iter().any(tells_time) {
             return None;
