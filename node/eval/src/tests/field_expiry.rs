@@ -124,6 +124,16 @@ fn active_expiry_works_in_bounded_steps() {
 }
 
 #[test]
+fn a_read_does_not_step_over_expired_fields_to_find_that_the_hash_exists() {
+    let many: String = (0..250).map(|number| format!(" f{number} v")).collect();
+    let fill = format!("HSETEX h PXAT 200 FIELDS 250{many}");
+    for mut world in both(&[&fill, "HSETEX h PXAT 900 FIELDS 1 later v"]) {
+        expect(world.at(200), &[("HGET h later", r#""v""#)]);
+        assert!(world.rows_read <= 4, "{} rows", world.rows_read);
+    }
+}
+
+#[test]
 fn overwriting_clears_the_expiry_and_incrementing_keeps_it() {
     for mut world in both(&["HINCRBY h a 1", "HSET h b 1 c 1", "HPEXPIREAT h 200 FIELDS 3 a b c"]) {
         expect(&mut world, &[("HINCRBY h a 2", "3"), ("HINCRBYFLOAT h b 0.5", r#""1.5""#)]);

@@ -94,17 +94,24 @@ impl Txn<'_> {
     /// Whether a hash with expired fields has a visible one too.
     pub(super) fn has_unexpired_field(&self, key: &Key) -> io::Result<bool> {
         let now_ms = self.context.now_ms;
-        match key.head.known_count(now_ms) {
-            Some(0) => Ok(false),
-            Some(stored) if stored > key.head.expiring.count => Ok(true),
-            // Every field has an expiry, and nothing else hides or revives one: the last decides.
-            Some(_) if !self.is_synced() => {
-                let last = self.expiring_fields(key, 0..=u64::MAX, true).next().transpose()?;
-                let last_ms = last.map_or(0, |(ms, _)| ms);
-                if last_ms <= now_ms {
-                    self.observe_expiry(last_ms);
-                }
-                Ok(last_ms > now_ms)
+        let stored = key.head.known_count(now_ms);
+        match stored {
+            Some(0) => return Ok(false),
+            Some(stored) if stored > key.head.expiring.count => return Ok(true),
+            _ => {}
+        }
+        // The field that expires last usually decides, however many others have expired.
+        let last = self.expiring_fields(key, 0..=u64::MAX, true).next().transpose()?;
+        match last {
+            Some((ms, name))
+                if ms > now_ms && self.element(key, Type::Hash, &name)?.exists(key.floor) =>
+            {
+                Ok(true)
+            }
+            // Every field has an expiry, and no other cluster's increments can keep one visible.
+            Some((ms, _)) if stored.is_some() && !self.is_synced() => {
+                self.observe_expiry(ms);
+                Ok(false)
             }
             _ => Ok(self.elements_of(key, Type::Hash).next().transpose()?.is_some()),
         }
