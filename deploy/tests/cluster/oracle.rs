@@ -14,7 +14,7 @@ use steps::{File, How, Section, Step};
 use talk::{Connection, Reply};
 
 /// Commands of Redis that must be supported at least, subcommands included.
-const SUPPORTED_MIN: usize = 200;
+const SUPPORTED_MIN: usize = 310;
 /// Steps of a command, and of one that takes no arguments.
 const STEPS_MIN: usize = 3;
 /// The family that is asked on the cluster ports.
