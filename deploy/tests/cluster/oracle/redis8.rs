@@ -9,6 +9,10 @@ use flotilla_protocol::command::BEYOND_REDIS;
 /// Commands that Redis 8 lacks too, with their subcommands.
 const BEYOND_REDIS_8: &[&str] = &["cad", "cas", "delifeq", "flotilla", "txn"];
 
+/// Commands that have the flags of their relatives in Redis 7.0, WAIT and CLUSTER MYID. Redis 8
+/// gives them other flags, so their flags and categories are not compared.
+const FLAGS_OF_REDIS_7: &[&str] = &["cluster|myshardid", "waitaof"];
+
 /// Whether Redis 8 has a supported command or subcommand.
 fn is_in_redis8(name: &str) -> bool {
     !BEYOND_REDIS_8.contains(&name.split_once('|').map_or(name, |(command, _)| command))
@@ -32,6 +36,9 @@ fn definition(connection: &mut Connection, name: &str) -> Option<Vec<Reply>> {
     let Reply::Nested(_, commands) = &reply else { panic!("{}", reply.shown()) };
     let [Reply::Nested(_, parts)] = &commands[..] else { return None };
     let mut parts = parts.get(..7)?.to_vec();
+    if FLAGS_OF_REDIS_7.contains(&name) {
+        parts.retain(|part| !matches!(part, Reply::Nested(..)));
+    }
     for part in &mut parts {
         if let Reply::Nested(_, words) = part {
             words.sort();

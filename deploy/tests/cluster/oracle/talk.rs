@@ -151,7 +151,11 @@ impl Connection {
         let mut connection = Connection(BufReader::new(stream));
         if protocol == 3 {
             let hello = connection.ask(&["HELLO", "3"]);
-            assert!(matches!(hello, Reply::Nested(b'%', _)), "HELLO 3: {}", hello.shown());
+            // While a step has set a password, new connections stay in RESP2 on both servers.
+            let needs_password =
+                matches!(&hello, Reply::Line(line) if line.starts_with(b"-NOAUTH"));
+            let is_map = matches!(hello, Reply::Nested(b'%', _));
+            assert!(is_map || needs_password, "HELLO 3: {}", hello.shown());
         }
         connection
     }
