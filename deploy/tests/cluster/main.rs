@@ -25,6 +25,7 @@ mod lone_reads;
 mod oracle;
 mod parked;
 mod pubsub;
+mod random_members;
 mod read_leases;
 mod rejoin;
 mod release;
