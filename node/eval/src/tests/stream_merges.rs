@@ -106,6 +106,17 @@ fn a_delete_removes_what_was_written_before_it() {
 }
 
 #[test]
+fn entries_that_a_longer_expiry_brings_back_raise_the_last_id() {
+    let (mut east, mut west) = pair();
+    west.take(&at(&mut east, 10, &["XADD s 900-0 f v", "PEXPIREAT s 20"]));
+    let renewal = at(&mut west, 15, &["PEXPIREAT s 5000"]);
+    at(&mut east, 30, &["XADD s 1-0 f v"]);
+    east.take(&renewal);
+    assert!(east.cmd("XADD s 900-0 f other").contains("equal or smaller"));
+    assert_eq!(east.cmd("XADD s * f v"), r#""900-1""#);
+}
+
+#[test]
 fn a_deleted_stream_leaves_no_rows() {
     let (mut east, mut west) = pair();
     west.take(&at(&mut east, 10, &["XADD s * f v", "XADD s MAXLEN 1 * f v"]));

@@ -123,10 +123,14 @@ const GROUPED: &[&str] = &[
     "XINFO STREAM <key> FULL [COUNT <count>]",
 ];
 
-/// Masks what differs from run to run: times, and the size of Redis' radix tree.
+/// Masks what differs from run to run (times, the size of Redis' radix tree) and what Redis 7.2 added.
 fn comparable(value: Value) -> Value {
     let Value::Array(mut items) = value else { return value };
     let is = |item: &Value, prefix: &str| matches!(item, Value::Bulk(Some(text)) if text.starts_with(prefix.as_bytes()));
+    if let Some(at) = items.iter().position(|item| is(item, "inactive") || is(item, "active-time"))
+    {
+        items.drain(at..at + 2);
+    }
     let mut times: Vec<usize> = Vec::new();
     for at in 1..items.len() {
         if is(&items[at - 1], "radix-tree") {
@@ -175,6 +179,9 @@ impl Pair {
     fn same(&mut self, words: &[Vec<u8>]) {
         self.history.push(String::from_utf8_lossy(&words.join(&b' ')).into_owned());
         let (ours, theirs) = (comparable(self.ours(words)), comparable(self.redis.ask(words)));
+        if !matches!(theirs, Value::Line(_)) {
+            self.create_consumers(words);
+        }
         let recent = &self.history[self.history.len().saturating_sub(40)..];
         assert!(
             ours == theirs,
@@ -183,6 +190,23 @@ impl Pair {
             text(&ours),
             text(&theirs)
         );
+    }
+
+    /// From Redis 7.2 on, a read or claim that finds nothing creates its consumer too.
+    fn create_consumers(&mut self, words: &[Vec<u8>]) {
+        let after =
+            |word: &str| words.iter().position(|one| one == word.as_bytes()).map(|at| at + 1);
+        let (keys, names) = match (&words[0][..], after("STREAMS"), after("GROUP")) {
+            (b"XCLAIM" | b"XAUTOCLAIM", ..) => (&words[1..2], &words[2..4]),
+            (b"XREADGROUP", Some(keys), Some(group)) => {
+                (&words[keys..keys + (words.len() - keys) / 2], &words[group..group + 2])
+            }
+            _ => return,
+        };
+        for key in keys {
+            let create = [b"XGROUP".to_vec(), b"CREATECONSUMER".to_vec(), key.clone()];
+            self.redis.ask(&[&create[..], names].concat());
+        }
     }
 
     /// Each side restores the other's payload of a key, and the copies must be alike.
@@ -252,6 +276,41 @@ fn long_streams_are_trimmed_and_dumped_as_in_redis() {
     pair.exchange("s");
     pair.same(&words("XTRIM s MAXLEN ~ 0 LIMIT 0"));
     pair.exchange("s");
+}
+
+#[test]
+fn a_consumer_is_seen_by_each_attempt_and_active_when_it_takes_an_entry() {
+    let mut world = World::new(1, false);
+    world.cmd("XGROUP CREATE s g 0 MKSTREAM");
+    let mut after = |ms, line: &str| {
+        world.at(ms).cmd(line);
+        world.at(ms + 5).cmd("XINFO CONSUMERS s g").replace('"', "")
+    };
+    let read = "XREADGROUP GROUP g c STREAMS s >";
+    assert_eq!(after(100, read), "[{name=c pending=0 idle=5 inactive=-1}]");
+    after(150, "XADD s 1 f v");
+    assert_eq!(after(200, read), "[{name=c pending=1 idle=5 inactive=5}]");
+    assert_eq!(after(300, read), "[{name=c pending=1 idle=5 inactive=105}]");
+    assert_eq!(after(400, "XCLAIM s g c 999 1"), "[{name=c pending=1 idle=5 inactive=205}]");
+    assert_eq!(after(500, "XCLAIM s g c 0 1"), "[{name=c pending=1 idle=5 inactive=5}]");
+}
+
+/// Redis 8.8 dumped three entries, of which 1-2 is pending with `c` and 1-1 was released by XNACK.
+/// The last one was added with IDMP.
+#[test]
+fn a_stream_of_redis_8_is_restored() {
+    let hex = "1b01100000000000000001000000000000000139390000001400030100010101816102000102010001\
+               000101010401020100010101020104010201f4bd53a5b2a201000009dfff0203010401ff0381000001\
+               a2b2a553be000101000003010167010202020000000000000001000000000000000100000000000000\
+               000100000000000000010000000000000002be53a5b2a201000001010163be53a5b2a2010000be53a5\
+               b2a2010000010000000000000001000000000000000201000000000000000100000000000000014064\
+               406401017001016981000001a2b2a553be0001000e00e5725adcc187bb70";
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    let payload: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+    let mut world = World::new(1, false);
+    assert_eq!(world.run(&[b"RESTORE", b"s", b"0", &payload]).0, Reply::Ok);
+    assert_eq!(world.cmd("XLEN s"), "3");
+    assert_eq!(world.cmd("XPENDING s g"), r#"[2 "1-1" "1-2" [["" "1"] ["c" "1"]]]"#);
 }
 
 #[test]

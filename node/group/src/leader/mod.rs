@@ -421,7 +421,10 @@ impl Leader {
         }
         self.close();
         self.follow_history(rows, clock)?;
+        // Maintenance changes nothing visible. A watch knows by itself when its key expires.
+        self.run.overlay.watches.mute(true);
         let done = self.upkeep.step(&self.context, &mut self.run, rows, clock);
+        self.run.overlay.watches.mute(false);
         self.close();
         done?;
         self.rouse(rows, clock, false)

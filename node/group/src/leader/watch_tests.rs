@@ -66,3 +66,19 @@ fn a_change_that_a_transaction_takes_back_still_aborts() {
     solo.transact(vec![], &["SADD set b", "SREM set b", "SADD set a"]);
     assert_eq!(solo.transact(watches, &["GET nokey"]), "*-1");
 }
+
+#[test]
+fn removing_a_key_that_expired_before_the_watch_does_not_abort() {
+    for (watches_first, want) in [(false, "*1 $-1"), (true, "*-1")] {
+        let mut solo = Solo::new(false);
+        solo.line("SET k v PX 10");
+        let early = solo.watches("k");
+        solo.wall_ms += 20;
+        let watches = if watches_first { early } else { solo.watches("k") };
+        let stored = solo.rows.len();
+        solo.leader.housekeep(&solo.rows, solo.clock()).unwrap();
+        solo.land();
+        assert!(solo.rows.len() < stored, "the key was removed");
+        assert_eq!(solo.transact(watches, &["GET k"]), want);
+    }
+}

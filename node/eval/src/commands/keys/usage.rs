@@ -2,8 +2,10 @@
 
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::txn::Txn;
+use crate::txn::stream::ENTRY;
 use bytes::Bytes;
-use flotilla_model::{encode_head, keys};
+use flotilla_model::keys::order::Span;
+use flotilla_model::{Type, encode_head, keys};
 use flotilla_protocol::command::{Id, subcommand};
 use flotilla_protocol::resp::Reply;
 
@@ -21,7 +23,10 @@ pub(crate) fn memory_usage(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
     let mut bytes = (keys::head(key.slot, name).len() + encode_head(&key.head).len()) as u64;
     let prefix = keys::element(key.slot, name, ty, b"").len();
     let (mut sampled, mut sampled_bytes) = (0, 0);
-    for element in txn.fields(&key) {
+    // A stream's count is that of its entries, which sort after its other elements.
+    let start = Bytes::from_static(if ty == Type::Stream { &[ENTRY] } else { &[] });
+    let elements = ty.has_elements().then(|| txn.fields_in(&key, Span { start, end: None }));
+    for element in elements.into_iter().flatten() {
         if sampled == samples {
             let rest = txn.count(&key)?.saturating_sub(sampled);
             bytes += (sampled_bytes as f64 / sampled as f64 * rest as f64) as u64;

@@ -71,7 +71,7 @@ impl<'a> Claim<'a> {
             deliveries: self.deliveries.unwrap_or(so_far.saturating_add(u64::from(!self.ids_only))),
             consumer: self.consumer.clone(),
         };
-        group.see(txn, self.consumer)?;
+        group.activate(txn, self.consumer)?;
         group.assign(txn, id, before, &after)?;
         Ok(Claimed::Taken(if self.ids_only { id.reply() } else { entry_reply((id, fields)) }))
     }
@@ -109,6 +109,7 @@ pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
             _ => return Err(unknown()),
         }
     }
+    group.see(txn, claim.consumer)?;
     group.state.last_delivered = group.state.last_delivered.max(last_id);
     let (mut claimed, mut size) = (Vec::new(), ReplySize::default());
     for id in ids {
@@ -139,6 +140,7 @@ pub(super) fn xautoclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         count = usize::try_from(value).unwrap_or(usize::MAX);
     }
     let mut group = OpenGroup::require(txn, &args[1], &args[2])?;
+    group.see(txn, claim.consumer)?;
     let mut attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM).min(ATTEMPTS_MAX);
     let (mut claimed, mut deleted, mut size) = (Vec::new(), Vec::new(), ReplySize::default());
     let mut cursor = Some(start);

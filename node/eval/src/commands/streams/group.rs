@@ -124,9 +124,15 @@ impl OpenGroup {
         Ok(self.consumers.entry(name.clone()).or_insert(consumer.unwrap_or_default()))
     }
 
-    /// Records that a consumer is active now, and creates it if needed.
+    /// Records that a consumer has tried to read or claim, and creates it if needed.
     pub(super) fn see(&mut self, txn: &Txn<'_>, consumer: &Bytes) -> Result<(), Stop> {
         self.consumer(txn, consumer)?.seen_ms = txn.context.now_ms;
+        Ok(())
+    }
+
+    /// Records that a consumer has taken an entry.
+    pub(super) fn activate(&mut self, txn: &Txn<'_>, consumer: &Bytes) -> Result<(), Stop> {
+        self.consumer(txn, consumer)?.active_ms = Some(txn.context.now_ms);
         Ok(())
     }
 

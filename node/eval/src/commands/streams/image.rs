@@ -28,8 +28,8 @@ pub(crate) struct StreamImage {
 pub(crate) struct GroupImage {
     pub(crate) last_delivered: StreamId,
     pub(crate) entries_read: Option<i64>,
-    /// The time at which each was last seen.
-    pub(crate) consumers: BTreeMap<Bytes, u64>,
+    /// Their numbers of pending entries are zero here: they follow from `pending`.
+    pub(crate) consumers: BTreeMap<Bytes, Consumer>,
     pub(crate) pending: BTreeMap<StreamId, Pending>,
 }
 
@@ -52,10 +52,10 @@ impl GroupImage {
         };
         stream.put(txn, &rows::name(rows::GROUPS, name), &group)?;
         let owned = self.owned();
-        for (consumer, &seen_ms) in &self.consumers {
+        for (consumer, state) in &self.consumers {
             let pending = owned.get(consumer).map_or(0, |ids| ids.len() as u64);
             let element = rows::name(&rows::consumers_of(name), consumer);
-            stream.put(txn, &element, &Consumer { seen_ms, pending })?;
+            stream.put(txn, &element, &Consumer { pending, ..*state })?;
         }
         for (id, pending) in &self.pending {
             let id = id.to_bytes();
@@ -81,14 +81,16 @@ impl StreamImage {
             count(entry.1.bytes() + entry.1.0.len() * size_of::<Bytes>())?;
             image.entries.push(entry);
         }
+        // An expiry that is extended in another cluster can bring back entries that no mark counts.
+        image.mark.entries_added = image.mark.entries_added.max(image.entries.len() as i64);
         for group in stream.named::<Group>(txn, rows::GROUPS) {
             let (name, Group { last_delivered, entries_read, .. }) = group?;
             count(name.len())?;
             let mut group = GroupImage { last_delivered, entries_read, ..GroupImage::default() };
             for consumer in stream.named::<Consumer>(txn, &rows::consumers_of(&name)) {
-                let (consumer, Consumer { seen_ms, .. }) = consumer?;
+                let (consumer, state) = consumer?;
                 count(name.len() + consumer.len())?;
-                group.consumers.insert(consumer, seen_ms);
+                group.consumers.insert(consumer, Consumer { pending: 0, ..state });
             }
             for pending in stream.by_id::<Pending>(txn, &rows::pending_of(&name), ALL, false) {
                 let (id, pending) = pending?;

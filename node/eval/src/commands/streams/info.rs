@@ -17,6 +17,9 @@ use flotilla_protocol::resp::Reply;
 /// The length of each list in XINFO STREAM FULL, unless COUNT is given.
 const DEFAULT_COUNT: usize = 10;
 
+/// The time of a consumer that has never taken an entry.
+const NEVER: Reply = Reply::Int(-1);
+
 fn map(fields: impl IntoIterator<Item = (&'static str, Reply)>) -> Reply {
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
 }
@@ -49,8 +52,13 @@ pub(super) fn xinfo(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 fn consumers(txn: &Txn<'_>, group: &OpenGroup) -> Outcome {
     let describe = |(name, consumer): (Bytes, Consumer)| {
-        let idle = int(txn.context.now_ms.saturating_sub(consumer.seen_ms));
-        map([("name", Reply::Bulk(name)), ("pending", int(consumer.pending)), ("idle", idle)])
+        let since = |ms| int(txn.context.now_ms.saturating_sub(ms));
+        map([
+            ("name", Reply::Bulk(name)),
+            ("pending", int(consumer.pending)),
+            ("idle", since(consumer.seen_ms)),
+            ("inactive", consumer.active_ms.map_or(NEVER, since)),
+        ])
     };
     let all = group.stream.named(txn, &rows::consumers_of(&group.name));
     collection::array(all.map(|consumer| consumer.map(describe)))
@@ -134,6 +142,7 @@ fn full_consumers(
         let described = map([
             ("name", Reply::Bulk(name)),
             ("seen-time", int(consumer.seen_ms)),
+            ("active-time", consumer.active_ms.map_or(NEVER, int)),
             ("pel-count", int(consumer.pending)),
         ]);
         consumers.push(extended(size.add(described)?, [("pending", pending)]));

@@ -174,15 +174,12 @@ fn read_in_group(
     let group = OpenGroup::load(txn, key, name)?;
     let mut group = group.ok_or_else(|| error_with(line, &[key, name]))?;
     let entries = match read.position(id)? {
-        Position::After(id) => redeliver(txn, &mut group, (read, consumer), id, size)?,
-        _ => match deliver(txn, &mut group, (read, consumer), size)? {
-            entries if entries.is_empty() => return Ok(None),
-            entries => entries,
-        },
+        Position::After(id) => Some(redeliver(txn, &mut group, (read, consumer), id, size)?),
+        _ => Some(deliver(txn, &mut group, (read, consumer), size)?).filter(|new| !new.is_empty()),
     };
     group.see(txn, consumer)?;
     group.save(txn)?;
-    Ok(Some(Reply::Array(entries)))
+    Ok(entries.map(Reply::Array))
 }
 
 /// Delivers the entries that the group has not delivered yet.
@@ -201,6 +198,9 @@ fn deliver(
     }
     if ids.is_empty() {
         return Ok(replies);
+    }
+    if !read.no_ack {
+        group.activate(txn, consumer)?;
     }
     let counters = Counters::of(txn, &mut group.stream)?;
     let delivered_ms = txn.context.now_ms;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 `MARK`, cluster (1), incarnation (4) | last ID, highest deleted ID, entries added |
 //! | 2 `GROUP`, group | last delivered ID, entries read, consumers, pending entries |
-//! | 3 `CONSUMER`, group, consumer | time last seen, pending entries |
+//! | 3 `CONSUMER`, group, consumer | time last seen, time last active, pending entries |
 //! | 4 `PENDING`, group, ID | delivery time, deliveries, consumer |
 //! | 5 `OWNED`, group, consumer, ID | nothing: it lists the pending entries of one consumer |
 //! | 6 `ENTRY`, ID | fields and values by turns, each with its length |
@@ -189,7 +189,10 @@ impl Value for Group {
 /// A member of a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Consumer {
+    /// When it last tried to read or claim.
     pub(crate) seen_ms: u64,
+    /// When it last took an entry, if ever.
+    pub(crate) active_ms: Option<u64>,
     pub(crate) pending: u64,
 }
 
@@ -198,11 +201,13 @@ impl Value for Consumer {
 
     fn put(&self, out: &mut Encoder) {
         out.put_varint(self.seen_ms);
+        out.put_option(self.active_ms, Encoder::put_varint);
         out.put_varint(self.pending);
     }
 
     fn take(input: &mut Decoder<'_>) -> Result<Consumer, DecodeError> {
-        Ok(Consumer { seen_ms: input.varint()?, pending: input.varint()? })
+        let (seen_ms, active_ms) = (input.varint()?, input.option(|input| input.varint())?);
+        Ok(Consumer { seen_ms, active_ms, pending: input.varint()? })
     }
 }
 
@@ -291,7 +296,7 @@ mod tests {
         check(mark, b"\x01\xAC\x02\x02\0\0\x06");
         let group = Group { last_delivered: ID, entries_read: Some(1), consumers: 4, pending: 5 };
         check(group, b"\x02\xAC\x02\x02\x01\x02\x04\x05");
-        check(Consumer { seen_ms: 7, pending: 1 }, b"\x03\x07\x01");
+        check(Consumer { seen_ms: 7, active_ms: Some(6), pending: 2 }, b"\x03\x07\x01\x06\x02");
         check(
             Pending { delivered_ms: 7, deliveries: 2, consumer: text(b"c") },
             b"\x04\x07\x02\x01c",

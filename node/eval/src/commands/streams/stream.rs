@@ -194,6 +194,13 @@ impl Stream {
                 (_, mark) => marks.others = marks.others.and(mark),
             }
         }
+        // An entry can be above all marks: a cluster that saw the stream expire starts its mark
+        // again, and a longer expiry from another cluster then brings the old entries back.
+        if txn.is_synced()
+            && let Some(top) = self.edge(txn, true)?.filter(|top| *top > marks.own.last_id)
+        {
+            marks.others.last_id = marks.others.last_id.max(top);
+        }
         Ok(marks)
     }
 

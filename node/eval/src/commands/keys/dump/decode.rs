@@ -44,6 +44,8 @@ pub(super) mod form {
     pub(crate) const STREAM_2: u8 = 19;
     pub(crate) const SET_LISTPACK: u8 = 20;
     pub(crate) const STREAM_3: u8 = 21;
+    /// Redis 8.8: adds pending entries without a consumer, and the records of idempotent XADD.
+    pub(crate) const STREAM_5: u8 = 27;
 }
 
 /// What stands in a node of [`form::LIST_QUICKLIST_2`].
@@ -67,7 +69,7 @@ pub(super) fn contents(body: Bytes, budget: Budget) -> Result<Contents, Stop> {
     let form = reader.input.byte()?;
     let contents = match form {
         form::STRING => Contents::String(fitting(reader.text()?)?),
-        form::STREAM | form::STREAM_2 | form::STREAM_3 => {
+        form::STREAM | form::STREAM_2 | form::STREAM_3 | form::STREAM_5 => {
             Contents::Stream(stream::decode(&mut reader, form, budget)?)
         }
         form => {

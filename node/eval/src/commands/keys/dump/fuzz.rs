@@ -60,7 +60,12 @@ fn read(bytes: &Bytes) -> Result<Body, DecodeError> {
     let read = contents(bytes.clone()).map_err(refused)?;
     let written = Bytes::from(encode::body(&read));
     assert!(written.len() <= written_max(bytes.len()), "{} bytes", written.len());
-    assert_eq!(contents(written).ok().as_ref(), Some(&read), "written in its plainest form");
+    let again = contents(written.clone()).ok();
+    match (&read, &again) {
+        // The form that is written lacks the time at which a consumer was last active.
+        (Contents::Stream(_), Some(again)) => assert_eq!(encode::body(again), written),
+        _ => assert_eq!(again.as_ref(), Some(&read), "written in its plainest form"),
+    }
     Ok(Body { bytes: bytes.clone(), contents: read })
 }
 

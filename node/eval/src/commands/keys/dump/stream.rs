@@ -15,7 +15,7 @@ use crate::commands::streams::id::StreamId;
 use crate::commands::streams::image::{
     BLOCK_BYTES, BLOCK_ENTRIES_MAX, GroupImage, StreamImage, check_name,
 };
-use crate::commands::streams::rows::{Fields, Pending};
+use crate::commands::streams::rows::{Consumer, Fields, Pending};
 use crate::limits::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
@@ -104,16 +104,16 @@ fn encode_group(out: &mut Vec<u8>, group: &GroupImage) {
     }
     let owned = group.owned();
     put_number(out, group.consumers.len() as u64);
-    for (name, seen_ms) in &group.consumers {
+    for (name, consumer) in &group.consumers {
         put_text(out, name);
-        out.extend_from_slice(&seen_ms.to_le_bytes());
+        out.extend_from_slice(&consumer.seen_ms.to_le_bytes());
         let ids = owned.get(name).map_or(&[][..], |ids| ids);
         put_number(out, ids.len() as u64);
         ids.iter().for_each(|id| out.extend_from_slice(&id.to_bytes()));
     }
 }
 
-/// Reads a stream in the form of Redis 5.0, 7.0 or 7.2.
+/// Reads a stream in the form of Redis 5.0, 7.0, 7.2 or 8.8.
 pub(super) fn decode(reader: &mut Reader, form: u8, budget: Budget) -> Result<StreamImage, Stop> {
     let mut decoder = StreamDecoder { reader, form, budget, image: StreamImage::default() };
     for _ in 0..decoder.reader.count()? {
@@ -122,6 +122,9 @@ pub(super) fn decode(reader: &mut Reader, form: u8, budget: Budget) -> Result<St
     decoder.counters()?;
     for _ in 0..decoder.reader.count()? {
         decoder.group()?;
+    }
+    if form == form::STREAM_5 {
+        decoder.skip_idempotence()?;
     }
     Ok(decoder.image)
 }
@@ -166,8 +169,9 @@ impl StreamDecoder<'_> {
         self.reader.input.array().map(StreamId::from_bytes)
     }
 
-    fn time(&mut self) -> Result<u64, Stop> {
-        Ok(u64::try_from(i64::from_le_bytes(self.reader.input.array()?)).unwrap_or(0))
+    /// A time, or none if it is negative, which means never.
+    fn time(&mut self) -> Result<Option<u64>, Stop> {
+        Ok(u64::try_from(i64::from_le_bytes(self.reader.input.array()?)).ok())
     }
 
     fn last_entry(&self) -> StreamId {
@@ -240,7 +244,7 @@ impl StreamDecoder<'_> {
         let mut unowned = BTreeMap::new();
         for _ in 0..self.reader.count()? {
             let (id, delivered_ms, deliveries) =
-                (self.raw_id()?, self.time()?, self.reader.count()?);
+                (self.raw_id()?, self.time()?.unwrap_or(0), self.reader.count()?);
             self.count_row(name.len())?;
             check(unowned.insert(id, (delivered_ms, deliveries)).is_none())?;
         }
@@ -248,18 +252,50 @@ impl StreamDecoder<'_> {
             let consumer = self.reader.text()?;
             check_name(&consumer)?;
             self.count_row(name.len() + consumer.len())?;
-            check(group.consumers.insert(consumer.clone(), self.time()?).is_none())?;
-            if self.form == form::STREAM_3 {
-                self.time()?; // the time of the last successful read, which is not kept
+            let seen_ms = self.time()?.unwrap_or(0);
+            let active_ms = if self.form >= form::STREAM_3 { self.time()? } else { Some(seen_ms) };
+            let state = Consumer { seen_ms, active_ms, pending: 0 };
+            check(group.consumers.insert(consumer.clone(), state).is_none())?;
+            self.owned((&name, &consumer), &mut unowned, &mut group)?;
+        }
+        if self.form == form::STREAM_5 {
+            // Entries that XNACK has released. Here each needs a consumer until it is claimed.
+            if !unowned.is_empty() {
+                group.consumers.entry(Bytes::new()).or_default();
             }
-            for _ in 0..self.reader.count()? {
-                let id = self.raw_id()?;
-                let (delivered_ms, deliveries) = unowned.remove(&id).ok_or_else(bad)?;
-                self.count_row(name.len() + 2 * consumer.len())?;
-                let consumer = consumer.clone();
-                group.pending.insert(id, Pending { delivered_ms, deliveries, consumer });
-            }
+            self.owned((&name, &Bytes::new()), &mut unowned, &mut group)?;
         }
         check(unowned.is_empty() && self.image.groups.insert(name, group).is_none())
+    }
+
+    /// Reads a list of IDs, and moves their pending entries to a consumer.
+    fn owned(
+        &mut self,
+        (name, consumer): (&Bytes, &Bytes),
+        unowned: &mut BTreeMap<StreamId, (u64, u64)>,
+        group: &mut GroupImage,
+    ) -> Result<(), Stop> {
+        for _ in 0..self.reader.count()? {
+            let id = self.raw_id()?;
+            let (delivered_ms, deliveries) = unowned.remove(&id).ok_or_else(bad)?;
+            self.count_row(name.len() + 2 * consumer.len())?;
+            let consumer = consumer.clone();
+            group.pending.insert(id, Pending { delivered_ms, deliveries, consumer });
+        }
+        Ok(())
+    }
+
+    /// Skips what Redis keeps for XADD's IDMP option, which is not supported: two settings, the
+    /// recent IDs of each producer, and two counters.
+    fn skip_idempotence(&mut self) -> Result<(), Stop> {
+        self.reader.count().and_then(|_| self.reader.count())?;
+        for _ in 0..self.reader.count()? {
+            self.reader.text()?;
+            for _ in 0..self.reader.count()? {
+                self.reader.text()?;
+                self.id()?;
+            }
+        }
+        self.reader.count().and_then(|_| self.reader.count()).map(drop)
     }
 }
