@@ -47,6 +47,8 @@ pub enum Flaw {
     FieldExpiryUntombed,
     /// Merging the tombstone of an expired field does not advance the clock to its expiry.
     FieldExpiresEarly,
+    /// A generated stream ID does not end in the cluster's id.
+    StreamIdsShared,
     /// The stamp of a command need not lie above what was merged.
     ClockBehind,
     /// A batch that begins behind the cursor is taken.

@@ -22,6 +22,7 @@ pub const FLAWS: &[Flaw] = &[
     Flaw::FieldExpiryRestamped,
     Flaw::FieldExpiryUntombed,
     Flaw::FieldExpiresEarly,
+    Flaw::StreamIdsShared,
     Flaw::ClockBehind,
     Flaw::GapTaken,
     Flaw::JoinedAgain,

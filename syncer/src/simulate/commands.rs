@@ -4,6 +4,7 @@
 use super::dice::Dice;
 use super::fields;
 use super::group::{MemoryRows, SimGroup};
+use super::streams;
 use bytes::Bytes;
 use flotilla_eval::{EvalContext, Txn};
 use flotilla_model::Synced;
@@ -22,6 +23,8 @@ const FIELDS: [&str; 2] = ["f", "g"];
 #[derive(Debug, Clone, Copy)]
 pub struct Mix {
     favours: usize,
+    /// The percentage of commands that are about streams.
+    streams: usize,
     /// Counters also go down.
     pub down: bool,
     /// The percentage of commands that are about hash field expiry.
@@ -31,7 +34,7 @@ pub struct Mix {
 impl Mix {
     /// One for a history.
     pub fn new(dice: &mut Dice) -> Mix {
-        Mix { favours: dice.roll(15), down: dice.chance(30), field_expiry: 0 }
+        Mix { streams: 0, favours: dice.roll(15), down: dice.chance(30), field_expiry: 0 }
     }
 
     /// One thing only: a hash or a set is added to, or a hash is removed from.
@@ -42,7 +45,7 @@ impl Mix {
     /// A set is added to.
     pub const FILLS_SET: Mix = Mix { favours: 17, ..Mix::RESTS };
     /// Nothing is done.
-    pub const RESTS: Mix = Mix { favours: 18, down: false, field_expiry: 0 };
+    pub const RESTS: Mix = Mix { streams: 0, favours: 18, down: false, field_expiry: 0 };
 
     /// Field expiry, among commands that meet it: on hashes, counters, key expiry and other types.
     pub fn with_field_expiry(self, dice: &mut Dice) -> Mix {
@@ -50,10 +53,19 @@ impl Mix {
         Mix { favours, field_expiry: dice.pick(&[20, 40, 70]), ..self }
     }
 
+    /// Streams, among deletes, expiries and other types.
+    pub fn with_streams(self, dice: &mut Dice) -> Mix {
+        let favours = dice.pick(&[0, 4, 4, 6, 6, 13]);
+        Mix { favours, streams: dice.pick(&[60, 80, 80, 100]), ..self }
+    }
+
     /// A command on `key`.
     pub fn command(self, dice: &mut Dice, key: &str, now_ms: u64) -> String {
         if self.field_expiry > 0 && dice.chance(self.field_expiry) {
             return fields::command(dice, key, now_ms);
+        }
+        if self.streams > 0 && dice.chance(self.streams) {
+            return streams::command(dice, key, now_ms);
         }
         let one = matches!(self.favours, 1..4 | 15..18);
         let field = FIELDS[if one { 0 } else { dice.roll(2) }];
@@ -156,9 +168,11 @@ fn look(ask: &mut dyn FnMut(&str) -> String, key: &str) -> Seen {
         "set" => &["SMEMBERS *", "SCARD *"],
         "zset" => &["ZRANGE * 0 -1 WITHSCORES", "ZCARD *"],
         "list" => &["LRANGE * 0 -1", "LLEN *"],
+        "stream" => &["XRANGE * - +", "XLEN *"],
         _ => &[],
     };
     seen.extend(looks.iter().map(|line| ask(&line.replace('*', key))));
+    seen.extend((ty == "stream").then(|| streams::look(ask, key)));
     if ty == "hash" {
         seen.extend(fields::look(ask, key, &seen[1]));
     }
@@ -216,6 +230,7 @@ pub fn expected(before: &Seen, ms: u64, key: &str, line: &str) -> Seen {
                 ask(1, &format!("HPEXPIREAT {key} {ms} FIELDS 1 {field}"));
             }
         }
+        "stream" => streams::rebuild(key, before).iter().for_each(|line| drop(ask(1, line))),
         "set" => drop(ask(1, &format!("SADD {key} {}", before[1]))),
         "zset" => {
             // Members and scores, the other way round.

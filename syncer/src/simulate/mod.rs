@@ -17,6 +17,8 @@
 //! * `plain_rules`: commands and clusters agree with a second, naive implementation of the rules
 //!   that shares no code with the product (`checker`).
 //! * `field_index`: the indexes of hash field expiry match the stored fields.
+//! * `id_collision`, `entry_lost`, `entry_back`: no two clusters generate the same stream ID, and an
+//!   entry is visible until it is removed, and never afterwards.
 //! * `collected`: eventually no garbage is left to collect.
 //!
 //! `calibrate` shows that these checks work: it injects one bug at a time and counts the histories
@@ -49,6 +51,8 @@ mod oracle;
 mod scripts;
 
 mod story;
+
+mod streams;
 
 mod traffic;
 
@@ -146,10 +150,12 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     heed(world.converge(SETTLE_ROUNDS))?;
     heed(world.check_rules())?;
     heed(world.check_counters())?;
+    heed(world.check_streams())?;
     world.now_ms += LATER_MS;
     heed(world.settle(COLLECT_ROUNDS))?;
     heed(world.converge(COLLECT_ROUNDS))?;
     heed(world.check_rules())?;
+    heed(world.check_streams())?;
     heed(world.check_collected())?;
     heed(world.check_field_indexes())?;
     Ok(())

@@ -3,6 +3,7 @@
 
 use super::counters::Added;
 use super::group::{MemoryRows, SimGroup};
+use super::streams::Committed;
 use super::world::{Broken, Step, World};
 use flotilla_eval::{EvalContext, SlotDigest, Txn};
 use flotilla_group::inspect::census;
@@ -28,6 +29,7 @@ pub struct Oracle {
     /// How far each group's log was read, and its fence there.
     read: BTreeMap<(usize, usize), (usize, Fence)>,
     pub(super) added: Added,
+    pub(super) streams: Committed,
     ends: BTreeMap<Slot, Ends>,
     /// Entries of each group with effects, by slots that they touched.
     pub(super) touched: BTreeMap<(usize, usize), Vec<(u64, SlotRange)>>,
@@ -105,6 +107,7 @@ impl Oracle {
         }
         for effect in &effects {
             self.added.note(effect);
+            self.streams.note(effect);
             self.ends.entry(effect.slot()).or_default().note(effect);
             let slots = SlotRange { first: effect.slot(), last: effect.slot() };
             self.touched.entry(at).or_default().push((id.index, slots));

@@ -37,6 +37,29 @@ fn wrong_rules_for_field_expiry_are_found() {
 }
 
 #[test]
+fn wrong_rules_for_streams_are_found() {
+    for (flaw, invariant) in [
+        (Flaw::StreamIdsShared, "id_collision"),
+        (Flaw::GapTaken, "entry_lost"),
+        (Flaw::GcClosed, "entry_back"),
+    ] {
+        let mut seeds = (1..10 * SEEDS).filter(|seed| streams::is_used_by(*seed));
+        let breaks = |seed| run_only(seed, Some(flaw), Some(invariant)).is_err();
+        assert!(seeds.any(breaks), "{flaw:?} does not break {invariant}");
+    }
+}
+
+#[test]
+fn streams_converge_and_lose_no_entry() {
+    let seed = |number| 7 * (seeds() + number) + 4; // beyond those of the general test
+    assert!(streams::is_used_by(seed(0)));
+    if let (_, Some((number, _))) = first_broken(0, seeds() / 7, |number| run(seed(number), None)) {
+        let (trace, end) = trace(seed(number), None);
+        panic!("seed {}:\n{}\n{:?}", seed(number), trace.join("\n"), end);
+    }
+}
+
+#[test]
 fn a_search_tries_its_seeds_and_tells_the_lowest_that_goes_wrong() {
     let from_20 = |seed| if seed < 20 { Ok(()) } else { Err(()) };
     assert_eq!(first_broken(10, 10, from_20), (10, None));

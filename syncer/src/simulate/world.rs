@@ -12,6 +12,7 @@ use super::mesh::Mesh;
 use super::oracle::Oracle;
 use super::scripts;
 use super::story::Story;
+use super::streams;
 use crate::inbound::receiver;
 use flotilla_group::context::GroupContext;
 use flotilla_group::leader::maintenance::{TICK_INTERVAL, TICK_INTERVAL_IDLE};
@@ -146,6 +147,9 @@ impl World {
         let mut taste = Taste::new(&mut dice, count, fences, seed.is_multiple_of(3));
         if taste.dead.is_none() && fields::is_used_by(seed) {
             taste.mixes = vec![taste.mixes[0].with_field_expiry(&mut dice); count];
+        }
+        if taste.dead.is_none() && streams::is_used_by(seed) {
+            taste.mixes = vec![taste.mixes[0].with_streams(&mut dice); count];
         }
         if taste.dead.is_none() && scripts::is_used_by(seed) {
             (taste.scripts, taste.colocated) = (true, scripts::is_colocated(seed));
@@ -354,7 +358,8 @@ impl World {
             heard.with(before.clone(), reply);
         }
         let after = commands::look_at(&mut self.clusters[at.0][at.1], key, ms);
-        let want = commands::expected(&before, ms, key, line);
+        let want =
+            streams::expected(line, &after, |line| commands::expected(&before, ms, key, line));
         self.tell(|| format!("{at:?} at {ms}: {line}: {before:?} -> {after:?}"));
         if after != want {
             let what =

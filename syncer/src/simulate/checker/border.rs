@@ -37,7 +37,7 @@ fn kind(ty: Type) -> Kind {
         Type::Set => Kind::Set,
         Type::SortedSet => Kind::Scores,
         Type::List => Kind::List,
-        Type::Stream => Kind::Hash,
+        Type::Stream => Kind::Stream,
     }
 }
 

@@ -117,6 +117,7 @@ pub fn lines(seen: &Seen) -> Vec<String> {
                 members.iter().map(|(score, name)| format!("{name} {score}")).collect();
             vec!["zset".to_owned(), pairs.join(" "), pairs.len().to_string(), end]
         }
+        Some(Kind::Stream) => [super::streams::lines(seen), vec![end]].concat(),
         Some(Kind::List) => {
             let values: Vec<String> = seen.values.values().map(text).collect();
             vec!["list".to_owned(), values.join(" "), values.len().to_string(), end]

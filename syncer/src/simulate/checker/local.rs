@@ -84,6 +84,9 @@ pub fn carry_out(before: &Key, words: &[&[u8]], place: Place<'_>) -> Outcome {
         ("HPEXPIREAT" | "HPERSIST" | "HGETDEL" | "HGETEX" | "HSETEX", 5..) => {
             fields::carry_out(writer, &name, &words[2..])
         }
+        ("XADD" | "XDEL" | "XTRIM" | "XSETID", 3..) => {
+            super::streams::carry_out(writer, &name, &words[2..])
+        }
         ("SUNIONSTORE", 3) if words[1] == words[2] => store_again(writer),
         ("PEXPIREAT", 3) => expire(writer, number(2)),
         ("PERSIST", 2) => persist(writer),

@@ -32,6 +32,8 @@ mod ordered;
 
 mod plain;
 
+mod streams;
+
 #[cfg(test)]
 mod tests;
 

@@ -52,6 +52,8 @@ pub enum Kind {
     Scores,
     /// Elements by position.
     List,
+    /// Entries by ID, and a mark for each cluster.
+    Stream,
 }
 
 /// Bytes of a name or a value.

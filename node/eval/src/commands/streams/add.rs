@@ -9,6 +9,7 @@ use crate::commands::shared::args::{Outcome, Stop, integer, is, write_too_large}
 use crate::limits::VALUE_BYTES_MAX;
 use crate::txn::Txn;
 use bytes::Bytes;
+use flotilla_base::flaws::{self, Flaw};
 use flotilla_protocol::resp::Reply;
 
 pub(super) fn xadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
@@ -59,7 +60,8 @@ fn choose(txn: &Txn<'_>, new_id: NewId, last: StreamId) -> Result<StreamId, Stop
     if last == StreamId::MAX {
         return Err(exhausted());
     }
-    let low_byte = txn.is_synced().then_some(txn.context.stamp.cluster.0);
+    let is_shared = txn.is_synced() && !flaws::has(Flaw::StreamIdsShared);
+    let low_byte = is_shared.then_some(txn.context.stamp.cluster.0);
     let id = match new_id {
         NewId::Generated => {
             return last.generate(txn.context.now_ms, low_byte).ok_or_else(exhausted);
