@@ -178,10 +178,11 @@ impl Pair {
 
     fn same(&mut self, words: &[Vec<u8>]) {
         self.history.push(String::from_utf8_lossy(&words.join(&b' ')).into_owned());
-        let (ours, theirs) = (comparable(self.ours(words)), comparable(self.redis.ask(words)));
+        let (ours, mut theirs) = (comparable(self.ours(words)), comparable(self.redis.ask(words)));
         if !matches!(theirs, Value::Line(_)) {
             self.create_consumers(words);
         }
+        accept_lag(&ours, &mut theirs);
         let recent = &self.history[self.history.len().saturating_sub(40)..];
         assert!(
             ours == theirs,
@@ -224,6 +225,25 @@ impl Pair {
             self.same(&words(line));
         }
     }
+}
+
+/// Redis 7.0 reports a negative lag if ENTRIESREAD exceeds the entries that were added.
+fn accept_lag(ours: &Value, theirs: &mut Value) {
+    match (ours, theirs) {
+        (Value::Array(ours), Value::Array(theirs)) => {
+            ours.iter().zip(theirs).for_each(|(ours, theirs)| accept_lag(ours, theirs));
+        }
+        (Value::Int(0..) | Value::Bulk(None), theirs @ Value::Int(..0)) => *theirs = ours.clone(),
+        _ => {}
+    }
+}
+
+#[test]
+fn the_lag_is_never_negative() {
+    let mut world = World::new(1, false);
+    world.cmd("XADD s 1 f v");
+    world.cmd("XGROUP CREATE s g 0 ENTRIESREAD 7");
+    assert!(world.cmd("XINFO GROUPS s").ends_with(r#""entries-read"=7 "lag"=1}]"#));
 }
 
 fn text(value: &Value) -> String {

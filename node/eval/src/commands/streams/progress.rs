@@ -61,6 +61,8 @@ impl Counters {
             return Some(0);
         }
         let counted = group.entries_read.filter(|_| !self.has_hole_from(group.last_delivered));
+        // ENTRIESREAD may claim more entries than the stream ever had.
+        let counted = counted.filter(|read| *read <= self.mark.entries_added);
         let read = counted.or_else(|| self.added_up_to(group.last_delivered))?;
         Some(self.mark.entries_added.saturating_sub(read))
     }
