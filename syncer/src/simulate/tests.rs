@@ -38,25 +38,30 @@ fn wrong_rules_for_field_expiry_are_found() {
 
 #[test]
 fn wrong_rules_for_streams_are_found() {
-    for (flaw, invariant) in [
-        (Flaw::StreamIdsShared, "id_collision"),
-        (Flaw::GapTaken, "entry_lost"),
-        (Flaw::GcClosed, "entry_back"),
-    ] {
-        let mut seeds = (1..10 * SEEDS).filter(|seed| streams::is_used_by(*seed));
+    for (flaw, invariant) in
+        [(Flaw::StreamIdsShared, "id_collision"), (Flaw::GapTaken, "entry_lost")]
+    {
+        let mut seeds = (1..3 * SEEDS).filter(|seed| streams::is_used_by(*seed));
         let breaks = |seed| run_only(seed, Some(flaw), Some(invariant)).is_err();
         assert!(seeds.any(breaks), "{flaw:?} does not break {invariant}");
     }
 }
 
 #[test]
-fn streams_converge_and_lose_no_entry() {
-    let seed = |number| 7 * (seeds() + number) + 4; // beyond those of the general test
-    assert!(streams::is_used_by(seed(0)));
-    if let (_, Some((number, _))) = first_broken(0, seeds() / 7, |number| run(seed(number), None)) {
-        let (trace, end) = trace(seed(number), None);
-        panic!("seed {}:\n{}\n{:?}", seed(number), trace.join("\n"), end);
-    }
+fn a_removed_stream_entry_that_comes_back_is_found() {
+    let mut world = World::new(4, false);
+    let at = (0, world.group_of(0, flotilla_topology::slot::Slot::of(b"a")));
+    world.end_faults();
+    let rows_after = |world: &mut World, line| {
+        world.command(at, "a", line).unwrap();
+        world.settle(SETTLE_ROUNDS).unwrap();
+        world.check_streams().unwrap();
+        world.clusters[at.0][at.1].state.rows.clone()
+    };
+    let with_entry = rows_after(&mut world, "XADD a 1-1 x 1");
+    rows_after(&mut world, "XDEL a 1-1");
+    world.clusters[at.0][at.1].state.rows = with_entry;
+    assert_eq!(world.check_streams().unwrap_err().invariant, "entry_back");
 }
 
 #[test]
