@@ -161,7 +161,7 @@ fn nothing_is_lost_or_repeated_while_leaders_die(demo: &Demo) {
             assert_eq!(listener.pushes(), [""; 0]);
         }
         publisher.becomes(&["PUBSUB", "NUMSUB", "n"], "n 2");
-        demo.ctl(&["start", name]);
+        demo.ctl(&["restart", name]);
         Redis::new(&at(killed)).becomes(&["PUBSUB", "NUMSUB", "n"], "n 2");
         Redis::new(&at(killed)).becomes(&["GET", ""], &last.to_string());
     }
@@ -225,6 +225,7 @@ fn a_standalone_node_pushes_to_subscribers_caches_and_monitors() {
     a_blocked_client_gets_its_pushes(&address);
     tracking_follows_its_options(&address);
     a_monitor_sees_commands_but_no_passwords(&address);
+    pushes_end_with_the_rights_to_them(&address);
     a_subscriber_that_does_not_read_is_disconnected(&address);
 }
 
@@ -303,6 +304,25 @@ fn a_monitor_sees_commands_but_no_passwords(address: &str) {
         let line = monitor.frame();
         assert!(line.contains(" [0 127.0.0.1:") && line.ends_with(shown), "{line}");
     }
+}
+
+fn pushes_end_with_the_rights_to_them(address: &str) {
+    let mut redis = Redis::new(address);
+    redis.call(&["ACL", "SETUSER", "app", "on", "nopass", "+@all", "~app:*", "&a", "&b"]);
+    let [mut a, mut b, mut monitor, mut cache] = [(); 4].map(|()| Listener::resp3(address));
+    for listener in [&mut a, &mut b, &mut monitor, &mut cache] {
+        assert_eq!(listener.call("AUTH app any"), "OK");
+    }
+    assert_eq!([a.call("SUBSCRIBE a"), b.call("SUBSCRIBE b")], ["subscribe a 1", "subscribe b 1"]);
+    assert!(cache.call("CLIENT TRACKING ON BCAST").starts_with("NOPERM "));
+    assert_eq!(cache.call("CLIENT TRACKING ON BCAST PREFIX app:"), "OK");
+    assert_eq!(monitor.call("MONITOR"), "OK");
+    redis.call(&["ACL", "SETUSER", "app", "resetchannels", "&b", "-monitor", "resetkeys"]);
+    assert_eq!([a.frame(), monitor.frame(), cache.frame()], ["(closed)"; 3]);
+    redis.call(&["PUBLISH", "b", "still"]);
+    assert_eq!(b.frame(), "message b still");
+    redis.call(&["ACL", "DELUSER", "app"]);
+    assert_eq!(b.frame(), "(closed)");
 }
 
 fn a_subscriber_that_does_not_read_is_disconnected(address: &str) {

@@ -5,10 +5,12 @@
 use super::{Answer, Batch};
 use crate::server::backend::Door;
 use crate::server::local::{self, change_subscriptions, subscription_change};
+use crate::server::login::selected_by;
 use crate::server::push::{Pushes, TrackingOptions, space_of};
 use crate::server::socket::End;
 use flotilla_protocol::command::{Command, Flags, Id, Place, subcommand};
 use flotilla_protocol::resp::{Protocol, Reply};
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Whether [`Batch::push_command`] executes a connection-local command.
@@ -86,6 +88,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         if let Some(pushes) = &mut self.session.pushes {
             pushes.caching &= keeps_caching;
         }
+        self.session.closing |= !self.session.may_keep_pushes();
     }
 
     fn uses_space(&self) -> bool {
@@ -108,10 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             return Some(Reply::error("ERR Replica can't interact with the keyspace"));
         }
         let space = pushes.space().filter(|_| spec.id == Id::Select)?;
-        let name = match &command.args[1][..] {
-            b"0" => crate::server::session::DEFAULT_NAMESPACE.as_bytes(),
-            name => name,
-        };
+        let name = selected_by(&self.session.login.account().user, &command.args[1]);
         let map = self.session.shared.backend.map()?;
         let selected = map.namespaces.iter().find(|info| info.spec.name.as_bytes() == name)?;
         (space_of(selected) != space.id).then(|| {
@@ -172,6 +172,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
 
     /// Delivers the messages that precede a change of subscriptions.
     async fn before_subscriptions(&mut self, adds: bool) -> Result<(), Reply> {
+        let authorized = self.session.login.account().clone();
         if adds {
             let space = self.session.space()?;
             self.session.pushes().prepare(space).await?;
@@ -179,6 +180,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             self.session.pushes().round().await;
         }
         self.take_pushes();
+        if !Arc::ptr_eq(&authorized, self.session.login.account()) {
+            self.session.pushes().checked = None; // the new subscriptions must pass the new rules
+        }
         Ok(())
     }
 
@@ -201,6 +205,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             return Ok(());
         };
         let options = options.on_top_of(self.session.pushes().tracking())?;
+        self.session.may_track(self.session.login.account().user.rights(), &options.prefixes)?;
         let space = self.session.space()?;
         self.session.pushes().track(space, options).await
     }
@@ -267,6 +272,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
 
     /// Appends the mailbox to the answers. Nothing may wait to be flushed.
     fn take_pushes(&mut self) {
+        if !self.session.may_keep_pushes() {
+            self.session.closing = true;
+            return;
+        }
         let protocol = self.session.protocol;
         for reply in Pushes::take(&self.session.record, protocol) {
             self.reply_bytes += reply.size();
@@ -280,6 +289,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.take_pushes();
         self.write_answered().await;
         let end = self.end.take().or(closed.map(|closed| End::Because(closed.reason())));
-        end.map_or(Ok(()), Err)
+        end.or(self.session.closing.then_some(End::Because("killed"))).map_or(Ok(()), Err)
     }
 }

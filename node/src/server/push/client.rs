@@ -8,6 +8,7 @@ use super::tracking_options::TrackingOptions;
 use crate::server::clients::ClientRecord;
 use crate::server::listener::Shared;
 use crate::server::memory::Charge;
+use crate::users::Account;
 use bytes::Bytes;
 use flotilla_eval::CHANNEL_BYTES_MAX;
 use flotilla_group::messages::feed::SubscriptionKind;
@@ -40,8 +41,10 @@ pub(in crate::server) struct Pushes {
     is_monitor: bool,
     /// The previous command was CLIENT CACHING.
     pub(in crate::server) caching: bool,
-    /// The connection has written since its last round.
+    /// The connection tracks keys, and has written since its last round.
     pub(in crate::server) wrote: bool,
+    /// The user and the namespace for which its rights were last checked.
+    pub(in crate::server) checked: Option<(Arc<Account>, String)>,
 }
 
 /// The reply to one subscription or its end.
@@ -51,6 +54,7 @@ pub(in crate::server) fn confirmation(word: &'static str, name: Reply, count: us
 
 impl Pushes {
     pub(in crate::server) fn new(shared: Arc<Shared>, record: Arc<ClientRecord>) -> Pushes {
+        shared.monitors.users_watched.call_once(|| super::access::watch_users(&shared));
         Pushes {
             charge: Charge::new(shared.budget.clone()),
             shared,
@@ -62,6 +66,7 @@ impl Pushes {
             is_monitor: false,
             caching: false,
             wrote: false,
+            checked: None,
         }
     }
 
@@ -250,8 +255,8 @@ impl Pushes {
     /// read and its reply is not missed.
     pub(in crate::server) fn before_executing(&mut self, command: &Command) {
         let spec = command.spec;
-        self.wrote |= spec.is_write();
         let Some(Tracked { options, interest }) = &self.tracked else { return };
+        self.wrote |= spec.is_write() && !spec.flags.has(Flags::READONLY);
         let is_wanted =
             if options.opt_in { self.caching } else { !(options.opt_out && self.caching) };
         let reads = spec.flags.has(Flags::READONLY) || spec.family == Family::Scripting;

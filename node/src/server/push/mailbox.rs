@@ -120,7 +120,10 @@ impl Mailbox {
         let State { queue, bytes, limits, closed, .. } = &mut *state;
         let Some((charge, max)) = limits.as_mut().filter(|_| closed.is_none()) else { return };
         *bytes += push.size();
-        if *bytes > *max && !queue.is_empty() {
+        if queue.is_empty() {
+            // A client that has kept up is not closed because many others get the same message.
+            charge.force(*bytes);
+        } else if *bytes > *max {
             *closed = Some(Closed::OutputLimit);
         } else if !charge.set(*bytes) {
             *closed = Some(Closed::Memory);
@@ -137,6 +140,14 @@ impl Mailbox {
         let mut state = self.state.lock();
         state.closed.get_or_insert(Closed::Gap);
         self.wake();
+    }
+
+    /// Makes the connection check its rights, if it has asked for any pushes.
+    pub(super) fn wake_if_used(&self) {
+        let state = self.state.lock();
+        if state.summary != Summary::default() {
+            self.wake();
+        }
     }
 
     /// Called under the lock, so that the flag and the queue agree.

@@ -9,6 +9,7 @@
 //! all commands that it has executed, so an invalidation never overtakes the value that it
 //! invalidates.
 
+mod access;
 mod client;
 mod directory;
 mod mailbox;

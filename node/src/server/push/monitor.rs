@@ -3,24 +3,32 @@
 use super::mailbox::Push;
 use crate::server::clients::ClientRecord;
 use crate::server::session::DEFAULT_NAMESPACE;
-use bytes::Bytes;
-use flotilla_protocol::command::{Command, Flags, named_subcommand};
+use crate::server::slow::is_secret;
+use flotilla_protocol::command::{Command, Flags, is_container, named_subcommand};
 use flotilla_protocol::resp::Reply;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime};
 
 /// Bytes of a command's arguments that a line shows. Escaping can make it four times as long.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 
 /// The connections that have sent MONITOR.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::server) struct Monitors {
     any: AtomicBool,
     clients: Mutex<BTreeMap<u64, Arc<ClientRecord>>>,
+    /// Starts the task that reports changes of the users to all connections with pushes.
+    pub(super) users_watched: Once,
+}
+
+impl Default for Monitors {
+    fn default() -> Monitors {
+        Monitors { any: false.into(), clients: Mutex::default(), users_watched: Once::new() }
+    }
 }
 
 impl Monitors {
@@ -42,7 +50,9 @@ impl Monitors {
     #[cold]
     pub(in crate::server) fn show(&self, namespace: &str, peer: &str, command: &Command) {
         let sub = command.args.get(1).and_then(|name| named_subcommand(command.spec.id, name));
-        if sub.map_or(command.spec.flags, |sub| sub.flags).has(Flags::ADMIN) {
+        // A misspelled subcommand is not executed, and its arguments may be passwords.
+        let is_unknown = sub.is_none() && command.args.len() > 1 && is_container(command.spec.id);
+        if is_unknown || sub.map_or(command.spec.flags, |sub| sub.flags).has(Flags::ADMIN) {
             return;
         }
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -61,8 +71,7 @@ pub(super) fn line(now: Duration, namespace: &str, peer: &str, command: &Command
             let _ = write!(line, " \"... ({} more arguments)\"", command.args.len() - at);
             break;
         }
-        let arg =
-            if is_secret(command.spec.name, &command.args, at) { b"(redacted)" } else { &arg[..] };
+        let arg = if is_secret(command, at) { b"(redacted)" } else { &arg[..] };
         let (shown, rest) = arg.split_at(arg.len().min(room));
         room = room.saturating_sub(shown.len() + 1);
         line.push_str(" \"");
@@ -73,21 +82,6 @@ pub(super) fn line(now: Duration, namespace: &str, peer: &str, command: &Command
         line.push('"');
     }
     line
-}
-
-/// Whether the argument at `at` is a user name or a password.
-fn is_secret(name: &str, args: &[Bytes], at: usize) -> bool {
-    let follows = |word: &str, distance: usize| {
-        at > distance && args[at - distance].eq_ignore_ascii_case(word.as_bytes())
-    };
-    match name {
-        "auth" => at > 0,
-        "hello" => follows("auth", 1) || follows("auth", 2),
-        "migrate" => follows("auth", 1) || follows("auth2", 1) || follows("auth2", 2),
-        // Also a misspelled subcommand, which has no flags.
-        "acl" | "config" => at > 1,
-        _ => false,
-    }
 }
 
 fn escape(byte: u8, line: &mut String) {

@@ -15,6 +15,7 @@ use flotilla_model::{Audience, Message, MessageKind};
 use flotilla_protocol::command::glob_matches;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::NamespaceInfo;
+use flotilla_topology::database::database_number;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -25,16 +26,17 @@ use tokio::sync::{Notify, watch};
 const NAMES_BYTES_MAX: usize = 32 << 20;
 /// What a name counts beside its length.
 const NAME_OVERHEAD_BYTES: usize = 32;
+/// Steps of pattern matching, at worst, that counting the receivers of one message may take: it runs
+/// in a group's evaluator. Patterns beyond that are not counted.
+const COUNT_STEPS_MAX: usize = 32 << 20;
 /// How long a connection waits for a round.
 const ROUND_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The channel space of a namespace.
 pub fn space_of(namespace: &NamespaceInfo) -> SpaceId {
-    let name = namespace.spec.name.as_str();
-    let is_database = matches!(name.as_bytes(), [b'1'..=b'9'] | [b'1', b'0'..=b'5']);
-    match is_database || name == crate::server::session::DEFAULT_NAMESPACE {
-        true => SpaceId::Databases,
-        false => SpaceId::Named(namespace.id.0),
+    match database_number(&namespace.spec.name) {
+        Some(_) => SpaceId::Databases,
+        None => SpaceId::Named(namespace.id.0),
     }
 }
 
@@ -112,6 +114,8 @@ struct State {
     /// This node's subscribers by name, for each kind of subscription.
     names: [HashMap<Bytes, Subscribers>; 3],
     names_bytes: usize,
+    /// The patterns among the names; `None` after a change.
+    patterns: Option<Arc<[Bytes]>>,
     subscribers: usize,
     changed: HashSet<(SubscriptionKind, Bytes)>,
     directory: Directory,
@@ -120,6 +124,18 @@ struct State {
     key_users: usize,
     is_followed: bool,
     round: u64,
+}
+
+impl State {
+    fn patterns(&mut self) -> Arc<[Bytes]> {
+        let names = &self.names[SubscriptionKind::Pattern as usize];
+        self.patterns.get_or_insert_with(|| names.keys().cloned().collect()).clone()
+    }
+
+    fn note_change(&mut self, kind: SubscriptionKind, name: &Bytes) {
+        self.changed.insert((kind, name.clone()));
+        self.patterns.take_if(|_| kind == SubscriptionKind::Pattern);
+    }
 }
 
 /// One channel space on this node.
@@ -208,7 +224,7 @@ impl Space {
         }
         let clients = state.names[kind as usize].entry(name.clone()).or_default();
         clients.insert(client.id, client.clone());
-        state.changed.insert((kind, name.clone()));
+        state.note_change(kind, name);
         Ok(())
     }
 
@@ -220,7 +236,7 @@ impl Space {
             state.names[kind as usize].remove(name);
             state.names_bytes -= name.len() + NAME_OVERHEAD_BYTES;
         }
-        state.changed.insert((kind, name.clone()));
+        state.note_change(kind, name);
     }
 
     /// A connection has got its first subscription, or has lost its last.
@@ -312,16 +328,20 @@ impl Space {
             let push = Push::Frame(Arc::new(Reply::Push(frame)));
             clients.values().for_each(|client| client.mailbox.push(push.clone()));
         };
-        let [channels, patterns, shards] = &self.state.lock().names;
+        let mut state = self.state.lock();
+        let [channels, _, shards] = &state.names;
         if message.kind == MessageKind::Shard {
             shards.get(channel).inspect(|clients| send(clients, "smessage", None));
             return;
         }
         channels.get(channel).inspect(|clients| send(clients, "message", None));
-        for (pattern, clients) in patterns {
-            if glob_matches(pattern, channel, false) {
-                send(clients, "pmessage", Some(pattern));
-            }
+        // Matching can be slow, and a group's leader needs the lock to count receivers.
+        let patterns = state.patterns();
+        drop(state);
+        for pattern in patterns.iter().filter(|pattern| glob_matches(pattern, channel, false)) {
+            let state = self.state.lock();
+            let clients = state.names[SubscriptionKind::Pattern as usize].get(pattern);
+            clients.inspect(|clients| send(clients, "pmessage", Some(pattern)));
         }
     }
 
@@ -365,7 +385,18 @@ impl Audience for Space {
         let own = state.names[patterns].iter().map(|(name, clients)| (name, clients.len()));
         let others = state.directory.counts().flat_map(|counts| &counts[patterns]);
         let all = own.chain(others.map(|(name, clients)| (name, *clients as usize)));
-        let matching = all.filter(|(pattern, _)| glob_matches(pattern, channel, false));
+        let mut steps_left = COUNT_STEPS_MAX;
+        let matching = all.filter(|(pattern, _)| {
+            let left = steps_left.checked_sub(steps_to_match(pattern, channel));
+            steps_left = left.unwrap_or(steps_left);
+            left.is_some() && glob_matches(pattern, channel, false)
+        });
         direct + matching.map(|(_, clients)| clients).sum::<usize>()
     }
+}
+
+/// The most steps that matching takes: what follows a star is tried at every byte of the channel.
+fn steps_to_match(pattern: &[u8], channel: &[u8]) -> usize {
+    let star = pattern.iter().position(|byte| *byte == b'*').unwrap_or(pattern.len());
+    star + (pattern.len() - star) * channel.len()
 }

@@ -50,6 +50,8 @@ fn a_mailbox_is_charged_and_closes_at_its_limit_or_when_memory_runs_out() {
     assert!(budget.used() > 500_000);
     let other = client(&budget, usize::MAX);
     other.mailbox.push(frame(700_000));
+    assert_eq!(other.mailbox.closed(), None, "it had kept up");
+    other.mailbox.push(frame(1));
     assert_eq!(other.mailbox.closed(), Some(Closed::Memory));
     slow.mailbox.push(frame(1));
     assert_eq!(slow.mailbox.closed(), Some(Closed::OutputLimit));
@@ -97,6 +99,34 @@ fn other_nodes_subscriptions_count_while_they_are_complete_and_recent() {
     let mut restarted = Poll { instance: 2, ..poll(1, false, "n*", 1) };
     assert!(!directory.update("n2", &mut restarted, Instant::now()));
     assert_eq!(directory.counts().count(), 0);
+}
+
+#[test]
+fn counting_receivers_stops_at_its_budget_but_delivery_is_complete() {
+    let (space, client) =
+        (Hub::default().space(SpaceId::Databases), client(&Budget::new(1 << 30), 1 << 25));
+    let channel = Bytes::from(vec![b'a'; 1 << 16]);
+    for length in 1000..1020 {
+        let pattern = Bytes::from("a".repeat(length) + "*");
+        space.subscribe(SubscriptionKind::Pattern, &pattern, &client).unwrap();
+    }
+    assert_eq!(space.receivers(MessageKind::Plain, &channel), 20, "prefixes are cheap");
+    let slow = Bytes::from(format!("*{}", "a".repeat(1000)));
+    space.subscribe(SubscriptionKind::Pattern, &slow, &client).unwrap();
+    assert_eq!(space.receivers(MessageKind::Plain, &channel), 20);
+    let (kind, channel) = (MessageKind::Plain, channel.slice(..1100));
+    assert_eq!(space.receivers(kind, &channel), 21);
+    space.deliver(&Message { kind, channel, payload: Bytes::new(), ships: false });
+    assert_eq!(client.mailbox.queued().0, 21);
+}
+
+#[test]
+fn a_prefix_may_be_tracked_only_if_all_its_keys_may_be_read() {
+    let user = flotilla_protocol::acl::User::from_rules(&["~a:*", "%R~r*", "%W~w*", "~q?*", "~k"]);
+    let user = user.unwrap();
+    let may = |prefix: &str| access::may_read_all(user.rights(), prefix.as_bytes());
+    assert!(["a:", "a:1", "r"].into_iter().all(may));
+    assert!(!["", "a", "w", "q?", "k"].into_iter().any(may));
 }
 
 #[test]
