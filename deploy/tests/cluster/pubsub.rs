@@ -277,11 +277,13 @@ fn tracking_follows_its_options(address: &str) {
         cache.call(line);
     }
     assert_eq!(cache.pushes(), ["invalidate b"], "its copy of b is no longer tracked");
-    redis.call(&["SET", "short", "v", "PX", "500"]);
-    cache.call("GET short");
-    assert_eq!(cache.frame(), "invalidate short");
+    assert_eq!(cache.call("GET c"), "1");
     redis.call(&["FLUSHDB"]);
-    assert_eq!(cache.frame(), "invalidate nil");
+    assert_eq!(cache.pushes(), ["invalidate c"]);
+    assert_eq!(cache.call("CLIENT TRACKING OFF"), "OK");
+    assert_eq!(cache.call("CLIENT TRACKING ON BCAST"), "OK");
+    redis.call(&["SET", "short", "v", "PX", "500"]);
+    assert_eq!([cache.frame(), cache.frame()], ["invalidate short"; 2], "written, then expired");
     drop(cache);
 
     let mut target = Listener::new(address);
