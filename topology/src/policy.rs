@@ -120,6 +120,8 @@ pub struct Policy {
     pub value_bytes_max: usize,
     /// The room on this node's disk.
     pub disk: DiskRoom,
+    /// Whether this node runs scripts and functions.
+    pub scripts: bool,
     /// The keyspace notifications to publish. A group stores this setting in its rows, so only
     /// the policy of its leader has it.
     pub events: KeyspaceEvents,
@@ -134,6 +136,7 @@ impl Policy {
         key_bytes_max: usize::MAX,
         value_bytes_max: usize::MAX,
         disk: DiskRoom::Enough,
+        scripts: true,
         events: KeyspaceEvents { flags: 0, database: 0 },
     };
 }
@@ -160,7 +163,8 @@ impl SharedPolicy {
     pub fn set(&self, policy: Policy) {
         let NamespaceOptions { colocated, publish } = policy.options;
         let (level, shipped, disk) = (policy.level.0, policy.shipped_level.0, policy.disk as u8);
-        let packed = [level, shipped, u8::from(colocated), publish as u8, disk, 0, 0, 0];
+        let scripts = u8::from(policy.scripts);
+        let packed = [level, shipped, u8::from(colocated), publish as u8, disk, scripts, 0, 0];
         self.key_bytes_max.store(policy.key_bytes_max, Ordering::Relaxed);
         self.value_bytes_max.store(policy.value_bytes_max, Ordering::Relaxed);
         self.packed.store(u64::from_le_bytes(packed), Ordering::Release);
@@ -170,7 +174,7 @@ impl SharedPolicy {
     #[inline]
     pub fn get(&self) -> Policy {
         let packed = self.packed.load(Ordering::Acquire);
-        let [level, shipped, colocated, publish, disk, ..] = packed.to_le_bytes();
+        let [level, shipped, colocated, publish, disk, scripts, ..] = packed.to_le_bytes();
         let publish = if publish == 0 { PublishScope::Local } else { PublishScope::Mesh };
         Policy {
             level: FormatLevel(level),
@@ -183,6 +187,7 @@ impl SharedPolicy {
                 1 => DiskRoom::ForDeletes,
                 _ => DiskRoom::None,
             },
+            scripts: scripts != 0,
             events: KeyspaceEvents::default(),
         }
     }
@@ -248,6 +253,7 @@ mod tests {
                 options: NamespaceOptions { colocated: true, publish: PublishScope::Mesh },
                 key_bytes_max: 7,
                 value_bytes_max: 9,
+                scripts: false,
                 disk,
                 ..Policy::UNRESTRICTED
             };

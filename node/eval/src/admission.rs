@@ -2,7 +2,7 @@
 //!
 //! The router asks before it forwards a command, and the leader asks for each command of a script.
 
-use flotilla_protocol::command::{Command, Flags, Id};
+use flotilla_protocol::command::{Command, Family, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
 
@@ -12,13 +12,18 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
     let spec = command.spec;
     if spec.flags.has(Flags::LEVEL_2) {
         require_level_2(policy, spec.name, spec.flags.has(Flags::SHIPS_LEVEL_2))?;
+        if spec.family == Family::Scripting {
+            require_scripts(policy)?;
+        }
     }
     if matches!(spec.id, Id::Zrank | Id::ZrevRank) && command.args.len() > 3 {
         require_level_2(policy, "withscore", false)?;
     }
     if spec.is_write() && policy.disk != DiskRoom::Enough {
         let grows = spec.flags.has(Flags::DENYOOM);
-        if grows || policy.disk == DiskRoom::None {
+        // The commands of a script are checked one by one.
+        let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
+        if grows || (policy.disk == DiskRoom::None && !is_script) {
             return Err(Reply::error(
                 "ERR the disk is nearly full: writes are refused until space is freed \
                  (limits.disk_reserve)",
@@ -33,6 +38,16 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
             "ERR an argument of {} bytes is above limits.value_bytes_max ({value_max})",
             arg.len()
         ))),
+    }
+}
+
+/// Refuses scripts and functions on a node where they are turned off.
+pub fn require_scripts(policy: &Policy) -> Result<(), Reply> {
+    match policy.scripts {
+        true => Ok(()),
+        false => {
+            Err(Reply::error("ERR scripts are turned off in a node's configuration (scripts)"))
+        }
     }
 }
 

@@ -393,15 +393,17 @@ string_metatable.__metatable = freeze({ __index = globals.string })
 -- sentinel, so the hook's interval follows the heap even between two runs of the hook.
 local newproxy, pace = newproxy, support.pace
 local sentinel = newproxy(true)
+-- Empty if a finalizer has failed for lack of memory or stack. The next call then starts again.
+local pending = setmetatable({}, { __mode = "v" })
 getmetatable(sentinel).__gc = function()
-  newproxy(sentinel)
+  pending[1] = newproxy(sentinel)
   pace()
 end
-newproxy(sentinel)
 collectgarbage("setstepmul", 0)
 
 local function enter_script(script, keys, args)
   numbers, globals.KEYS, globals.ARGV = nil, keys, args
+  pending[1] = pending[1] or newproxy(sentinel)
   local ok, result = xpcall(script, report)
   globals.KEYS, globals.ARGV = nil, nil
   return ok, result
@@ -410,6 +412,7 @@ end
 -- Also executes a library, which has no arguments.
 local function enter_function(callback, keys, args)
   numbers, globals.KEYS, globals.ARGV = nil, nil, nil
+  pending[1] = pending[1] or newproxy(sentinel)
   local ok, result = xpcall(function()
     local value = callback(keys, args)
     return value

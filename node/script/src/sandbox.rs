@@ -25,8 +25,10 @@ use std::time::{Duration, Instant};
 const CACHE_BYTES_MAX: usize = 4 << 20;
 /// What a chunk counts for in addition to its text.
 const CHUNK_OVERHEAD_BYTES: usize = 1024;
-/// A call that leaves a larger heap is followed by a full collection.
-const IDLE_HEAP_BYTES_MAX: usize = 24 << 20;
+/// A call is followed by a full collection if it leaves a larger heap than this, plus
+/// [`HEAP_PER_TEXT_BYTE`] for the compiled chunks.
+const IDLE_HEAP_BYTES_MAX: usize = 1 << 20;
+const HEAP_PER_TEXT_BYTE: usize = 6;
 /// The longest error message of a script. The rest is cut off.
 const ERROR_BYTES_MAX: usize = 1 << 20;
 
@@ -323,7 +325,7 @@ impl Sandbox {
 
     /// Keeps the garbage of one call from counting against the next one.
     fn tidy(&self) {
-        if self.lua.used_memory() > IDLE_HEAP_BYTES_MAX
+        if self.lua.used_memory() > IDLE_HEAP_BYTES_MAX + HEAP_PER_TEXT_BYTE * self.chunk_bytes
             && let Err(error) = self.lua.gc_collect()
         {
             tracing::warn!(%error, "cannot collect the garbage of a script");

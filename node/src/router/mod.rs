@@ -85,8 +85,6 @@ pub struct Router {
     leaders: Leaders,
     /// Whether voters are in one datacenter.
     is_near: bool,
-    /// Whether clients may use scripts and functions.
-    has_scripts: bool,
     /// Which group RANDOMKEY asks first.
     turn: AtomicUsize,
     /// Polls of clients that wait, in the hands of other nodes.
@@ -98,6 +96,7 @@ impl Router {
     pub fn new(places: Arc<Places>, config: &Config) -> Arc<Router> {
         let (limits, settings) = (&config.limits, config.settings());
         places.set_limits(limits);
+        places.update_policies(|node| node.scripts = config.scripts);
         places.set_clients_memory(Budget::new(limits.clients_memory_max));
         let barriers = Barriers::new(places.clone(), config.read_lease());
         let leaders = Leaders::new(places.clone());
@@ -113,7 +112,6 @@ impl Router {
             waves,
             leaders,
             is_near: config.raft.is_near(),
-            has_scripts: config.scripts,
             turn,
             polls_forwarded,
         })

@@ -8,7 +8,7 @@ use crate::router::Router;
 use crate::server::{Door, RunLimits, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
-use flotilla_eval::admission::require_level_2;
+use flotilla_eval::admission::{require_level_2, require_scripts};
 use flotilla_group::messages::script::{
     CacheRequest, Caller, DIGESTS_MAX, is_function_call, key_count, seal,
 };
@@ -44,9 +44,7 @@ impl Router {
         command: Command,
         rights: Bytes,
     ) -> Result<Command, Reply> {
-        if !self.has_scripts {
-            return Err(Reply::error("ERR scripts are turned off on this node (scripts = false)"));
-        }
+        require_scripts(&self.places.common_policy())?;
         let (id, args) = (command.spec.id, &command.args);
         if id == Id::Script {
             self.check_level(session, &command)?;

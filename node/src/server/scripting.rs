@@ -2,7 +2,6 @@
 
 use super::local;
 use super::session::Session;
-use bytes::Bytes;
 use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::command::{Command, Family, is_container, subcommand};
 use flotilla_protocol::resp::Reply;
@@ -20,7 +19,7 @@ pub(super) async fn prepare(session: &mut Session, command: Command) -> Result<C
             return Err(local::help(&command));
         }
     }
-    let (view, rights) = (session.view()?, Bytes::new());
+    let (view, rights) = (session.view()?, session.login.account().user.rights().to_wire());
     session.shared.backend.clone().prepare_script(view, command, rights).await
 }
 

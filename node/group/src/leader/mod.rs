@@ -163,8 +163,8 @@ pub struct Leader {
     /// Clients blocked on keys.
     pub(crate) room: Room,
     history: history::Tracking,
-    /// The Lua state, once a script has needed it.
-    sandbox: Option<Box<Sandbox>>,
+    /// The Lua state, once a script has needed it, and when it was last used.
+    sandbox: Option<(Box<Sandbox>, Instant)>,
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
     marks: ScanMarks,
 }
@@ -416,6 +416,7 @@ impl Leader {
     /// What is due by itself: keys that have ended, cleaning, ticks.
     pub fn housekeep(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         self.run.overlay.watches.age(clock.now);
+        self.drop_idle_sandbox(clock.now);
         if !self.run.can_take() {
             return Ok(());
         }

@@ -14,13 +14,17 @@ use crate::messages::script::ScriptCall;
 use crate::proposer::JobId;
 use flotilla_eval::admission::admit;
 use flotilla_model::view::{Rows, View};
+use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::{Command, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags, TIME_MAX};
 use flotilla_topology::slot::Slot;
 use host::Commands;
 use std::io;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// How long a leader keeps an unused Lua state. A node may lead thousands of groups.
+const SANDBOX_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// How a command of the scripting family ended.
 pub(super) enum Ended {
@@ -70,8 +74,10 @@ impl Leader {
         command: &Command,
         draft: &mut Draft,
     ) -> io::Result<Ended> {
-        let started = admit(&self.policy, command)
-            .and_then(|()| self.sandbox.take().map_or_else(|| Sandbox::new().map(Box::new), Ok));
+        let started = admit(&self.policy, command).and_then(|()| match self.sandbox.take() {
+            Some((sandbox, _)) => Ok(sandbox),
+            None => Sandbox::new().map(Box::new),
+        });
         let mut sandbox = match started {
             Ok(sandbox) => sandbox,
             Err(reply) => return Ok(Ended::Replied(reply)),
@@ -83,9 +89,14 @@ impl Leader {
         match ended {
             // Dropping the sandbox frees whatever the script had allocated.
             Ended::Stopped(_) => metrics::counter!("flotilla_scripts_stopped_total").increment(1),
-            _ => self.sandbox = Some(sandbox),
+            _ => self.sandbox = Some((sandbox, clock.now)),
         }
         Ok(ended)
+    }
+
+    /// Frees a Lua state that has not been used for [`SANDBOX_IDLE_MAX`].
+    pub(super) fn drop_idle_sandbox(&mut self, now: Instant) {
+        self.sandbox.take_if(|(_, used)| now > *used + SANDBOX_IDLE_MAX);
     }
 
     fn call(
@@ -125,7 +136,13 @@ impl Leader {
             time_max: TIME_MAX.saturating_sub(draft.script_time + began.elapsed()),
         };
         let caller = &call.seal.caller;
-        let mut host = Commands { leader: self, rows, clock, draft, caller, may_write, end: None };
+        let rights = (!caller.rights.is_empty()).then(|| Rights::from_wire(&caller.rights));
+        let Ok(rights) = rights.transpose() else {
+            return Ok(Ended::Replied(Reply::error("ERR the caller's rights cannot be read")));
+        };
+        let end = None;
+        let mut host =
+            Commands { leader: self, rows, clock, draft, caller, rights, may_write, end };
         let result = match &program.function {
             Some(name) => sandbox.run_function(&program.digest, name, invocation, &mut host),
             None => sandbox.run_script(&program.digest, invocation, &mut host),

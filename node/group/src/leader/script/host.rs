@@ -6,7 +6,9 @@ use crate::leader::{Leader, LeaderClock};
 use crate::messages::script::Caller;
 use bytes::Bytes;
 use flotilla_eval::admission::admit;
+use flotilla_eval::colocation::may_use_together;
 use flotilla_model::view::Rows;
+use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::{
     Command, CommandError, Family, Flags, Id, Place, is_container, lookup, refusal_of, subcommand,
 };
@@ -23,6 +25,8 @@ pub(super) struct Commands<'a> {
     pub(super) clock: LeaderClock,
     pub(super) draft: &'a mut Draft,
     pub(super) caller: &'a Caller,
+    /// `None` if the caller may do anything.
+    pub(super) rights: Option<Rights>,
     pub(super) may_write: bool,
     /// Why the host ended the call: the client's error, or rows that could not be read.
     pub(super) end: Option<io::Result<Reply>>,
@@ -61,6 +65,9 @@ impl Host for Commands<'_> {
 
     fn is_allowed(&mut self, args: Vec<Bytes>) -> Option<bool> {
         let spec = lookup(args.first()?)?;
+        // Redis answers for a command without its arguments too.
+        let mut args = args;
+        args.resize(args.len().max(spec.arity.unsigned_abs().into()), Bytes::new());
         Some(self.check_rights(&Command { spec, args }).is_ok())
     }
 }
@@ -91,6 +98,7 @@ impl Commands<'_> {
         let spec = command.spec;
         let is_allowed = match spec.place {
             Place::Connection => matches!(spec.id, Id::Ping | Id::Echo | Id::Time | Id::Info),
+            Place::Group if command.spans_groups() => false,
             // A blocking command is evaluated once, and does not wait.
             Place::Group => spec.is_blocking() || !spec.flags.has(Flags::NOSCRIPT),
             Place::EveryGroup => spec.family == Family::Keyspace && !spec.is_write(),
@@ -109,11 +117,9 @@ impl Commands<'_> {
     }
 
     /// Checks a command against the caller's access rights.
-    fn check_rights(&self, _command: &Command) -> Result<(), Reply> {
-        match self.caller.rights.is_empty() {
-            true => Ok(()),
-            false => Err(Reply::error("ERR the caller's access rights cannot be read")),
-        }
+    fn check_rights(&self, command: &Command) -> Result<(), Reply> {
+        let Some(rights) = &self.rights else { return Ok(()) };
+        rights.check(command).map_err(|denied| denied.script_reply())
     }
 
     fn check_policy(&self, command: &Command) -> Result<(), Refusal> {
@@ -133,19 +139,16 @@ impl Commands<'_> {
     fn check_keys(&mut self, command: &Command) -> Result<(), Refusal> {
         let leader = &mut *self.leader;
         let is_synced = leader.run.synced(&leader.context, self.rows)?.is_on();
-        let is_one_slot = is_synced && !leader.policy.options.colocated;
-        let mut pinned = self.draft.slot;
-        for slot in command.keys().map(|key| Slot::of(key)) {
-            if !leader.context.slots.contains(slot)
-                || (is_one_slot && *pinned.get_or_insert(slot) != slot)
-            {
-                return Err(Refusal::Error(Reply::error(
-                    "CROSSSLOT Script attempted to access a key outside its slot: declare a key and \
-                     give all keys one {hash tag}, or use a colocated namespace",
-                )));
-            }
+        let mut slots = self.draft.slot.into_iter().chain(command.keys().map(|key| Slot::of(key)));
+        let first = slots.next();
+        let slots = first.into_iter().chain(slots);
+        if !may_use_together(&leader.policy, is_synced, leader.context.slots, slots) {
+            return Err(Refusal::Error(Reply::error(
+                "CROSSSLOT Script attempted to access a key outside its slot: declare a key and \
+                 give all keys one {hash tag}, or use a colocated namespace",
+            )));
         }
-        self.draft.slot = pinned;
+        self.draft.slot = first;
         Ok(())
     }
 

@@ -2,10 +2,11 @@ use super::libraries::{StoredFunction, StoredLibrary};
 use crate::context::GroupContext;
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
-use crate::messages::script::{seal_unrestricted, without_bodies};
+use crate::messages::script::{Caller, seal, seal_unrestricted, without_bodies};
 use crate::messages::transaction::{Ask, Transaction};
 use crate::testing::{Solo, command, show, words};
 use bytes::Bytes;
+use flotilla_protocol::acl::User;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Digest, FunctionInfo, Library, ScriptFlags};
@@ -123,7 +124,16 @@ fn inner_commands_obey_the_policy_and_the_flags() {
     assert!(run(&mut solo, "EVAL_RO", write, "0").contains("not allowed from read-only"));
     let flagged = format!("#!lua flags=no-writes\n{write}");
     assert!(eval(&mut solo, &flagged, "0").contains("not allowed from read-only"));
-    for name in ["'multi'", "'select', 1", "'eval', 'return 1', 0", "'function', 'flush'"] {
+    for name in [
+        "'multi'",
+        "'select', 1",
+        "'eval', 'return 1', 0",
+        "'function', 'flush'",
+        "'flushdb'",
+        "'move', 'a', 1",
+        "'copy', 'a', 'b', 'db', 1",
+        "'subscribe', 'a'",
+    ] {
         let reply = eval(&mut solo, &format!("return redis.call({name})"), "0");
         assert!(reply.contains("not allowed from script"), "{name}: {reply}");
     }
@@ -135,6 +145,48 @@ fn inner_commands_obey_the_policy_and_the_flags() {
     let hand_over = "redis.pcall('rpush', 'to', redis.call('lpop', 'from'))";
     assert!(eval(&mut solo, hand_over, "0").contains("the disk is nearly full"));
     assert_eq!(solo.line("LLEN from"), ":1", "the job is not lost");
+    solo.leader.policy.disk = DiskRoom::None;
+    assert_eq!(eval(&mut solo, "return redis.call('llen', 'from')", "0"), ":1");
+    solo.leader.policy.scripts = false;
+    assert!(eval(&mut solo, "return 1", "0").contains("scripts are turned off"));
+}
+
+#[test]
+fn inner_commands_have_the_callers_rights() {
+    let user = User::from_rules(&["+get", "+publish", "~mine*", "&news"]).unwrap();
+    let mut solo = Solo::new(false);
+    let mut eval_as = |rights: Bytes, body: &str| {
+        let mut command = command("EVAL body 0");
+        command.args[1] = Bytes::from(body.to_owned());
+        let script = (Digest::of(body.as_bytes()), command.args[1].clone());
+        let caller = Caller { rights, is_cluster_client: false };
+        show(&solo.exec(vec![seal(command, Some(script), caller)])[0])
+    };
+    for (body, wanted) in [
+        ("redis.call('get', 'mine')", "$-1"),
+        ("redis.call('publish', 'news', 1)", ":0"),
+        ("redis.call('get', 'theirs')", "can't access at least one of the keys"),
+        ("redis.call('set', 'mine', 1)", "can't run this command"),
+        ("redis.call('time')", "can't run this command"),
+        ("redis.call('publish', 'other', 1)", "can't publish"),
+        ("{redis.acl_check_cmd('get', 'mine'), redis.acl_check_cmd('sort')}", "*2 :1 $-1"),
+    ] {
+        let reply = eval_as(user.rights().to_wire(), &format!("return {body}"));
+        assert!(reply.contains(wanted), "{body}: {reply}");
+    }
+    assert!(eval_as("garbage".into(), "return 1").contains("rights cannot be read"));
+}
+
+#[test]
+fn an_idle_leader_frees_its_lua_state() {
+    let mut solo = Solo::new(false);
+    eval(&mut solo, "return 1", "0");
+    for is_kept in [true, false] {
+        solo.pass(super::SANDBOX_IDLE_MAX);
+        let clock = solo.clock();
+        solo.leader.housekeep(&solo.rows, clock).unwrap();
+        assert_eq!(solo.leader.sandbox.is_some(), is_kept);
+    }
 }
 
 #[test]
