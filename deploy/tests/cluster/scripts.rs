@@ -27,6 +27,17 @@ fn scripts_and_functions_work_through_every_node_and_outlive_a_leader() {
     let stray = nodes[0].try_call(&["EVAL", "return redis.call('set', 'b', 0)", "1", "a"]);
     assert!(stray.unwrap_err().starts_with("CROSSSLOT"));
 
+    let rules = ["ACL", "SETUSER", "limited", "on", "nopass", "+@all", "~a"];
+    assert_eq!(nodes[0].call(&rules), "OK");
+    for node in 0..3 {
+        let mut limited = demo.redis("east", node);
+        limited.becomes(&["AUTH", "limited", "any"], "OK");
+        let get = "return redis.call('get', ARGV[1])";
+        assert_eq!(limited.call(&["EVAL", get, "1", "a", "a"]), "3");
+        let denied = limited.try_call(&["EVAL", get, "1", "a", "{a}other"]).unwrap_err();
+        assert!(denied.contains("can't access at least one of the keys"), "{denied}");
+    }
+
     let mut waiting = demo.redis("east", 1);
     let popped = std::thread::spawn(move || waiting.call(&["BLPOP", "{a}jobs", "0"]));
     eventually("a client is blocked", || {

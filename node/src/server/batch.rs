@@ -410,7 +410,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             shared.stats.answered(command.spec, reply, took);
             shared.timed(&record, std::slice::from_ref(command), own);
             if let Some((namespace, record)) = &shown {
-                shared.monitors.show(namespace, &record.peer, command);
+                let sent = flotilla_group::messages::script::unsealed(command);
+                shared.monitors.show(namespace, &record.peer, sent.as_ref().unwrap_or(command));
             }
         })
     }

@@ -120,6 +120,18 @@ pub fn seal(mut command: Command, script: Option<(Digest, Bytes)>, caller: Calle
     command
 }
 
+/// A sealed command as its client sent it. `None` for any other command.
+pub fn unsealed(command: &Command) -> Option<Command> {
+    let id = command.spec.id;
+    let (seal, args) =
+        command.args.split_last().filter(|_| is_script(id) || is_function_call(id))?;
+    let (seal, mut args) = (Seal::decode(seal).ok()?, args.to_vec());
+    if let (Id::EvalSha | Id::EvalShaRo, Some(digest)) = (id, seal.digest) {
+        args[1] = digest.to_string().into();
+    }
+    Some(Command { spec: command.spec, args })
+}
+
 /// Seals EVAL, EVAL_RO, FCALL or FCALL_RO for a caller without restrictions, and returns any other
 /// command unchanged. For code that gives commands to a leader directly.
 pub fn seal_unrestricted(command: Command) -> Command {
