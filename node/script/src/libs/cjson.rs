@@ -197,8 +197,7 @@ impl Encoder<'_> {
     }
 
     fn string(&mut self, bytes: &[u8]) -> Native<()> {
-        self.call.budget().spend(bytes.len())?;
-        Ok(json::write_string(&mut self.out, bytes)?)
+        Ok(json::write_string(&mut self.out, bytes, self.call.budget())?)
     }
 
     fn key(&mut self, key: &Value) -> Native<()> {

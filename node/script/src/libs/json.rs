@@ -2,7 +2,7 @@
 //! numbers may be hexadecimal, infinite or NaN unless the reader is strict.
 
 use super::tree::{Event, Sink};
-use crate::limits::{Stop, append};
+use crate::limits::{Budget, Stop, append};
 use crate::native::{Failure, Native};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -231,11 +231,12 @@ fn number(text: &[u8], is_strict: bool) -> Option<(usize, f64)> {
 }
 
 /// Appends a string in quotes.
-pub(crate) fn write_string(out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Stop> {
+pub(crate) fn write_string(out: &mut Vec<u8>, bytes: &[u8], budget: &Budget) -> Result<(), Stop> {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     let is_special = |byte: &u8| matches!(byte, ..0x20 | b'"' | b'\\' | b'/' | 0x7F);
     append(out, b"\"")?;
     for part in bytes.split_inclusive(is_special) {
+        budget.spend(part.len())?;
         let Some((last, plain)) = part.split_last().filter(|(last, _)| is_special(last)) else {
             append(out, part)?;
             continue;

@@ -27,6 +27,7 @@ fn slow_scripts_are_stopped_at_the_time_limit() {
         &format!("{sparse} while true do table.insert(t, -1e6, nil) end"),
         "local t = {} for i = 1, 99 do t[i] = t end cmsgpack.pack(t)",
         "local t = {} for i = 1, 99 do t = {t, t} end cjson.encode(t)",
+        "local s = ('/'):rep(3e7) while true do cjson.encode(s) end",
         "while true do collectgarbage() end",
         "loadstring('while true do ' .. ('do break end '):rep(1e5) .. ' end')",
     ] {
