@@ -390,6 +390,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Ok(closed) => closed,
             Err(reply) => return reply,
         };
+        let used = closed.with_select().map(|queued| self.session.namespace_of(queued));
+        let selected = match used.transpose() {
+            Ok(used) => used.map(|used| std::mem::replace(&mut self.session.namespace, used)),
+            Err(reply) => return reply,
+        };
         for (index, command) in closed.scripts() {
             closed.prepared(index, scripting::prepare(self.session, command).await);
         }
@@ -405,6 +410,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let session = &self.session;
         let shown =
             shared.monitors.any().then(|| (session.namespace.clone(), session.record.clone()));
+        if let Some(selected) = selected {
+            self.session.namespace = selected; // the queued SELECTs are executed below
+        }
         let local = |command: &Command| local::execute(self.session, command);
         closed.answer(reply, local, |command, reply| {
             shared.stats.answered(command.spec, reply, took);

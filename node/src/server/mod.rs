@@ -37,6 +37,7 @@ mod login;
 mod memory;
 mod pause;
 mod push;
+mod queued_select;
 mod run_limits;
 mod scripting;
 mod session;

@@ -26,6 +26,8 @@ struct Queue {
     bytes: usize,
     /// A command could not be queued.
     broken: bool,
+    /// A SELECT is queued.
+    selects: bool,
 }
 
 /// One connection's transaction.
@@ -126,12 +128,15 @@ impl Pending {
     ) -> Reply {
         let Some(queue) = &mut self.queue else { return Reply::error("ERR there is no MULTI") };
         let local = matches!(command.spec.id, Id::Ping | Id::Echo | Id::Time | Id::Unwatch);
+        queue.selects |= command.spec.id == Id::Select;
         let local = local
+            || command.spec.id == Id::Select
             || (command.spec.family, command.spec.place) == (Family::PubSub, Place::Connection);
         let refused = match (local, refusal(&command)) {
             (true, _) => None,
             _ if command.spec.id == Id::Script => None, // answered by `Closed::prepared`
             (false, Some(reply)) => Some(reply),
+            (false, None) if queue.selects => None, // EXEC checks it in its namespace
             (false, None) => may(&command).err(),
         };
         let bytes = queue.bytes + command.size();
@@ -214,6 +219,16 @@ impl Pending {
 }
 
 impl Closed {
+    /// The queued commands, if one of them is a SELECT.
+    pub(super) fn with_select(&self) -> Option<impl Iterator<Item = &Command>> {
+        let all = self.commands.iter().map(
+            |(Queued::Group(command) | Queued::Local(command) | Queued::Answered(command, _))| {
+                command
+            },
+        );
+        all.clone().any(|command| command.spec.id == Id::Select).then_some(all)
+    }
+
     /// The scripting commands with their positions. Each must be [prepared](Closed::prepared).
     pub(super) fn scripts(&self) -> Vec<(usize, Command)> {
         let script = |(index, queued): (usize, &Queued)| match queued {

@@ -287,7 +287,7 @@ async fn what_cannot_be_part_of_a_transaction_aborts_it() {
         ("SCAN 0", "every group"),
         ("DBSIZE", "every group"),
         ("INFO", "connection"),
-        ("SELECT 0", "connection"),
+        ("HELLO 3", "connection"),
         ("HELLO 3", "connection"),
         ("TXN IF k EXISTS THEN", "nest"),
         ("SET full 1", "disk"),
