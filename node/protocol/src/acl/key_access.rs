@@ -58,7 +58,7 @@ const EXCEPTIONS: &[(u8, u8, &str)] = &[
     ),
     (READS, READS, "txn"),
     (OW | INSERT, OW | INSERT, "msetnx setnx"),
-    (REPLACES, REPLACES, "mset psetex restore set setex"),
+    (REPLACES, REPLACES, "mset psetex restore restore-asking set setex"),
     (
         REPLACES,
         READS,

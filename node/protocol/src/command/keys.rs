@@ -10,7 +10,13 @@ use std::ops::Range;
 impl KeySpec {
     /// Positions of the keys in a request.
     pub fn positions(self, args: &[Bytes]) -> impl Iterator<Item = usize> {
-        self.fixed(args.len()).chain(self.counted(args)).chain(self.named(args))
+        let fixed = self.fixed(if self.is_migrated() { 0 } else { args.len() });
+        fixed.chain(self.counted(args)).chain(self.named(args))
+    }
+
+    /// Whether an option replaces the fixed key, as in [`KeySpec::MIGRATED`].
+    fn is_migrated(self) -> bool {
+        self.first == KeySpec::MIGRATED.first && self.options.is_some()
     }
 
     fn fixed(self, args: usize) -> impl Iterator<Item = usize> {
@@ -61,6 +67,11 @@ impl KeySpec {
         if self.is_listed() {
             // A malformed command needs some key, so that a group reports its syntax error.
             return options.listed(args).unwrap_or(1..args.len().min(2));
+        }
+        if self.is_migrated() {
+            let word = options.find(args, usize::from(options.from), options.key_words);
+            let fixed = usize::from(self.first);
+            return word.map_or(fixed..args.len().min(fixed + 1), |word| word + 1..args.len());
         }
         let (mut at, mut key) = (usize::from(options.from), 0..0);
         while let Some(found) = options.after_key_word(args, at) {

@@ -255,8 +255,15 @@ impl KeySpec {
     pub const PAIRS: KeySpec = KeySpec::of(1, -1, 2);
     /// The second argument; of TXN also what else it names.
     pub const SECOND: KeySpec = KeySpec::of(2, 2, 1);
-    /// The third argument.
-    pub const THIRD: KeySpec = KeySpec::of(3, 3, 1);
+    /// The key of MIGRATE, or in its place all arguments after KEYS.
+    pub const MIGRATED: KeySpec = KeySpec {
+        options: Some(Options {
+            from: 6,
+            key_words: &["KEYS"],
+            other_words: &[("AUTH", 1), ("AUTH2", 2)],
+        }),
+        ..KeySpec::of(3, 3, 1)
+    };
     /// All arguments but the first.
     pub const FROM_SECOND: KeySpec = KeySpec::of(2, -1, 1);
     /// The first argument, and as many as the second one says.

@@ -160,6 +160,10 @@ fn named_specs(spec: &Spec) -> Vec<Reply> {
     let unknown = |update| key_spec(update, "unknown", map([]), ("unknown", map([])));
     match (spec.id, spec.keys.options) {
         (Id::Sort, _) => vec![unknown(false), unknown(true)],
+        (Id::Migrate, _) => {
+            let begin = map([("keyword", Reply::bulk("KEYS")), ("startfrom", Reply::Int(-2))]);
+            vec![key_spec(true, "keyword", begin, range(-1, 1))]
+        }
         (_, None) => vec![unknown(false)],
         (_, Some(options)) => {
             let from = Reply::Int(i64::from(options.from));
