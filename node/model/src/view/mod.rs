@@ -310,6 +310,7 @@ impl Overlay {
 
     fn delete_range(&mut self, range: Range<Bytes>) {
         self.watches.touch_range(&range);
+        self.waited.touch_range(&range);
         let covered: Vec<Bytes> =
             self.rows.range(range.clone()).map(|(key, _)| key.clone()).collect();
         for key in covered {

@@ -66,6 +66,15 @@ impl Waited {
         }
     }
 
+    /// Records a range delete. Only a flush deletes key metadata rows that way, and then all of them.
+    pub(crate) fn touch_range(&mut self, range: &std::ops::Range<Bytes>) {
+        if range.start.first() == Some(&keys::HEAD) {
+            let mut names: Vec<Bytes> = self.keys.keys().cloned().collect();
+            names.sort();
+            names.iter().for_each(|name| self.mark(name));
+        }
+    }
+
     /// Keys are to be written by and by, in this order, which is not that of their rows. It does no
     /// harm if they are not.
     pub fn foretell<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {

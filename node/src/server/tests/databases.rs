@@ -140,3 +140,28 @@ async fn migrate_keeps_the_key_if_the_target_is_silent() {
     let mut client = Client::in_database(whole.plain, 0).await;
     client.answers(&[("SET k v", "+OK"), (&migrate, "-IOERR"), ("GET k", "$1 v")]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_and_field_expiries_move_and_a_large_flush_ends_a_group_read() {
+    let whole = Whole::with_partitions(None).await;
+    let mut client = Client::in_database(whole.plain, 1).await;
+    let pairs: String = (0..3000).map(|key| format!(" {key} v")).collect();
+    let steps = [
+        ("XADD s 1-1 f v", "$3 1-1"),
+        ("XGROUP CREATE s g $", "+OK"),
+        ("HSETEX h PXAT 99999999999999 FIELDS 1 f v", ":1"),
+        ("MOVE s 0", ":1"),
+        ("MOVE h 0", ":1"),
+        ("SELECT 0", "+OK"),
+        ("XLEN s", ":1"),
+        ("HPEXPIRETIME h FIELDS 1 f", "*1 :99999999999999"),
+        ("EVAL \"return redis.call('flushdb', 'FROM', '')\" 0", "-ERR This Redis command is not"),
+        (&format!("MSET{pairs}"), "+OK"),
+    ];
+    client.answers(&steps).await;
+    let mut reader = Client::connect(whole.plain).await;
+    reader.send(b"XREADGROUP GROUP g c BLOCK 0 STREAMS s >\r\n").await;
+    client.until_waiting(1).await;
+    client.answers(&[("FLUSHDB", "+OK")]).await;
+    assert!(reader.reply().await.starts_with('-'));
+}
