@@ -247,6 +247,7 @@ impl Router {
 async fn try_move(source: KeyAt<'_>, target: KeyAt<'_>) -> Result<Option<bool>, Reply> {
     let watches = source.watch().await?;
     let Some(dumped) = source.dump(Id::PexpireTime).await? else { return Ok(Some(false)) };
+    let expiry_ms = dumped.expiry.unsigned_abs();
     let copy = match target.create(dumped).await {
         Err(reply) if is_busy_key(&reply) => return Ok(Some(false)),
         copy => copy?,
@@ -259,6 +260,7 @@ async fn try_move(source: KeyAt<'_>, target: KeyAt<'_>) -> Result<Option<bool>, 
     };
     if let Some(copy) = copy
         && target.delete(copy).await != Ok(true)
+        && !has_expired(target, expiry_ms).await
     {
         return Err(unknown_outcome(
             "UNKNOWN outcome: the key was copied but not deleted, and the copy could not be taken \
@@ -266,4 +268,10 @@ async fn try_move(source: KeyAt<'_>, target: KeyAt<'_>) -> Result<Option<bool>, 
         ));
     }
     failure.map_or(Ok(None), Err)
+}
+
+/// Whether a copy with this expiry is gone because of it. That breaks its watch too.
+async fn has_expired(copy: KeyAt<'_>, expiry_ms: u64) -> bool {
+    (1..=flotilla_base::clock::wall_ms()).contains(&expiry_ms)
+        && matches!(copy.dump(Id::PexpireTime).await, Ok(None))
 }
