@@ -149,12 +149,12 @@ async fn streams_and_field_expiries_move_and_a_large_flush_ends_a_group_read() {
     let steps = [
         ("XADD s 1-1 f v", "$3 1-1"),
         ("XGROUP CREATE s g $", "+OK"),
-        ("HSETEX h PXAT 99999999999999 FIELDS 1 f v", ":1"),
+        ("HSETEX h PXAT 9999999999999 FIELDS 1 f v", ":1"),
         ("MOVE s 0", ":1"),
         ("MOVE h 0", ":1"),
         ("SELECT 0", "+OK"),
         ("XLEN s", ":1"),
-        ("HPEXPIRETIME h FIELDS 1 f", "*1 :99999999999999"),
+        ("HPEXPIRETIME h FIELDS 1 f", "*1 :9999999999999"),
         ("EVAL \"return redis.call('flushdb', 'FROM', '')\" 0", "-ERR This Redis command is not"),
         (&format!("MSET{pairs}"), "+OK"),
     ];
