@@ -11,6 +11,7 @@ use crate::{Parts, Type};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::ids::Origin;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 
@@ -104,6 +105,18 @@ impl Effect {
         match self {
             Effect::Head { key, .. } | Effect::Element { key, .. } => key,
         }
+    }
+
+    /// The format level that a cluster needs in order to store it.
+    pub fn level(&self) -> FormatLevel {
+        let is_new = match self {
+            Effect::Head { head, .. } => {
+                head.ty() == Some(Type::Stream)
+                    || head.expiry.is_some_and(|it| it.ty == Type::Stream)
+            }
+            Effect::Element { ty, element, .. } => *ty == Type::Stream || element.expires_ms() != 0,
+        };
+        if is_new { FormatLevel::TWO } else { FormatLevel::ONE }
     }
 
     /// The highest stamp in it: a clock that has seen it must not go back behind it.

@@ -34,7 +34,10 @@ impl Default for Policies {
 fn of_namespace(mut policy: Policy, map: &ClusterMap, namespace: NamespaceId) -> Policy {
     let of_map = map.policy(namespace);
     policy.level = policy.level.max(of_map.level);
-    (policy.shipped_level, policy.options) = (of_map.shipped_level, of_map.options);
+    let is_synced = map.namespaces.iter().any(|info| info.id == namespace && info.spec.synced);
+    let peers = map.lowest_peer_level().filter(|_| is_synced);
+    policy.shipped_level = peers.map_or(policy.level, |peers| peers.min(policy.level));
+    policy.options = of_map.options;
     policy
 }
 
@@ -78,7 +81,8 @@ impl Places {
         change(&mut node);
         if let Some(map) = self.map() {
             node.level = node.level.max(map.level);
-            node.shipped_level = map.lowest_peer_level().map_or(map.level, |it| it.min(map.level));
+            node.shipped_level =
+                map.lowest_peer_level().map_or(node.level, |it| it.min(node.level));
             let mut derived = BTreeMap::new();
             for info in &map.groups {
                 let Some(group) = self.group(info.id) else { continue };

@@ -6,7 +6,8 @@
 //!   store from the commit that raises the level. It never falls. A new store starts at the level
 //!   of this release.
 //! * A member's level is not stored. An earlier PD would keep such a record although the member
-//!   was downgraded under it. So a member holds the level back until this PD has heard from it.
+//!   was downgraded under it. Nor does the report of a member that is down count: it may have been
+//!   stopped for a downgrade.
 //! * A peer's level falls only when the peer begins a new incarnation.
 
 use super::durable::{Durable, FORMAT};
@@ -87,16 +88,26 @@ impl State {
         Ok(done)
     }
 
-    /// The members, dead or alive, that are not known to have reached this release's level, with
-    /// the level that each has reported.
-    fn members_below_current(&self) -> Vec<(Role, &String, Option<FormatLevel>)> {
-        let durable = &self.durable;
+    /// The members that are not known to run this release's level, each with a remark for operators.
+    fn members_below_current(&self) -> Vec<(Role, &String, &'static str)> {
+        let (durable, shown) = (&self.durable, &self.live.shown);
+        let remark = |role, name: &String| {
+            let is_alive = match role {
+                Role::Node => shown.nodes.contains(name),
+                Role::Syncer => shown.syncers.contains(name),
+                _ => self.is_pd_alive(name),
+            };
+            match self.live.levels.get(&(role, name.clone())) {
+                _ if !is_alive => Some(" (down)"),
+                None => Some(" (not heard from yet)"),
+                Some(level) => (*level < FormatLevel::CURRENT).then_some(""),
+            }
+        };
         let nodes = durable.nodes.keys().map(|name| (Role::Node, name));
         let syncers = durable.syncers.keys().map(|name| (Role::Syncer, name));
         let standbys = durable.meta.pds.iter().filter(|name| !self.is_this_pd(name));
         (standbys.map(|name| (Role::Pd, name)).chain(nodes).chain(syncers))
-            .map(|(role, name)| (role, name, self.live.levels.get(&(role, name.clone())).copied()))
-            .filter(|(_, _, level)| level.is_none_or(|level| level < FormatLevel::CURRENT))
+            .filter_map(|(role, name)| Some((role, name, remark(role, name)?)))
             .collect()
     }
 
@@ -134,10 +145,10 @@ impl State {
         let (level, current) = (self.durable.level(), FormatLevel::CURRENT);
         if level < current {
             let members = self.members_below_current();
-            let named = members.iter().take(NAMED_MAX).map(|(role, name, reported)| {
-                let silent = if reported.is_none() { " (not heard from yet)" } else { "" };
-                format!("{} `{name}`{silent}", role.as_str())
-            });
+            let named = members
+                .iter()
+                .take(NAMED_MAX)
+                .map(|(role, name, remark)| format!("{} `{name}`{remark}", role.as_str()));
             let more = members.get(NAMED_MAX..).filter(|more| !more.is_empty());
             let named: Vec<String> =
                 named.chain(more.map(|more| format!("{} more", more.len()))).collect();

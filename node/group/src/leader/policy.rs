@@ -49,6 +49,47 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_with_an_older_map_takes_no_work_of_a_later_level() {
+        let (one, two) = (FormatLevel::ONE, FormatLevel::TWO);
+        let mut solo = Solo::new(true);
+        let mut takes = |policy, line: &str| {
+            solo.leader.set_policy(policy);
+            let commands = vec![command("SET k v"), command(line)];
+            let plain = Work::Exec { commands, answer: oneshot::channel().0 };
+            let ask = Ask::Transact(crate::testing::multi(Vec::new(), &[line]));
+            let takes = solo.leader.has_level_for(&plain);
+            let queued = Work::Ask { ask, answer: oneshot::channel().0 };
+            assert_eq!(solo.leader.has_level_for(&queued), takes, "{line}");
+            takes
+        };
+        for (policy, expected) in [
+            (at(one, one), [true, false, false]),
+            (at(two, one), [true, true, false]),
+            (at(two, two), [true, true, true]),
+        ] {
+            let lines = ["INCR n", "PUBLISH news hi", "XADD s * f v"];
+            assert_eq!(lines.map(|line| takes(policy, line)), expected);
+        }
+    }
+
+    #[test]
+    fn a_level_1_leader_refuses_streams_and_field_expiry_from_other_clusters() {
+        let (mut sender, mut receiver) = (Solo::new(true), Solo::new(true));
+        receiver.leader.set_policy(at(FormatLevel::ONE, FormatLevel::ONE));
+        for (line, accepted) in
+            [("HSET h f v", true), ("HEXPIRE h 9 FIELDS 1 f", false), ("XADD s * f v", false)]
+        {
+            sender.line(line);
+            let effects = sender.shipped(sender.log.last().unwrap());
+            let bodies: Vec<_> =
+                effects.iter().map(flotilla_model::full_state::encode_effect).collect();
+            let Leader { context, run, .. } = &receiver.leader;
+            let decoded = crate::sync::batch::decode_effects(context, run, bodies.iter());
+            assert_eq!(decoded.is_ok(), accepted, "{line}: {decoded:?}");
+        }
+    }
+
+    #[test]
     fn every_entry_has_the_version_of_the_clusters_level() {
         for level in [FormatLevel::ONE, FormatLevel::TWO] {
             let mut solo = Solo::new(true);

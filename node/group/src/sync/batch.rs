@@ -76,7 +76,7 @@ pub(crate) fn evaluate_batch(
     let fresh = batch.effects.iter().filter(|effect| effect.index > position.index || again);
     let bodies = fresh.map(|effect| &effect.body);
     let rows_only = bodies.clone().filter(|body| !ShippedMessage::is_one(body));
-    let decoded = (decode_effects(context, rows_only), decode_messages(bodies, wall_ms));
+    let decoded = (decode_effects(context, run, rows_only), decode_messages(bodies, wall_ms));
     let (effects, messages) = match decoded {
         (Ok(effects), Ok(messages)) => (effects, messages),
         (Err(reason), _) | (_, Err(reason)) => {
@@ -135,6 +135,7 @@ fn decode_messages<'b>(
 /// Reads effects that must all belong to the slots of this group; the reason if they do not.
 pub(crate) fn decode_effects<'b>(
     context: &GroupContext,
+    run: &Run,
     bodies: impl Iterator<Item = &'b Bytes>,
 ) -> Result<Vec<Effect>, String> {
     let mut effects = Vec::new();
@@ -142,6 +143,13 @@ pub(crate) fn decode_effects<'b>(
         let mut input = Decoder::shared(body);
         let effect = Effect::from_wire(&mut input).and_then(|e| input.finish().map(|()| e));
         let effect = effect.map_err(|error| format!("{error}: upgrade this cluster"))?;
+        if effect.level() > run.policy.level {
+            // This leader could store it, but other replicas may be unable to read it.
+            return Err(format!(
+                "a write needs format level {}: upgrade every member of the receiving cluster",
+                effect.level()
+            ));
+        }
         if !context.slots.contains(effect.slot()) {
             return Err(format!(
                 "group {} does not own slot {}: the sender's partition map is out of date",

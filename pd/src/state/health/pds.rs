@@ -59,7 +59,7 @@ impl State {
         recorded.iter().chain(self.live.reports.own_name.iter().filter(|it| !recorded.contains(it)))
     }
 
-    pub(super) fn is_pd_alive(&self, name: &str) -> bool {
+    pub(in crate::state) fn is_pd_alive(&self, name: &str) -> bool {
         self.live.reports.own_name.as_deref() == Some(name) || self.pd_silent_ms(name) <= SILENCE_MS
     }
 

@@ -62,12 +62,14 @@ fn a_new_cluster_is_at_the_current_level_from_its_first_map() {
 #[test]
 fn the_level_rises_with_the_last_member_and_dead_members_count() {
     let mut world = World::upgraded();
-    world.ask_at(OLD, heartbeat("n3"));
+    world.beat(&NODES, &[]);
     world.ask_at(OLD, PdRequest::PdHeartbeat { name: "standby".into() });
     world.pass(SILENCE_MS + 500, &["n1", "n2"], &[]);
+    world.ask_at(OLD, heartbeat("n2"));
     assert_eq!(world.levels(), (OLD, 1));
     let notices = world.level_notices();
-    let named = "held back by pd `standby`, node `n3`, syncer `s1` (not heard from yet):";
+    let named =
+        "held back by pd `standby` (down), node `n2`, node `n3` (down), syncer `s1` (down):";
     assert!(notices.contains(named), "{notices}");
 
     world.beat(&NODES, &["s1"]);

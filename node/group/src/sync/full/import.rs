@@ -64,7 +64,7 @@ pub(crate) fn evaluate(
             if !is_open(&view, *origin, *group, request.id)? && !flaws::has(Flaw::LateChunk) {
                 return told(StateVerdict::NotOpen);
             }
-            match batch::decode_effects(context, effects.iter()) {
+            match batch::decode_effects(context, run, effects.iter()) {
                 Ok(effects) => chunk(context, run, rows, wall_ms, *origin, &effects),
                 Err(reason) => refused(reason),
             }
@@ -162,7 +162,7 @@ fn cover(
         }
     }
     let all = stretches.iter().flat_map(|one| &one.effects);
-    let effects = match batch::decode_effects(context, all) {
+    let effects = match batch::decode_effects(context, run, all) {
         Ok(effects) => effects,
         Err(reason) => return refused(reason),
     };
