@@ -101,6 +101,20 @@ pub struct KeyspaceEvents {
     pub flags: u16,
     /// The database number in the names of the channels.
     pub database: u32,
+    /// Set while a step of a transfer between databases is evaluated. It is never stored.
+    pub transfer: Option<TransferStep>,
+}
+
+/// A step of MOVE or `COPY ... DB`. A group executes it as DEL or RESTORE, but reports it under its
+/// own name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TransferStep {
+    /// Deletes the source of a MOVE.
+    MoveFrom,
+    /// Writes the target of a MOVE.
+    MoveTo,
+    /// Writes the target of a COPY.
+    CopyTo,
 }
 
 /// What the commands of one namespace may do. It follows the cluster map and the node's state.
@@ -137,7 +151,7 @@ impl Policy {
         value_bytes_max: usize::MAX,
         disk: DiskRoom::Enough,
         scripts: true,
-        events: KeyspaceEvents { flags: 0, database: 0 },
+        events: KeyspaceEvents { flags: 0, database: 0, transfer: None },
     };
 }
 

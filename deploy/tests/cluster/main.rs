@@ -22,6 +22,7 @@ mod internal_ports;
 mod limits;
 mod link_ops;
 mod lone_reads;
+mod notifications;
 mod oracle;
 mod parked;
 mod pubsub;

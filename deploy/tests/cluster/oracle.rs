@@ -2,7 +2,7 @@
 //! reply. The commands are in the files in `oracle/`, whose format `steps` describes.
 
 mod redis8;
-mod servers;
+pub mod servers;
 mod steps;
 mod talk;
 

@@ -8,10 +8,10 @@ use std::net::TcpStream;
 const NODES: usize = 3;
 
 /// A connection that reads frames one by one, each as its words.
-struct Listener(BufReader<TcpStream>);
+pub struct Listener(BufReader<TcpStream>);
 
 impl Listener {
-    fn new(address: &str) -> Listener {
+    pub fn new(address: &str) -> Listener {
         let stream = TcpStream::connect(address).expect("it connects");
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         Listener(BufReader::new(stream))
@@ -23,7 +23,7 @@ impl Listener {
         listener
     }
 
-    fn subscribed(address: &str, command: &str) -> Listener {
+    pub fn subscribed(address: &str, command: &str) -> Listener {
         let mut listener = Listener::new(address);
         assert_eq!(listener.call(command), format!("{} 1", command.to_lowercase()));
         listener
@@ -33,12 +33,12 @@ impl Listener {
         self.0.get_mut().write_all(format!("{line}\r\n").as_bytes()).expect("it is sent");
     }
 
-    fn call(&mut self, line: &str) -> String {
+    pub fn call(&mut self, line: &str) -> String {
         self.send(line);
         self.frame()
     }
 
-    fn frame(&mut self) -> String {
+    pub fn frame(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("a frame comes");
         let Some((kind, rest)) = line.trim_end().split_at_checked(1) else {
@@ -60,7 +60,7 @@ impl Listener {
     }
 
     /// The pushes for everything that has been acknowledged so far.
-    fn pushes(&mut self) -> Vec<String> {
+    pub fn pushes(&mut self) -> Vec<String> {
         self.send("PING");
         let frames = std::iter::repeat_with(|| self.frame());
         let pushes = frames.take_while(|frame| !frame.to_lowercase().starts_with("pong"));

@@ -24,6 +24,7 @@ mod gc;
 mod limits;
 mod merge;
 mod metered;
+pub mod notify;
 #[cfg(test)]
 mod tests;
 mod txn;

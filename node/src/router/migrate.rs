@@ -146,7 +146,7 @@ impl Router {
         let migration = Migration::parse(args)?;
         let (mut target, mut failure) = (None, None);
         for key in migration.keys {
-            let source = KeyAt { router: self, session, map, key };
+            let source = KeyAt { router: self, session, map, key, step: None };
             failure = failure.or(migrate_key(&migration, source, &mut target).await?.err());
         }
         let done = if target.is_some() { Reply::Ok } else { Reply::status("NOKEY") };

@@ -18,6 +18,7 @@
 
 mod barrier;
 mod count;
+mod events;
 mod exec;
 mod failures;
 mod feed;
@@ -359,6 +360,14 @@ impl Backend for Router {
         rights: Bytes,
     ) -> BoxFuture<'static, Result<Command, Reply>> {
         Box::pin(self.prepare(session, command, rights))
+    }
+
+    fn keyspace_events(
+        self: Arc<Self>,
+        session: SessionView,
+        flags: Option<u16>,
+    ) -> BoxFuture<'static, Result<u16, Reply>> {
+        Box::pin(self.events(session, flags))
     }
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {

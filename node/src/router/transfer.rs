@@ -19,6 +19,7 @@ use flotilla_protocol::command::{Command, Id, TABLE};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::policy::{FormatLevel, TransferStep};
 use std::iter::once;
 
 /// How often a move starts over because its source was written meanwhile.
@@ -39,6 +40,8 @@ pub(super) struct KeyAt<'a> {
     pub(super) session: SessionView,
     pub(super) map: &'a ClusterMap,
     pub(super) key: &'a Bytes,
+    /// The name under which keyspace notifications report the next write.
+    pub(super) step: Option<TransferStep>,
 }
 
 fn command(id: Id, args: impl IntoIterator<Item = Bytes>) -> Command {
@@ -58,7 +61,16 @@ fn is_busy_key(reply: &Reply) -> bool {
 }
 
 impl KeyAt<'_> {
-    async fn ask(self, ask: Ask) -> Reply {
+    fn in_step(self, step: TransferStep) -> Self {
+        // Below level 2 there are no notifications, and a leader may not know the request.
+        let step = (self.router.places.level() >= FormatLevel::TWO).then_some(step);
+        KeyAt { step, ..self }
+    }
+
+    async fn ask(self, mut ask: Ask) -> Reply {
+        if let Some(step) = self.step {
+            ask = Ask::Transfer(step, Box::new(ask));
+        }
         match place(self.map, self.session, once(self.key)) {
             Ok(at) => self.router.ask(self.session, self.map, at, ask).await,
             Err(reply) => reply,
@@ -194,7 +206,7 @@ impl Router {
         args: &[Bytes],
     ) -> Result<Reply, Reply> {
         let options = CopyOptions::parse(map, session, args)?;
-        let source = KeyAt { router: self, session, map, key: &args[1] };
+        let source = KeyAt { router: self, session, map, key: &args[1], step: None };
         let reply = if options.target == session.namespace {
             place(map, session, args[1..3].iter())?;
             source.transact(Vec::new(), vec![options.within_namespace(args)]).await
@@ -203,7 +215,7 @@ impl Router {
                 return Ok(Reply::Int(0));
             };
             let session = SessionView { namespace: options.target, ..session };
-            let target = KeyAt { session, key: &args[2], ..source };
+            let target = KeyAt { session, key: &args[2], ..source }.in_step(TransferStep::CopyTo);
             target.transact(Vec::new(), vec![target.restore(dumped, options.replace)?]).await
         };
         let Reply::Array(mut replies) = reply else { return Err(unexpected(reply)) };
@@ -229,7 +241,7 @@ impl Router {
             return Err(Reply::error("ERR source and destination objects are the same"));
         }
         database_of(map, session, "move")?;
-        let source = KeyAt { router: self, session, map, key: &args[1] };
+        let source = KeyAt { router: self, session, map, key: &args[1], step: None };
         let target = KeyAt { session: SessionView { namespace, ..session }, ..source };
         for _ in 0..ATTEMPTS_MAX {
             if let Some(moved) = try_move(source, target).await? {
@@ -248,11 +260,11 @@ async fn try_move(source: KeyAt<'_>, target: KeyAt<'_>) -> Result<Option<bool>, 
     let watches = source.watch().await?;
     let Some(dumped) = source.dump(Id::PexpireTime).await? else { return Ok(Some(false)) };
     let expiry_ms = dumped.expiry.unsigned_abs();
-    let copy = match target.create(dumped).await {
+    let copy = match target.in_step(TransferStep::MoveTo).create(dumped).await {
         Err(reply) if is_busy_key(&reply) => return Ok(Some(false)),
         copy => copy?,
     };
-    let failure = match source.delete(watches).await {
+    let failure = match source.in_step(TransferStep::MoveFrom).delete(watches).await {
         Ok(true) => return Ok(Some(true)),
         // The source may be gone, so the copy must stay.
         Err(reply) if reply.may_have_written() => return Err(reply),

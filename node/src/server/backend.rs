@@ -156,6 +156,17 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async { Err(Reply::error("ERR this server does not run scripts")) })
     }
 
+    /// Sets the flags of `notify-keyspace-events` if they are given, and returns them. The error is
+    /// the answer to the client.
+    fn keyspace_events(
+        self: Arc<Self>,
+        _session: SessionView,
+        flags: Option<u16>,
+    ) -> BoxFuture<'static, Result<u16, Reply>> {
+        let refusal = || Reply::error("ERR this server has no keyspace notifications");
+        Box::pin(std::future::ready(if flags.unwrap_or(0) == 0 { Ok(0) } else { Err(refusal()) }))
+    }
+
     /// The namespace of that name, if there is one.
     fn namespace(&self, name: &str) -> Option<NamespaceId>;
 

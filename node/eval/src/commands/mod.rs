@@ -72,9 +72,13 @@ fn read(txn: &mut Txn<'_>, command: &Command) -> Outcome {
 /// are refused before they write; the rollback is for limits that only the result shows.
 fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     txn.view.begin_command();
-    let outcome = within_limits(match txn.view.watches().is_empty() {
+    let execute = |txn: &mut Txn<'_>, command: &Command| match txn.view.watches().is_empty() {
         true => dispatch(txn, command),
         false => unchanged::watched(txn, command, dispatch),
+    };
+    let outcome = within_limits(match txn.notifies() {
+        false => execute(txn, command),
+        true => crate::notify::commands::notifying(txn, command, execute),
     });
     let written = txn.view.log_bytes();
     let outcome = match written <= COMMAND_BYTES_MAX {

@@ -39,6 +39,7 @@ pub fn expire_due(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
         };
         let key = txn.load_unseen(slot, &key)?;
         if key.head.expiry.is_some_and(|expiry| expiry.at == at) {
+            crate::notify::expired::report(txn, &key.name);
             txn.delete(key);
             deleted += 1;
         } else {

@@ -57,6 +57,7 @@ impl Work {
         let rows = txn.view.scan_part(index.all(), due, false);
         let (rows, left) = step(rows, self.limit - self.done.deleted)?;
         self.done.more |= left.is_some();
+        let mut was_visible = false;
         for (row, _) in rows {
             if self.is_spent(txn) {
                 self.done.more = true;
@@ -66,13 +67,16 @@ impl Work {
             let element = txn.element(&key, Type::Hash, &name)?;
             self.done.deleted += 1;
             self.bytes += element.last_value().map_or(0, |(_, value)| value.len());
+            was_visible |= element.expires_ms() == ms && element.exists(key.floor);
             match element.expires_ms() == ms {
                 true => expire_field(txn, &mut key, &name, &element)?,
                 false => txn.drop_row(row),
             }
         }
         key.refresh_earliest();
-        txn.save_or_drop(key)
+        let reported = (was_visible && txn.notifies()).then(|| key.name.clone());
+        txn.save_or_drop(key)?;
+        reported.map_or(Ok(()), |name| crate::notify::expired::report_fields(txn, &name))
     }
 }
 

@@ -143,6 +143,21 @@ pub fn remote_state<'e>(
     seen: &Closed,
 ) -> io::Result<Losers> {
     assert!(txn.is_synced(), "only synced namespaces take effects of other clusters");
+    if !txn.notifies() {
+        return join_all(txn, effects, seen);
+    }
+    let effects: Vec<&Effect> = effects.into_iter().collect();
+    let before = crate::notify::merged::Before::of(txn, &effects)?;
+    let losers = join_all(txn, effects, seen)?;
+    before.report(txn)?;
+    Ok(losers)
+}
+
+fn join_all<'e>(
+    txn: &mut Txn<'_>,
+    effects: impl IntoIterator<Item = &'e Effect>,
+    seen: &Closed,
+) -> io::Result<Losers> {
     let mut judge = Judge { seen, losers: Losers::default() };
     for effect in effects {
         match effect {

@@ -275,6 +275,18 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// Whether a key would be visible with its present rows at the earlier time `ms`.
+    pub(crate) fn existed_at(&self, key: &Key, ms: u64) -> io::Result<bool> {
+        let mut then = self.open_unseen(key.name.clone(), key.slot, Some(key.head.clone()));
+        then.floor = key.head.floor_at(ms);
+        match (key.head.ty(), key.head.known_count(ms)) {
+            (None, _) => Ok(false),
+            (Some(Type::String), _) => Ok(key.head.string.exists(then.floor)),
+            (Some(ty), Some(count)) if ty != Type::Stream => Ok(count > 0),
+            (Some(ty), _) => Ok(self.elements_of(&then, ty).next().transpose()?.is_some()),
+        }
+    }
+
     /// All keys of some slots, visible or not, in order.
     pub(crate) fn keys(&self, slots: SlotRange) -> impl Iterator<Item = io::Result<Key>> {
         self.keys_in(keys::of_slots(keys::HEAD, slots))

@@ -297,7 +297,13 @@ fn commands() -> Vec<Target> {
         otherwise: then[..1].to_vec(),
         then,
     };
-    let asks = [Ask::Watch(vec![key(); 2]), Ask::Transact(transaction)];
+    let step = flotilla_topology::policy::TransferStep::MoveFrom;
+    let asks = [
+        Ask::Watch(vec![key(); 2]),
+        Ask::Events(Some(Default::default())),
+        Ask::Transfer(step, Box::new(Ask::Transact(transaction.clone()))),
+        Ask::Transact(transaction),
+    ];
     let asks = asks.map(|ask| AskRequest { group: GROUP, ask }).to_vec();
     let mut outcomes: Vec<exec::Outcome> =
         sample_replies().into_iter().map(exec::Outcome::Done).collect();

@@ -14,7 +14,7 @@ use crate::sync::full::import;
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::{cursor, incarnation, reconcile};
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{CleanFrom, CleanRules, Txn};
+use flotilla_eval::{CleanFrom, CleanRules, EvalContext, Txn, notify};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
 use std::io;
@@ -46,6 +46,8 @@ pub struct Upkeep {
     clean_more: bool,
     /// More keys have ended, or more can be collected, than one step may do: the next one should follow soon.
     pub pressing: bool,
+    /// The time until the next key expires, if `expired` events are published.
+    pub(crate) next_expiry: Option<Duration>,
     from: CleanFrom,
 }
 
@@ -58,6 +60,7 @@ impl Upkeep {
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
+        self.next_expiry = next_expiry(context, run, rows, clock)?;
         if !run.synced(context, rows)?.is_on() {
             self.pressing = expire_due(context, run, rows, clock)?;
             return Ok(());
@@ -72,7 +75,10 @@ impl Upkeep {
             self.moved = false;
             tick(run, clock);
         }
-        if self.clean_more || due(self.cleaned, CLEAN_INTERVAL) {
+        // The collector removes the index rows by which expired keys are found.
+        if report_expired(context, run, rows, clock)? {
+            (self.pressing, self.clean_more) = (true, true);
+        } else if self.clean_more || due(self.cleaned, CLEAN_INTERVAL) {
             self.cleaned = Some(clock.now);
             self.clean(context, run, rows, clock)?;
         }
@@ -90,7 +96,7 @@ impl Upkeep {
         let synced = run.synced(context, rows)?;
         let at = eval_context(context, synced, stamp, stamp.hlc.ms(), stamp.hlc.ms());
         // Expired fields become tombstones even while collection is paused.
-        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
+        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
         let more_fields = flotilla_eval::expire_fields(&mut txn, CLEAN_ROWS)?.more;
         if txn.wrote() {
             run.observe(stamp);
@@ -143,11 +149,57 @@ fn expire_due(
 ) -> io::Result<bool> {
     let stamp = context.stamp(run.clock_at(clock.wall_ms));
     let at = eval_context(context, Synced::No, stamp, stamp.hlc.ms(), stamp.hlc.ms());
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
+    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
     let due = flotilla_eval::expire_due(&mut txn, EXPIRE_BATCH)?;
     if txn.wrote() {
         run.observe(stamp);
         metrics::counter!("flotilla_expired_keys_total").increment(due.deleted as u64);
     }
     Ok(due.more)
+}
+
+/// Publishes `expired` events in a synced namespace; whether there may be more.
+fn report_expired(
+    context: &GroupContext,
+    run: &mut Run,
+    rows: &dyn Rows,
+    clock: LeaderClock,
+) -> io::Result<bool> {
+    if !notify::reports_expiry(run.policy.events) {
+        return Ok(false);
+    }
+    let at = now(context, run, rows, clock)?;
+    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+    let due = notify::report_expired(&mut txn, EXPIRE_BATCH)?;
+    if txn.wrote() {
+        // A key that was reported must have expired for every later leader too.
+        run.observe(at.stamp);
+    }
+    Ok(due.more)
+}
+
+fn next_expiry(
+    context: &GroupContext,
+    run: &mut Run,
+    rows: &dyn Rows,
+    clock: LeaderClock,
+) -> io::Result<Option<Duration>> {
+    if !notify::reports_expiry(run.policy.events) {
+        return Ok(None);
+    }
+    let at = now(context, run, rows, clock)?;
+    let next = notify::next_expiry_ms(&Txn::new(View::new(rows, &mut run.overlay), at))?;
+    Ok(next.map(|ms| Duration::from_millis(ms.saturating_sub(at.now_ms))))
+}
+
+/// The context for maintenance at the group's clock.
+fn now(
+    context: &GroupContext,
+    run: &mut Run,
+    rows: &dyn Rows,
+    clock: LeaderClock,
+) -> io::Result<EvalContext> {
+    let stamp = context.stamp(run.clock_at(clock.wall_ms));
+    let synced = run.synced(context, rows)?;
+    Ok(eval_context(context, synced, stamp, stamp.hlc.ms(), stamp.hlc.ms()))
 }

@@ -12,6 +12,8 @@
 pub mod blocking;
 mod history;
 pub mod maintenance;
+#[cfg(test)]
+mod notify_tests;
 mod policy;
 pub(crate) mod script;
 pub(crate) mod transaction;

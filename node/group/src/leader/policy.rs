@@ -3,18 +3,54 @@
 //! The node that admitted a command may have a newer map than the leader's node. Such work is left
 //! not applied, and so is retried: executing it would put level-2 data into a version-1 entry.
 
-use super::{Leader, Work};
+use super::{Leader, LeaderClock, Work};
 use crate::messages::transaction::Ask;
+use crate::proposer::JobId;
 use flotilla_eval::admission::has_level_for;
+use flotilla_eval::{Txn, notify};
+use flotilla_model::view::{Rows, View};
 use flotilla_protocol::command::Command;
-use flotilla_topology::policy::{FormatLevel, Policy};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::policy::{FormatLevel, KeyspaceEvents, Policy};
+use std::io;
 
 impl Leader {
     /// Evaluates under `policy` from now on. The group's own settings stay.
     pub fn set_policy(&mut self, mut policy: Policy) {
         policy.events = self.policy.events;
+        if policy.events.flags != 0 {
+            // The setting cannot have been stored at a lower level.
+            policy.level = policy.level.max(FormatLevel::TWO);
+        }
         self.policy = policy;
         self.run.policy = policy;
+    }
+
+    /// Caches the group's settings. Call it before a new leader evaluates anything.
+    pub fn load_settings(&mut self, rows: &dyn Rows) -> io::Result<()> {
+        self.policy.events = notify::read_setting(&View::new(rows, &mut self.run.overlay))?;
+        self.set_policy(self.policy);
+        Ok(())
+    }
+
+    /// Changes the setting for keyspace notifications, if a value is given, and replies with its flags.
+    pub(super) fn configure_events(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        setting: Option<KeyspaceEvents>,
+        job: JobId,
+    ) -> io::Result<()> {
+        let at = self.next_context(rows, clock, setting.is_some())?;
+        let mut txn = Txn::new(View::new(rows, &mut self.run.overlay), at);
+        if let Some(setting) = setting {
+            notify::write_setting(&mut txn, setting)?;
+        }
+        let stamp = txn.wrote().then_some(at.stamp);
+        self.load_settings(rows)?;
+        self.run.record(job, 0, Reply::Int(self.policy.events.flags.into()));
+        self.run.add(job, 0, stamp, false);
+        Ok(())
     }
 
     /// Whether the format levels that this leader knows of allow the work.

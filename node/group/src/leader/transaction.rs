@@ -135,16 +135,33 @@ impl Leader {
         answer: oneshot::Sender<Vec<Outcome>>,
     ) -> io::Result<()> {
         let job = self.run.begin_job(Box::new(ExecJob::new(1, answer)), clock.now);
-        let evaluated = match ask {
-            Ask::WriteAndWatch(command) => self.write_and_watch(rows, clock, command, job),
-            Ask::Watch(keys) => self.watch(rows, clock, keys, job),
-            Ask::Transact(transaction) => self.transact(rows, clock, transaction, job),
-        };
+        let evaluated = self.evaluate_ask(rows, clock, ask, job);
         self.run.end_job(job);
         if self.run.is_entry_full() {
             self.close();
         }
         evaluated
+    }
+
+    fn evaluate_ask(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        ask: &Ask,
+        job: JobId,
+    ) -> io::Result<()> {
+        match ask {
+            Ask::Events(setting) => self.configure_events(rows, clock, *setting, job),
+            Ask::Transfer(step, ask) => {
+                self.policy.events.transfer = Some(*step);
+                let evaluated = self.evaluate_ask(rows, clock, ask, job);
+                self.policy.events.transfer = None;
+                evaluated
+            }
+            Ask::WriteAndWatch(command) => self.write_and_watch(rows, clock, command, job),
+            Ask::Watch(keys) => self.watch(rows, clock, keys, job),
+            Ask::Transact(transaction) => self.transact(rows, clock, transaction, job),
+        }
     }
 
     fn watch(

@@ -1,5 +1,6 @@
 //! Requests to a group and its answers, with their wire encodings.
 
+mod events;
 pub mod exec;
 pub mod feed;
 pub mod script;

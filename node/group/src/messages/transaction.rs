@@ -4,12 +4,14 @@
 //! A transaction is one entry in its group's log, and so is atomic. The caller must ensure that all
 //! its keys belong to that group.
 
+use super::events;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_eval::{Comparison, Condition};
 use flotilla_protocol::command::{Command, CommandError, Place};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::policy::{KeyspaceEvents, TransferStep};
 
 const VERSION: u8 = 1;
 /// Commands of a transaction.
@@ -73,12 +75,17 @@ pub enum Ask {
     /// Executes a write and watches its key. Answered by [`told`] if it wrote the key, and else by
     /// its own reply. Needs format level 2.
     WriteAndWatch(Command),
+    /// Changes the group's `notify-keyspace-events`, if a value is given. Answered by its flags.
+    /// Needs format level 2.
+    Events(Option<KeyspaceEvents>),
+    /// Another request, whose keyspace events get the name of this step. Needs format level 2.
+    Transfer(TransferStep, Box<Ask>),
 }
 
 impl Ask {
     /// Whether it may change data.
     pub fn writes(&self) -> bool {
-        matches!(self, Ask::WriteAndWatch(_))
+        matches!(self, Ask::WriteAndWatch(_) | Ask::Events(Some(_)) | Ask::Transfer(..))
             || matches!(self, Ask::Transact(all) if all.commands().any(|one| one.spec.is_write()))
     }
 }
@@ -244,7 +251,14 @@ impl AskRequest {
         let mut out = Encoder::new();
         out.put_u8(VERSION);
         out.put_group(self.group);
-        match &self.ask {
+        let mut ask = &self.ask;
+        while let Ask::Transfer(step, inner) = ask {
+            out.put_raw(&[events::TRANSFER, *step as u8]);
+            ask = inner;
+        }
+        match ask {
+            Ask::Transfer(..) => unreachable!("its steps were encoded above"),
+            Ask::Events(setting) => events::put_events(&mut out, *setting),
             Ask::Watch(keys) => {
                 out.put_u8(WATCH);
                 out.put_varint(keys.len() as u64);
@@ -267,7 +281,12 @@ impl AskRequest {
         input.version(VERSION)?;
         let group = input.group()?;
         let unknown = input.error("keys to watch (0) or a transaction (1)");
-        let ask = match input.u8()? {
+        let (step, tag) = match input.u8()? {
+            events::TRANSFER => (Some(events::take_step(&mut input)?), input.u8()?),
+            tag => (None, tag),
+        };
+        let ask = match tag {
+            events::EVENTS => events::take_events(&mut input)?,
             WATCH => {
                 let count = input.count(WATCHES_MAX, 1)?;
                 Ask::Watch(
@@ -279,6 +298,10 @@ impl AskRequest {
             _ => return Err(unknown),
         };
         input.finish()?;
+        let ask = match step {
+            Some(step) => Ask::Transfer(step, Box::new(ask)),
+            None => ask,
+        };
         Ok(AskRequest { group, ask })
     }
 }

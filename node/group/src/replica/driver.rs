@@ -156,10 +156,8 @@ impl Evaluator {
                 },
                 _ = housekeeping.tick(), if self.leader.is_some() && goes_on => {
                     self.housekeep().await;
-                    if self.leader.as_ref().is_some_and(|leader| leader.upkeep.pressing) {
-                        housekeeping.reset_after(HOUSEKEEPING_INTERVAL_PRESSED);
-                    } else if self.is_idle() {
-                        housekeeping.reset_after(HOUSEKEEPING_INTERVAL_IDLE);
+                    if let Some(interval) = self.housekeeping_interval() {
+                        housekeeping.reset_after(interval);
                     }
                 }
                 Some(()) = OptionFuture::from(due) => self.rouse(),
@@ -194,7 +192,9 @@ impl Evaluator {
         if self.leader.is_none() && may_lead && state.fence.term == term {
             self.rows = TabletRows::new(&self.engine, state.tablet);
             let run = Run::start(term, state.fence, state.clock, self.context.origin);
-            self.leader = Some(Leader::new(self.context.clone(), run));
+            let leader = self.leader.insert(Leader::new(self.context.clone(), run));
+            let loaded = leader.load_settings(&self.rows);
+            self.ends_on_error(loaded);
             self.busy = Instant::now();
             self.follow_policy();
             self.learn_clocks();
@@ -279,6 +279,17 @@ impl Evaluator {
     fn waits_for_successor(&self) -> Option<Instant> {
         let until = self.successor_by.filter(|until| Instant::now() < *until)?;
         (self.successor().is_none() && !self.is_leader()).then_some(until)
+    }
+
+    /// The time until the next maintenance, unless it is the usual one.
+    fn housekeeping_interval(&self) -> Option<Duration> {
+        let upkeep = self.leader.as_ref().map(|leader| &leader.upkeep);
+        if upkeep.is_some_and(|upkeep| upkeep.pressing) {
+            return Some(HOUSEKEEPING_INTERVAL_PRESSED);
+        }
+        let idle = self.is_idle().then_some(HOUSEKEEPING_INTERVAL_IDLE);
+        let Some(expiry) = upkeep.and_then(|upkeep| upkeep.next_expiry) else { return idle };
+        Some(expiry.clamp(HOUSEKEEPING_INTERVAL_PRESSED, idle.unwrap_or(HOUSEKEEPING_INTERVAL)))
     }
 
     fn is_idle(&self) -> bool {

@@ -199,7 +199,7 @@ pub(crate) fn join(
     let synced = run.synced(context, rows)?;
     let mut at = eval_context(context, synced, context.stamp(now), now.ms(), now.ms());
     at.forgotten_ms = run.forgotten_ms(rows)?;
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
+    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
     let losers = flotilla_eval::remote_state(&mut txn, effects, seen)?;
     conflict_log::record(&mut View::new(rows, &mut run.overlay), now, &losers.told)?;
     for (kind, count) in LoserKind::ALL.iter().zip(losers.counts) {

@@ -77,7 +77,7 @@ pub(crate) fn switch_on(
     }
     let now_ms = stamp.hlc.ms();
     let at = eval_context(context, Synced::No, stamp, now_ms, now_ms);
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
+    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
     if flotilla_eval::expire_due(&mut txn, ENDED_MAX)?.more {
         return Ok(());
     }

@@ -21,6 +21,8 @@
 //! | 0x6A `SYNCED` | | timestamp of the entry that enabled sync |
 //! | 0x6B `HISTORY` | | the group's cold starts, and the ids of its counter totals |
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
+//! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
+//! | 0x72 | | the first expiry index row without an `expired` event |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The

@@ -97,6 +97,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
         let name = local::display_name(command);
         match command.spec.id {
+            Id::Config if local::config::involves_groups(command) => {
+                let (Ok(reply) | Err(reply)) =
+                    local::config::with_groups(self.session, command).await;
+                return Some(reply);
+            }
             Id::Wait | Id::WaitAof => return self.wait_for_replicas(command).await,
             Id::Cluster if self.session.door == Door::Cluster => {
                 if slot_keys::answers(command) {

@@ -5,18 +5,23 @@ use super::super::session::Session;
 use super::super::settings::Values;
 use super::{error_about, integer, kill, syntax_error};
 use bytes::Bytes;
-use flotilla_protocol::command::glob_matches;
+use flotilla_eval::notify::{self, format_flags, parse_flags};
+use flotilla_protocol::command::{Command, glob_matches};
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Percentiles in each line of INFO latencystats.
 const PERCENTILES_MAX: usize = 64;
+/// A pattern waits this long for a setting that groups store, and then leaves it out: monitoring
+/// must work while a group has no leader.
+const PATTERN_WAIT_MAX: Duration = Duration::from_secs(1);
 
 pub(super) fn config(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {
     match name {
-        "get" => get(session, &args[2..]),
+        "get" => get(settings(session), &args[2..]),
         "set" => set(session, &args[2..]),
         "resetstat" => {
             session.shared.stats.reset();
@@ -24,6 +29,45 @@ pub(super) fn config(session: &mut Session, name: &str, args: &[Bytes]) -> Reply
         }
         _ => unreachable!("config|{name} is in the table"),
     }
+}
+
+fn names_events(name: &Bytes) -> bool {
+    name.eq_ignore_ascii_case(notify::SETTING_NAME.as_bytes())
+}
+
+/// Whether a CONFIG command reads or sets `notify-keyspace-events`, which groups store.
+pub(in crate::server) fn involves_groups(command: &Command) -> bool {
+    let mut args = command.args.iter().skip(2);
+    match super::display_name(command) {
+        "config|get" => args.any(|it| glob_matches(it, notify::SETTING_NAME.as_bytes(), true)),
+        "config|set" => command.args.len() >= 4 && args.step_by(2).any(names_events),
+        _ => false,
+    }
+}
+
+/// Executes a command for which [`involves_groups`] holds.
+pub(in crate::server) async fn with_groups(
+    session: &mut Session,
+    command: &Command,
+) -> Result<Reply, Reply> {
+    let (backend, args) = (session.shared.backend.clone(), &command.args[2..]);
+    if super::display_name(command) == "config|set" {
+        check(session, args)?;
+        let value = args.chunks(2).find(|pair| names_events(&pair[0])).map(|pair| &pair[1]);
+        let flags = value.and_then(|value| parse_flags(value).ok());
+        backend.keyspace_events(session.view()?, flags).await?;
+        return Ok(apply(session, args));
+    }
+    let read = session.view().map(|view| backend.keyspace_events(view, None));
+    let flags = match read {
+        read if args.iter().any(names_events) => Some(read?.await?),
+        Ok(read) => tokio::time::timeout(PATTERN_WAIT_MAX, read).await.ok().and_then(Result::ok),
+        Err(_) => None,
+    };
+    let mut settings = settings(session);
+    settings.remove(notify::SETTING_NAME);
+    settings.extend(flags.map(|flags| (notify::SETTING_NAME.to_owned(), format_flags(flags))));
+    Ok(get(settings, args))
 }
 
 /// All settings by name.
@@ -40,7 +84,7 @@ fn settings(session: &Session) -> BTreeMap<String, String> {
         ("maxmemory", "0".to_owned()),
         ("maxmemory-clients", config.clients_memory_max.to_string()),
         ("maxmemory-policy", "noeviction".to_owned()),
-        ("notify-keyspace-events", String::new()),
+        (notify::SETTING_NAME, String::new()),
         ("port", port.to_string()),
         ("proto-max-bulk-len", config.limits.bulk_bytes.to_string()),
         ("replica-read-only", "yes".to_owned()),
@@ -69,8 +113,7 @@ fn changeable(values: &Values) -> [(&'static str, String); 7] {
     ]
 }
 
-fn get(session: &Session, patterns: &[Bytes]) -> Reply {
-    let settings = settings(session);
+fn get(settings: BTreeMap<String, String>, patterns: &[Bytes]) -> Reply {
     // Each once, under its name as it was first given, or its own where a pattern matches.
     let mut found: BTreeMap<&str, Bytes> = BTreeMap::new();
     for pattern in patterns {
@@ -162,6 +205,8 @@ fn assign(session: &Session, values: &mut Values, name: &str, text: &[u8]) -> Re
             values.clients_max = wanted;
         }
         "slowlog-log-slower-than" => values.slowlog_slower_than_us = number(text, -1..=i64::MAX)?,
+        // Groups store it: see `with_groups`.
+        notify::SETTING_NAME => _ = parse_flags(text)?,
         "slowlog-max-len" => values.slowlog_entries_max = number(text, 0..=i64::MAX)? as usize,
         "timeout" => values.idle_max_seconds = number(text, 0..=i64::from(i32::MAX))? as u64,
         _ => return Ok(false),

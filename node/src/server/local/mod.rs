@@ -3,7 +3,7 @@
 pub(super) mod acl;
 pub(super) mod cluster;
 mod commands;
-mod config;
+pub(super) mod config;
 mod connection;
 mod info;
 mod kill;

@@ -1,0 +1,95 @@
+//! Keyspace notifications: messages that a leader adds to the entry of the change that they report.
+//!
+//! Handlers know nothing of them. The events of a command follow from its name, its reply, and its
+//! keys before and after (`commands`); those of merged effects from the keys alone (`merged`).
+//! Invariants:
+//! * While notifications are off, a write pays for one test of [`Policy::events`].
+//! * An event is part of the overlay, so it is dropped with the write that it reports.
+//! * Each expiry is reported once, and before the next write to its key (`expired`).
+//!
+//! [`Policy::events`]: flotilla_topology::policy::Policy::events
+
+pub(crate) mod commands;
+pub(crate) mod expired;
+pub(crate) mod merged;
+mod setting;
+
+pub use expired::{next_expiry_ms, report_expired, reports_expiry};
+pub use setting::{SETTING_NAME, format_flags, parse_flags, read_setting, write_setting};
+
+use crate::txn::{Key, Txn};
+use bytes::Bytes;
+use flotilla_model::{MessageKind, Type};
+use std::io;
+
+/// A class of events, or a kind of channel: one bit of the setting. The bits are stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Class(u16);
+
+impl Class {
+    const GENERIC: Class = Class(1);
+    const STRING: Class = Class(1 << 1);
+    const LIST: Class = Class(1 << 2);
+    const SET: Class = Class(1 << 3);
+    const HASH: Class = Class(1 << 4);
+    const ZSET: Class = Class(1 << 5);
+    const EXPIRED: Class = Class(1 << 6);
+    const EVICTED: Class = Class(1 << 7);
+    const STREAM: Class = Class(1 << 8);
+    const MODULE: Class = Class(1 << 9);
+    const NEW: Class = Class(1 << 10);
+    const KEYSPACE: Class = Class(1 << 11);
+    const KEYEVENT: Class = Class(1 << 12);
+
+    fn is_in(self, flags: u16) -> bool {
+        flags & self.0 != 0
+    }
+}
+
+/// What events depend on of a key, before or after a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct KeyState {
+    ty: Option<Type>,
+    deadline: Option<u64>,
+    /// The number of its elements, if that is known without counting.
+    count: Option<u64>,
+    /// It has expired, and no event has said so yet.
+    expired: bool,
+}
+
+impl KeyState {
+    fn of(txn: &Txn<'_>, key: &Key) -> io::Result<KeyState> {
+        let deadline = key.ty.and_then(|_| key.head.deadline(txn.context.now_ms));
+        let count = key.ty.map_or(Some(0), |_| key.head.known_count(txn.context.now_ms));
+        Ok(KeyState { ty: key.ty, deadline, count, expired: expired::is_unreported(txn, key)? })
+    }
+
+    fn exists(self) -> bool {
+        self.ty.is_some()
+    }
+}
+
+impl Txn<'_> {
+    /// Whether any notification may be published.
+    #[inline]
+    pub(crate) fn notifies(&self) -> bool {
+        self.policy.events.flags != 0
+    }
+
+    /// Publishes an event on the channels that the setting asks for, if it has the class.
+    pub(crate) fn notify(&mut self, class: Class, event: &'static str, key: &Bytes) {
+        let (flags, database) = (self.policy.events.flags, self.policy.events.database);
+        if !class.is_in(flags) {
+            return;
+        }
+        if Class::KEYSPACE.is_in(flags) {
+            let channel = [format!("__keyspace@{database}__:").as_bytes(), key].concat();
+            let payload = Bytes::from_static(event.as_bytes());
+            self.publish(MessageKind::Notification, channel.into(), payload);
+        }
+        if Class::KEYEVENT.is_in(flags) {
+            let channel = format!("__keyevent@{database}__:{event}");
+            self.publish(MessageKind::Notification, channel.into(), key.clone());
+        }
+    }
+}
