@@ -4,7 +4,7 @@
 //! that only returns metadata, such as a length, needs either of them.
 
 use super::catalog::entry_of;
-use crate::command::{Command, Family, Id, TABLE};
+use crate::command::{Command, Family, Flags, Id, Spec, TABLE};
 use bytes::Bytes;
 use std::sync::LazyLock;
 
@@ -91,17 +91,17 @@ const EXCEPTIONS: &[(u8, u8, &str)] = &[
         "expire expireat geoadd hexpire hexpireat hmset hpersist hpexpire hpexpireat hset hsetex \
          lset persist pexpire pexpireat setrange xack xadd xsetid zadd",
     ),
-    (READS, READS, "eval_ro evalsha_ro fcall_ro xinfo xreadgroup"),
+    (READS, READS, "xreadgroup"),
     (POPS, POPS, "xautoclaim"),
 ];
 
 /// The flags of the first key and of the others, by command id.
 static BY_COMMAND: LazyLock<Vec<(u8, u8)>> = LazyLock::new(|| {
-    let of = |spec: &crate::command::Spec| {
+    let of = |spec: &Spec| {
         let listed = EXCEPTIONS.iter().find(|(.., names)| names.split(' ').any(|n| n == spec.name));
         match listed {
             Some((first, others, _)) => (*first, *others),
-            None if spec.flags.has(crate::command::Flags::READONLY) => (READS, READS),
+            None if spec.flags.has(Flags::READONLY) => (READS, READS),
             None => (MODIFIES, MODIFIES),
         }
     };

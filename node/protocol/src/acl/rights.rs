@@ -3,6 +3,7 @@
 //! Wire format: no bytes for unrestricted rights. Otherwise a version byte, the number of rules,
 //! and each rule as length-prefixed text.
 
+use super::catalog::entry_of;
 use super::denied::Denied;
 use super::key_access::KeyAccess;
 use super::rule_error::{Fault, has_separator, push_within};
@@ -52,6 +53,19 @@ impl Rights {
         if command.spec.flags.has(Flags::NO_AUTH) {
             return Ok(());
         }
+        // A script can ask about a request that was never parsed.
+        if !command.spec.takes(command.args.len()) {
+            let mut results = self.selectors.iter().map(|selector| selector.check_name(command));
+            return results.find(Result::is_ok).unwrap_or(Err(Denied::Command(command.spec.name)));
+        }
+        self.check_selectors(command)?;
+        if self.namespaces.is_some() && concerns_all_namespaces(command) {
+            return Err(Denied::Namespace(Bytes::from_static(b"*")));
+        }
+        Ok(())
+    }
+
+    fn check_selectors(&self, command: &Command) -> Result<(), Denied> {
         let Err(mut denied) = self.selectors[0].check(command) else { return Ok(()) };
         for selector in &self.selectors[1..] {
             match selector.check(command) {
@@ -149,6 +163,21 @@ impl Rights {
         }
         input.finish()?;
         Ok(rights)
+    }
+}
+
+/// Whether an administrative command shows the data of other namespaces, as MONITOR does, or acts on
+/// their clients. `ACL SETUSER` would even lift the limit.
+fn concerns_all_namespaces(command: &Command) -> bool {
+    let Some(sub) = entry_of(command).1 else { return command.spec.flags.has(Flags::ADMIN) };
+    match sub.full_name {
+        // Job queues and session stores use these.
+        "client|list" | "client|no-evict" | "config|get" => false,
+        "config|set" => {
+            let mut names = command.args[2..].iter().step_by(2);
+            names.any(|name| !name.eq_ignore_ascii_case(b"notify-keyspace-events"))
+        }
+        _ => sub.flags.has(Flags::ADMIN),
     }
 }
 

@@ -4,7 +4,7 @@ use super::catalog::{self, Entry};
 use super::denied::Denied;
 use super::key_access::{KeyAccess, key_accesses, sort_pattern};
 use super::rule_error::{Fault, has_separator, push_within};
-use crate::command::{Command, Family, Id, glob_matches, is_container, lookup, refusal_of};
+use crate::command::{Command, Id, glob_matches, is_container, lookup, refusal_of};
 use bytes::Bytes;
 
 /// Key patterns, channel patterns or command rules of one selector. Each key of each command is
@@ -279,13 +279,10 @@ fn first_argument(allow: bool, name: &str) -> Result<Option<(Entry, String)>, Fa
 
 /// The channels that a command publishes or subscribes to, and whether they are patterns.
 fn channels_of(command: &Command) -> (&[Bytes], bool) {
-    if command.spec.family != Family::PubSub {
-        return (&[], false);
-    }
-    match command.spec.name {
-        "publish" | "spublish" => (&command.args[1..2], false),
-        "subscribe" | "ssubscribe" => (&command.args[1..], false),
-        "psubscribe" => (&command.args[1..], true),
+    match command.spec.id {
+        Id::Publish | Id::Spublish => (&command.args[1..2], false),
+        Id::Subscribe | Id::Ssubscribe => (&command.args[1..], false),
+        Id::Psubscribe => (&command.args[1..], true),
         _ => (&[], false),
     }
 }

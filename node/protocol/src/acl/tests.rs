@@ -63,12 +63,58 @@ fn no_write_is_possible_with_read_rights_alone() {
     let rights = user("+@all %R~*");
     // These write only with further arguments.
     let optional = ["bitfield", "georadius", "georadiusbymember", "sort", "txn", "xreadgroup"];
-    for spec in TABLE.iter().filter(|spec| spec.is_write() && !optional.contains(&spec.name)) {
+    for spec in
+        TABLE.iter().filter(|spec| spec.flags.has(Flags::WRITE) && !optional.contains(&spec.name))
+    {
         let mut args = vec![Bytes::from_static(b"1"); usize::from(spec.arity.unsigned_abs())];
         args[0] = Bytes::from_static(spec.name.as_bytes());
         let command = Command { spec, args };
         let has_keys = command.keys().next().is_some();
         assert!(!has_keys || rights.rights().check(&command).is_err(), "{}", spec.name);
+    }
+}
+
+#[test]
+fn rights_cover_the_keys_of_streams_scripts_and_containers() {
+    assert_rights(
+        "+@all ~a %R~r %W~w",
+        "xread count 1 streams a r 0 0, xadd w * f v, xgroup create w g $, xinfo stream r, \
+         eval x 1 a b, eval_ro x 1 r, fcall f 0 b, memory usage w, hexpire w 1 fields 1 f, \
+         httl r fields 1 f, move a 1, migrate h 1 a 0 0, xgroup help",
+        "xread streams a b 0 0, xreadgroup group g c streams b >, xgroup destroy r g, \
+         xinfo groups w, xclaim w g c 0 1, eval x 1 r, evalsha_ro x 1 w, memory usage b, \
+         hgetex w fields 1 f, hgetdel r fields 1 f, move w 1, migrate h 1 r 0 0",
+    );
+}
+
+#[test]
+fn channels_are_checked_but_unsubscribing_is_free() {
+    assert_rights(
+        "+@all &a*",
+        "publish a1 m, spublish a1 m, subscribe a1 a2, ssubscribe a1, psubscribe a*, \
+         unsubscribe b, sunsubscribe b",
+        "publish b m, spublish b m, subscribe a1 b, ssubscribe b, psubscribe a1*",
+    );
+}
+
+#[test]
+fn a_limit_on_namespaces_excludes_the_administration_of_the_node() {
+    assert_rights(
+        "+@all ~* &* namespaces=a",
+        "client list, config get x, config set notify-keyspace-events KEA, acl whoami, info",
+        "monitor, slowlog get, acl setuser u allnamespaces, acl list, client kill id 1, \
+         client pause 1, config set notify-keyspace-events KEA requirepass x",
+    );
+}
+
+#[test]
+fn requests_with_too_few_arguments_are_checked_by_name() {
+    for (rules, is_allowed) in [("+@all namespaces=a", true), ("~* &*", false)] {
+        for name in ["sort", "publish", "bitfield", "flotilla", "config"] {
+            let spec = crate::command::lookup(name.as_bytes()).unwrap();
+            let checked = user(rules).rights().check(&Command { spec, args: vec![name.into()] });
+            assert_eq!(checked.is_ok(), is_allowed, "{name}");
+        }
     }
 }
 

@@ -229,7 +229,8 @@ fn get_keys(args: &[Bytes], with_flags: bool) -> Reply {
         Some(None) => return unknown(),
         Some(Some(sub)) => (sub.keys(), sub.takes(args.len())),
     };
-    if !keys.has_keys() {
+    // A shard channel is routed like a key, but is none.
+    if !keys.has_keys() || spec.family == Family::PubSub {
         return Reply::error("ERR The command has no key arguments");
     }
     if !fits {
