@@ -1,6 +1,10 @@
 //! TLS, passwords and ACL users, with real processes and real clients.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, said};
+use crate::harness::{
+    Demo, PATIENCE, Process, Redis, alone, eventually, flotilla, free_ports, said,
+};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -88,6 +92,39 @@ fn redis_py_works(port: u16, certs: &str) {
     assert!(output.status.success() && said(&output).contains("all ok"), "{}", said(&output));
 }
 
+#[test]
+fn a_user_of_one_database_cannot_reach_or_watch_the_others() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());
+    let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
+    let _node = Process::start(&args, &temp.path().join("log"));
+    let address = format!("127.0.0.1:{port}");
+    let (mut admin, mut app) = (Redis::new(&address), Redis::new(&address));
+    admin.becomes(&["CONFIG", "SET", "notify-keyspace-events", "KA"], "OK");
+    let rules = "ACL SETUSER app on >abc ~a &* +@all namespaces=1 default-namespace=1";
+    admin.call(&rules.split(' ').collect::<Vec<_>>());
+    app.call(&["AUTH", "app", "abc"]);
+    app.becomes(&["CONFIG", "SET", "notify-keyspace-events", "KA"], "OK");
+    for denied in ["SELECT default", "MOVE a 0", "COPY a a DB 2", "FLUSHALL", "MONITOR"] {
+        let error = app.try_call(&denied.split(' ').collect::<Vec<_>>()).unwrap_err();
+        assert!(error.starts_with("NOPERM"), "{denied}: {error}");
+    }
+
+    let mut subscriber = TcpStream::connect(&address).unwrap();
+    subscriber.set_read_timeout(Some(PATIENCE)).unwrap();
+    subscriber.write_all(b"AUTH app abc\r\nPSUBSCRIBE __key*\r\n").unwrap();
+    let mut lines = BufReader::new(subscriber).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line == ":1"));
+    admin.call(&["SET", "hidden", "v"]);
+    // A message of the same group, which therefore arrives after that notification would.
+    admin.call(&["PUBLISH", "__key-mark", "v"]);
+    let first_channel = lines.find(|line| line.starts_with("__key") && line != "__key*");
+    assert_eq!(first_channel.unwrap(), "__key-mark");
+    app.call(&["SET", "a", "1"]);
+    assert!(lines.any(|line| line == "__keyspace@1__:a"));
+}
+
 /// Waits until a node accepts the user's password, and returns that connection.
 fn login(demo: &Demo, node: usize, user: &str) -> Redis {
     let mut redis = demo.redis("east", node);
@@ -139,12 +176,12 @@ fn users_reach_all_nodes_and_an_operator_can_change_them_without_a_login() {
     assert!(shown.iter().all(|text| !text.contains(HASH)));
 
     let address = demo.cluster("east")["nodes"][1]["resp"].as_str().unwrap().to_owned();
-    let mut idle = std::net::TcpStream::connect(address).unwrap();
-    idle.set_read_timeout(Some(crate::harness::PATIENCE)).unwrap();
-    std::io::Write::write_all(&mut idle, b"AUTH app abc\r\n").unwrap();
-    std::io::Read::read_exact(&mut idle, &mut [0; 5]).unwrap();
+    let mut idle = TcpStream::connect(address).unwrap();
+    idle.set_read_timeout(Some(PATIENCE)).unwrap();
+    idle.write_all(b"AUTH app abc\r\n").unwrap();
+    idle.read_exact(&mut [0; 5]).unwrap();
     demo.does(&["user", "delete", "app"]);
-    assert_eq!(std::io::Read::read(&mut idle, &mut [0]).unwrap(), 0, "the node closes it");
+    assert_eq!(idle.read(&mut [0]).unwrap(), 0, "the node closes it");
     demo.does(&["user", "delete", "default"]);
     demo.redis("east", 1).becomes(&["GET", "app:k"], "v");
     demo.stop();

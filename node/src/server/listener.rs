@@ -107,6 +107,8 @@ pub struct Server {
     tasks: TaskTracker,
     workers: Option<Workers>,
     tls: Option<ClientTls>,
+    /// Starts the task that follows changes of users, with the first port.
+    follows_users: std::sync::Once,
 }
 
 impl Server {
@@ -133,6 +135,7 @@ impl Server {
             tasks: TaskTracker::new(),
             workers: None,
             tls: None,
+            follows_users: std::sync::Once::new(),
         })
     }
 
@@ -165,6 +168,10 @@ impl Server {
             self.tasks.clone(),
             workers.clone(),
         );
+        self.follows_users.call_once(|| {
+            let close_deleted = super::login::close_deleted(self.shared.clone());
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(close_deleted));
+        });
         // A socket belongs to the runtime that accepts it.
         self.tasks.spawn_on(accept, workers.runtime());
         Ok(local)

@@ -4,6 +4,7 @@
 //! the first command after a change. For an unrestricted user that comparison is the whole check.
 
 use super::acl_log::{Context, Denial};
+use super::listener::Shared;
 use super::session::{DEFAULT_NAMESPACE, Session};
 use crate::users::{Account, Users};
 use flotilla_group::messages::transaction::Transaction;
@@ -12,6 +13,7 @@ use flotilla_protocol::command::{
     Command, Family, Flags, Id, Place, Spec, is_container, subcommand,
 };
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::database::database_number;
 use std::sync::Arc;
 
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -159,7 +161,7 @@ impl Session {
         if !self.authenticated {
             return Err(Reply::error("NOAUTH Authentication required."));
         }
-        if self.login.provisional && !is_harmless(command) {
+        if self.login.provisional && !is_harmless(command, self.shared.backend.map().is_some()) {
             return Err(self.users_unknown());
         }
         let user = &self.login.account.user;
@@ -210,28 +212,63 @@ impl Session {
     fn check_other_namespaces(&self, user: &User, command: &Command) -> Result<(), Denied> {
         let (rights, args) = (user.rights(), &command.args);
         let check = |given: &[u8]| rights.check_namespace(namespace_named(given));
-        match command.spec.name {
-            "select" => rights.check_namespace(selected_by(user, &args[1])),
-            "move" => check(&args[2]),
-            "copy" => {
+        match command.spec.id {
+            Id::Select => rights.check_namespace(selected_by(user, &args[1])),
+            Id::Move => check(&args[2]),
+            Id::Copy => {
                 let mut named =
                     args[3..].windows(2).filter(|pair| pair[0].eq_ignore_ascii_case(b"db"));
                 named.try_for_each(|pair| check(&pair[1]))
             }
-            "flushall" => {
+            Id::FlushAll => {
                 let map = self.shared.backend.map();
                 let names = map.iter().flat_map(|map| &map.namespaces).map(|ns| &ns.spec.name);
-                let mut numbered = names.filter(|name| name.bytes().all(|b| b.is_ascii_digit()));
-                check(b"0").and_then(|()| numbered.try_for_each(|name| check(name.as_bytes())))
+                let mut databases = names.filter(|name| database_number(name).is_some());
+                databases.try_for_each(|name| check(name.as_bytes()))
             }
             _ => Ok(()),
         }
+    }
+
+    /// False for a keyspace notification from a database that the user may not use. Databases
+    /// share their channels, so a pattern can match those of all of them.
+    pub(super) fn may_receive(&self, push: &Reply) -> bool {
+        let rights = self.login.account.user.rights();
+        if rights.namespaces().is_none() || database_number(&self.namespace).is_none() {
+            return true;
+        }
+        let Reply::Push(parts) = push else { return true };
+        let [.., Reply::Bulk(channel), Reply::Bulk(_)] = &parts[..] else { return true };
+        let rest = channel.strip_prefix(b"__keyspace@").or(channel.strip_prefix(b"__keyevent@"));
+        let database = rest.and_then(|rest| rest.split(|byte| *byte == b'_').next());
+        database.is_none_or(|database| rights.check_namespace(namespace_named(database)).is_ok())
     }
 
     fn log_denial(&self, reason: &'static str, object: &[u8], user: &[u8], context: Context) {
         metrics::counter!("flotilla_acl_denied_total", "reason" => reason).increment(1);
         let denial = Denial::new(reason, context, object, user);
         self.shared.acl_log.add(denial, self.record.line(), std::time::Instant::now());
+    }
+}
+
+/// Closes the connections of deleted users, which may be idle or blocked.
+pub(super) async fn close_deleted(shared: Arc<Shared>) {
+    let mut changes = shared.users.watch();
+    loop {
+        let accounts = changes.borrow_and_update().clone();
+        for client in shared.clients.all() {
+            let is_deleted = |account: Arc<Account>| {
+                // The client may have logged in under a newer table than this one.
+                account.created <= accounts.table().version
+                    && accounts.successor(&account).is_none()
+            };
+            if client.state().account.is_some_and(is_deleted) {
+                client.close("killed");
+            }
+        }
+        if changes.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -246,9 +283,11 @@ fn uses_namespace(spec: &Spec) -> bool {
 }
 
 /// What health checks and connection handshakes need while the node does not know its users.
-fn is_harmless(command: &Command) -> bool {
+fn is_harmless(command: &Command, has_map: bool) -> bool {
     match command.spec.id {
-        Id::Ping | Id::Echo | Id::Select | Id::Time | Id::Info | Id::Command | Id::Cluster => true,
+        Id::Ping | Id::Echo | Id::Select | Id::Time | Id::Command => true,
+        // With a map these describe the cluster and its keys.
+        Id::Info | Id::Cluster => !has_map,
         Id::Client => !subcommand(Id::Client, &command.args)
             .is_ok_and(|sub| sub.flags.has(Flags::ADMIN) || sub.name() == "tracking"),
         _ => false,

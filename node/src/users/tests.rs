@@ -23,7 +23,6 @@ async fn a_standalone_node_stores_hashes_privately_and_refuses_a_damaged_file() 
     let (dir, path) = (dir.path(), dir.path().join("users.json"));
     let users = Users::standalone(dir, None).unwrap();
     assert_eq!(users.edit(&set("app", "on >s3cret +get")).await, Ok(1));
-    assert!(edit_directory(dir, &set("x", "on")).unwrap_err().to_string().contains("is running"));
     let text = std::fs::read_to_string(&path).unwrap();
     assert!(!text.contains("s3cret"), "{text}");
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);

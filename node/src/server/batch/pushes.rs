@@ -278,6 +278,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
         let protocol = self.session.protocol;
         for reply in Pushes::take(&self.session.record, protocol) {
+            if !self.session.may_receive(&reply) {
+                continue;
+            }
             self.reply_bytes += reply.size();
             self.answers.push(Answer { reply: Some(reply), protocol });
         }

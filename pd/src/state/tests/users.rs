@@ -5,16 +5,11 @@ use crate::state::recover::recovered;
 use flotilla_topology::api::{UserChange, UserRules, UserTable};
 use flotilla_topology::policy::FormatLevel;
 
-/// A cluster of one node, at this format level.
-fn world(level: FormatLevel) -> World {
+/// A cluster of one node.
+fn world() -> World {
     let mut world = World::new(settings(1, 1));
     world.register("n1", "e1");
-    set_level(&mut world, level);
     world
-}
-
-fn set_level(world: &mut World, level: FormatLevel) {
-    Arc::make_mut(&mut world.state.map).level = level;
 }
 
 fn create(name: &str, rule: &str) -> PdRequest {
@@ -23,7 +18,6 @@ fn create(name: &str, rule: &str) -> PdRequest {
 }
 
 fn ask(world: &mut World, request: PdRequest) -> (UserTable, bool) {
-    set_level(world, FormatLevel::TWO);
     match world.ask(request) {
         PdResponse::Users { table, applied } => ((*table).clone(), applied),
         other => panic!("{other:?}"),
@@ -39,14 +33,15 @@ fn restarted(world: &World, records: Records) -> World {
 
 #[test]
 fn users_are_refused_below_level_2_and_leave_no_record() {
-    let mut world = world(FormatLevel::ONE);
+    let mut world = world();
+    Arc::make_mut(&mut world.state.map).level = FormatLevel::ONE;
     assert!(world.refused(create("app", "on")).contains("format level 2"));
     assert!(!world.records.contains_key("users"));
 }
 
 #[test]
 fn users_survive_a_restart_and_only_their_version_is_published() {
-    let mut world = world(FormatLevel::TWO);
+    let mut world = world();
     let epoch = world.state.map().epoch;
     let (table, applied) = ask(&mut world, create("app", "#secret"));
     assert!(applied && world.state.map().epoch > epoch);
@@ -54,7 +49,6 @@ fn users_survive_a_restart_and_only_their_version_is_published() {
     assert!(!serde_json::to_string(&world.state.status()).unwrap().contains("secret"));
     assert_eq!(ask(&mut world, create("app", "#secret")), (table.clone(), true));
     assert_eq!(ask(&mut world, create("app", "off")), (table.clone(), false));
-    set_level(&mut world, FormatLevel::TWO);
     assert!(world.refused(create("big", &"x".repeat(1 << 20))).contains("limit"));
     let mut world = restarted(&world, world.records.clone());
     assert_eq!(ask(&mut world, PdRequest::GetUsers).0, table);
@@ -62,7 +56,7 @@ fn users_survive_a_restart_and_only_their_version_is_published() {
 
 #[test]
 fn a_rebuilt_store_waits_for_a_current_copy_of_the_users_or_a_reset() {
-    let mut before = world(FormatLevel::TWO);
+    let mut before = world();
     let older = ask(&mut before, create("a", "on")).0;
     let table = ask(&mut before, create("b", "on")).0;
     let mut records = Records::new();
