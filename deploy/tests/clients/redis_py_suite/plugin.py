@@ -1,9 +1,5 @@
 """A pytest plugin for redis-py's own test suite against a Flotilla node. Bodies of tests are left as
-they are; fixtures get what they need, and what became of each test is written down.
-
-Fixtures empty the database with FLUSHDB and FLUSHALL, which Flotilla refuses: while a test is set up
-and torn down these find all keys with SCAN and delete them with UNLINK. A test that sends them itself
-gets the refusal.
+they are, and each test's outcome is recorded.
 
 Tests of what Flotilla has of releases later than INFO says are run too. Some tests leave out the port:
 what connects to Redis' own gets to the node.
@@ -22,15 +18,14 @@ from unittest import mock
 from urllib.parse import urlsplit
 
 import pytest
-import redis
-import redis.asyncio
 
-# Redis 8.4: SET with IFEQ and IFNE, and DELEX with them.
-LATER = re.compile(r"::test_(set_if(eq|ne)|delex(?!_ifdeq))_")
+# Redis 8.4: SET with IFEQ and IFNE, and DELEX with them. Redis 7.4 and 8.0: hash field expiry.
+LATER = re.compile(
+    r"::test_(set_if(eq|ne)|delex(?!_ifdeq))_"
+    r"|::test_(hp?expire|hp?ttl|hpersist|hgetdel|hgetex|hsetex|hscan_novalues|hscan_iter_novalues)"
+)
 # Where a client connects that is told nothing.
 DEFAULT_PORT = 6379
-# Keys that one SCAN looks at and one UNLINK deletes.
-BATCH = 1000
 # Characters of a reason.
 WHY_MAX = 300
 
@@ -44,14 +39,6 @@ class Flotilla:
         self.url = url
         self.outcomes = outcomes.open("w")
         self.current: dict[str, str] = {}
-
-    def empty(self) -> bool:
-        """Deletes all keys, by a connection of its own: that of the test may be in any state."""
-        with redis.Redis.from_url(self.url) as client:
-            keys = list(client.scan_iter(count=BATCH))
-            for start in range(0, len(keys), BATCH):
-                client.unlink(*keys[start : start + BATCH])
-        return True
 
     @contextmanager
     def default_port(self) -> Iterator[None]:
@@ -71,33 +58,10 @@ class Flotilla:
         with self.default_port():
             return (yield)
 
-    @contextmanager
-    def fixtures(self) -> Iterator[None]:
-        def flush(_client: redis.Redis, *_args: Any, **_options: Any) -> bool:
-            return self.empty()
-
-        async def flush_async(_client: redis.asyncio.Redis, *_args: Any, **_options: Any) -> bool:
-            return self.empty()
-
-        sync = mock.patch.multiple(redis.Redis, flushdb=flush, flushall=flush)
-        later = mock.patch.multiple(redis.asyncio.Redis, flushdb=flush_async, flushall=flush_async)
-        with sync, later:
-            yield
-
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
         for item in items:
             if LATER.search(item.nodeid):
                 item.own_markers = [mark for mark in item.own_markers if mark.name != "skipif"]
-
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_setup(self) -> Generator[None, Any, Any]:
-        with self.fixtures():
-            return (yield)
-
-    @pytest.hookimpl(wrapper=True)
-    def pytest_runtest_teardown(self) -> Generator[None, Any, Any]:
-        with self.fixtures():
-            return (yield)
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         # Set up, called, torn down: the first that is not passed tells.

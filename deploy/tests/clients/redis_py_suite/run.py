@@ -70,11 +70,11 @@ def process(command: Sequence[str | Path], log: Path) -> Iterator[None]:
 
 
 def answers(port: int) -> bool:
-    """Whether a write is carried out there."""
+    """Whether every database there takes writes."""
     with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 1) as link:
         link.settimeout(10)
-        link.sendall(b"DEL ready\r\n")
-        return link.recv(64).startswith(b":")
+        link.sendall(b"FLUSHALL\r\n")
+        return link.recv(64).startswith(b"+OK")
     return False
 
 
@@ -101,7 +101,7 @@ def configure(binary: str, place: Path, role: str, settings: str) -> Path:
 
 @contextlib.contextmanager
 def flotilla(place: Path) -> Iterator[int]:
-    """A cluster of one node whose namespace has one group, so that commands and transactions may take
+    """A cluster of one node with 16 colocated databases, so that commands and transactions may take
     any keys, as in a single Redis. Gives the plain port."""
     binary = os.environ.get("FLOTILLA_BIN")
     if not binary:
@@ -113,7 +113,7 @@ def flotilla(place: Path) -> Iterator[int]:
     pd = f"""
         cluster_name = "one"
         listen = {{ rpc = {pd_rpc}, http = {pd_http} }}
-        bootstrap = {{ nodes = 1, partitions = 1, replicas = 1 }}
+        bootstrap = {{ nodes = 1, colocated = true, replicas = 1 }}
     """
     node = f"""
         datacenter = "one"
