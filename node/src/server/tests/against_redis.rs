@@ -4,6 +4,7 @@ use super::*;
 use flotilla_protocol::command::{BEYOND_REDIS, REFUSED, SUBCOMMANDS, TABLE};
 use redis_protocol::resp2::{decode::decode_bytes, types::BytesFrame};
 use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::process::{Child, Command as Process, Stdio};
 
 /// A real Redis on a free port; it ends with this.
@@ -384,6 +385,13 @@ async fn the_tables_are_those_of_redis() {
     let (ours, theirs) =
         (command_info(plain, &names).await, command_info(redis.address, &names).await);
     assert_eq!(ours.len(), names.len());
+    let mut wrong = Vec::new();
+    let mut compare = |what: &str, name: &str, ours: &dyn Debug, theirs: &dyn Debug| {
+        let (ours, theirs) = (format!("{ours:?}"), format!("{theirs:?}"));
+        if ours != theirs {
+            wrong.push(format!("{what} of {name}:\n  ours   {ours}\n  theirs {theirs}"));
+        }
+    };
     for ((our, their), name) in ours.iter().zip(&theirs).zip(&names) {
         let known = !matches!(their, BytesFrame::Null);
         assert_eq!(known, !BEYOND_REDIS.contains(name), "{name}: does Redis 7.0 know it?");
@@ -395,17 +403,18 @@ async fn the_tables_are_those_of_redis() {
             if what == "arity" && matches!(*name, "zrank" | "zrevrank") {
                 continue; // Redis 7.2 added WITHSCORE
             }
-            assert_eq!(text(&our[index]), text(&their[index]), "{what} of {name}");
+            compare(what, name, &text(&our[index]), &text(&their[index]));
         }
-        assert_eq!(words(&our[2]), words(&their[2]), "flags of {name}");
-        assert_eq!(words(&our[6]), words(&their[6]), "categories of {name}");
+        compare("flags", name, &words(&our[2]), &words(&their[2]));
+        compare("categories", name, &words(&our[6]), &words(&their[6]));
         // All but the flags of the keys, which tell apart more than COMMAND's users look at.
         let place = |entry: &[BytesFrame]| -> Vec<BytesFrame> {
             let specs = elements(&entry[8]).iter().map(elements);
             specs.flat_map(|spec| spec[spec.len() - 4..].to_vec()).collect()
         };
-        assert_eq!(place(our), place(their), "key specification of {name}");
+        compare("key specification", name, &place(our), &place(their));
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 /// Names in the answer of COMMAND LIST.

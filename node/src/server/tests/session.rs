@@ -150,7 +150,7 @@ async fn a_node_tells_how_many_keys_there_are() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     let stats = client.ask("INFO stats").await;
-    assert!(!stats.contains("keyspace_hits") && !stats.contains("expired_keys"), "{stats}");
+    assert!(stats.contains("keyspace_hits:") && stats.contains("expired_keys:"), "{stats}");
     whole.node.shutdown().await;
 }
 
