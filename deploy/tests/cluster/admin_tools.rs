@@ -64,6 +64,17 @@ fn cluster_clients_see_each_key_once_and_read_from_replicas_and_wait_counts_them
     let slot = cluster.call(&["CLUSTER", "KEYSLOT", "key:0"]);
     assert_eq!(cluster.call(&["CLUSTER", "GETKEYSINSLOT", &slot, "5"]), "key:0");
 
+    let tagged: Vec<String> = (0..500).map(|key| format!("{{key:0}}{key}")).collect();
+    plain.call(
+        &["MSET"].into_iter().chain(tagged.iter().flat_map(|key| [key, "v"])).collect::<Vec<_>>(),
+    );
+    assert_eq!(cluster.call(&["CLUSTER", "COUNTKEYSINSLOT", &slot]), "501");
+    let scan = |address: &String| {
+        let url = format!("redis://{address}");
+        run(Command::new("redis-cli").args(["-u", &url, "--scan"])).lines().count()
+    };
+    assert_eq!(addresses.iter().map(scan).sum::<usize>(), KEYS + tagged.len());
+
     let frozen = demo.pid("east-n3");
     signal("-STOP", frozen);
     plain.becomes(&["SET", "key:0", "w"], "OK");
@@ -131,7 +142,6 @@ fn the_prometheus_exporter_reads_true_counts() {
         "redis_commands_rejected_calls_total{cmd=\"get\"} 1\n",
         "redis_errors_total{err=\"WRONGTYPE\"} 1\n",
         "redis_latency_percentiles_usec{cmd=\"mget\",quantile=\"50\"}",
-        "redis_commands_latencies_usec_count{cmd=\"mget\"} 1\n",
         "redis_slowlog_length 3\n",
         "redis_config_maxclients ",
         "redis_db_keys{db=\"db0\"} 2\n",

@@ -4,6 +4,7 @@
 use crate::router::Router;
 use crate::server::shards::Shards;
 use crate::server::{Door, RunLimits, SessionView};
+use bytes::Bytes;
 use flotilla_eval::{ScanCursor, ScanOptions};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
@@ -33,11 +34,13 @@ impl Router {
             Ok(options) => options.cursor,
             Err(reply) => return reply,
         };
-        let Some(cursor) = within(&shown, cursor) else {
+        let Some(start) = within(&shown, cursor) else {
             return Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]);
         };
         let mut step = command.clone();
-        step.args[1] = cursor.to_integer().to_string().into();
+        if start != cursor {
+            step.args[1] = start.to_integer().to_string().into();
+        }
         let mut reply = self.over_keyspace(session, map, &step, limits).await;
         if let Reply::Array(parts) = &mut reply
             && let Some(Reply::Bulk(next)) = parts.first_mut()
@@ -49,8 +52,8 @@ impl Router {
     }
 }
 
-fn cursor_of(text: &[u8]) -> Option<ScanCursor> {
-    ScanCursor::from_integer(std::str::from_utf8(text).ok()?.parse().ok()?)
+fn cursor_of(text: &Bytes) -> Option<ScanCursor> {
+    Some(ScanOptions::parse(&["SCAN".into(), text.clone()]).ok()?.cursor)
 }
 
 /// The first position from `cursor` on that lies in one of `groups`, which are in slot order.

@@ -5,6 +5,7 @@ use super::blocked::Ended;
 use super::push::Mailbox;
 use bytes::Bytes;
 use flotilla_protocol::resp::Protocol;
+use flotilla_topology::database::database_number;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -67,6 +68,12 @@ pub(super) struct ClientState {
     pub(super) no_touch: bool,
 }
 
+impl ClientState {
+    pub(super) fn user(&self) -> &str {
+        self.account.as_ref().map_or("default", |account| &account.name)
+    }
+}
+
 impl ClientRecord {
     /// Sets the token that the connection's task obeys.
     pub(super) fn stop_by(&self, stop: &CancellationToken) {
@@ -105,7 +112,8 @@ impl ClientRecord {
 
     /// Whether the client has been silent for this long without waiting for anything.
     pub(super) fn is_idle_for(&self, time: Duration) -> bool {
-        let waits = self.waits.lock().is_some() || self.kind() != ClientKind::Normal;
+        let pushes = self.mailbox.summary();
+        let waits = self.waits.lock().is_some() || pushes.is_subscriber() || pushes.monitor;
         let state = self.state.lock();
         !waits && !state.paused && state.output_bytes == 0 && state.active.elapsed() > time
     }
@@ -156,14 +164,15 @@ impl ClientRecord {
         let (summary, (oll, omem)) = (self.mailbox.summary(), self.mailbox.queued());
         let [sub, psub, ssub] = summary.subscriptions;
         let redir = summary.redirect.map_or(-1, |id| id as i64);
+        let db = database_number(&state.namespace).unwrap_or(0);
         let mut out = String::new();
         // Writing to a string cannot fail.
         let _ = write!(
             out,
-            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db=0 sub={sub} psub={psub} ssub={ssub} \
-             multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl={} oll={oll} omem={omem} \
-             tot-mem={} events=r cmd={} user={} redir={redir} resp={} lib-name={} lib-ver={} \
-             namespace={} door={}",
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={db} sub={sub} \
+             psub={psub} ssub={ssub} multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
+             rbp=0 obl={} oll={oll} omem={omem} tot-mem={} events=r cmd={} user={} redir={redir} \
+             resp={} lib-name={} lib-ver={} namespace={} door={}",
             self.id,
             self.peer,
             self.local,
@@ -176,7 +185,7 @@ impl ClientRecord {
             state.output_bytes,
             state.input_bytes + state.output_bytes,
             state.command,
-            state.account.as_ref().map_or("default", |account| &account.name),
+            state.user(),
             if state.protocol == Protocol::Resp3 { 3 } else { 2 },
             text(&state.lib_name),
             text(&state.lib_ver),

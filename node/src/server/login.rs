@@ -192,7 +192,7 @@ impl Session {
         let rights = user.rights();
         rights.check(command)?;
         if rights.namespaces().is_some() {
-            if uses_namespace(command.spec) {
+            if uses_namespace(command.spec) || super::local::slot_keys::answers(command) {
                 rights.check_namespace(selected.as_bytes())?;
             }
             self.check_other_namespaces(user, command)?;

@@ -6,6 +6,7 @@
 use super::clients::ClientRecord;
 use super::listener::Shared;
 use bytes::Bytes;
+use flotilla_group::messages::script::unsealed;
 use flotilla_protocol::command::{Command, Flags, Id};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -125,6 +126,8 @@ impl Shared {
 
 /// Shortened copies of the arguments, without secrets.
 fn logged_args(command: &Command) -> Vec<Bytes> {
+    let unsealed = unsealed(command);
+    let command = unsealed.as_ref().unwrap_or(command);
     let count = command.args.len();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
     let logged = |(at, arg): (usize, &Bytes)| match arg.len() {
@@ -180,7 +183,22 @@ mod tests {
             logged("CONFIG SET timeout 0 REQUIREPASS pw"),
             "CONFIG SET timeout 0 REQUIREPASS (redacted)"
         );
+        assert_eq!(logged("ACL SETUSER me >pw"), "ACL SETUSER (redacted) (redacted)");
+        assert_eq!(
+            logged("MIGRATE h 1 k 0 1 AUTH pw COPY"),
+            "MIGRATE h 1 k 0 1 AUTH (redacted) COPY"
+        );
         assert_eq!(logged("SET auth v"), "SET auth v");
+    }
+
+    #[test]
+    fn a_script_is_logged_as_its_client_sent_it() {
+        use flotilla_group::messages::script::{Caller, seal};
+        let digest = flotilla_script::Digest::of(b"return 1");
+        let sent: Vec<Bytes> = vec!["EVALSHA".into(), digest.to_string().into(), "0".into()];
+        let script = Some((digest, "return 1".into()));
+        let sealed = seal(Command::parse(sent.clone()).unwrap(), script, Caller::default());
+        assert_eq!(logged_args(&sealed), sent);
     }
 
     #[test]

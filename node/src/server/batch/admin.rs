@@ -5,7 +5,7 @@ use super::super::blocked::{Ended, Patience};
 use super::super::local::{self, cluster, replication::Wait, slot_keys};
 use super::super::run_limits::RunLimits;
 use super::{Batch, within_deadline};
-use flotilla_protocol::command::{Command, Family, Flags, Id, Place};
+use flotilla_protocol::command::{Command, Flags, Id, subcommand};
 use flotilla_protocol::resp::Reply;
 use futures::StreamExt;
 use std::time::{Duration, Instant};
@@ -25,15 +25,11 @@ pub(super) fn is_admin(command: &Command) -> bool {
 /// Whether CLIENT PAUSE WRITE holds a command back.
 fn may_write(command: &Command) -> bool {
     let spec = command.spec;
-    let script = spec.family == Family::Scripting && spec.place == Place::Group;
-    spec.is_write()
-        || spec.flags.has(Flags::MAY_REPLICATE)
-        || script && !spec.name.ends_with("_ro")
-        || matches!(spec.id, Id::PfCount)
-        || matches!(
-            local::display_name(command),
-            "function|load" | "function|delete" | "function|flush" | "function|restore"
-        )
+    match subcommand(spec.id, &command.args) {
+        Ok(sub) => sub.flags.has(Flags::WRITE),
+        // Read-only scripts go to the leader like writes, and PFCOUNT may write in Redis.
+        Err(_) => spec.is_write() && !spec.flags.has(Flags::READONLY) || spec.id == Id::PfCount,
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
@@ -80,10 +76,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             return None;
         }
         let queued = self.session.transaction.bytes();
-        let done = tokio::select! {
-            biased;
-            end = self.line.watch(queued, self.stop) => Err(end),
-            done = work => Ok(done),
+        let (record, mut work) = (self.session.record.clone(), std::pin::pin!(work));
+        let done = loop {
+            tokio::select! {
+                biased;
+                end = self.line.watch(queued, self.stop) => break Err(end),
+                done = &mut work => break Ok(done),
+                () = record.mailbox.ready() => if let Err(end) = self.write_pushes().await {
+                    break Err(end);
+                },
+            }
         };
         self.started = Instant::now();
         (self.unanswered_since, self.answered_after) = (self.started, Duration::ZERO);
@@ -94,6 +96,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     pub(super) async fn admin(&mut self, command: &Command) -> Option<Reply> {
         if self.end.is_some() {
             return None;
+        }
+        if local::password::is_set_by(command) {
+            return Some(local::password::set(self.session, command).await);
         }
         let name = local::display_name(command);
         match command.spec.id {

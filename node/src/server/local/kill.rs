@@ -4,6 +4,7 @@ use super::super::clients::{ClientKind, ClientRecord};
 use super::super::listener::Shared;
 use super::super::session::Session;
 use super::{error_about, integer, syntax_error, timeout};
+use crate::users::Accounts;
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 use std::sync::atomic::Ordering::SeqCst;
@@ -18,6 +19,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 struct Filter<'a> {
     id: Option<u64>,
     kind: Option<ClientKind>,
+    user: Option<&'a Bytes>,
     peer: Option<&'a Bytes>,
     local: Option<&'a Bytes>,
     older_than: Option<Duration>,
@@ -25,7 +27,7 @@ struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    fn parse(options: &'a [Bytes]) -> Result<Filter<'a>, Reply> {
+    fn parse(options: &'a [Bytes], users: &Accounts) -> Result<Filter<'a>, Reply> {
         let mut filter = Filter::default();
         for option in options.chunks(2) {
             let [name, value] = option else { return Err(syntax_error()) };
@@ -37,7 +39,7 @@ impl<'a> Filter<'a> {
                 b"type" => filter.kind = Some(client_kind(value)?),
                 b"addr" => filter.peer = Some(value),
                 b"laddr" => filter.local = Some(value),
-                b"user" if value == "default" => {}
+                b"user" if users.get(value).is_some() => filter.user = Some(value),
                 b"user" => return Err(error_about("ERR No such user '", value, "'")),
                 b"maxage" => filter.older_than = Some(max_age(value)?),
                 b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.includes_caller = false,
@@ -52,6 +54,7 @@ impl<'a> Filter<'a> {
         (self.includes_caller || client.id != caller)
             && self.id.is_none_or(|id| id == client.id)
             && self.kind.is_none_or(|kind| kind == client.kind())
+            && self.user.is_none_or(|user| client.state().user().as_bytes() == user)
             && self.peer.is_none_or(|peer| *peer == client.peer)
             && self.local.is_none_or(|local| *local == client.local)
             && self.older_than.is_none_or(|age| client.age() >= age)
@@ -79,7 +82,7 @@ pub(super) fn client_kind(name: &[u8]) -> Result<ClientKind, Reply> {
 pub(super) fn kill(session: &mut Session, args: &[Bytes]) -> Reply {
     let filter = match &args[2..] {
         [peer] => Filter { peer: Some(peer), includes_caller: true, ..Filter::default() },
-        options => match Filter::parse(options) {
+        options => match Filter::parse(options, &session.shared.users.accounts()) {
             Ok(filter) => filter,
             Err(reply) => return reply,
         },

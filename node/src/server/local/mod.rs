@@ -9,6 +9,7 @@ mod info;
 mod kill;
 mod latency;
 mod memory;
+pub(super) mod password;
 mod process;
 mod pubsub;
 pub(super) mod replication;

@@ -4,7 +4,7 @@ use super::super::backend::{Door, SessionView};
 use super::super::session::Session;
 use super::{NOT_AN_INTEGER, integer};
 use bytes::Bytes;
-use flotilla_eval::ScanCursor;
+use flotilla_eval::{ScanCursor, ScanOptions};
 use flotilla_protocol::command::{Command, Id, subcommand};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::slot::{SLOT_COUNT, Slot};
@@ -14,8 +14,9 @@ const FIRST_STEP_KEYS: usize = 16;
 const STEP_KEYS_MAX: usize = 16_384;
 
 pub(in crate::server) fn answers(command: &Command) -> bool {
-    subcommand(Id::Cluster, &command.args)
-        .is_ok_and(|sub| matches!(sub.name(), "countkeysinslot" | "getkeysinslot"))
+    command.spec.id == Id::Cluster
+        && subcommand(Id::Cluster, &command.args)
+            .is_ok_and(|sub| matches!(sub.name(), "countkeysinslot" | "getkeysinslot"))
 }
 
 pub(in crate::server) async fn execute(session: &Session, command: &Command) -> Reply {
@@ -39,7 +40,8 @@ async fn scan_slot(session: &Session, args: &[Bytes]) -> Result<Reply, Reply> {
     let (slot, limit) = parse(args)?;
     let view = SessionView { door: Door::Plain, ..session.view()? };
     let (mut keys, mut count, mut bytes) = (Vec::new(), 0, 0);
-    let (mut cursor, mut step) = (ScanCursor { slot, position: 0 }.to_integer(), FIRST_STEP_KEYS);
+    let mut cursor = Bytes::from(ScanCursor { slot, position: 0 }.to_integer().to_string());
+    let mut step = FIRST_STEP_KEYS;
     while limit.is_none_or(|limit| count < limit) {
         let (next, page) = scan_step(session, view, cursor, step).await?;
         let in_slot = |key: &Reply| matches!(key, Reply::Bulk(name) if Slot::of(name) == slot);
@@ -53,7 +55,7 @@ async fn scan_slot(session: &Session, args: &[Bytes]) -> Result<Reply, Reply> {
         if bytes > COMMAND_REPLY_BYTES_MAX {
             return Err(Reply::too_large());
         }
-        if next == 0 || ScanCursor::from_integer(next).is_none_or(|next| next.slot != slot) {
+        if next == "0" || ScanOptions::parse(&["SCAN".into(), next.clone()])?.cursor.slot != slot {
             break;
         }
         (cursor, step) = (next, (step * 8).min(STEP_KEYS_MAX));
@@ -65,18 +67,15 @@ async fn scan_slot(session: &Session, args: &[Bytes]) -> Result<Reply, Reply> {
 async fn scan_step(
     session: &Session,
     view: SessionView,
-    cursor: u64,
+    cursor: Bytes,
     count: usize,
-) -> Result<(u64, Vec<Reply>), Reply> {
-    let words = ["SCAN".to_owned(), cursor.to_string(), "COUNT".to_owned(), count.to_string()];
-    let scan = Command::parse(words.map(Bytes::from).to_vec()).map_err(|error| error.reply())?;
+) -> Result<(Bytes, Vec<Reply>), Reply> {
+    let words = vec!["SCAN".into(), cursor, "COUNT".into(), count.to_string().into()];
+    let scan = Command::parse(words).map_err(|error| error.reply())?;
     let reply = session.shared.backend.clone().execute(view, vec![scan]).await.swap_remove(0);
     let Reply::Array(parts) = reply else { return Err(reply) };
-    let page = match <[Reply; 2]>::try_from(parts) {
-        Ok([Reply::Bulk(next), Reply::Array(keys)]) => {
-            std::str::from_utf8(&next).ok().and_then(|next| next.parse().ok()).zip(Some(keys))
-        }
-        _ => None,
-    };
-    page.ok_or_else(|| Reply::error("ERR the group's reply to SCAN is malformed"))
+    match <[Reply; 2]>::try_from(parts) {
+        Ok([Reply::Bulk(next), Reply::Array(keys)]) => Ok((next, keys)),
+        _ => Err(Reply::error("ERR the group's reply to SCAN is malformed")),
+    }
 }

@@ -94,6 +94,16 @@ async fn config_set_changes_all_settings_or_none() {
 }
 
 #[tokio::test]
+async fn requirepass_sets_the_password_of_the_default_user() {
+    let (_server, plain) = server().await;
+    assert!(talk(plain, b"CONFIG SET timeout 5 requirepass pw\r\n").await.contains("set alone"));
+    assert_eq!(talk(plain, b"CONFIG SET requirepass pw\r\nPING\r\n").await, "+OK\r\n+PONG\r\n");
+    assert!(talk(plain, b"PING\r\n").await.starts_with("-NOAUTH"));
+    assert_eq!(talk(plain, b"AUTH pw\r\nCONFIG SET requirepass \"\"\r\n").await, "+OK\r\n+OK\r\n");
+    assert_eq!(talk(plain, b"PING\r\n").await, "+PONG\r\n");
+}
+
+#[tokio::test]
 async fn a_timeout_closes_idle_clients_but_not_blocked_ones() {
     let (_server, plain) = server().await;
     let mut blocked = connected(plain).await;
@@ -126,6 +136,17 @@ async fn kill_closes_idle_blocked_and_stalled_clients() {
     blocked.expect_end().await;
     until("the client that never reads is gone too", || server.clients() == 0).await;
     assert_eq!(talk(plain, b"CLIENT KILL SKIPME no\r\nPING\r\n").await, ":1\r\n");
+}
+
+#[tokio::test]
+async fn kill_finds_clients_by_their_user() {
+    let (_server, plain) = server().await;
+    let (mut worker, mut other) = (connected(plain).await, connected(plain).await);
+    worker.send(b"ACL SETUSER worker on >pw +@all\r\nAUTH worker pw\r\n").await;
+    worker.expect("+OK\r\n+OK\r\n").await;
+    other.send(b"CLIENT KILL USER worker\r\nPING\r\n").await;
+    other.expect(":1\r\n+PONG\r\n").await;
+    worker.expect_end().await;
 }
 
 #[tokio::test]
