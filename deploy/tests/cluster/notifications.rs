@@ -60,7 +60,11 @@ fn transcript(address: &str, commands: &str) -> Vec<String> {
         let words = line.split(' ').map(|word| format!("\"{word}\""));
         let reply = client.call(&words.collect::<Vec<_>>().join(" "));
         let reply = if line.starts_with("CONFIG") { reply } else { String::new() };
-        format!("{line}: {reply} {}", listener.pushes().join(", ").replace("pmessage __key* ", ""))
+        let mut events = listener.pushes();
+        if line.starts_with("MOVE") {
+            events.sort(); // two databases have no common order
+        }
+        format!("{line}: {reply} {}", events.join(", ").replace("pmessage __key* ", ""))
     };
     let mut lines: Vec<String> = commands.map(&mut run).collect();
     run("CONFIG SET notify-keyspace-events Ex");
