@@ -26,7 +26,10 @@ struct Visible {
 }
 
 /// The keys of some effects, in order, as they were before the merge.
-pub(crate) struct Before<'e>(Vec<(&'e Bytes, Vec<(Type, &'e Bytes)>, Visible)>);
+pub(crate) struct Before<'e>(Vec<(&'e Bytes, Elements<'e>, Visible)>);
+
+/// The type and name of each element of a key that has an effect.
+type Elements<'e> = Vec<(Type, &'e Bytes)>;
 
 fn visible(txn: &Txn<'_>, key: &Key, elements: &[(Type, &Bytes)]) -> io::Result<Visible> {
     let checksum = |value: Bytes| BuildHasherDefault::<DefaultHasher>::new().hash_one(value);
