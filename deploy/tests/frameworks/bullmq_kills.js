@@ -35,10 +35,12 @@ run(async () => {
 
   for (let n = 0; n < JOBS; n++) {
     if (n > 0 && n % WAVE_JOBS === 0) await lines.next();
-    await retried(() => queue.add("double", { n }, { jobId: `job-${n}` }));
+    // BullMQ counts an attempt as failed if the reply to its completion is -UNKNOWN.
+    await retried(() => queue.add("double", { n }, { jobId: `job-${n}`, attempts: 5 }));
   }
   while ((await retried(() => queue.getCompletedCount())) < JOBS) {
-    assert.equal(await retried(() => queue.getFailedCount()), 0);
+    const failed = await retried(() => queue.getFailed());
+    assert.deepEqual(failed.map((job) => job.failedReason), []);
     await sleep(100);
   }
   const results = (await queue.getCompleted()).map((job) => job.returnvalue).sort((a, b) => a - b);
