@@ -95,6 +95,7 @@ fn messages_and_invalidations_reach_every_node_and_outlive_leaders() {
     let demo = Demo::start(&["--datacenters", "east"]);
     demo.redis("east", 0).becomes(&["PUBLISH", "news", "early"], "0");
     every_node_and_port_delivers_and_counts(&demo);
+    unconfirmed_subscriptions_get_their_messages(&demo);
     caches_are_invalidated_through_any_node(&demo);
     nothing_is_lost_or_repeated_while_leaders_die(&demo);
     demo.stop();
@@ -119,6 +120,19 @@ fn every_node_and_port_delivers_and_counts(demo: &Demo) {
     assert_eq!(shard.frame(), "smessage news x");
     drop(listeners);
     demo.redis("east", 1).becomes(&["PUBSUB", "CHANNELS"], "");
+}
+
+/// As Celery does it: many subscriptions come and go, and nobody reads their confirmations. Two
+/// commits follow the last one; waiting for other nodes before each would take much longer.
+fn unconfirmed_subscriptions_get_their_messages(demo: &Demo) {
+    let mut listener = Listener::subscribed(&address(demo, "east", 0, "resp"), "SUBSCRIBE first");
+    let mut redis = demo.redis("east", 0);
+    let churn = (0..100).map(|n| format!("SUBSCRIBE t{n}\r\nUNSUBSCRIBE t{n}\r\n"));
+    listener.send(&(churn.collect::<String>() + "SUBSCRIBE result"));
+    redis.call(&["SET", "result", "done"]);
+    redis.call(&["PUBLISH", "result", "done"]);
+    assert_eq!((0..201).map(|_| listener.frame()).last().unwrap(), "subscribe result 2");
+    assert_eq!(listener.pushes(), ["message result done"]);
 }
 
 fn caches_are_invalidated_through_any_node(demo: &Demo) {

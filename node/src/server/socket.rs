@@ -222,6 +222,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         self.shared.stats.received(bytes);
     }
 
+    /// Completes when there is more input, or the client is gone: the next read reports that again.
+    /// It may be given up at any time.
+    pub(super) async fn await_input(&mut self) {
+        if !self.input.buffer.is_empty() {
+            return;
+        }
+        self.input.make_little_room();
+        let mut room = (&mut self.input.buffer).limit(READ_BYTES_MIN);
+        let read = self.stream.read_buf(&mut room).await;
+        if let Ok(bytes @ 1..) = read {
+            self.received(bytes);
+        }
+    }
+
     /// Keeps what comes while a command waits, and tells why it need not wait any more. It may be
     /// given up at any time. The connection holds `queued` bytes beside.
     pub(super) async fn watch(&mut self, queued: usize, stop: &CancellationToken) -> End {

@@ -124,7 +124,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
 
     /// Answers after the pushes for everything that was acknowledged before the PING.
     async fn ping_after_pushes(&mut self, command: Command) {
-        self.catch_up().await;
+        self.flush().await;
+        if self.is_alone(&command) {
+            self.round_or_input().await;
+        }
+        self.take_pushes();
         if self.session.protocol == Protocol::Resp3 || !self.session.pushes().is_subscriber() {
             return self.local(command).await;
         }
@@ -149,16 +153,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.session.release_pushes();
     }
 
+    /// A subscription takes effect before anything is awaited, and no wait holds up later requests.
+    /// Clients such as Celery send SUBSCRIBE without reading the confirmation, look for a result on
+    /// another connection, and then rely on the message.
     async fn subscription_command(&mut self, command: &Command) {
         let Some(change @ (_, adds)) = subscription_change(command.spec.id) else { return };
-        let replies = match self.before_subscriptions(adds).await {
+        let authorized = self.session.login.account().clone();
+        let is_alone = self.is_alone(command);
+        if is_alone && !adds {
+            self.round_or_input().await;
+        }
+        let entered = match adds {
+            true => self.session.space().map(|space| self.session.pushes().enter(space)),
+            false => Ok(()),
+        };
+        self.take_pushes();
+        let mut replies = match entered {
             Ok(()) => change_subscriptions(self.session.pushes(), command, change),
             Err(reply) => vec![reply],
         };
+        if !Arc::ptr_eq(&authorized, self.session.login.account()) {
+            self.session.pushes().checked = None; // the new subscriptions must pass the new rules
+        }
         if !adds {
             self.take_pushes(); // no message of a channel may follow the confirmation
+        } else if let Err(refusal) = self.session.pushes().await_position().await {
+            replies = vec![refusal];
         }
-        self.session.pushes().round().await;
+        match is_alone {
+            true => self.round_or_input().await,
+            false => self.session.pushes().is_unannounced = true,
+        }
         if let Some(last) = replies.last() {
             self.session.shared.stats.answered(command.spec, last, self.started.elapsed());
         }
@@ -170,7 +195,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Delivers the messages that precede a change of subscriptions.
+    /// Whether the batch holds no other request.
+    fn is_alone(&self, command: &Command) -> bool {
+        self.line.batch_bytes + size_of::<Command>() <= command.size()
+    }
+
+    /// Waits for a round, unless the client sends more: that may be a SUBSCRIBE, which must not wait.
+    async fn round_or_input(&mut self) {
+        let Some(pushes) = self.session.pushes.as_mut() else { return };
+        let wrote = pushes.wrote;
+        tokio::select! {
+            biased;
+            () = pushes.round() => {}
+            () = self.line.await_input() => {}
+        }
+        (pushes.wrote, pushes.is_unannounced) = (wrote, false);
+    }
+
+    /// Delivers the messages that precede a transaction's changes of subscriptions.
     async fn before_subscriptions(&mut self, adds: bool) -> Result<(), Reply> {
         let authorized = self.session.login.account().clone();
         if adds {
@@ -267,6 +309,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     pub(super) async fn end_with_pushes(&mut self) {
         if self.end.is_none() && self.session.pushes.as_ref().is_some_and(|pushes| pushes.wrote) {
             self.catch_up().await;
+        } else if self.session.pushes.as_ref().is_some_and(|pushes| pushes.is_unannounced) {
+            self.round_or_input().await;
         }
     }
 

@@ -43,6 +43,8 @@ pub(in crate::server) struct Pushes {
     pub(in crate::server) caching: bool,
     /// The connection tracks keys, and has written since its last round.
     pub(in crate::server) wrote: bool,
+    /// Other nodes may not count its latest subscriptions yet.
+    pub(in crate::server) is_unannounced: bool,
     /// The user and the namespace for which its rights were last checked.
     pub(in crate::server) checked: Option<(Arc<Account>, String)>,
 }
@@ -50,6 +52,10 @@ pub(in crate::server) struct Pushes {
 /// The reply to one subscription or its end.
 pub(in crate::server) fn confirmation(word: &'static str, name: Reply, count: usize) -> Reply {
     Reply::Push(vec![Reply::bulk(word), name, Reply::Int(count as i64)])
+}
+
+fn no_leader() -> Reply {
+    Reply::error("TRYAGAIN a group of this namespace has no leader: try again")
 }
 
 impl Pushes {
@@ -66,6 +72,7 @@ impl Pushes {
             is_monitor: false,
             caching: false,
             wrote: false,
+            is_unannounced: false,
             checked: None,
         }
     }
@@ -122,17 +129,35 @@ impl Pushes {
 
     /// Has the node follow a space, and waits until it misses nothing there.
     async fn join(&self, space: Arc<Space>, keys: bool) -> Result<Interest, Reply> {
+        let interest = self.interest_in(&space, keys);
+        space.round().await.then_some(interest).ok_or_else(no_leader)
+    }
+
+    fn interest_in(&self, space: &Arc<Space>, keys: bool) -> Interest {
         let (interest, starts) = space.join(keys);
         if starts {
             self.shared.backend.follow(space.clone());
         }
-        space.round().await.then_some(interest).ok_or_else(|| {
-            Reply::error("TRYAGAIN a group of this namespace has no leader: try again")
-        })
+        interest
     }
 
-    /// Must precede [`Pushes::subscribe`]. It also lets older messages pass, which the new
-    /// subscription must not get.
+    /// Allows [`Pushes::subscribe`] at once. Confirm only after [`Pushes::await_position`].
+    pub(in crate::server) fn enter(&mut self, space: Arc<Space>) {
+        self.interest = Some(self.interest_in(&space, false));
+    }
+
+    /// Waits until the node misses no message of the space. If that fails, no subscription has been
+    /// confirmed yet, and all are taken back.
+    pub(in crate::server) async fn await_position(&mut self) -> Result<(), Reply> {
+        let Some(space) = self.space().cloned() else { return Ok(()) };
+        if space.is_positioned() || space.round().await {
+            return Ok(());
+        }
+        self.unsubscribe_all();
+        Err(no_leader())
+    }
+
+    /// As [`Pushes::enter`] and [`Pushes::await_position`], for a transaction.
     pub(in crate::server) async fn prepare(&mut self, space: Arc<Space>) -> Result<(), Reply> {
         self.interest = Some(self.join(space, false).await?);
         Ok(())

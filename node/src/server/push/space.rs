@@ -201,7 +201,11 @@ impl Space {
         let (round, mut progress) = (self.request_round(), self.progress.subscribe());
         let done = progress.wait_for(|progress| progress.is_positioned && progress.round >= round);
         let is_done = tokio::time::timeout(ROUND_WAIT_MAX, done).await.is_ok();
-        is_done || self.progress.borrow().is_positioned
+        is_done || self.is_positioned()
+    }
+
+    pub(super) fn is_positioned(&self) -> bool {
+        self.progress.borrow().is_positioned
     }
 
     /// Adds a subscription that the client does not have yet.
