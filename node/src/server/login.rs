@@ -195,6 +195,13 @@ impl Session {
             if uses_namespace(command.spec) || super::local::slot_keys::answers(command) {
                 rights.check_namespace(selected.as_bytes())?;
             }
+            // The only setting that such a user may change is one that all databases share.
+            if command.spec.id == Id::Config && command.args[1].eq_ignore_ascii_case(b"set") {
+                rights.check_namespace(selected.as_bytes())?;
+                if database_number(selected).is_some() {
+                    self.check_all_databases(user)?;
+                }
+            }
             self.check_other_namespaces(user, command)?;
         }
         // A TXN that cannot be parsed executes nothing.
@@ -220,14 +227,16 @@ impl Session {
                     args[3..].windows(2).filter(|pair| pair[0].eq_ignore_ascii_case(b"db"));
                 named.try_for_each(|pair| check(&pair[1]))
             }
-            Id::FlushAll => {
-                let map = self.shared.backend.map();
-                let names = map.iter().flat_map(|map| &map.namespaces).map(|ns| &ns.spec.name);
-                let mut databases = names.filter(|name| database_number(name).is_some());
-                databases.try_for_each(|name| check(name.as_bytes()))
-            }
+            Id::FlushAll => self.check_all_databases(user),
             _ => Ok(()),
         }
+    }
+
+    fn check_all_databases(&self, user: &User) -> Result<(), Denied> {
+        let map = self.shared.backend.map();
+        let names = map.iter().flat_map(|map| &map.namespaces).map(|ns| &ns.spec.name);
+        let mut databases = names.filter(|name| database_number(name).is_some());
+        databases.try_for_each(|name| user.rights().check_namespace(name.as_bytes()))
     }
 
     /// False for a keyspace notification from a database that the user may not use. Databases
