@@ -6,6 +6,7 @@
 
 mod calls;
 mod health;
+mod levels;
 mod links;
 mod storage;
 mod users;

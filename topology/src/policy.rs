@@ -1,7 +1,5 @@
 //! Format levels, namespace options, and the policy that a group derives from them.
 
-use crate::api::ClusterMap;
-use crate::ids::NamespaceId;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -207,47 +205,9 @@ impl SharedPolicy {
     }
 }
 
-impl ClusterMap {
-    /// The lowest level among the peers that count and have been heard from, if there are any.
-    pub fn lowest_peer_level(&self) -> Option<FormatLevel> {
-        let counting = self.peers.iter().filter(|peer| peer.counts());
-        counting.filter_map(|peer| self.peer_levels.get(&peer.id).copied()).min()
-    }
-
-    /// Why this release must not use the map, if the cluster is at a later level. Such a map may
-    /// have fields that were dropped when it was decoded.
-    pub fn check_level(&self) -> Result<(), String> {
-        if self.level <= FormatLevel::CURRENT {
-            return Ok(());
-        }
-        Err(format!(
-            "cluster `{}` is at format level {}, but this release supports up to {}: use a newer \
-             flotilla",
-            self.name,
-            self.level,
-            FormatLevel::CURRENT
-        ))
-    }
-
-    /// The part of a namespace's policy that the map decides. A node adds its own limits.
-    pub fn policy(&self, namespace: NamespaceId) -> Policy {
-        let info = self.namespaces.iter().find(|info| info.id == namespace);
-        let synced = info.is_some_and(|info| info.spec.synced);
-        let peers = self.lowest_peer_level().filter(|_| synced);
-        Policy {
-            level: self.level,
-            shipped_level: peers.map_or(self.level, |peers| peers.min(self.level)),
-            options: info.map(|info| info.options).unwrap_or_default(),
-            ..Policy::UNRESTRICTED
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::{NamespaceInfo, NamespaceSpec, PeerCluster, Standing};
-    use crate::ids::ClusterId;
 
     #[test]
     fn half_of_the_disk_reserve_is_for_deletes() {
@@ -274,37 +234,5 @@ mod tests {
             shared.set(policy);
             assert_eq!(shared.get(), policy);
         }
-    }
-
-    #[test]
-    fn only_counting_peers_that_were_heard_hold_back_a_synced_namespace() {
-        let namespace = |id, synced| NamespaceInfo {
-            id: NamespaceId(id),
-            spec: NamespaceSpec { name: id.to_string(), partitions: 1, replicas: 1, synced },
-            switched: false,
-            options: NamespaceOptions::default(),
-        };
-        let mut map = ClusterMap::new(ClusterId(1), "east");
-        map.namespaces = vec![namespace(1, true), namespace(2, false)];
-        map.peers = vec![PeerCluster { id: ClusterId(2), ..PeerCluster::default() }];
-        let shipped =
-            |map: &ClusterMap| [1, 2].map(|id| map.policy(NamespaceId(id)).shipped_level.0);
-        assert_eq!(shipped(&map), [2, 2]);
-        map.peer_levels.insert(ClusterId(2), FormatLevel::ONE);
-        assert_eq!(shipped(&map), [1, 2]);
-        map.peers[0].standing = Standing::Fenced;
-        assert_eq!(shipped(&map), [2, 2]);
-        map.level = FormatLevel::ONE;
-        assert_eq!(shipped(&map), [1, 1]);
-    }
-
-    #[test]
-    fn a_later_level_and_an_unknown_option_are_errors() {
-        let mut map = ClusterMap::new(ClusterId(1), "east");
-        assert_eq!(map.check_level(), Ok(()));
-        map.level.0 += 1;
-        assert!(map.check_level().unwrap_err().contains("use a newer flotilla"));
-        let error = serde_json::from_str::<NamespaceOptions>(r#"{"routing": "prefix"}"#);
-        assert!(error.unwrap_err().to_string().contains("routing"));
     }
 }

@@ -1,6 +1,7 @@
 //! Executes Redis commands against a transaction. Each command family has a `dispatch` next to its
 //! handlers; this file enforces the size limits and selects the family.
 
+mod events;
 mod geo;
 mod hashes;
 pub(crate) mod keys;
@@ -78,7 +79,7 @@ fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     };
     let outcome = within_limits(match txn.notifies() {
         false => execute(txn, command),
-        true => crate::notify::commands::notifying(txn, command, execute),
+        true => events::notifying(txn, command, execute),
     });
     let written = txn.view.log_bytes();
     let outcome = match written <= COMMAND_BYTES_MAX {

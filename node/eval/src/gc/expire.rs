@@ -5,19 +5,11 @@
 //! them expire.
 
 use super::fields::expire_fields;
+use crate::limits::DueOutcome;
 use crate::limits::{STEP_BYTES_MAX, step};
 use crate::txn::{Txn, corrupt};
 use flotilla_model::keys::{self, RowKey};
 use std::io;
-
-/// What one call did.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct DueOutcome {
-    /// Keys deleted; from [`expire_fields`], fields.
-    pub deleted: usize,
-    /// Whether more may have ended than the limit allowed to delete.
-    pub more: bool,
-}
 
 /// Deletes the keys and hash fields that have expired by the transaction's time: at most `limit` of
 /// each, and as many as fit the entry.

@@ -6,7 +6,7 @@
 //! the expired value already read as, so the step changes nothing visible and is never shipped.
 //! Each cluster takes it on its own, and need not wait for its peers or for a full sync.
 
-use super::expire::DueOutcome;
+use crate::limits::DueOutcome;
 use crate::limits::{STEP_BYTES_MAX, step};
 use crate::txn::{Key, Txn, corrupt};
 use flotilla_base::flaws::{self, Flaw};

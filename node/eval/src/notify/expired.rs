@@ -6,8 +6,7 @@
 //! expiry itself, and leaves the key in a state that is not reported again.
 
 use super::Class;
-use crate::gc::expire::DueOutcome;
-use crate::limits::step;
+use crate::limits::{DueOutcome, step};
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::Parts;
@@ -54,7 +53,7 @@ fn expired_at(txn: &Txn<'_>, key: &Key) -> io::Result<Option<u64>> {
 }
 
 /// Whether the key has expired and that is still to be reported.
-pub(super) fn is_unreported(txn: &Txn<'_>, key: &Key) -> io::Result<bool> {
+pub(crate) fn is_unreported(txn: &Txn<'_>, key: &Key) -> io::Result<bool> {
     if !reports_expiry(txn.policy.events) {
         return Ok(false);
     }

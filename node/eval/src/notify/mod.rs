@@ -1,7 +1,7 @@
 //! Keyspace notifications: messages that a leader adds to the entry of the change that they report.
 //!
 //! Handlers know nothing of them. The events of a command follow from its name, its reply, and its
-//! keys before and after (`commands`); those of merged effects from the keys alone (`merged`).
+//! keys before and after (`commands::events`); those of merged effects from the keys alone (`merged`).
 //! Invariants:
 //! * While notifications are off, a write pays for one test of [`Policy::events`].
 //! * An event is part of the overlay, so it is dropped with the write that it reports.
@@ -9,7 +9,6 @@
 //!
 //! [`Policy::events`]: flotilla_topology::policy::Policy::events
 
-pub(crate) mod commands;
 pub(crate) mod expired;
 pub(crate) mod merged;
 mod setting;
@@ -27,44 +26,44 @@ use std::io;
 pub(crate) struct Class(u16);
 
 impl Class {
-    const GENERIC: Class = Class(1);
-    const STRING: Class = Class(1 << 1);
-    const LIST: Class = Class(1 << 2);
-    const SET: Class = Class(1 << 3);
-    const HASH: Class = Class(1 << 4);
-    const ZSET: Class = Class(1 << 5);
-    const EXPIRED: Class = Class(1 << 6);
-    const EVICTED: Class = Class(1 << 7);
-    const STREAM: Class = Class(1 << 8);
-    const MODULE: Class = Class(1 << 9);
-    const NEW: Class = Class(1 << 10);
-    const KEYSPACE: Class = Class(1 << 11);
-    const KEYEVENT: Class = Class(1 << 12);
+    pub(crate) const GENERIC: Class = Class(1);
+    pub(crate) const STRING: Class = Class(1 << 1);
+    pub(crate) const LIST: Class = Class(1 << 2);
+    pub(crate) const SET: Class = Class(1 << 3);
+    pub(crate) const HASH: Class = Class(1 << 4);
+    pub(crate) const ZSET: Class = Class(1 << 5);
+    pub(crate) const EXPIRED: Class = Class(1 << 6);
+    pub(crate) const EVICTED: Class = Class(1 << 7);
+    pub(crate) const STREAM: Class = Class(1 << 8);
+    pub(crate) const MODULE: Class = Class(1 << 9);
+    pub(crate) const NEW: Class = Class(1 << 10);
+    pub(crate) const KEYSPACE: Class = Class(1 << 11);
+    pub(crate) const KEYEVENT: Class = Class(1 << 12);
 
-    fn is_in(self, flags: u16) -> bool {
+    pub(crate) fn is_in(self, flags: u16) -> bool {
         flags & self.0 != 0
     }
 }
 
 /// What events depend on of a key, before or after a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct KeyState {
-    ty: Option<Type>,
-    deadline: Option<u64>,
+pub(crate) struct KeyState {
+    pub(crate) ty: Option<Type>,
+    pub(crate) deadline: Option<u64>,
     /// The number of its elements, if that is known without counting.
-    count: Option<u64>,
+    pub(crate) count: Option<u64>,
     /// It has expired, and no event has said so yet.
-    expired: bool,
+    pub(crate) expired: bool,
 }
 
 impl KeyState {
-    fn of(txn: &Txn<'_>, key: &Key) -> io::Result<KeyState> {
+    pub(crate) fn of(txn: &Txn<'_>, key: &Key) -> io::Result<KeyState> {
         let deadline = key.ty.and_then(|_| key.head.deadline(txn.context.now_ms));
         let count = key.ty.map_or(Some(0), |_| key.head.known_count(txn.context.now_ms));
         Ok(KeyState { ty: key.ty, deadline, count, expired: expired::is_unreported(txn, key)? })
     }
 
-    fn exists(self) -> bool {
+    pub(crate) fn exists(self) -> bool {
         self.ty.is_some()
     }
 }

@@ -40,15 +40,16 @@ fn errors_have_the_words_of_redis() {
     assert_eq!(error(&["foo", "bar", "baz"]), {
         "ERR unknown command 'foo', with args beginning with: 'bar' 'baz' "
     });
-    assert_eq!(error(&["MODULE", "x"]), "ERR unknown command 'MODULE': modules cannot be loaded");
+    assert_eq!(error(&["SHUTDOWN", "x"]), {
+        "ERR unknown command 'SHUTDOWN': a supervisor and the node's config file control it"
+    });
     assert_eq!(error(&["foo", &"b".repeat(300), "x"]), {
         format!("ERR unknown command 'foo', with args beginning with: '{}' ", "b".repeat(128))
     });
     let sub = |words: &[&str]| subcommand(Id::Client, &args(words)).unwrap_err().to_string();
     assert_eq!(sub(&["client", "foo"]), "ERR unknown subcommand 'foo'. Try CLIENT HELP.");
-    assert_eq!(sub(&["client", "Caching", "yes"]), {
-        "ERR unknown subcommand 'Caching': clients are not notified of changes"
-    });
+    let load = subcommand(Id::Module, &args(&["module", "Load", "x"])).unwrap_err();
+    assert_eq!(load.to_string(), "ERR unknown subcommand 'Load': modules cannot be loaded");
     assert_eq!(sub(&["client", "Id", "x"]), {
         "ERR wrong number of arguments for 'client|id' command"
     });
@@ -105,7 +106,9 @@ fn places_and_splits_agree_with_keys() {
         if spec.family == Family::PubSub {
             continue; // channels are not keys
         }
-        assert_eq!(spec.keys.has_keys(), spec.place == Place::Group, "{}", spec.name);
+        let leaves_its_group = matches!(spec.id, Id::Move | Id::Migrate);
+        let in_one_group = spec.keys.has_keys() && !leaves_its_group;
+        assert_eq!(in_one_group, spec.place == Place::Group, "{}", spec.name);
         assert!(spec.keys.last < 0 || spec.split == Split::No, "{}", spec.name);
         let data = spec.place != Place::Connection || spec.id == Id::Lolwut; // as in Redis
         let flagged = spec.flags.has(Flags::WRITE) != spec.flags.has(Flags::READONLY);
@@ -127,7 +130,7 @@ fn the_documentation_names_every_command() {
     let (count, refused) = refused.split_once("\n\n").unwrap();
     assert!(count.contains(" of the 366 commands and subcommands of Redis 7.0.15 "), "{count}");
     assert!(refused.lines().all(|line| line.matches('|').count() == 4));
-    assert!(refused.contains(", `MODULE LIST`, "));
+    assert!(refused.contains(", `MODULE LOADEX`, "));
 }
 
 proptest! {

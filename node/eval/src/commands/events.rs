@@ -1,8 +1,8 @@
 //! The events of each write command, with the names, classes and order of Redis.
 
-use super::{Class, KeyState, expired};
 use crate::commands::shared::args::{Outcome, is};
 use crate::commands::streams::rows;
+use crate::notify::{Class, KeyState, expired};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_protocol::command::{Command, Id};
