@@ -9,15 +9,15 @@ import sys
 import redis
 
 port, certs = int(sys.argv[1]), sys.argv[2]
-options = dict(
-    username="app",
-    password="abc",
-    ssl=True,
-    ssl_ca_certs=f"{certs}/ca.pem",
-    ssl_certfile=f"{certs}/client-app.pem",
-    ssl_keyfile=f"{certs}/client-app.key",
-    socket_timeout=60,
-)
+options = {
+    "username": "app",
+    "password": "abc",
+    "ssl": True,
+    "ssl_ca_certs": f"{certs}/ca.pem",
+    "ssl_certfile": f"{certs}/client-app.pem",
+    "ssl_keyfile": f"{certs}/client-app.key",
+    "socket_timeout": 60,
+}
 
 
 def check(client):
