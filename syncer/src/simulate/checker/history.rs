@@ -252,6 +252,12 @@ impl History {
         if said != Key::default() {
             return Err(format!("{} wrote nothing, expected {said:?}", command.line()));
         }
+        let logged = Place { now: now.min(group.clock >> 16), ..place };
+        // An error that the command gets with or without the expiry, such as one about its
+        // arguments, shows nothing of the key.
+        if matches!(answer, Answer::Error(_)) && command.apply(&before, logged)?.1 == answer {
+            return Ok(answer);
+        }
         let ends = before.counting_expiry().map_or(0, |expiry| expiry.end);
         if ends > group.clock >> 16 && ends <= now {
             return Err(format!(
@@ -259,7 +265,6 @@ impl History {
                 command.line()
             ));
         }
-        let logged = Place { now: now.min(group.clock >> 16), ..place };
         let expired = before.seen(logged.now).untils.values().any(|until| *until <= now);
         if expired && command.apply(&before, logged)?.1 != answer {
             return Err(format!(
