@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The group of a key, once the node leads that is to lead: after a start leaderships move.
-fn group_of(demo: &Demo, cluster: &str, key: &str) -> Json {
+pub fn group_of(demo: &Demo, cluster: &str, key: &str) -> Json {
     let slot = u64::from(Slot::of(key.as_bytes()).0);
     eventually("the preferred leader leads", || {
         let output = demo.tool(&["status", "--json"]);

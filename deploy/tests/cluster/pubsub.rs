@@ -96,6 +96,7 @@ fn messages_and_invalidations_reach_every_node_and_outlive_leaders() {
     demo.redis("east", 0).becomes(&["PUBLISH", "news", "early"], "0");
     every_node_and_port_delivers_and_counts(&demo);
     unconfirmed_subscriptions_get_their_messages(&demo);
+    a_pipelined_unsubscription_follows_acknowledged_messages(&demo);
     caches_are_invalidated_through_any_node(&demo);
     nothing_is_lost_or_repeated_while_leaders_die(&demo);
     demo.stop();
@@ -122,6 +123,18 @@ fn every_node_and_port_delivers_and_counts(demo: &Demo) {
     demo.redis("east", 1).becomes(&["PUBSUB", "CHANNELS"], "");
 }
 
+fn a_pipelined_unsubscription_follows_acknowledged_messages(demo: &Demo) {
+    for node in 0..NODES {
+        let mut listener = Listener::resp3(&address(demo, "east", node, "resp"));
+        assert_eq!(listener.call("SUBSCRIBE own"), "subscribe own 1");
+        listener.send("PUBLISH own m\r\nUNSUBSCRIBE own");
+        let mut frames = [listener.frame(), listener.frame()];
+        frames.sort();
+        assert_eq!(frames, ["1", "message own m"]);
+        assert_eq!(listener.frame(), "unsubscribe own 0");
+    }
+}
+
 /// As Celery does it: many subscriptions come and go, and nobody reads their confirmations. Two
 /// commits follow the last one; waiting for other nodes before each would take much longer.
 fn unconfirmed_subscriptions_get_their_messages(demo: &Demo) {
@@ -135,7 +148,15 @@ fn unconfirmed_subscriptions_get_their_messages(demo: &Demo) {
     assert_eq!(listener.pushes(), ["message result done"]);
 }
 
+/// PD spreads the leaders of a new cluster, and a new leader invalidates all tracked keys.
+fn leaders_have_settled(demo: &Demo, cluster: &str) {
+    for key_of_each_group in ["b", "c", "d", "a"] {
+        crate::conflicts::group_of(demo, cluster, key_of_each_group);
+    }
+}
+
 fn caches_are_invalidated_through_any_node(demo: &Demo) {
+    leaders_have_settled(demo, "east");
     for node in 0..NODES {
         let mut cache = Listener::resp3(&address(demo, "east", node, "resp"));
         assert_eq!(cache.call("CLIENT TRACKING ON"), "OK");
@@ -217,6 +238,7 @@ fn messages_cross_clusters_only_from_a_mesh_namespace_and_do_not_echo() {
     }
 
     // A synced namespace writes nothing when a key expires.
+    leaders_have_settled(&demo, "west");
     let mut cache = Listener::resp3(&address(&demo, "west", 2, "resp"));
     assert_eq!(cache.call("CLIENT TRACKING ON BCAST PREFIX short"), "OK");
     east.call(&["SET", "short", "v", "PX", "1500"]);

@@ -83,6 +83,8 @@ pub(super) struct Batch<'s, S> {
     run: Vec<Command>,
     answers: Vec<Answer>,
     reply_bytes: usize,
+    /// A later request of the batch adds a subscription, which must not wait for other nodes.
+    subscribes_later: bool,
 }
 
 /// How many commands of a connection are executed at a time: fewer as their replies are larger.
@@ -125,12 +127,15 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             run: Vec::new(),
             answers: Vec::new(),
             reply_bytes: 0,
+            subscribes_later: false,
         }
     }
 
     /// Executes requests until one of them closes the connection, or the client goes while one waits.
     pub(super) async fn execute(mut self, requests: Vec<Vec<Bytes>>) -> Done {
-        for request in requests {
+        let last_subscription = requests.iter().rposition(|words| pushes::subscribes(words));
+        for (at, request) in requests.into_iter().enumerate() {
+            self.subscribes_later = last_subscription.is_some_and(|last| at < last);
             self.request(request).await;
             if self.session.closing || self.end.is_some() {
                 break; // what stands behind QUIT is not executed

@@ -8,6 +8,7 @@ use crate::server::local::{self, change_subscriptions, subscription_change};
 use crate::server::login::selected_by;
 use crate::server::push::{Pushes, TrackingOptions, space_of};
 use crate::server::socket::End;
+use bytes::Bytes;
 use flotilla_protocol::command::{Command, Flags, Id, Place, subcommand};
 use flotilla_protocol::resp::{Protocol, Reply};
 use std::sync::Arc;
@@ -24,6 +25,16 @@ pub(super) fn is_push_command(command: &Command) -> bool {
 
 pub(super) fn changes_subscriptions(id: Id) -> bool {
     subscription_change(id).is_some()
+}
+
+/// Whether a request adds a subscription. Every request is tested, so the length decides first.
+#[inline]
+pub(super) fn subscribes(request: &[Bytes]) -> bool {
+    const NAME: &[u8] = b"subscribe";
+    request.first().is_some_and(|name| match name.len().checked_sub(NAME.len()) {
+        Some(prefix @ (0 | 1)) => name[prefix..].eq_ignore_ascii_case(NAME),
+        _ => false,
+    })
 }
 
 /// Whether a command sent after MULTI is queued rather than executed.
@@ -125,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     /// Answers after the pushes for everything that was acknowledged before the PING.
     async fn ping_after_pushes(&mut self, command: Command) {
         self.flush().await;
-        if self.is_alone(&command) {
+        if !self.subscribes_later {
             self.round_or_input().await;
         }
         self.take_pushes();
@@ -159,8 +170,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     async fn subscription_command(&mut self, command: &Command) {
         let Some(change @ (_, adds)) = subscription_change(command.spec.id) else { return };
         let authorized = self.session.login.account().clone();
-        let is_alone = self.is_alone(command);
-        if is_alone && !adds {
+        if !adds && !self.subscribes_later {
             self.round_or_input().await;
         }
         let entered = match adds {
@@ -180,9 +190,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         } else if let Err(refusal) = self.session.pushes().await_position().await {
             replies = vec![refusal];
         }
-        match is_alone {
-            true => self.round_or_input().await,
-            false => self.session.pushes().is_unannounced = true,
+        match self.subscribes_later {
+            true => self.session.pushes().is_unannounced = true,
+            false => self.round_or_input().await,
         }
         if let Some(last) = replies.last() {
             self.session.shared.stats.answered(command.spec, last, self.started.elapsed());
@@ -193,11 +203,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             let silent = silent && reply.is_error();
             self.done(reply, silent);
         }
-    }
-
-    /// Whether the batch holds no other request.
-    fn is_alone(&self, command: &Command) -> bool {
-        self.line.batch_bytes + size_of::<Command>() <= command.size()
     }
 
     /// Waits for a round, unless the client sends more: that may be a SUBSCRIBE, which must not wait.
