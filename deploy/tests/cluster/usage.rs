@@ -88,7 +88,7 @@ fn help_lists_each_subcommand_under_its_heading() {
     let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
-        Operating status lag link member namespace verify census cert topology completions man \
+        Operating status lag link member namespace user verify census cert topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }
