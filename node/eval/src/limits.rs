@@ -44,7 +44,7 @@ pub(crate) fn step(rows: RowIter<'_>, most: usize) -> io::Result<(Vec<Row>, Opti
 /// What one call did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DueOutcome {
-    /// Keys deleted; from [`expire_fields`], fields.
+    /// Keys deleted; from `expire_fields`, fields.
     pub deleted: usize,
     /// Whether more may have ended than the limit allowed to delete.
     pub more: bool,
