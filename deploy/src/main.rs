@@ -13,6 +13,7 @@ mod exit;
 #[cfg(feature = "lab")]
 mod lab;
 mod logging;
+mod progress;
 mod serve;
 
 use cli::Cli;

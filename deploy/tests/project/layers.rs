@@ -17,11 +17,16 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/script", "base protocol"),
     ("node/eval", "base model protocol"),
     ("node/group", "base net raft model engine protocol script eval"),
+    ("node/backup", "base net raft model engine protocol eval group"),
+    ("node/import", "base net model protocol eval"),
     ("node", "base net raft model engine protocol script eval group"),
-    ("syncer", "base net raft model engine protocol script eval group"),
+    ("syncer", "base net raft model engine protocol script eval group backup"),
     ("pd", "base net"),
     ("chaos", "net"),
-    ("deploy", "base net raft model engine protocol script eval group node syncer pd chaos"),
+    (
+        "deploy",
+        "base net raft model engine protocol script eval group backup import node syncer pd chaos",
+    ),
 ];
 
 type Graph = BTreeMap<String, BTreeSet<String>>;

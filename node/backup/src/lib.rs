@@ -1,0 +1,1 @@
+//! Backups, continuous archives and restores of Flotilla's namespaces.

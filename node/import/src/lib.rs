@@ -1,0 +1,1 @@
+//! Imports the data of a running Redis or of an RDB file into Flotilla.
