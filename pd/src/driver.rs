@@ -174,7 +174,7 @@ impl Driver {
             let end = self.reign(&reign).await;
             self.view.send_replace(None);
             measure(None);
-            measure_troubles((0, 0));
+            measure_troubles((0, 0), 0);
             self.lag_gauges.set(BTreeMap::new());
             self.store.resign(reign).await;
             match end {
@@ -223,7 +223,7 @@ impl Driver {
         loop {
             if measured.elapsed() >= MEASURE {
                 measured = Instant::now();
-                measure_troubles(state.troubles());
+                measure_troubles(state.troubles(), state.under_replicated());
                 self.lag_gauges.set(state.link_lags());
             }
             let (input, reply) = tokio::select! {
@@ -296,7 +296,8 @@ fn measure(map: Option<&Arc<ClusterMap>>) {
     metrics::gauge!("flotilla_pd_groups").set(map.map_or(0.0, |map| map.groups.len() as f64));
 }
 
-fn measure_troubles((leaderless, problems): (usize, usize)) {
+fn measure_troubles((leaderless, problems): (usize, usize), under_replicated: usize) {
+    metrics::gauge!("flotilla_pd_groups_under_replicated").set(under_replicated as f64);
     metrics::gauge!("flotilla_pd_groups_leaderless").set(leaderless as f64);
     metrics::gauge!("flotilla_pd_problems").set(problems as f64);
 }

@@ -1,5 +1,6 @@
 //! Shared by the server subcommands: the Tokio runtime and shutdown signal handling.
 
+mod metric_help;
 pub(crate) mod node;
 mod open_files;
 pub(crate) mod pd;

@@ -7,7 +7,6 @@ use crate::exit::Exit;
 use crate::serve::{self, Stop};
 use clap::Args;
 use flotilla_base::threads;
-use flotilla_net::http;
 use flotilla_node::config::{Config, Scheduling};
 use flotilla_node::{Node, StartError};
 use std::os::unix::process::CommandExt;
@@ -56,7 +55,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         }
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),
     };
-    http::install_metrics();
+    serve::metric_help::install();
     if config.scheduling == Scheduling::Batch {
         threads::schedule_as_batch(); // where it is not to be had, nothing is lost but speed
     }

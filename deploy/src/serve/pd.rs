@@ -4,7 +4,6 @@ use crate::exit::Exit;
 use crate::serve::{self, Stop};
 use anyhow::Context;
 use clap::Args;
-use flotilla_net::http;
 use flotilla_net::pd_client::read_map;
 use flotilla_pd::{Config, Pd, StartError};
 use std::path::PathBuf;
@@ -25,7 +24,7 @@ pub struct PdArgs {
 /// Serves until it is told to end or cannot go on.
 pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
     let config = Config::load(&args.config).map_err(Exit::usage)?;
-    http::install_metrics();
+    serve::metric_help::install();
     let runtime = serve::runtime(None)?;
     if let Some(file) = args.recover_from {
         let map = read_map(&file).with_context(|| format!("cannot read {}", file.display()))?;

@@ -3,7 +3,6 @@
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
 use clap::Args;
-use flotilla_net::http;
 use flotilla_syncer::{Config, StartError, Syncer};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -19,7 +18,7 @@ pub struct SyncerArgs {
 /// Serves until it is told to end.
 pub fn run(args: SyncerArgs) -> anyhow::Result<ExitCode> {
     let config = Config::load(&args.config).map_err(Exit::usage)?;
-    http::install_metrics();
+    serve::metric_help::install();
     let runtime = serve::runtime(None)?;
     runtime.block_on(async {
         let mut stop = Stop::listen()?;

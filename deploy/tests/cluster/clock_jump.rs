@@ -37,7 +37,7 @@ fn a_clock_jump_that_returns_parks_no_link_and_expires_no_key() {
         assert_eq!(west.call(&["GET", "session"]), "open");
     };
     shift("3600000", "the system clock jumped");
-    assert!(metric(&cluster["nodes"][0], "flotilla_clock_jump_ignored_ms")[0] > 3_590_000.0);
+    assert!(metric(&cluster["nodes"][0], "flotilla_clock_jump_ignored_seconds")[0] > 3_590.0);
     exchange("during");
     shift("0", "following the system clock again");
     exchange("after");

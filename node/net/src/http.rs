@@ -8,9 +8,10 @@
 //! [`install_metrics`] must run before the first metric is used, because handles created earlier
 //! record nothing.
 
+use crate::exposition;
 use crate::tls::expiry;
 use axum::Router;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
@@ -177,12 +178,17 @@ async fn serve(
     }
 }
 
-async fn metrics_text(State(handle): State<PrometheusHandle>) -> Response {
-    expiry::tell();
-    let jump_ms = flotilla_base::clock::ignored_jump_ms();
-    metrics::gauge!("flotilla_clock_jump_ignored_ms").set(jump_ms as f64);
+#[derive(serde::Deserialize)]
+struct Scrape {
+    deprecated: Option<bool>,
+}
+
+async fn metrics_text(
+    State(handle): State<PrometheusHandle>,
+    Query(scrape): Query<Scrape>,
+) -> Response {
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    (kind, handle.render()).into_response()
+    (kind, exposition::render(&handle, scrape.deprecated.unwrap_or(true))).into_response()
 }
 
 async fn health_json(State(health): State<HealthOf>) -> Response {

@@ -1,6 +1,7 @@
 //! Networking between Flotilla processes: mutual TLS, the RPC transport, the health and metrics
 //! port, a minimal HTTP client, and the client of the placement driver (PD).
 
+mod exposition;
 pub mod http;
 pub mod http_client;
 pub mod pd_client;

@@ -51,6 +51,7 @@ impl Disk {
         let free = free_bytes(&self.dir);
         if let Some(free) = free {
             metrics::gauge!("flotilla_disk_free_bytes").set(free as f64);
+            metrics::gauge!("flotilla_disk_reserve_bytes").set(self.reserve as f64);
             router.set_disk_free(free, self.reserve);
             if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)) {
                 tracing::warn!(%error, "cannot adjust compactions to the free disk space");

@@ -4,6 +4,7 @@
 mod backlog;
 mod disk;
 mod drain;
+mod group_metrics;
 mod groups;
 mod host;
 mod identity;

@@ -11,6 +11,7 @@
 
 use crate::process::backlog::Backlog;
 use crate::process::disk::{Disk, MassDeletes};
+use crate::process::group_metrics::GroupMetrics;
 use crate::process::groups::GroupKeeper;
 use crate::router::Router;
 use flotilla_engine::rocks::Engine;
@@ -54,6 +55,7 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
         let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut backlogs: BTreeMap<GroupId, Backlog> = BTreeMap::new();
+        let mut group_metrics = GroupMetrics::default();
         let mut shrunk = Instant::now();
         let mut mass_deletes = MassDeletes::default();
         loop {
@@ -65,10 +67,12 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             let synced = keeper.places.map().map(|map| wanted_synced(&map)).unwrap_or_default();
             let groups = keeper.places.groups();
             let now = Instant::now();
+            group_metrics.sample(&keeper, &groups, now);
             groups.iter().for_each(|group| group.trim_feed(now));
             keeper.places.hub.trim(now);
             let sharers = groups.iter().filter(|group| group.synced().is_on()).count() as u64;
             let budget = keeper.places.map().map(|map| map.backlog).unwrap_or_default();
+            metrics::gauge!("flotilla_backlog_budget_bytes").set(budget.bytes as f64);
             let logs_bytes = keeper.logs.disk_bytes() as u64;
             let scarce = disk.is_scarce();
             let share = share(logs_bytes, budget.bytes, sharers, || scarce);
@@ -79,7 +83,6 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             let in_the_way = keeper.logs.take_in_the_way();
             let (mut purges, mut kept) = (Vec::new(), Kept::default());
             for group in groups {
-                tell_metrics(&group);
                 follow_mesh(&keeper, &group, &synced);
                 let backlog = backlogs.entry(group.context.group).or_default();
                 let applied = group.applied();
@@ -126,14 +129,6 @@ async fn follow_pressure(engine: Arc<Engine>) {
 fn has_one_voter(group: &Group) -> bool {
     let status = group.raft.status();
     matches!(&status.membership.configs[..], [voters] if voters.len() == 1)
-}
-
-fn tell_metrics(group: &Group) {
-    let label = group.context.group.to_string();
-    let applied = group.applied().log_id.index as f64;
-    metrics::gauge!("flotilla_group_applied_index", "group" => label.clone()).set(applied);
-    let leads = if group.leads() { 1.0 } else { 0.0 };
-    metrics::gauge!("flotilla_group_leads", "group" => label).set(leads);
 }
 
 /// Has a group be synced if the map wants that, and go by the map's set of live clusters, if it leads

@@ -318,7 +318,7 @@ pub(super) fn unknown() -> Reply {
 pub(super) fn try_again() -> Reply {
     Reply::error(
         "TRYAGAIN not applied: no leader accepted it within 5 seconds; a majority of this group's \
-         replicas may be down, its leader's clock runs ahead (see flotilla_clock_ahead_ms), or \
-         writes arrive faster than its store can absorb them (see flotilla_storage_pressure)",
+         replicas may be down, its leader's clock runs ahead (see flotilla_clock_ahead_seconds), \
+         or writes arrive faster than its store can absorb them (see flotilla_storage_pressure)",
     )
 }

@@ -90,7 +90,6 @@ pub(super) const CLOSE_REASONS: [&str; 9] = [
 
 impl Stats {
     pub(super) fn new() -> Stats {
-        describe();
         let gauge = |door: Door| metrics::gauge!("flotilla_clients", "door" => door.as_str());
         let closed = |reason| {
             (reason, metrics::counter!("flotilla_clients_closed_total", "reason" => reason))
@@ -293,34 +292,6 @@ impl PerCommand {
             seconds: metrics::histogram!("flotilla_command_seconds", "class" => class),
         }
     }
-}
-
-fn describe() {
-    metrics::describe_counter!("flotilla_commands_total", "Commands answered, by name and status");
-    metrics::describe_histogram!(
-        "flotilla_command_seconds",
-        metrics::Unit::Seconds,
-        "Time from reading a batch to having a command's reply, excluding time spent blocked"
-    );
-    metrics::describe_gauge!("flotilla_clients", "Client connections, by port (label `door`)");
-    metrics::describe_gauge!(
-        "flotilla_clients_waiting",
-        "Clients blocked in a command such as BLPOP"
-    );
-    metrics::describe_counter!("flotilla_clients_accepted_total", "Connections ever accepted");
-    metrics::describe_counter!(
-        "flotilla_clients_rejected_total",
-        "Connections refused because there were too many"
-    );
-    metrics::describe_counter!(
-        "flotilla_clients_closed_total",
-        "Connections closed by the server, by reason"
-    );
-    metrics::describe_counter!(
-        "flotilla_client_bytes_total",
-        metrics::Unit::Bytes,
-        "Bytes from and to clients"
-    );
 }
 
 const _: () = assert!(Door::Plain as usize == 0 && Door::Cluster as usize == 1);

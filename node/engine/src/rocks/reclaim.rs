@@ -221,6 +221,12 @@ impl Engine {
         self.db.get_approximate_sizes_cf(self.data(), &[range]).into_iter().sum()
     }
 
+    /// Approximate bytes that SST files hold of a tablet.
+    pub fn tablet_bytes(&self, tablet: TabletId) -> u64 {
+        let (start, end) = tablet.bounds();
+        self.size_of(&(start..end))
+    }
+
     pub(super) fn load_ledger(&self) -> Result<(), EngineError> {
         let stored = self.db.get_cf(self.meta(), LEDGER)?.unwrap_or_default();
         let mut accounts = self.reclaimer.accounts.lock();

@@ -366,6 +366,8 @@ impl Evaluator {
         let ahead_ms = skew.ahead_ms(wall_ms, now);
         metrics::gauge!("flotilla_clock_ahead_ms", "group" => self.context.group.to_string())
             .set(ahead_ms as f64);
+        metrics::gauge!("flotilla_clock_ahead_seconds", "group" => self.context.group.to_string())
+            .set(ahead_ms as f64 / 1e3);
         if ahead_ms > self.context.max_skew_ms && skew.warns(now) {
             tracing::warn!(
                 group = %self.context.group, ahead_ms, max_skew_ms = self.context.max_skew_ms,

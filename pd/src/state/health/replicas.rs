@@ -156,6 +156,17 @@ impl State {
         unready
     }
 
+    /// The number of groups with a replica that is down, not running, or lagging.
+    pub fn under_replicated(&self) -> usize {
+        let highest = self.highest_applied();
+        let is_missing = |group: GroupId, replica: &ReplicaInfo| {
+            let (condition, _) = self.condition(group, replica, highest.get(&group).copied());
+            condition < Condition::Unready || !self.live.shown.nodes.contains(&replica.node)
+        };
+        let groups = self.durable.groups.values();
+        groups.filter(|group| group.replicas.iter().any(|it| is_missing(group.id, it))).count()
+    }
+
     /// One line for each live node and each condition that its replicas are in.
     pub(in crate::state) fn replica_problems(&self, lines: &mut Vec<String>) {
         let highest = self.highest_applied();

@@ -1,0 +1,344 @@
+# Each alert fires on one set of samples and stays quiet on another: promtool test rules FILE.
+rule_files: [alerts.yml]
+evaluation_interval: 1m
+tests:
+  - interval: 1m
+    input_series:
+      - series: 'up{cluster="a",instance="n1",job="flotilla"}'
+        values: '0x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaProcessDown
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1, job: flotilla}
+            exp_annotations:
+              summary: "n1 does not answer scrapes."
+              runbook: docs/alerts.md#flotillaprocessdown
+  - interval: 1m
+    input_series:
+      - series: 'up{cluster="a",instance="n1",job="flotilla"}'
+        values: '1x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaProcessDown, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_node_ready{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaNodeNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "Node n1 cannot serve every key."
+              runbook: docs/alerts.md#flotillanodenotready
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_node_ready{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaNodeNotReady, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_groups_without_leader{cluster="a",instance="n1"}'
+        values: '2x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaGroupsWithoutLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "Node n1 has groups without a leader."
+              runbook: docs/alerts.md#flotillagroupswithoutleader
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_groups_without_leader{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaGroupsWithoutLeader, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_groups_under_replicated{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaUnderReplicated
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "Cluster a has groups with a missing or lagging replica."
+              runbook: docs/alerts.md#flotillaunderreplicated
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_groups_under_replicated{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaUnderReplicated, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_raft_leader_changes_total{cluster="a",instance="n1"}'
+        values: '0+1x30'
+      - series: 'flotilla_group_leads{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaFrequentElections
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "The groups on n1 change leaders often."
+              runbook: docs/alerts.md#flotillafrequentelections
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_raft_leader_changes_total{cluster="a",instance="n1"}'
+        values: '0x15 3x15'
+      - series: 'flotilla_group_leads{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaFrequentElections, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_leads{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaNoPdLeader
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a}
+            exp_annotations:
+              summary: "No PD leads cluster a."
+              runbook: docs/alerts.md#flotillanopdleader
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_leads{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaNoPdLeader, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_problems{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaPdReportsProblems
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "Cluster a is not healthy."
+              runbook: docs/alerts.md#flotillapdreportsproblems
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_problems{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaPdReportsProblems, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_node_link_lag_seconds{cluster="a",instance="n1",peer="b"}'
+        values: '11x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaPeerBehind
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, peer: b}
+            exp_annotations:
+              summary: "b lacks writes of a that are over 10 s old."
+              runbook: docs/alerts.md#flotillapeerbehind
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_node_link_lag_seconds{cluster="a",instance="n1",peer="b"}'
+        values: '1x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaPeerBehind, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_link_live{cluster="a",instance="n1",peer="b",group="1"}'
+        values: '0x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaLinkStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, peer: b}
+            exp_annotations:
+              summary: "The link from a to b has stopped."
+              runbook: docs/alerts.md#flotillalinkstopped
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_link_live{cluster="a",instance="n1",peer="b",group="1"}'
+        values: 'NaN 1x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaLinkStopped, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_backlog_bytes{cluster="a",instance="n1",group="1"}'
+        values: '90x30'
+      - series: 'flotilla_backlog_budget_bytes{cluster="a",instance="n1"}'
+        values: '100x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaBacklogNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "A backlog on n1 is over 80% of its budget."
+              runbook: docs/alerts.md#flotillabacklognearlimit
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_backlog_bytes{cluster="a",instance="n1",group="1"}'
+        values: '70x30'
+      - series: 'flotilla_backlog_budget_bytes{cluster="a",instance="n1"}'
+        values: '100x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaBacklogNearLimit, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_link_different_slots{cluster="a",instance="n1",peer="b",group="1"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaClustersDiffer
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, peer: b}
+            exp_annotations:
+              summary: "a and b hold different data."
+              runbook: docs/alerts.md#flotillaclustersdiffer
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_link_different_slots{cluster="a",instance="n1",peer="b",group="1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaClustersDiffer, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_link_audit_age_seconds{cluster="a",instance="n1",peer="b",group="1"}'
+        values: '15000x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaAntiEntropyOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, peer: b}
+            exp_annotations:
+              summary: "a has not compared its data with b for four hours."
+              runbook: docs/alerts.md#flotillaantientropyoverdue
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_link_audit_age_seconds{cluster="a",instance="n1",peer="b",group="1"}'
+        values: '3600x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaAntiEntropyOverdue, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_storage_damaged{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaStorageDamaged
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "The storage of n1 is damaged."
+              runbook: docs/alerts.md#flotillastoragedamaged
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_storage_damaged{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaStorageDamaged, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_disk_free_bytes{cluster="a",instance="n1"}'
+        values: '10000-100x30'
+      - series: 'flotilla_disk_reserve_bytes{cluster="a",instance="n1"}'
+        values: '500x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaDiskFillingUp
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "The disk of n1 is nearly full, or will be within four hours."
+              runbook: docs/alerts.md#flotilladiskfillingup
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_disk_free_bytes{cluster="a",instance="n1"}'
+        values: '10000x30'
+      - series: 'flotilla_disk_reserve_bytes{cluster="a",instance="n1"}'
+        values: '500x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaDiskFillingUp, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_storage_pressure{cluster="a",instance="n1"}'
+        values: '0.5x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaWritesThrottled
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "n1 throttles writes."
+              runbook: docs/alerts.md#flotillawritesthrottled
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_storage_pressure{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaWritesThrottled, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_certificate_seconds_left{cluster="a",instance="n1"}'
+        values: '86400x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "A certificate of n1 expires within 30 days."
+              runbook: docs/alerts.md#flotillacertificateexpires
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_certificate_seconds_left{cluster="a",instance="n1"}'
+        values: '8640000x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaCertificateExpires, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_clock_ahead_seconds{cluster="a",instance="n1",group="1"}'
+        values: '2x30'
+      - series: 'flotilla_group_leads{cluster="a",instance="n1",group="1"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaClockAhead
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "The clock of n1 runs ahead."
+              runbook: docs/alerts.md#flotillaclockahead
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_clock_ahead_seconds{cluster="a",instance="n1",group="1"}'
+        values: '2x30'
+      - series: 'flotilla_group_leads{cluster="a",instance="n1",group="1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaClockAhead, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_clock_jump_ignored_seconds{cluster="a",instance="n1"}'
+        values: '3600x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaClockJumped
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "The clock of n1 has jumped ahead."
+              runbook: docs/alerts.md#flotillaclockjumped
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_clock_jump_ignored_seconds{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaClockJumped, exp_alerts: []}
