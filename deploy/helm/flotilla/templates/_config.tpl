@@ -1,0 +1,69 @@
+{{/* Each template takes a dict with `root`, `role` and, where it concerns one pod, `ordinal`. */}}
+
+{{- define "flotilla.name" -}}
+{{ .root.Release.Name }}-{{ .role }}
+{{- end }}
+
+{{- define "flotilla.selector" -}}
+app.kubernetes.io/name: flotilla
+app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
+app.kubernetes.io/component: {{ .role }}
+{{- end }}
+
+{{- define "flotilla.host" -}}
+{{- $set := include "flotilla.name" . -}}
+{{ $set }}-{{ .ordinal }}.{{ $set }}.{{ .root.Release.Namespace }}.svc.{{ .root.Values.clusterDomain }}
+{{- end }}
+
+{{/* The configuration file of one pod. */}}
+{{- define "flotilla.config" -}}
+{{- $all := .root.Values }}
+{{- $values := get $all .role }}
+{{- $pod := printf "%s-%d" (include "flotilla.name" .) .ordinal }}
+{{- $host := include "flotilla.host" . }}
+{{- $listen := dict }}
+{{- $advertise := dict }}
+{{- range $name, $port := $values.ports }}
+  {{- $_ := set $listen (snakecase $name) (printf "0.0.0.0:%d" (int $port)) }}
+  {{- $_ := set $advertise (snakecase $name) (printf "%s:%d" $host (int $port)) }}
+{{- end }}
+{{- $own := printf "/etc/flotilla/tls/%s-%s" .role $pod }}
+{{- $tls := dict "ca" "/etc/flotilla/tls/ca.pem" "cert" (print $own ".pem") "key" (print $own ".key") }}
+{{- /* The volume's root may hold lost+found, and a data directory must start empty. */}}
+{{- $config := dict "name" $pod "cluster" (int $all.cluster.id) "dir" "/var/lib/flotilla/data" "listen" $listen "tls" $tls }}
+{{- if eq .role "pd" }}
+  {{- $_ := set $config "cluster_name" (toString $all.cluster.name) }}
+  {{- $_ := set $config "advertise" $advertise.rpc }}
+  {{- $bootstrap := dict "colocated" (eq (int $values.bootstrap.partitions) 1) }}
+  {{- range $key, $number := $values.bootstrap }}
+    {{- $_ := set $bootstrap $key (int $number) }}
+  {{- end }}
+  {{- $_ := set $config "bootstrap" $bootstrap }}
+  {{- if $values.etcdEndpoints }}
+    {{- $_ := set $config "store" (dict "etcd" (dict "endpoints" $values.etcdEndpoints)) }}
+  {{- end }}
+  {{- if $all.topology }}
+    {{- $_ := set $config "topology" "/etc/flotilla/config/topology.toml" }}
+  {{- end }}
+{{- else }}
+  {{- $pds := list }}
+  {{- range $ordinal := until (int $all.pd.replicas) }}
+    {{- $pd := include "flotilla.host" (dict "root" $.root "role" "pd" "ordinal" $ordinal) }}
+    {{- $pds = append $pds (printf "%s:%d" $pd (int $all.pd.ports.rpc)) }}
+  {{- end }}
+  {{- if and (eq .role "syncer") $values.external.addresses }}
+    {{- $_ := set $advertise "link" (index $values.external.addresses .ordinal) }}
+  {{- end }}
+  {{- $_ := set $config "pd" $pds }}
+  {{- $_ := set $config "datacenter" (toString $all.cluster.datacenter) }}
+  {{- $_ := set $config "advertise" $advertise }}
+  {{- if $values.passwordSecret }}
+    {{- $_ := set $config "requirepass_file" "/etc/flotilla/password/password" }}
+  {{- end }}
+{{- end }}
+{{- $extra := fromToml $values.config }}
+{{- if $extra.Error }}
+  {{- fail (printf "%s.config is not TOML: %s" .role $extra.Error) }}
+{{- end }}
+{{- mustMergeOverwrite $config $extra | toToml }}
+{{- end }}

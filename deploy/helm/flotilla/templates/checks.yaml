@@ -1,0 +1,17 @@
+{{- with .Values }}
+{{- if or (lt (int .cluster.id) 1) (gt (int .cluster.id) 255) }}
+{{- fail "cluster.id must be 1 to 255" }}
+{{- end }}
+{{- if lt (int .pd.replicas) 1 }}
+{{- fail "pd.replicas must be at least 1" }}
+{{- end }}
+{{- if and (gt (int .pd.replicas) 1) (not .pd.etcdEndpoints) }}
+{{- fail "several PDs need pd.etcdEndpoints: with embedded stores, each would run a cluster of its own" }}
+{{- end }}
+{{- if lt (int .node.replicas) (int .pd.bootstrap.replicas) }}
+{{- fail "node.replicas is below pd.bootstrap.replicas" }}
+{{- end }}
+{{- if and .syncer.external.addresses (lt (len .syncer.external.addresses) (int .syncer.replicas)) }}
+{{- fail "syncer.external.addresses needs one address for each syncer" }}
+{{- end }}
+{{- end }}

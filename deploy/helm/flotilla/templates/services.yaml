@@ -1,0 +1,58 @@
+{{- $nodes := dict "root" $ "role" "node" }}
+# The plain port of any ready node.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name | quote }}
+  labels: {{- include "flotilla.selector" $nodes | nindent 4 }}
+  annotations: {{ toJson .Values.node.service.annotations }}
+spec:
+  type: {{ quote .Values.node.service.type }}
+  selector: {{- include "flotilla.selector" $nodes | nindent 4 }}
+  ports:
+    - {name: resp, port: {{ int .Values.node.ports.resp }}}
+    - {name: cluster-resp, port: {{ int .Values.node.ports.clusterResp }}}
+{{- range $role := list "pd" "node" "syncer" }}
+{{- $of := dict "root" $ "role" $role }}
+{{- $values := get $.Values $role }}
+{{- $name := include "flotilla.name" $of }}
+{{- if int $values.replicas }}
+---
+# A DNS name for each pod. Pods must find each other before they can become ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  labels: {{- include "flotilla.selector" $of | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "flotilla.selector" $of | nindent 4 }}
+  ports:
+    - {name: rpc, port: {{ int $values.ports.rpc }}}
+    - {name: http, port: {{ int $values.ports.http }}}
+{{- end }}
+{{- if ($values.external).type }}
+{{- range $ordinal := until (int $values.replicas) }}
+---
+# Other clusters dial each pod by itself.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-{{ $ordinal }}-external
+  labels: {{- include "flotilla.selector" $of | nindent 4 }}
+  annotations: {{ toJson $values.external.annotations }}
+spec:
+  type: {{ quote $values.external.type }}
+  publishNotReadyAddresses: true
+  selector:
+    statefulset.kubernetes.io/pod-name: {{ $name }}-{{ $ordinal }}
+  ports:
+    {{- if eq $role "pd" }}
+    - {name: rpc, port: {{ int $values.ports.rpc }}}
+    {{- else }}
+    - {name: link, port: {{ int $values.ports.link }}, protocol: UDP}
+    {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}

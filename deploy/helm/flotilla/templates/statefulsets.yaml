@@ -1,0 +1,128 @@
+{{- range $role := list "pd" "node" "syncer" }}
+{{- $of := dict "root" $ "role" $role }}
+{{- $values := get $.Values $role }}
+{{- $name := include "flotilla.name" $of }}
+{{- if int $values.replicas }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "flotilla.selector" $of | nindent 4 }}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ int $values.replicas }}
+  # No node is ready before a majority runs. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "flotilla.selector" $of | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "flotilla.selector" $of | nindent 8 }}
+      annotations:
+        # Of the first pod's file, so that a change of settings restarts pods and scaling does not.
+        checksum/config: {{ include "flotilla.config" (dict "root" $ "role" $role "ordinal" 0) | sha256sum | quote }}
+        {{- if eq $role "pd" }}
+        checksum/topology: {{ sha256sum $.Values.topology | quote }}
+        {{- else if eq $role "syncer" }}
+        checksum/addresses: {{ toJson $values.external.addresses | sha256sum | quote }}
+        {{- end }}
+        prometheus.io/scrape: "true"
+        prometheus.io/port: {{ int $values.ports.http | quote }}
+    spec:
+      terminationGracePeriodSeconds: 30
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      imagePullSecrets: {{ toJson $.Values.image.pullSecrets }}
+      nodeSelector: {{ toJson $values.nodeSelector }}
+      tolerations: {{ toJson $values.tolerations }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        # Changing the owner at every start would touch each file of a large volume.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      {{- with $values.spreadBy }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: {{ quote . }}
+              labelSelector:
+                matchLabels: {{- include "flotilla.selector" $of | nindent 18 }}
+      {{- end }}
+      containers:
+        - name: {{ $role }}
+          image: {{ printf "%s:%v" $.Values.image.repository (default $.Chart.AppVersion $.Values.image.tag) | quote }}
+          imagePullPolicy: {{ quote $.Values.image.pullPolicy }}
+          args: [{{ $role }}, --config, "/etc/flotilla/config/$(POD_NAME).toml"]
+          env:
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          ports:
+            {{- range $port, $number := $values.ports }}
+            - name: {{ kebabcase $port }}
+              containerPort: {{ int $number }}
+              protocol: {{ ternary "UDP" "TCP" (eq $port "link") }}
+            {{- end }}
+          # Generous, because a new process is not healthy until it has reached PD.
+          startupProbe:
+            httpGet: {path: /health, port: http}
+            periodSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {path: /health, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            # A syncer is not ready while a peer is down, which must not block its update.
+            httpGet: {path: {{ ternary "/health" "/ready" (eq $role "syncer") }}, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources: {{ toJson $values.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/flotilla}
+            - {name: config, mountPath: /etc/flotilla/config, readOnly: true}
+            - {name: tls, mountPath: /etc/flotilla/tls, readOnly: true}
+            {{- if $values.passwordSecret }}
+            - {name: password, mountPath: /etc/flotilla/password, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: config
+          configMap: {name: {{ $name }}}
+        - name: tls
+          secret:
+            secretName: {{ default (print $name "-tls") $values.tlsSecret | quote }}
+            defaultMode: 0440
+        {{- with $values.passwordSecret }}
+        - name: password
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ quote $values.storage.size }}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{- include "flotilla.selector" $of | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "flotilla.selector" $of | nindent 6 }}
+{{- end }}
+{{- end }}

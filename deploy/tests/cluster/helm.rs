@@ -1,0 +1,113 @@
+//! The Helm chart. No test has Kubernetes, so the chart's configuration files run on loopback.
+
+use crate::harness::{Process, Redis, alone, eventually, flotilla, free_ports, said};
+use serde_json::{Value as Json, json};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+fn helm(words: &[&str], values: &Json) -> Output {
+    let path = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
+    let cache = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, values.to_string()).unwrap();
+    let mut helm = Command::new(cache.expect("HOME is set").join("flotilla/helm/bin/helm"));
+    helm.args(words).args(["helm/flotilla", "--values"]).arg(file.path());
+    helm.output().expect("Helm is installed: run .ci/setup-helm")
+}
+
+/// The files in the chart's ConfigMaps, by their names without `.toml`.
+fn files(values: &Json) -> BTreeMap<String, String> {
+    let output = helm(&["template", "db"], values);
+    assert!(output.status.success(), "{}", said(&output));
+    let text = String::from_utf8(output.stdout).unwrap();
+    let entries = text.lines().filter_map(|line| line.trim().split_once(".toml: "));
+    entries.map(|(name, text)| (name.to_owned(), serde_json::from_str(text).unwrap())).collect()
+}
+
+#[test]
+#[ignore = "needs Helm: run by make test-extra"]
+fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
+    let topology = "# {{ fail \"x\" }} \\ '\nmode = \"async\"\n";
+    let linked = json!({
+        "topology": topology,
+        "cluster": {"datacenter": "a\"b\n{{ c }}"},
+        "node": {"passwordSecret": "password", "config": "[limits]\nconnections_max = 2000000"},
+        "pd": {"replicas": 2, "etcdEndpoints": ["http://etcd:2379"], "external": {"type": "NodePort"}},
+        "syncer": {"replicas": 2, "external": {"type": "LoadBalancer", "addresses": ["a:1", "b:2"]}},
+    });
+    for values in [&json!({}), &linked] {
+        let output = helm(&["lint", "--strict"], values);
+        assert!(output.status.success(), "{}", said(&output));
+    }
+    let files = files(&linked);
+    let table = |pod: &str| toml::from_str::<toml::Table>(&files[pod]).unwrap();
+    assert_eq!(files["topology"], topology);
+    assert_eq!(table("db-node-2")["datacenter"].as_str(), Some("a\"b\n{{ c }}"));
+    assert_eq!(table("db-node-2")["limits"]["connections_max"].as_integer(), Some(2_000_000));
+    assert_eq!(table("db-node-2")["pd"].as_array().unwrap().len(), 2);
+    assert_eq!(table("db-syncer-1")["advertise"]["link"].as_str(), Some("b:2"));
+
+    for (values, reason) in [
+        (json!({"pd": {"replicas": 3}}), "several PDs need pd.etcdEndpoints"),
+        (json!({"node": {"config": "threads = "}}), "node.config is not TOML"),
+        (json!({"node": {"replicas": 2}}), "below pd.bootstrap.replicas"),
+    ] {
+        let output = helm(&["template", "db"], &values);
+        assert!(!output.status.success() && said(&output).contains(reason), "{}", said(&output));
+    }
+}
+
+#[test]
+#[ignore = "needs Helm: run by make test-extra"]
+fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
+    let _alone = alone();
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let port = free_ports(4);
+    let files = files(&json!({
+        "node": {"ports": {"rpc": port, "http": port + 1, "resp": port + 2, "clusterResp": port + 3}},
+        "pd": {"ports": {"rpc": port, "http": port + 1}},
+        "syncer": {"replicas": 1, "ports": {"rpc": port, "http": port + 1, "link": port + 2}},
+    }));
+    // Each pod gets a loopback address in place of its DNS name.
+    let pods: BTreeMap<&str, String> =
+        files.keys().zip(1..).map(|(pod, n)| (&**pod, format!("127.0.0.{n}"))).collect();
+    let role = |pod: &str| pod.split('-').nth(1).unwrap().to_owned();
+    let succeeds = |args: &[&str]| {
+        let output = flotilla(args);
+        if output.status.success() { Ok(()) } else { Err(said(&output)) }
+    };
+    let (authority, tls) = (path("authority"), path("tls"));
+    succeeds(&["cert", "authority", "--out", &authority]).unwrap();
+    let issue = |role: &str, name: &str| {
+        let common = ["cert", "issue", "--authority", &authority, "--cluster", "1", "--out", &tls];
+        succeeds(&[&common[..], &["--role", role, "--name", name]].concat()).unwrap();
+    };
+    issue("client", "ops");
+    let mut processes = Vec::new();
+    for (pod, text) in &files {
+        let mut text = text.replace("0.0.0.0", &pods[&**pod]).replace("/etc/flotilla/tls", &tls);
+        for (other, address) in &pods {
+            let host = format!("{other}.db-{}.default.svc.cluster.local", role(other));
+            text = text.replace(&host, address);
+        }
+        let config = path(&format!("{pod}.toml"));
+        std::fs::write(&config, text.replace("/var/lib/flotilla", &path(pod))).unwrap();
+        issue(&role(pod), pod);
+        let log = path(&format!("{pod}.log"));
+        processes.push(Process::start(&[&role(pod), "--config", &config], log.as_ref()));
+    }
+    assert_eq!(processes.len(), 5);
+    let client = json!({"ca": "ca.pem", "cert": "client-ops.pem", "key": "client-ops.key"});
+    let pd = json!([{"rpc": format!("{}:{port}", pods["db-pd-0"])}]);
+    let state = json!({"clusters": [{"name": "main", "id": 1, "pd": pd, "client": client}]});
+    std::fs::write(path("tls/clusters.json"), state.to_string()).unwrap();
+    eventually("the cluster is healthy", || {
+        let logs = || processes.iter().map(Process::output).collect::<String>();
+        succeeds(&["status", "--state", &path("tls/clusters.json")]).map_err(|why| why + &logs())
+    });
+    let redis = |pod: &str| Redis::new(&format!("{}:{}", pods[pod], port + 2));
+    redis("db-node-0").becomes(&["MSET", "a", "1", "b", "2"], "OK");
+    redis("db-node-2").becomes(&["GET", "b"], "2");
+}
