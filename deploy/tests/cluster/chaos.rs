@@ -59,6 +59,7 @@ exec '{FLOTILLA}' "$@"
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_stretched_cluster_survives_the_loss_of_a_datacenter() {
     let _alone = alone();
     let mut args = vec!["chaos", "--mode", "stretched", "--scenario", "kill-datacenter"];
@@ -68,6 +69,7 @@ fn a_stretched_cluster_survives_the_loss_of_a_datacenter() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn three_clusters_survive_a_one_way_cut_between_any_two() {
     let _alone = alone();
     let mut args = vec!["chaos", "--datacenters", "a,b,c", "--scenario", "cut-one-way"];
@@ -77,6 +79,7 @@ fn three_clusters_survive_a_one_way_cut_between_any_two() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_syncer_that_sleeps_through_its_tenures_does_no_harm_when_it_wakes_up() {
     let _alone = alone();
     let mut args = vec!["chaos", "--scenario", "pause-syncer", "--syncers", "2"];
@@ -143,6 +146,7 @@ fn a_cluster_joins_under_load_though_syncers_die() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn another_syncer_takes_over_and_the_time_is_told() {
     let _alone = alone();
     let mut args = vec!["chaos", "--scenario", "syncer-takeover", "--rounds", "2"];
