@@ -4,14 +4,18 @@
 //! when two conflict. Checks against the topology file are in [`Config::settings`], because all
 //! clusters share that file.
 
+pub use crate::store::etcd::access::{EtcdAccess, EtcdTls, Password};
+
 use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
-use flotilla_base::config::{ConfigError, read_toml};
+use flotilla_base::config::{ConfigError, Source, path, read_text};
 use flotilla_net::tls::TlsFiles;
 use flotilla_topology::Topology;
 use flotilla_topology::database::DATABASES;
 use flotilla_topology::ids::{ClusterId, Incarnation};
-use serde::Deserialize;
+use flotilla_topology::lenient;
 use serde::de::IgnoredAny;
+use serde::de::value::MapAccessDeserializer;
+use serde::{Deserialize, Deserializer, de};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -39,47 +43,51 @@ pub const BACKLOG_SECONDS_DEFAULT: u64 = 24 * 3600;
 /// The least budget: less is the backlog of a busy second.
 pub const BACKLOG_BUDGET_MIN: u64 = 64 << 20;
 
-/// What a PD is told. Field names are the keys of the file.
+/// The configuration of a PD. Field names are the keys of the file.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// Name, unique in the cluster, as in the certificate.
+    #[serde(deserialize_with = "lenient::name")]
     pub name: String,
     /// Id of the cluster, as in all its certificates.
+    #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
     /// Name of the cluster.
+    #[serde(deserialize_with = "lenient::name")]
     pub cluster_name: String,
     /// Present life of the cluster; raised when it is restored, cloned or forcibly recovered.
-    #[serde(default = "first_incarnation")]
+    #[serde(default = "first_incarnation", deserialize_with = "lenient::number")]
     pub incarnation: Incarnation,
     /// Where the embedded store is kept.
+    #[serde(deserialize_with = "path")]
     pub dir: PathBuf,
     /// Where to listen.
     pub listen: Listen,
     /// `host:port` where others reach the rpc port, when it differs from `listen.rpc`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::partial_address")]
     pub advertise: Option<String>,
     /// Certificates of the rpc port.
     pub tls: TlsFiles,
     /// Where records are kept.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "store")]
     pub store: StoreConfig,
     /// The topology file: datacenters of this cluster, and the clusters that it is linked with.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "path")]
     pub topology: Option<PathBuf>,
     /// When and how the namespace `default` is created.
     #[serde(default)]
     pub bootstrap: BootstrapConfig,
     /// Bytes of log that a group keeps for each peer that lags. Beyond, the peer needs a merge; the
     /// time until then is the runway of its link.
-    #[serde(default = "default_backlog_budget")]
+    #[serde(default = "default_backlog_budget", deserialize_with = "lenient::size")]
     pub backlog_budget_bytes: u64,
     /// How old the oldest of it may get, in seconds; the same happens beyond.
-    #[serde(default = "default_backlog_seconds")]
+    #[serde(default = "default_backlog_seconds", deserialize_with = "lenient::seconds")]
     pub backlog_budget_seconds: u64,
     /// A peer that has been away beyond its backlog budget for so many seconds is fenced, when all other
     /// clusters find the same. Default: never, an operator decides.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::seconds")]
     pub fence_after_seconds: Option<u64>,
     /// Does nothing. Versions before this one found the PDs of other clusters by it; they stand in the
     /// topology file.
@@ -92,32 +100,118 @@ pub struct Config {
 #[serde(deny_unknown_fields)]
 pub struct Listen {
     /// Mutual TLS: nodes, syncers, command lines.
+    #[serde(deserialize_with = "lenient::address")]
     pub rpc: String,
     /// The page, metrics, health and read-only JSON, without authentication: keep it on loopback,
     /// or in a network where everybody may read.
+    #[serde(deserialize_with = "lenient::address")]
     pub http: String,
 }
 
 /// Where records are kept: `"embedded"`, or a table `etcd`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(from = "StoreKeys")]
 pub enum StoreConfig {
     /// In `dir`, by this one PD.
     #[default]
     Embedded,
     /// In an etcd, shared with other PDs of the cluster.
     Etcd(EtcdConfig),
+    /// The same, with TLS or a login.
+    SecuredEtcd(EtcdConfig, Box<EtcdAccess>),
+}
+
+impl StoreConfig {
+    /// How to reach the etcd, if the store is in one.
+    pub fn etcd(&self) -> Option<(&EtcdConfig, EtcdAccess)> {
+        match self {
+            StoreConfig::Embedded => None,
+            StoreConfig::Etcd(etcd) => Some((etcd, EtcdAccess::default())),
+            StoreConfig::SecuredEtcd(etcd, access) => Some((etcd, EtcdAccess::clone(access))),
+        }
+    }
 }
 
 /// How to reach the etcd.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EtcdConfig {
-    /// `http://host:port` of each member.
+    /// `http://host:port` of each member, or `https://host:port` with TLS.
     pub endpoints: Vec<String>,
     /// See [`LEASE_SECONDS_DEFAULT`].
     #[serde(default = "default_lease")]
     pub lease_seconds: u16,
+}
+
+/// The key `store` as it is written.
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum StoreKeys {
+    Embedded,
+    Etcd(Box<EtcdKeys>),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EtcdKeys {
+    #[serde(deserialize_with = "lenient::list")]
+    endpoints: Vec<String>,
+    #[serde(default = "default_lease", deserialize_with = "lenient::seconds")]
+    lease_seconds: u16,
+    tls: Option<EtcdTls>,
+    #[serde(default, deserialize_with = "lenient::name")]
+    user: Option<String>,
+    #[serde(default, deserialize_with = "lenient::secret")]
+    password: Option<Password>,
+    #[serde(default, deserialize_with = "path")]
+    password_file: Option<PathBuf>,
+    password_env: Option<String>,
+}
+
+impl From<StoreKeys> for StoreConfig {
+    fn from(keys: StoreKeys) -> StoreConfig {
+        let StoreKeys::Etcd(keys) = keys else { return StoreConfig::Embedded };
+        let EtcdKeys { endpoints, lease_seconds, tls, user, password, password_file, password_env } =
+            *keys;
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url = |endpoint: &String| {
+            let (scheme, address) = endpoint.split_once("://").unwrap_or((scheme, endpoint));
+            format!("{}://{address}", scheme.to_ascii_lowercase())
+        };
+        let etcd = EtcdConfig { endpoints: endpoints.iter().map(url).collect(), lease_seconds };
+        let access = EtcdAccess { tls, user, password, password_file, password_env };
+        match access == EtcdAccess::default() {
+            true => StoreConfig::Etcd(etcd),
+            false => StoreConfig::SecuredEtcd(etcd, Box::new(access)),
+        }
+    }
+}
+
+/// Reads `store`: the word in any case, or the table with the positions of its keys.
+fn store<'de, D: Deserializer<'de>>(from: D) -> Result<StoreConfig, D::Error> {
+    struct WordOrTable;
+    impl<'de> de::Visitor<'de> for WordOrTable {
+        type Value = StoreConfig;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("\"embedded\", or a table [store.etcd]")
+        }
+
+        fn visit_str<E: de::Error>(self, word: &str) -> Result<StoreConfig, E> {
+            let is_embedded = word.trim().eq_ignore_ascii_case("embedded");
+            let wrong = || E::invalid_value(de::Unexpected::Str(word), &self);
+            is_embedded.then_some(StoreConfig::Embedded).ok_or_else(wrong)
+        }
+
+        fn visit_map<A: de::MapAccess<'de>>(self, mut table: A) -> Result<StoreConfig, A::Error> {
+            let store = StoreConfig::deserialize(MapAccessDeserializer::new(&mut table))?;
+            match table.next_key::<IgnoredAny>()? {
+                Some(_) => Err(de::Error::custom("[store] takes only the table [store.etcd]")),
+                None => Ok(store),
+            }
+        }
+    }
+    from.deserialize_any(WordOrTable)
 }
 
 /// When and how the namespace `default` and the numbered databases are created.
@@ -140,10 +234,15 @@ pub struct BootstrapConfig {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct BootstrapKeys {
+    #[serde(deserialize_with = "lenient::number")]
     nodes: Option<usize>,
+    #[serde(deserialize_with = "lenient::number")]
     partitions: Option<u32>,
+    #[serde(deserialize_with = "lenient::number")]
     replicas: Option<u8>,
+    #[serde(deserialize_with = "lenient::flag")]
     colocated: bool,
+    #[serde(deserialize_with = "lenient::number")]
     databases: Option<u8>,
 }
 
@@ -167,7 +266,8 @@ impl Default for BootstrapConfig {
 }
 
 impl BootstrapConfig {
-    fn replicas(&self) -> u8 {
+    /// `replicas`, or its default.
+    pub fn replicas(&self) -> u8 {
         let possible =
             if self.nodes >= usize::from(REPLICAS_DEFAULT) { REPLICAS_DEFAULT } else { 1 };
         self.replicas.unwrap_or(possible)
@@ -193,7 +293,10 @@ fn default_backlog_budget() -> u64 {
 impl Config {
     /// Reads and validates a file.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let config: Config = read_toml(path)?;
+        let mut config: Config = Source::read(path)?.parse_server()?;
+        if let Some(typed) = &mut config.advertise {
+            *typed = lenient::completed_address(typed, &config.listen.rpc);
+        }
         config.validate()?;
         Ok(config)
     }
@@ -237,8 +340,9 @@ impl Config {
             ));
         }
         self.validate_bootstrap(&mut problems);
-        if let StoreConfig::Etcd(etcd) = &self.store {
-            etcd.validate(&mut problems);
+        if let Some((etcd, access)) = self.store.etcd() {
+            etcd.validate(access.tls.is_some(), &mut problems);
+            access.validate(&mut problems);
             self.validate_leader_address(&mut problems);
         }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
@@ -351,21 +455,28 @@ impl Config {
 }
 
 fn read_topology(path: &Path) -> Result<Topology, ConfigError> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    Topology::parse(&text).map_err(|problems| ConfigError::Parse {
+    Topology::parse(&read_text(path)?).map_err(|problems| ConfigError::Parse {
         path: path.to_owned(),
         message: problems.to_string(),
     })
 }
 
 impl EtcdConfig {
-    fn validate(&self, problems: &mut Vec<String>) {
+    fn validate(&self, has_tls: bool, problems: &mut Vec<String>) {
         if self.endpoints.is_empty() {
             problems.push("store.etcd.endpoints must list at least one etcd member".to_owned());
         }
-        for endpoint in self.endpoints.iter().filter(|e| !e.starts_with("http://")) {
-            problems.push(format!("store.etcd.endpoints (`{endpoint}`) must be http://host:port"));
+        for endpoint in &self.endpoints {
+            let problem = match (endpoint.split_once("://"), has_tls) {
+                _ if endpoint.contains('@') => {
+                    "must not contain a login: use store.etcd.user and store.etcd.password"
+                }
+                (Some(("http", _)), false) | (Some(("https", _)), true) => continue,
+                (Some(("https", _)), false) => "needs store.etcd.tls.ca",
+                (_, false) => "must be http://host:port",
+                (_, true) => "must be https://host:port, because store.etcd.tls is set",
+            };
+            problems.push(format!("store.etcd.endpoints (`{endpoint}`) {problem}"));
         }
         if !(2..=60).contains(&self.lease_seconds) {
             problems.push(format!(
@@ -423,6 +534,36 @@ mod tests {
     }
 
     #[test]
+    fn values_may_have_units_and_quotes() {
+        let strict = "backlog_budget_bytes = 2147483648\nfence_after_seconds = 7200\n\
+                      bootstrap = { nodes = 5, colocated = true }\n\
+                      store.etcd = { endpoints = ['http://a:1', 'http://b:1'], lease_seconds = 10 }";
+        let typed = "backlog_budget_bytes = '2GiB'\nfence_after_seconds = '2h'\n\
+                     bootstrap = { nodes = '5', colocated = 'yes' }\n\
+                     store.etcd = { endpoints = 'a:1,HTTP://b:1', lease_seconds = '10s' }";
+        assert_eq!(parse(typed).unwrap(), parse(strict).unwrap());
+        assert_eq!(parse("store = 'Embedded'").unwrap().store, StoreConfig::Embedded);
+        assert!(parse("store = 'etcd'").unwrap_err().to_string().contains("[store.etcd]"));
+    }
+
+    #[test]
+    fn contradictory_access_to_etcd_is_refused_without_showing_the_password() {
+        for (keys, problem) in [
+            ("endpoints = 'https://h:1'", "needs store.etcd.tls.ca"),
+            ("endpoints = 'http://h:1'\ntls.ca = 'a'", "must be https://"),
+            ("endpoints = 'h:1'\ntls = { ca = 'a', cert = 'b' }", "go together"),
+            ("endpoints = 'http://pd:s3cret@h:1'", "must not contain a login"),
+            ("endpoints = 'h:1'\npassword = 's3cret'", "needs store.etcd.user"),
+            ("endpoints = 'h:1'\nuser = 'pd'", "exactly one of"),
+        ] {
+            let text = problems(&format!("[store.etcd]\n{keys}"));
+            assert!(text.contains(problem) && !text.contains("s3cret"), "{text}");
+        }
+        let config = parse("[store.etcd]\nendpoints = 'h:1'\nuser = 'pd'\npassword = 's3cret'");
+        assert!(!format!("{:?}", config.unwrap()).contains("s3cret"));
+    }
+
+    #[test]
     fn unknown_keys_are_refused() {
         for more in ["color = 1", "[bootstrap]\nnode = 3", "[store.etcd]\nendpoints=[]\nttl=1"] {
             assert!(parse(more).unwrap_err().to_string().contains("unknown field"), "{more}");
@@ -454,7 +595,7 @@ mod tests {
             text.contains("bootstrap.replicas (3) must not be above bootstrap.nodes (1)"),
             "{text}"
         );
-        let text = problems("[store.etcd]\nendpoints = [\"127.0.0.1:2379\"]\nlease_seconds = 1");
+        let text = problems("[store.etcd]\nendpoints = [\"tcp://h:2379\"]\nlease_seconds = 1");
         assert!(text.contains("http://host:port") && text.contains("2 to 60"), "{text}");
         let text = problems("backlog_budget_bytes = 1024");
         assert!(text.contains("backlog_budget_bytes (1024)"), "{text}");

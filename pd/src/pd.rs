@@ -206,8 +206,8 @@ pub async fn recover(config: &Config, map: &ClusterMap) -> Result<Vec<String>, S
 }
 
 fn open_store(config: &Config, me: String) -> Result<Arc<dyn Store>, StartError> {
-    Ok(match &config.store {
-        StoreConfig::Embedded => {
+    Ok(match config.store.etcd() {
+        None => {
             let dir = config.dir.join("store");
             std::fs::create_dir_all(&dir).map_err(|error| {
                 StartError::Store(format!("cannot create {}: {error}", dir.display()))
@@ -216,8 +216,10 @@ fn open_store(config: &Config, me: String) -> Result<Arc<dyn Store>, StartError>
                 EmbeddedStore::open(&dir).map_err(|error| StartError::Store(error.to_string()))?,
             )
         }
-        StoreConfig::Etcd(etcd) => {
-            Arc::new(EtcdStore::new(etcd.endpoints.clone(), config.cluster, me, etcd.lease_seconds))
+        Some((etcd, access)) => {
+            access.options().map_err(|problem| ConfigError::Invalid(vec![problem]))?;
+            let members = (etcd.endpoints.clone(), access);
+            Arc::new(EtcdStore::new(members, config.cluster, me, etcd.lease_seconds))
         }
     })
 }

@@ -1,4 +1,4 @@
-//! Durations as people write them in configuration: `60ms`, `1.5s`, `0s`, `250us`, `2m`.
+//! Durations as people write them in configuration: `60ms`, `1.5s`, `0`, `5min`, `1h 30m`.
 
 use serde::{Serialize, Serializer};
 use std::fmt;
@@ -30,18 +30,25 @@ impl FromStr for Ms {
     type Err = DurationError;
 
     fn from_str(text: &str) -> Result<Ms, DurationError> {
-        let bad = || DurationError(text.chars().take(40).collect());
-        let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(bad)?;
-        let (number, unit) = text.split_at(digits);
-        let number: f64 = number.parse().map_err(|_| bad())?;
-        let ms = match unit.trim_start() {
-            "us" => number / 1000.0,
-            "ms" => number,
-            "s" => number * 1000.0,
-            "m" => number * 60_000.0,
-            _ => return Err(bad()),
-        };
-        Ms::new(ms).ok_or_else(bad)
+        // In lower case, because `humantime` takes `5M` for five months.
+        let lower = text.trim().to_lowercase().replace(['µ', 'μ'], "u");
+        let ms = single_term(&lower)
+            .or_else(|| Some(humantime::parse_duration(&lower).ok()?.as_nanos() as f64 / 1e6));
+        ms.and_then(Ms::new).ok_or_else(|| DurationError(text.chars().take(40).collect()))
+    }
+}
+
+/// One number with a short unit. Unlike `humantime`, this takes any number of decimals.
+fn single_term(text: &str) -> Option<f64> {
+    let (number, unit) = crate::units::split_unit(text);
+    let number: f64 = number.parse().ok()?;
+    match unit {
+        "" if number == 0.0 => Some(0.0),
+        "us" => Some(number / 1000.0),
+        "ms" => Some(number),
+        "s" => Some(number * 1000.0),
+        "m" => Some(number * 60_000.0),
+        _ => None,
     }
 }
 
@@ -71,12 +78,16 @@ mod tests {
         for (text, ms) in [("60ms", 60.0), ("1.5s", 1500.0), ("250us", 0.25), ("2m", 120_000.0)] {
             assert_eq!(text.parse::<Ms>().unwrap().ms(), ms);
         }
+        for text in ["1.5h", "90min", " 90 Minutes ", "1h 30m", "1H30M", "5400 sec"] {
+            assert_eq!(text.parse::<Ms>().unwrap().ms(), 5_400_000.0, "{text}");
+        }
+        assert_eq!("0".parse::<Ms>().unwrap().ms(), 0.0);
         assert_eq!("0 s".parse::<Ms>().unwrap().ms(), 0.0);
     }
 
     #[test]
     fn what_is_no_duration_is_refused() {
-        for text in ["", "60", "ms", "-1ms", "1e9ms", "1h", ".ms", "1.2.3s", "NaNms", "infs"] {
+        for text in ["", "60", "ms", "-1ms", "1e9ms", "1x", ".ms", "1.2.3s", "NaNms", "infs"] {
             assert!(text.parse::<Ms>().is_err(), "{text}");
         }
         assert!(Ms::new(f64::NAN).is_none() && Ms::new(f64::INFINITY).is_none());

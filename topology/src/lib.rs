@@ -21,6 +21,8 @@ pub mod duration;
 
 pub mod units;
 
+pub mod lenient;
+
 pub mod runway;
 
 pub mod placement;

@@ -35,6 +35,9 @@ pub struct CensusArgs {
     /// Private key for --cert.
     #[arg(long, requires = "ca")]
     key: Option<PathBuf>,
+    /// Print as JSON.
+    #[arg(long)]
+    json: bool,
 }
 
 /// Runs `flotilla census`.
@@ -45,6 +48,25 @@ pub fn run(args: CensusArgs) -> anyhow::Result<ExitCode> {
         _ => None,
     };
     let counts = serve::block_on(count_all(known, given.as_ref()))?;
+    if args.json {
+        let all: Vec<_> = counts.iter().map(as_json).collect();
+        println!("{}", serde_json::to_string_pretty(&all)?);
+    } else {
+        print_table(&counts);
+    }
+    let waits: u64 = counts.iter().map(|one| one.census.garbage()).sum();
+    Ok(if waits == 0 { ExitCode::SUCCESS } else { ExitCode::from(exit::MOVING) })
+}
+
+fn as_json(Counted { cluster, node, census }: &Counted) -> serde_json::Value {
+    serde_json::json!({
+        "cluster": cluster, "node": node, "keys": census.keys, "elements": census.elements,
+        "dead_keys": census.dead_heads, "key_tombstones": census.floors,
+        "tombstones": census.tombstones, "old_expiries": census.lapsed, "gc_queue": census.queued,
+    })
+}
+
+fn print_table(counts: &[Counted]) {
     let headers = [
         "keys",
         "elements",
@@ -55,13 +77,11 @@ pub fn run(args: CensusArgs) -> anyhow::Result<ExitCode> {
         "gc queue",
     ];
     println!("{:<20} {}", "replica", headers.map(|header| format!("{header:>15}")).concat());
-    for Counted { node, census, .. } in &counts {
+    for Counted { node, census, .. } in counts {
         let Census { keys, elements, dead_heads, floors, tombstones, lapsed, queued } = *census;
         let numbers = [keys, elements, dead_heads, floors, tombstones, lapsed, queued];
         println!("{node:<20} {}", numbers.map(|number| format!("{number:>15}")).concat());
     }
-    let waits: u64 = counts.iter().map(|one| one.census.garbage()).sum();
-    Ok(if waits == 0 { ExitCode::SUCCESS } else { ExitCode::from(exit::MOVING) })
 }
 
 /// What a scan of a node has counted.

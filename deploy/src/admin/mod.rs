@@ -2,6 +2,7 @@
 
 pub mod census;
 pub mod cert;
+pub mod config;
 pub mod find;
 pub mod fresh;
 pub mod hints;

@@ -132,12 +132,12 @@ impl StateFile {
         let text = std::fs::read_to_string(path).map_err(|error| {
             Exit::usage(format!("cannot read the state file {shown}: {error}; is the demo ready?"))
         })?;
-        let mut state: StateFile = serde_json::from_str(&text)
+        let mut state: StateFile = serde_json::from_str(text.trim_start_matches('\u{feff}'))
             .map_err(|error| Exit::usage(format!("{shown} is not a state file: {error}")))?;
         let beside = path.parent().unwrap_or(Path::new(""));
         for files in state.clusters.iter_mut().filter_map(|cluster| cluster.client.as_mut()) {
             for file in [&mut files.ca, &mut files.cert, &mut files.key] {
-                *file = beside.join(&*file);
+                *file = beside.join(flotilla_base::config::expand_home(file.clone()));
             }
         }
         Ok(state)

@@ -34,8 +34,7 @@ pub fn run(args: TopologyArgs) -> anyhow::Result<ExitCode> {
 
 fn check(file: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let shown = file.display().to_string();
-    let text = std::fs::read_to_string(file)
-        .map_err(|error| Exit::usage(format!("cannot read {shown}: {error}")))?;
+    let text = flotilla_base::config::read_text(file).map_err(Exit::usage)?;
     let check = Check::of(&text);
     if json {
         println!("{}", serde_json::to_string_pretty(&check)?);

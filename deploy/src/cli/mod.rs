@@ -1,6 +1,7 @@
 //! The command line: its subcommands, and the function that runs each.
 
 mod help;
+mod lenient;
 
 use crate::admin::{census, cert, lag, link, member, namespace, status, topology, user, verify};
 #[cfg(feature = "lab")]
@@ -28,7 +29,7 @@ Exit codes: 0 success, or the answer is yes; 1 failure, or the answer is no; 2 u
 impl Cli {
     /// Parses the arguments of this process. Prints help or a usage error and exits if need be.
     pub fn from_arguments() -> Cli {
-        let matches = help::grouped(Cli::command()).get_matches();
+        let matches = help::grouped(lenient::everywhere(Cli::command())).get_matches();
         Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 }
@@ -59,6 +60,8 @@ pub enum Command {
     Census(census::CensusArgs),
     /// Create and inspect certificates.
     Cert(cert::CertArgs),
+    /// Check a configuration file, and show the values in effect.
+    Config(crate::admin::config::ConfigArgs),
     /// Check a topology file.
     Topology(topology::TopologyArgs),
     /// Print the completion script for a shell.
@@ -130,6 +133,7 @@ impl Command {
             Command::Census(args) => census::run(args),
             // Every error of `cert` comes from its arguments.
             Command::Cert(args) => cert::run(args).map_err(exit::Exit::usage_chain),
+            Command::Config(args) => crate::admin::config::run(args),
             Command::Topology(args) => topology::run(args),
             Command::Completions(args) => help::completions(&args, Cli::command()),
             Command::Man(args) => help::man(&args, Cli::command()),

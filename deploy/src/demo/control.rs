@@ -7,7 +7,7 @@
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use flotilla_chaos::wan::Path as Wan;
-use flotilla_topology::units::{parse_duration, parse_rate, parse_share};
+use flotilla_topology::units::{parse_delay, parse_rate, parse_share};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -88,10 +88,10 @@ pub enum Switch {
 #[derive(Debug, Clone, Copy, PartialEq, Default, Args)]
 pub struct Change {
     /// Round-trip time, e.g. 150ms.
-    #[arg(long, value_parser = parse_duration)]
+    #[arg(long, value_parser = parse_delay)]
     pub rtt: Option<Duration>,
     /// Maximum random extra delay per datagram, e.g. 10ms.
-    #[arg(long, value_parser = parse_duration)]
+    #[arg(long, value_parser = parse_delay)]
     pub jitter: Option<Duration>,
     /// Percentage of datagrams dropped, e.g. 1%.
     #[arg(long, value_parser = parse_share)]

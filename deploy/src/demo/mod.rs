@@ -81,9 +81,9 @@ pub struct DemoArgs {
 /// Arguments of `flotilla demo-ctl`.
 #[derive(Debug, Args)]
 pub struct CtlArgs {
-    /// State file of the demo.
+    /// State file of the demo. Defaults to FLOTILLA_STATE.
     #[arg(long, value_name = "FILE")]
-    state: PathBuf,
+    state: Option<PathBuf>,
     /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, pause, resume, load,
     /// status, stop, help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
@@ -92,9 +92,11 @@ pub struct CtlArgs {
 
 /// Runs `flotilla demo-ctl`.
 pub fn control(args: CtlArgs) -> anyhow::Result<ExitCode> {
-    let state = StateFile::load(&args.state)?;
+    let file = StateFile::chosen(args.state.as_ref())
+        .ok_or_else(|| Exit::usage("no demo specified: pass --state FILE or set FLOTILLA_STATE"))?;
+    let state = StateFile::load(&file)?;
     let Some(demo) = state.demo else {
-        return Err(Exit::usage(format!("{} is not a demo's state file", args.state.display())));
+        return Err(Exit::usage(format!("{} is not a demo's state file", file.display())));
     };
     let answer = serve::block_on(control::send(&demo.control, &args.words))?;
     if answer.code == 0 {

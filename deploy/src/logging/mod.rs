@@ -7,10 +7,13 @@ use clap::{Args, ValueEnum};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::IsTerminal;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 use tracing::callsite::Identifier;
+use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, SubscriberExt};
+use tracing_subscriber::reload::Handle;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
@@ -21,6 +24,11 @@ const COMMAND_LEVELS: &str = "warn,openraft=error,quinn=error";
 /// Lines of each OpenRaft warning that are logged per period, unless `--log` is given.
 const REPEATS_MAX: u32 = 5;
 const REPEATS_PERIOD: Duration = Duration::from_secs(10);
+
+type SetFilter = Box<dyn Fn(EnvFilter) -> Result<(), String> + Send + Sync>;
+
+/// Replaces the filter of the logger. It is not set if `--log` was given, which takes precedence.
+static SET_FILTER: OnceLock<SetFilter> = OnceLock::new();
 
 /// Arguments of every subcommand.
 #[derive(Debug, Clone, Args)]
@@ -60,13 +68,55 @@ pub fn start(args: &LogArgs, kind: Kind) -> anyhow::Result<()> {
         .map_err(|error| Exit::usage(format!("--log {levels}: {error}")))?;
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     let repeats = args.log.is_none().then(Repeats::default);
-    match args.log_format {
+    let set_filter = match args.log_format {
         Format::Text => {
-            log.with_ansi(std::io::stderr().is_terminal()).finish().with(repeats).init()
+            let log = log.with_ansi(std::io::stderr().is_terminal()).with_filter_reloading();
+            let set_filter = setter(log.reload_handle());
+            log.finish().with(repeats).init();
+            set_filter
         }
-        Format::Json => log.json().flatten_event(true).finish().with(repeats).init(),
+        Format::Json => {
+            let log = log.json().flatten_event(true).with_filter_reloading();
+            let set_filter = setter(log.reload_handle());
+            log.finish().with(repeats).init();
+            set_filter
+        }
+    };
+    if args.log.is_none() {
+        SET_FILTER.get_or_init(|| set_filter);
     }
     Ok(())
+}
+
+fn setter<S: 'static>(handle: Handle<EnvFilter, S>) -> SetFilter {
+    Box::new(move |filter| handle.reload(filter).map_err(|error| error.to_string()))
+}
+
+/// The filter for the key `log` of a configuration file. Libraries keep their default levels unless
+/// it names them.
+pub fn configured(levels: &str) -> Result<EnvFilter, String> {
+    let levels = levels.to_ascii_lowercase().replace(' ', "").replace("warning", "warn");
+    let mut defaults = SERVER_LEVELS;
+    for word in levels.split(',').filter(|word| !word.is_empty() && !word.contains('=')) {
+        // The filter would take a misspelt level for the name of a module.
+        let level: LevelFilter = word.parse().map_err(|_| {
+            format!(
+                "log: `{word:.40}` is not a level: write off, error, warn, info, debug or \
+                 MODULE=LEVEL"
+            )
+        })?;
+        defaults = if level < LevelFilter::WARN { "off" } else { SERVER_LEVELS };
+    }
+    let all = format!("{defaults},{}", released::with_current_paths(&levels));
+    EnvFilter::try_new(all).map_err(|error| format!("log: {error}"))
+}
+
+/// Switches to the levels of a server's configuration file. Returns them, unless `--log` overrides
+/// them.
+pub fn set_configured(levels: Option<&str>) -> Result<Option<String>, String> {
+    let levels = levels.unwrap_or("info");
+    let filter = configured(levels)?;
+    SET_FILTER.get().map(|set| set(filter).map(|()| levels.to_owned())).transpose()
 }
 
 /// Rate-limits OpenRaft's warnings: while a node is down, there are some for each heartbeat of each
@@ -97,7 +147,16 @@ impl<S: Subscriber> Layer<S> for Repeats {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tracing::level_filters::LevelFilter;
+
+    #[test]
+    fn configured_levels_keep_libraries_quiet_and_refuse_unknown_words() {
+        let filter = |levels| configured(levels).map(|filter| filter.to_string());
+        let debug = filter("DEBUG").unwrap();
+        assert!(debug.contains("openraft=warn") && debug.ends_with("debug"), "{debug}");
+        assert!(filter("Warning, openraft = info").unwrap().contains("openraft=info"));
+        assert_eq!(filter("error").unwrap(), "error");
+        assert!(filter("verbose").unwrap_err().contains("`verbose` is not a level"));
+    }
 
     #[test]
     fn only_warnings_of_the_raft_library_are_limited_each_by_itself() {

@@ -1,9 +1,11 @@
-//! Shared by the server subcommands: the Tokio runtime and shutdown signal handling.
+//! Shared by the server subcommands: the Tokio runtime, shutdown signals and reloading.
 
 mod metric_help;
 pub(crate) mod node;
 mod open_files;
 pub(crate) mod pd;
+mod reload;
+pub(crate) mod report;
 pub(crate) mod syncer;
 
 use anyhow::Context;

@@ -4,7 +4,8 @@ mod repair;
 mod security;
 
 use crate::exit::Exit;
-use crate::serve::{self, Stop};
+use crate::serve::reload::Reloader;
+use crate::serve::{self, Stop, report};
 use clap::Args;
 use flotilla_base::threads;
 use flotilla_node::config::{Config, Scheduling};
@@ -47,8 +48,8 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     if let Some(command) = args.command {
         return repair::run(command);
     }
-    let (config, standalone) = match (args.config, args.dir) {
-        (Some(file), _) => (Config::load(&file).map_err(Exit::usage)?, false),
+    let (config, standalone) = match (&args.config, args.dir) {
+        (Some(file), _) => (Config::load(file).map_err(Exit::usage)?, false),
         (None, Some(dir)) => {
             let config = args.security.apply(Config::standalone(dir, args.port));
             (Config { partitions: args.partitions, ..config }, true)
@@ -56,12 +57,15 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),
     };
     serve::metric_help::install();
+    let reloader = Reloader::new(args.config.as_deref())?;
+    report::node(&config).log(args.config.as_deref());
     if config.scheduling == Scheduling::Batch {
         threads::schedule_as_batch(); // where it is not to be had, nothing is lost but speed
     }
     let runtime = serve::runtime(config.threads)?;
     runtime.block_on(async {
         let mut stop = Stop::listen()?;
+        reloader.spawn()?;
         let dir = config.dir.clone();
         let node = tokio::select! {
             signal = stop.asked() => {

@@ -1,7 +1,8 @@
 //! `flotilla pd`: runs a placement driver (PD), or rebuilds its store from a node's map.
 
 use crate::exit::Exit;
-use crate::serve::{self, Stop};
+use crate::serve::reload::Reloader;
+use crate::serve::{self, Stop, report};
 use anyhow::Context;
 use clap::Args;
 use flotilla_net::pd_client::read_map;
@@ -25,6 +26,8 @@ pub struct PdArgs {
 pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
     let config = Config::load(&args.config).map_err(Exit::usage)?;
     serve::metric_help::install();
+    let reloader = Reloader::new(Some(&args.config))?;
+    report::pd(&config).log(Some(&args.config));
     let runtime = serve::runtime(None)?;
     if let Some(file) = args.recover_from {
         let map = read_map(&file).with_context(|| format!("cannot read {}", file.display()))?;
@@ -36,6 +39,7 @@ pub fn run(args: PdArgs) -> anyhow::Result<ExitCode> {
     }
     runtime.block_on(async {
         let mut stop = Stop::listen()?;
+        reloader.spawn()?;
         let mut pd = Pd::start(config).await.map_err(explain)?;
         tokio::select! {
             signal = stop.asked() => tracing::info!(signal, "stopping"),

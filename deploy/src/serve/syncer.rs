@@ -1,7 +1,8 @@
 //! `flotilla syncer`: runs a syncer, which replicates writes to and from other clusters.
 
 use crate::exit::Exit;
-use crate::serve::{self, Stop};
+use crate::serve::reload::Reloader;
+use crate::serve::{self, Stop, report};
 use clap::Args;
 use flotilla_syncer::{Config, StartError, Syncer};
 use std::path::PathBuf;
@@ -19,9 +20,12 @@ pub struct SyncerArgs {
 pub fn run(args: SyncerArgs) -> anyhow::Result<ExitCode> {
     let config = Config::load(&args.config).map_err(Exit::usage)?;
     serve::metric_help::install();
+    let reloader = Reloader::new(Some(&args.config))?;
+    report::syncer(&config).log(Some(&args.config));
     let runtime = serve::runtime(None)?;
     runtime.block_on(async {
         let mut stop = Stop::listen()?;
+        reloader.spawn()?;
         let syncer = Syncer::start(config).await.map_err(explain)?;
         let signal = stop.asked().await;
         tracing::info!(signal, "stopping");

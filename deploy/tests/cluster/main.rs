@@ -7,6 +7,7 @@ mod blocking;
 mod chaos;
 mod clients;
 mod clock_jump;
+mod configuration;
 mod conflicts;
 mod damage;
 mod databases;

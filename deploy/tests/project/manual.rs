@@ -120,6 +120,9 @@ impl Types {
     /// Adds the dotted keys of a value of the type `name` at `path`.
     fn keys(&self, name: &str, path: &str, keys: &mut BTreeSet<String>) {
         let below = |key: String| format!("{path}.{key}").trim_start_matches('.').to_owned();
+        if let Some(written) = self.0.get(name).and_then(read_from) {
+            return self.keys(&written, path, keys);
+        }
         match self.0.get(name) {
             Some(syn::Item::Struct(one)) if matches!(one.fields, syn::Fields::Named(_)) => {
                 for field in &one.fields {
@@ -150,6 +153,19 @@ impl Types {
         let is_map = last.ident.to_string().ends_with("Map");
         self.keys_of(inner, &format!("{path}{}", if is_map { ".*" } else { "" }), keys);
     }
+}
+
+/// The type that `#[serde(from = "...")]` names, which has the keys as they are written.
+fn read_from(item: &syn::Item) -> Option<String> {
+    let attrs = match item {
+        syn::Item::Struct(one) => &one.attrs,
+        syn::Item::Enum(one) => &one.attrs,
+        _ => return None,
+    };
+    attributes(attrs, "serde").iter().find_map(|option| {
+        let (name, value) = option.split_once('=')?;
+        (name.trim() == "from").then(|| value.trim().trim_matches('"').to_owned())
+    })
 }
 
 /// The name of a field in the file; `None` if it is not read from there.

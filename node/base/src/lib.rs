@@ -12,4 +12,5 @@ pub mod flaws;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 pub mod integer;
+pub mod memory;
 pub mod threads;

@@ -3,24 +3,29 @@
 //! Unknown keys are rejected. [`Config::validate`] reports all problems at once, and names both
 //! settings when two conflict.
 
-mod password;
+mod addresses;
+mod file;
 mod sizes;
 
 pub use flotilla_base::config::ConfigError;
 #[doc(hidden)]
 pub use flotilla_base::config::read_toml;
+pub use flotilla_base::config::{password_from_environment, password_from_file};
+pub use flotilla_base::memory::{available_memory_bytes, machine_memory_bytes};
 pub use flotilla_net::tls::client_port::ClientTlsFiles;
-pub use password::{password_from_environment, password_from_file};
 pub use sizes::Storage;
 
+pub(crate) use addresses::with_bound_ports;
+
 use crate::server::{CLIENTS_MEMORY_MAX, REQUEST_BYTES_MAX};
+use flotilla_base::config::path;
 use flotilla_net::tls::TlsFiles;
 use flotilla_topology::api::NodeAddresses;
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::lenient;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Longest key, in bytes. Redis allows 512 MiB; a key is in every row of its collection here.
@@ -28,44 +33,49 @@ pub const KEY_BYTES_MAX: usize = 64 * 1024;
 /// Longest value or field, in bytes. An entry carries whole values, and a follower needs them whole.
 pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// What a node is told. Field names are the keys of the file.
+/// The configuration of a node. Field names are the keys of the file.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// Name, unique in the cluster, as in the certificate.
+    #[serde(deserialize_with = "lenient::name")]
     pub name: String,
     /// Id of the cluster, as in the certificate.
+    #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
     /// The failure domain that it stands in.
+    #[serde(deserialize_with = "lenient::name")]
     pub datacenter: String,
     /// The data directory.
+    #[serde(deserialize_with = "path")]
     pub dir: PathBuf,
     /// PD's rpc addresses, `host:port`. Empty only in standalone mode.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::addresses")]
     pub pd: Vec<String>,
     /// The addresses to listen on.
+    #[serde(deserialize_with = "addresses::listen")]
     pub listen: NodeAddresses,
     /// Addresses that others shall use, when they differ from `listen`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "addresses::partial")]
     pub advertise: Option<NodeAddresses>,
     /// The same, for processes in certain datacenters (NAT, VPN).
-    #[serde(default)]
+    #[serde(default, deserialize_with = "addresses::partial_by_datacenter")]
     pub advertise_to: BTreeMap<String, NodeAddresses>,
     /// Certificates of the internal port. Needed unless standalone.
     #[serde(default)]
     pub tls: Option<TlsFiles>,
     /// Bytes for block cache, write buffers and log tails. Default: a quarter of
     /// [`available_memory_bytes`].
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::size")]
     pub memory: Option<u64>,
     /// What store and log are given of that, and of the disk.
     #[serde(default)]
     pub storage: Storage,
     /// Password of the user `default`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::secret")]
     pub requirepass: Option<String>,
     /// A file that holds that password instead.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "path")]
     pub requirepass_file: Option<PathBuf>,
     /// The name of an environment variable that holds that password instead.
     #[serde(default)]
@@ -81,30 +91,30 @@ pub struct Config {
     pub raft: RaftTiming,
     /// Threads that serve clients. Default: one for each core. Of one or two, Raft shares the first; beside more it has
     /// its own.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::number")]
     pub threads: Option<usize>,
     /// How many milliseconds a write may wait for those that left this node before it, so that many leave together;
     /// 0: not at all. Default: see [`Config::wave_wait_ms`].
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::millis")]
     pub wave_wait_ms: Option<u64>,
     /// Milliseconds of the read leases that this node asks leaders for: so long it answers reads of a group that is
     /// seldom written without asking, and so long a write to it may wait. 0, the default: none, since a node whose
     /// clocks were paused with its machine, however briefly, would answer old values until its lease ends.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::millis")]
     pub read_lease_ms: u64,
     /// Milliseconds after which a client gets `-TRYAGAIN` or `-UNKNOWN` in place of a reply that is
     /// not ready. Set it below the clients' timeout. The default, 0, sets no deadline.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::millis")]
     pub reply_deadline_ms: u64,
     /// A second cluster port, on the host of `listen.cluster_resp`, under which cluster clients
     /// know this node as a replica. 0 picks a free port.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::number")]
     pub replica_port: Option<u16>,
     /// Whether this node runs Lua scripts and functions. Default: true.
-    #[serde(default = "scripts_by_default")]
+    #[serde(default = "scripts_by_default", deserialize_with = "lenient::flag")]
     pub scripts: bool,
     /// How the kernel treats the process's threads.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::word")]
     pub scheduling: Scheduling,
     /// Groups of a standalone node's namespace; `None`: as many as its directory has. Those of a cluster
     /// are PD's.
@@ -135,20 +145,27 @@ pub enum Scheduling {
 pub struct Limits {
     /// Open client connections on both RESP ports together. A node lowers it at start if the limit
     /// on open files does not allow that many.
+    #[serde(deserialize_with = "lenient::number")]
     pub connections_max: usize,
     /// Maximum size of a key, in bytes.
+    #[serde(deserialize_with = "lenient::size")]
     pub key_bytes_max: usize,
     /// Bytes of one argument that is not a key.
+    #[serde(deserialize_with = "lenient::size")]
     pub value_bytes_max: usize,
     /// Maximum number of arguments of a command.
+    #[serde(deserialize_with = "lenient::number")]
     pub arguments_max: usize,
     /// Bytes of replies that one connection may have waiting. Reads beyond it are refused.
+    #[serde(deserialize_with = "lenient::size")]
     pub output_bytes_max: usize,
     /// Bytes that all clients of the node together may hold in requests and replies, beyond 64 KiB
     /// each. Default: a quarter of [`available_memory_bytes`], from 32 MiB to 1 GiB.
+    #[serde(deserialize_with = "lenient::size")]
     pub clients_memory_max: usize,
     /// Free bytes on the data directory's disk below which client writes are refused; those that only
     /// take away are refused below half of it.
+    #[serde(deserialize_with = "lenient::size")]
     pub disk_reserve: u64,
 }
 
@@ -191,16 +208,20 @@ const PARK_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTiming {
     /// Largest round trip between two voters of a group, in milliseconds. 0 inside a datacenter.
+    #[serde(deserialize_with = "lenient::fractional_millis")]
     pub rtt_ms: f64,
     /// A group that this node leads, and that nobody has read or written for so many milliseconds, sends no
     /// more heartbeats until somebody does. 0: never.
+    #[serde(deserialize_with = "lenient::millis")]
     pub park_after_ms: u64,
     /// Most bytes a second at which this node sends the state of one group to a replica that lacks more than
     /// the log has; down to an eighth of it while the node is busy. 0: as fast as it goes.
+    #[serde(deserialize_with = "lenient::rate")]
     pub snapshot_bytes_per_second: u64,
     /// Most bytes a second at which this node sends old entries of all groups together to replicas that
     /// were away, and twice what it sends of new ones beside; down to a thirty-second of it while the node
     /// is busy. 0: as fast as it goes.
+    #[serde(deserialize_with = "lenient::rate")]
     pub catch_up_bytes_per_second: u64,
 }
 
@@ -229,13 +250,6 @@ impl Default for RaftTiming {
 }
 
 impl Config {
-    /// Reads and validates a file.
-    pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let config: Config = read_toml(path)?;
-        config.validate(false)?;
-        Ok(config)
-    }
-
     /// A node that needs nothing else: one process, one replica of everything, loopback ports.
     pub fn standalone(dir: PathBuf, resp_port: u16) -> Config {
         let at = |port: u16| format!("127.0.0.1:{port}");
@@ -455,24 +469,6 @@ fn default_memory(available: u64) -> u64 {
 
 fn default_clients_memory(available: u64) -> usize {
     (available / 4).clamp(REQUEST_BYTES_MAX as u64, CLIENTS_MEMORY_MAX as u64) as usize
-}
-
-/// Memory that this process may use, in bytes: the machine's, or its cgroup's limit if that is
-/// lower. It is read once, so that all sizes derive from the same value.
-pub fn available_memory_bytes() -> u64 {
-    static BYTES: LazyLock<u64> = LazyLock::new(|| {
-        machine_memory_bytes().min(flotilla_base::cgroup::memory_limit().unwrap_or(u64::MAX))
-    });
-    *BYTES
-}
-
-/// Memory of the machine in bytes, from /proc/meminfo; 4 GiB when that cannot be read.
-pub fn machine_memory_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    text.lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))
-        .and_then(|rest| rest.trim().trim_end_matches("kB").trim().parse::<u64>().ok())
-        .map_or(4 << 30, |kib| kib * 1024)
 }
 
 #[cfg(test)]

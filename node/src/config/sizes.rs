@@ -2,6 +2,7 @@
 
 use flotilla_engine::tuning::EngineConfig;
 use flotilla_raft::log::LogConfig;
+use flotilla_topology::lenient;
 use serde::Deserialize;
 
 /// Sizes that a node's file may set; all in bytes. What is left out is a fraction of `memory`.
@@ -9,20 +10,27 @@ use serde::Deserialize;
 #[serde(deny_unknown_fields, default)]
 pub struct Storage {
     /// Cache of blocks of the data store. Default: 45 % of `memory`.
+    #[serde(deserialize_with = "lenient::size")]
     pub block_cache_bytes: Option<u64>,
     /// Cache of rows in front of it. Default: 15 %.
+    #[serde(deserialize_with = "lenient::size")]
     pub row_cache_bytes: Option<u64>,
     /// One write buffer of eight; level 0 is compacted at eight of that size. Default: 1/64, from 2 to 8
     /// MiB.
+    #[serde(deserialize_with = "lenient::size")]
     pub write_buffer_bytes: Option<u64>,
     /// What flushes and compactions write a second, at most. While they have little to do they go slower
     /// by themselves, down to a twentieth. Default: 640 MiB.
+    #[serde(deserialize_with = "lenient::rate")]
     pub background_bytes_per_second: Option<u64>,
     /// One file of the log. Default: 1/16 of `memory`, from 8 to 64 MiB.
+    #[serde(deserialize_with = "lenient::size")]
     pub log_file_bytes: Option<u64>,
     /// Files of the log are reclaimed once they take so much together. Default: 16 files.
+    #[serde(deserialize_with = "lenient::size")]
     pub log_reclaim_bytes: Option<u64>,
     /// Recent entries that are kept in memory. Default: 1/16 of `memory`, from 4 to 32 MiB.
+    #[serde(deserialize_with = "lenient::size")]
     pub log_tail_bytes: Option<u64>,
     /// The data store's share of the limit on open files. The node sets it at start.
     #[serde(skip)]

@@ -6,5 +6,6 @@ mod world;
 mod embedded;
 
 mod etcd;
+mod etcd_access;
 
 mod page;

@@ -4,12 +4,13 @@
 //! settings when two conflict.
 
 use crate::wire::BATCH_BYTES_MAX;
-use flotilla_base::config::{ConfigError, read_toml};
+use flotilla_base::config::{ConfigError, Source, path};
+use flotilla_base::memory::available_memory_bytes;
 use flotilla_net::tls::TlsFiles;
 use flotilla_topology::api::SyncerInfo;
-use flotilla_topology::duration::Ms;
 use flotilla_topology::ids::ClusterId;
-use serde::{Deserialize, Deserializer, de};
+use flotilla_topology::lenient::{self, completed_address, is_address};
+use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,35 +25,39 @@ pub const AUDIT_EVERY_DEFAULT: Duration = Duration::from_secs(3600);
 /// A pass over each group more often than this would be nothing but passes.
 pub const AUDIT_EVERY_MIN: Duration = Duration::from_secs(1);
 
-/// What a syncer is told. Field names are the keys of the file.
+/// The configuration of a syncer. Field names are the keys of the file.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// Name, unique in the cluster, as in the certificate.
+    #[serde(deserialize_with = "lenient::name")]
     pub name: String,
     /// Id of the cluster, as in the certificate.
+    #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
     /// The datacenter that it stands in.
+    #[serde(deserialize_with = "lenient::name")]
     pub datacenter: String,
     /// PD's rpc addresses, `host:port`.
+    #[serde(deserialize_with = "lenient::addresses")]
     pub pd: Vec<String>,
     /// Where to listen.
     pub listen: Addresses,
     /// Addresses that others shall use, when they differ from `listen`.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "partial")]
     pub advertise: Option<Addresses>,
     /// Certificates of the rpc port and of links.
     pub tls: TlsFiles,
     /// Where the last map is kept, so that a restart needs no PD. Default: nowhere.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "path")]
     pub dir: Option<PathBuf>,
     /// Bytes for what peers have not acknowledged, over all groups, and as much again for what this
     /// cluster's leaders have not taken yet. Above it learners lag, and peers are held back.
-    #[serde(default = "default_memory")]
+    #[serde(default = "default_memory", deserialize_with = "lenient::size")]
     pub memory: u64,
     /// How often each group is compared with those of every live peer, as in `10m`; `0s` switches
     /// it off.
-    #[serde(default = "default_audit_every", deserialize_with = "duration")]
+    #[serde(default = "default_audit_every", deserialize_with = "lenient::duration")]
     pub audit_every: Duration,
 }
 
@@ -61,11 +66,14 @@ pub struct Config {
 #[serde(deny_unknown_fields)]
 pub struct Addresses {
     /// TCP, mutual TLS: the Raft traffic of its learners.
+    #[serde(deserialize_with = "lenient::address")]
     pub rpc: String,
     /// UDP, QUIC with mutual TLS: other clusters.
+    #[serde(deserialize_with = "lenient::address")]
     pub link: String,
     /// Metrics and health, without authentication: keep it on loopback, or in a network where
     /// everybody may read.
+    #[serde(deserialize_with = "lenient::address")]
     pub http: String,
 }
 
@@ -77,15 +85,35 @@ fn default_audit_every() -> Duration {
     AUDIT_EVERY_DEFAULT
 }
 
-fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-    let ms: Ms = String::deserialize(from)?.parse().map_err(de::Error::custom)?;
-    Duration::try_from_secs_f64(ms.ms() / 1000.0).map_err(de::Error::custom)
+/// The table `advertise` as it is typed. [`Config::load`] takes what is missing from `listen`.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct PartialAddresses {
+    #[serde(deserialize_with = "lenient::partial_address")]
+    rpc: String,
+    #[serde(deserialize_with = "lenient::partial_address")]
+    link: String,
+    #[serde(deserialize_with = "lenient::partial_address")]
+    http: String,
+}
+
+fn partial<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Addresses>, D::Error> {
+    let PartialAddresses { rpc, link, http } = PartialAddresses::deserialize(from)?;
+    Ok(Some(Addresses { rpc, link, http }))
 }
 
 impl Config {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let config: Config = read_toml(path)?;
+        let mut source = Source::read(path)?;
+        source.resolve_percent("memory", || Ok(available_memory_bytes()))?;
+        let mut config: Config = source.parse_server()?;
+        let listen = &config.listen;
+        config.advertise = config.advertise.as_ref().map(|typed| Addresses {
+            rpc: completed_address(&typed.rpc, &listen.rpc),
+            link: completed_address(&typed.link, &listen.link),
+            http: completed_address(&typed.http, &listen.http),
+        });
         config.validate()?;
         Ok(config)
     }
@@ -105,13 +133,16 @@ impl Config {
         if self.pd.is_empty() {
             problems.push("pd is empty: give the rpc address of at least one PD".into());
         }
+        if !self.pd.is_empty() && !self.pd.iter().any(|address| is_address(address)) {
+            problems.push(format!("pd (`{}`) must be host:port", self.pd[0]));
+        }
         for (key, address) in self
             .listen
             .named("listen")
             .into_iter()
             .chain(self.advertise.iter().flat_map(|advertise| advertise.named("advertise")))
         {
-            if !has_port(address) {
+            if !is_address(address) {
                 problems.push(format!("{key} (`{address}`) must be host:port"));
             }
         }
@@ -160,12 +191,6 @@ impl Addresses {
     }
 }
 
-fn has_port(address: &str) -> bool {
-    address
-        .rsplit_once(':')
-        .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -196,6 +221,7 @@ mod tests {
                 .map(|config| config.audit_every)
         };
         assert_eq!(every("1.5m").unwrap(), Duration::from_secs(90));
+        assert_eq!(every("1h").unwrap(), AUDIT_EVERY_DEFAULT);
         assert_eq!(every("0s").unwrap(), Duration::ZERO);
         assert!(every("often").unwrap_err().to_string().contains("is not a duration"));
     }

@@ -7,6 +7,7 @@
 //! What the declaration leaves open (mode, clusters, links) is decided in `plan`.
 
 mod raw;
+mod typed;
 
 pub(crate) mod validate;
 

@@ -5,6 +5,7 @@
 //! here, at the first such error.
 
 use super::problem::Problem;
+use super::typed;
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -19,7 +20,7 @@ pub(crate) struct At<T> {
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawFile {
     pub mode: Option<Spanned<String>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::list")]
     pub regions: Vec<Spanned<String>>,
     #[serde(default)]
     pub wants: RawWants,
@@ -36,9 +37,11 @@ pub(crate) struct RawFile {
 #[derive(Deserialize, Default)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawWants {
+    #[serde(default, deserialize_with = "typed::text")]
     pub rpo: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "typed::text")]
     pub write_latency: Option<Spanned<String>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::list")]
     pub survive: Vec<Spanned<String>>,
 }
 
@@ -52,22 +55,25 @@ pub(crate) struct RawDatacenter {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawRtt {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::list")]
     pub between: Vec<Spanned<String>>,
+    #[serde(default, deserialize_with = "typed::text")]
     pub rtt: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RawCluster {
+    #[serde(default, deserialize_with = "typed::integer")]
     pub id: Option<Spanned<i64>>,
     pub name: Option<Spanned<String>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::list")]
     pub datacenters: Vec<Spanned<String>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::list")]
     pub pd: Vec<Spanned<String>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::list")]
     pub syncers: Vec<Spanned<String>>,
+    #[serde(default, deserialize_with = "typed::integer")]
     pub replicas: Option<Spanned<i64>>,
 }
 

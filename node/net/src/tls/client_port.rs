@@ -4,8 +4,11 @@
 //! certificates without a Flotilla identity. A client certificate admits a connection; it does not
 //! choose a user. Sessions are not resumed, so an expired client certificate stops working.
 
-use super::{TlsError, WallClock, authorities, chain, expiry, private_key, read};
-use flotilla_base::clock;
+use super::reload::{self, Reloadable};
+use super::{TlsError, WallClock, authorities, chain, expiry, private_key};
+use flotilla_base::{clock, config};
+use flotilla_topology::lenient;
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
@@ -18,17 +21,19 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 #[serde(deny_unknown_fields)]
 pub struct ClientTlsFiles {
     /// The certificate that clients see, and any intermediates.
+    #[serde(deserialize_with = "config::path")]
     pub cert: PathBuf,
     /// Its private key.
+    #[serde(deserialize_with = "config::path")]
     pub key: PathBuf,
     /// The authorities of client certificates. Without it, clients are not asked for one.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "config::path")]
     pub ca: Option<PathBuf>,
     /// Admits clients without a certificate although `ca` is set.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::flag")]
     pub client_cert_optional: bool,
     /// Also serves clients that do not use TLS, while applications are being moved to it.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "lenient::flag")]
     pub allow_plaintext: bool,
 }
 
@@ -51,25 +56,48 @@ impl ClientTlsFiles {
 /// The server side of TLS on the client ports. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ClientTls {
-    config: Arc<ServerConfig>,
-    allow_plaintext: bool,
+    current: Arc<Current>,
+}
+
+#[derive(Debug)]
+struct Current {
+    files: ClientTlsFiles,
+    config: RwLock<Arc<ServerConfig>>,
+}
+
+impl Reloadable for Current {
+    fn adopt(&self, pems: &[Vec<u8>]) -> Result<(), TlsError> {
+        *self.config.write() = ClientTls::build(&self.files, pems)?;
+        Ok(())
+    }
 }
 
 impl ClientTls {
     /// Reads and checks the files. The certificate counts towards the expiry that this process
-    /// reports.
+    /// reports, and [`reload_certificates`](super::reload_certificates) reads the files again.
     pub fn load(files: &ClientTlsFiles) -> Result<ClientTls, TlsError> {
+        let paths: Vec<_> =
+            [&files.cert, &files.key].into_iter().chain(&files.ca).cloned().collect();
+        let pems = reload::read_all(&paths)?;
+        super::warn_if_others_read(&files.key);
+        let config = RwLock::new(ClientTls::build(files, &pems)?);
+        let current = Arc::new(Current { files: files.clone(), config });
+        reload::watch(Arc::<Current>::downgrade(&current), paths, &pems);
+        Ok(ClientTls { current })
+    }
+
+    /// `pems` has the certificate, the key, and the CA file if there is one.
+    fn build(files: &ClientTlsFiles, pems: &[Vec<u8>]) -> Result<Arc<ServerConfig>, TlsError> {
         let name = |path: &Path| path.display().to_string();
         let unusable = |why: String| TlsError::ClientPort { path: name(&files.cert), why };
-        let certificates = chain(&read(&files.cert)?, &name(&files.cert))?;
-        let key = private_key(&read(&files.key)?, &name(&files.key))?;
-        super::warn_if_others_read(&files.key);
+        let certificates = chain(&pems[0], &name(&files.cert))?;
+        let key = private_key(&pems[1], &name(&files.key))?;
         check_dates(&certificates[0]).map_err(unusable)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier = match &files.ca {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(ca) => {
-                let roots = authorities(&read(ca)?, &name(ca))?;
+                let roots = authorities(&pems[2], &name(ca))?;
                 let mut builder =
                     WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
                 if files.client_cert_optional {
@@ -88,18 +116,18 @@ impl ClientTls {
             })?;
         config.send_tls13_tickets = 0;
         config.session_storage = Arc::new(NoServerSessionStorage {});
-        expiry::note(&certificates);
-        Ok(ClientTls { config: Arc::new(config), allow_plaintext: files.allow_plaintext })
+        expiry::note(&files.cert, &certificates, 0);
+        Ok(Arc::new(config))
     }
 
-    /// For accepting connections.
+    /// For accepting the next connection.
     pub fn server(&self) -> Arc<ServerConfig> {
-        self.config.clone()
+        self.current.config.read().clone()
     }
 
     /// Whether clients without TLS are served too.
     pub fn allows_plaintext(&self) -> bool {
-        self.allow_plaintext
+        self.current.files.allow_plaintext
     }
 }
 

@@ -1,11 +1,13 @@
 //! Reports the expiry of this process's certificate, as a metric, as a log warning and to PD.
 //!
-//! The certificate is read once, at startup. Open connections outlive it, so nothing fails on the
-//! day it expires; but after the next network fault, all processes fail to reconnect at once.
+//! Open connections outlive a certificate, so nothing fails on the day it expires; but after the
+//! next network fault, all processes fail to reconnect at once.
 
 use flotilla_base::clock;
+use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The log warns from so many days before on.
@@ -13,23 +15,49 @@ const WARN_DAYS: i64 = 30;
 
 const DAY_S: i64 = 24 * 3600;
 
-/// The earliest end of all certificates that this process has read, in seconds of the epoch.
-static UNTIL_S: AtomicI64 = AtomicI64::new(i64::MAX);
+/// For each certificate file in use: its expiry in Unix seconds, and the number of internal
+/// authorities that are trusted with it.
+static IN_USE: Mutex<BTreeMap<PathBuf, (i64, usize)>> = Mutex::new(BTreeMap::new());
 
-/// Takes note of a chain that was read: it holds as long as all of it does. Warns at once.
-pub(super) fn note(chain: &[CertificateDer<'_>]) {
-    let until = chain.iter().filter_map(|der| {
+fn expiries<'a>(chain: &'a [CertificateDer<'_>]) -> impl Iterator<Item = i64> + 'a {
+    chain.iter().filter_map(|der| {
         let (_, cert) = X509Certificate::from_der(der).ok()?;
         Some(cert.validity().not_after.timestamp())
-    });
-    UNTIL_S.fetch_min(until.min().unwrap_or(i64::MAX), Ordering::Relaxed);
+    })
+}
+
+fn now_s() -> i64 {
+    i64::try_from(clock::wall_ms() / 1000).unwrap_or(i64::MAX)
+}
+
+/// Records the chain that is now in use from `file`: it is valid as long as all of it is.
+pub(super) fn note(file: &Path, chain: &[CertificateDer<'_>], authorities: usize) {
+    let until = expiries(chain).min().unwrap_or(i64::MAX);
+    let mut in_use = IN_USE.lock();
+    // The client ports may share the file of the internal one.
+    let known = in_use.get(file).map_or(0, |(_, known)| *known);
+    in_use.insert(file.to_owned(), (until, if authorities == 0 { known } else { authorities }));
+    drop(in_use);
     warn();
 }
 
-/// Brings the metric up to date.
+/// Brings the metrics up to date.
 pub(crate) fn tell() {
     if let Some(seconds) = seconds_left() {
         metrics::gauge!("flotilla_certificate_seconds_left").set(seconds as f64);
+        let authorities = IN_USE.lock().values().map(|(_, count)| *count).max().unwrap_or(0);
+        metrics::gauge!("flotilla_certificate_authorities").set(authorities as f64);
+    }
+}
+
+/// A warning if a certificate in this PEM file expires soon, or has expired.
+pub fn file_warning(file: &Path) -> Option<String> {
+    let chain = super::chain(&super::read(file).ok()?, "").ok()?;
+    let (days, file) = ((expiries(&chain).min()? - now_s()).div_euclid(DAY_S), file.display());
+    match days {
+        WARN_DAYS.. => None,
+        0.. => Some(format!("a certificate in {file} expires in {days} days")),
+        _ => Some(format!("a certificate in {file} has expired")),
     }
 }
 
@@ -42,14 +70,12 @@ pub(crate) fn warn() {
 
 /// Time until this process's certificate expires; `None` if it has none.
 pub fn seconds_left() -> Option<i64> {
-    let until = UNTIL_S.load(Ordering::Relaxed);
-    let now = i64::try_from(clock::wall_ms() / 1000).ok()?;
-    (until != i64::MAX).then(|| until - now)
+    IN_USE.lock().values().map(|(until, _)| until - now_s()).min()
 }
 
 fn warning(seconds: i64) -> Option<String> {
     let days = seconds.div_euclid(DAY_S);
-    let what_to_do = "issue a new one with `flotilla cert issue` and restart this process with it";
+    let what_to_do = "issue a new one with `flotilla cert issue` and replace the file";
     match days {
         WARN_DAYS.. => None,
         0.. => Some(format!("the certificate expires in {days} days: {what_to_do}")),

@@ -10,30 +10,33 @@
 //! * No session tickets, resumption or early data: a resumed session would skip the verifier, so an
 //!   expired certificate could remain in use.
 //! * Private keys never appear in errors or logs.
+//! * A reload (`reload`) may change the certificate, its key and the CAs, but never the identity.
 //!
 //! `issue::Authority` issues certificates for `flotilla cert` and the demo. The ports of Redis
 //! clients follow other rules: see `client_port`.
 
 pub mod client_port;
+mod credentials;
 pub(crate) mod expiry;
 pub mod explain;
 pub mod issue;
+mod reload;
 #[cfg(test)]
 mod tests;
 
-pub use expiry::seconds_left as certificate_seconds_left;
+pub use expiry::{file_warning as expiry_warning, seconds_left as certificate_seconds_left};
+pub use reload::reload_certificates;
 
-use flotilla_base::clock;
+use credentials::{Credentials, Current};
+use flotilla_base::{clock, config};
 use flotilla_topology::ids::Identity;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
-use rustls::crypto::{CryptoProvider, verify_tls13_signature};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate};
 use rustls::time_provider::TimeProvider;
-use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use rustls::{ClientConfig, PeerMisbehaved, ServerConfig};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -52,11 +55,21 @@ const PEM_BYTES_MAX: u64 = 1 << 20;
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
     /// The authorities whose certificates are believed, one or more.
+    #[serde(deserialize_with = "config::path")]
     pub ca: PathBuf,
     /// This process's certificate, and intermediates if there are any.
+    #[serde(deserialize_with = "config::path")]
     pub cert: PathBuf,
     /// Its private key.
+    #[serde(deserialize_with = "config::path")]
     pub key: PathBuf,
+}
+
+impl TlsFiles {
+    /// The CA file, the certificate and the key.
+    pub fn paths(&self) -> [PathBuf; 3] {
+        [self.ca.clone(), self.cert.clone(), self.key.clone()]
+    }
 }
 
 /// Certificates that cannot be used; each message is one line and says what to do.
@@ -114,45 +127,31 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads the three files and checks that they fit together.
+    /// Reads the three files and checks that they fit together. [`reload_certificates`] reads them
+    /// again.
     pub fn load(files: &TlsFiles) -> Result<Tls, TlsError> {
-        let (ca, cert, key) = (read(&files.ca)?, read(&files.cert)?, read(&files.key)?);
-        let name = |path: &Path| path.display().to_string();
+        let pems = reload::read_all(&files.paths())?;
         warn_if_others_read(&files.key);
-        let chain = chain(&cert, &name(&files.cert))?;
-        let tls = Tls::build(
-            authorities(&ca, &name(&files.ca))?,
-            chain.clone(),
-            private_key(&key, &name(&files.key))?,
-        )?;
-        expiry::note(&chain);
-        Ok(tls)
+        let credentials = Credentials::from_files(files, &pems)?;
+        credentials.publish(files);
+        let current = Current::new(credentials, Some(files.clone()));
+        reload::watch(Arc::<Current>::downgrade(&current), files.paths().into(), &pems);
+        Tls::build(current)
     }
 
     /// As [`Tls::load`], from PEM in memory.
     pub fn from_pem(ca: &str, cert: &str, key: &str) -> Result<Tls, TlsError> {
-        Tls::build(
-            authorities(ca.as_bytes(), "the CA text")?,
-            chain(cert.as_bytes(), "the certificate text")?,
-            private_key(key.as_bytes(), "the key text")?,
-        )
+        let credentials = Credentials::from_pem([
+            (ca.as_bytes(), "the CA text"),
+            (cert.as_bytes(), "the certificate text"),
+            (key.as_bytes(), "the key text"),
+        ])?;
+        Tls::build(Current::new(credentials, None))
     }
 
-    fn build(
-        roots: Arc<RootCertStore>,
-        chain: Vec<CertificateDer<'static>>,
-        key: PrivateKeyDer<'static>,
-    ) -> Result<Tls, TlsError> {
-        let identity = Arc::new(Tls::peer_identity(&chain)?);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        // Fail at start, not at the first connection, when our own certificate is not of the
-        // authority that we believe: then no peer would believe us either.
-        let verifier = Arc::new(LinkedToAuthority { roots: roots.clone(), provider });
-        verifier
-            .check(&chain[0], &chain[1..], now())
-            .map_err(|error| unusable(explain::own_certificate(&error)))?;
-        let server = server_config(&verifier.provider, roots, chain.clone(), key.clone_key())?;
-        let client = client_config(verifier, chain, key)?;
+    fn build(current: Arc<Current>) -> Result<Tls, TlsError> {
+        let identity = Arc::new(current.get().identity.clone());
+        let (server, client) = (server_config(current.clone())?, client_config(current)?);
         Ok(Tls { identity, server: Arc::new(server), client: Arc::new(client) })
     }
 
@@ -227,7 +226,9 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
             wanted: "certificate or key",
         });
     }
-    std::fs::read(path).map_err(failed)
+    let pem = std::fs::read(path).map_err(failed)?;
+    // A byte order mark would hide the first certificate from the parser.
+    Ok(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem).to_vec())
 }
 
 /// A warning and no refusal: some systems hand keys to containers with wider modes.
@@ -260,40 +261,27 @@ fn authorities(pem: &[u8], what: &str) -> Result<Arc<RootCertStore>, TlsError> {
     Ok(Arc::new(roots))
 }
 
-fn server_config(
-    provider: &Arc<CryptoProvider>,
-    roots: Arc<RootCertStore>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ServerConfig, TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone())
-        .build()
-        .map_err(unusable)?;
-    let mut config = ServerConfig::builder_with_details(provider.clone(), Arc::new(WallClock))
+fn server_config(current: Arc<Current>) -> Result<ServerConfig, TlsError> {
+    let provider = current.provider.clone();
+    let mut config = ServerConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(unusable)?;
+        .with_client_cert_verifier(current.clone())
+        .with_cert_resolver(current);
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.max_early_data_size = 0;
     Ok(config)
 }
 
-fn client_config(
-    verifier: Arc<LinkedToAuthority>,
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<ClientConfig, TlsError> {
-    let provider = verifier.provider.clone();
+fn client_config(current: Arc<Current>) -> Result<ClientConfig, TlsError> {
+    let provider = current.provider.clone();
     let mut config = ClientConfig::builder_with_details(provider, Arc::new(WallClock))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(unusable)?
         .dangerous() // rustls' word for a verifier of our own; see `LinkedToAuthority`
-        .with_custom_certificate_verifier(verifier)
-        .with_client_auth_cert(chain, key)
-        .map_err(unusable)?;
+        .with_custom_certificate_verifier(current.clone())
+        .with_client_cert_resolver(current);
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     config.enable_sni = false;
@@ -337,42 +325,5 @@ impl LinkedToAuthority {
         Tls::peer_identity(std::slice::from_ref(end_entity))
             .map_err(|_| CertificateError::ApplicationVerificationFailure)?;
         Ok(())
-    }
-}
-
-impl ServerCertVerifier for LinkedToAuthority {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        self.check(end_entity, intermediates, now)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into()) // TLS 1.3 only
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, signed, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }

@@ -12,10 +12,12 @@
 //!   from before the last renewal was sent. If no member tells the outcome of a commit, the PD
 //!   resigns: a transaction that is still in flight then finds a different leader key, or none.
 
+pub mod access;
 mod members;
 
 use super::{Reign, Store, StoreError};
 use crate::state::durable::{CHANGES_MAX, Change, Records};
+use access::EtcdAccess;
 use etcd_client::{
     Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
@@ -60,16 +62,16 @@ pub struct EtcdStore {
 }
 
 impl EtcdStore {
-    /// A store of `cluster` in the etcd at `endpoints` (`http://host:port`). `me` is the RPC address
+    /// A store of `cluster` in the etcd at `endpoints`. `me` is the RPC address
     /// that others are pointed to while this PD leads. Nothing is connected yet.
     pub fn new(
-        endpoints: Vec<String>,
+        (endpoints, access): (Vec<String>, EtcdAccess),
         cluster: ClusterId,
         me: String,
         lease_seconds: u16,
     ) -> EtcdStore {
         EtcdStore {
-            members: Arc::new(Members::new(endpoints)),
+            members: Arc::new(Members::new(endpoints, access)),
             lease_seconds: i64::from(lease_seconds),
             prefix: format!("/flotilla/{cluster}/"),
             me,

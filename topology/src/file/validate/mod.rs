@@ -65,7 +65,7 @@ fn mode(checker: &mut Checker<'_>, raw: &RawFile) -> (Option<Mode>, usize) {
     let Some(mode) = &raw.mode else { return (None, 1) };
     let At { line, value } = checker.lines.locate(mode);
     let known = [Mode::Async, Mode::Stretched, Mode::Mixed];
-    let mode = known.into_iter().find(|mode| mode.as_str() == value);
+    let mode = known.into_iter().find(|mode| mode.as_str().eq_ignore_ascii_case(value.trim()));
     if mode.is_none() {
         checker.problem(
             line,

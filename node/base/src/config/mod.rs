@@ -1,4 +1,19 @@
-//! Reads TOML configuration files, with errors that name the file and the line.
+//! Reads TOML configuration files, with errors that name the file and the line. The readers for
+//! single values are in [`flotilla_topology::lenient`].
+
+#[cfg(feature = "lab")]
+pub mod fuzz;
+mod password;
+mod paths;
+mod source;
+mod text;
+
+pub use password::{
+    hide_credentials, password_from_environment, password_from_file, placeholder_warning,
+};
+pub use paths::{absolute, expand_home, path};
+pub use source::Source;
+pub use text::read_text;
 
 use std::path::{Path, PathBuf};
 
@@ -22,16 +37,11 @@ pub enum ConfigError {
         message: String,
     },
     /// The file is well formed, but its values are out of range or contradict each other.
-    #[error("{}", .0.join("\n"))]
+    #[error("{}", hide_credentials(&.0.join("\n")))]
     Invalid(Vec<String>),
 }
 
 /// Reads a TOML file into a configuration type, with errors that name the file and the line.
 pub fn read_toml<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    toml::from_str(&text).map_err(|error| ConfigError::Parse {
-        path: path.to_owned(),
-        message: error.to_string().trim_end().to_owned(),
-    })
+    Source::read(path)?.parse()
 }

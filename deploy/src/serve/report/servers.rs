@@ -1,0 +1,169 @@
+//! The values in effect for each kind of server, and the warnings that need no other file.
+
+use super::Report;
+use flotilla_base::config::{hide_credentials, placeholder_warning};
+use flotilla_net::tls::TlsFiles;
+use flotilla_node::config::{Config as NodeConfig, Scheduling};
+use flotilla_topology::lenient::is_address;
+use std::net::SocketAddr;
+use std::path::Path;
+
+impl Report {
+    fn tls(&mut self, files: &TlsFiles) {
+        for (key, path) in ["tls.ca", "tls.cert", "tls.key"].into_iter().zip(files.paths()) {
+            self.path(key, Some(path));
+        }
+    }
+
+    fn pds(&mut self, pds: &[String]) {
+        self.set("pd", pds.iter().map(|address| hide_credentials(address)).collect::<Vec<_>>());
+        for address in pds.iter().filter(|address| !is_address(address)) {
+            let line = format!("pd (`{address}`) is not host:port, and will never be reached");
+            self.warnings.push(hide_credentials(&line));
+        }
+    }
+
+    fn address(&mut self, key: &str, address: &str) {
+        self.set(key, address);
+        let is_wildcard = address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
+        // Only these are dialed as they are published.
+        let is_dialed = ["advertise", ".rpc", ".cluster_resp"].iter().any(|end| key.ends_with(end));
+        if is_wildcard && is_dialed && key.starts_with("advertise") {
+            self.warnings.push(format!(
+                "{key} (`{address}`) cannot be reached from other machines: set it to an address \
+                 of this one"
+            ));
+        }
+    }
+
+    fn dir(&mut self, dir: Option<&Path>) {
+        self.path("dir", dir);
+        if dir.is_some_and(|dir| dir.starts_with("~")) {
+            self.warnings.push(
+                "dir is inside a directory named `~`, because one exists in the working directory"
+                    .to_owned(),
+            );
+        }
+    }
+
+    /// The keys `<key>`, `<key>_file` and `<key>_env`.
+    fn password(&mut self, key: &str, text: Option<&str>, file: Option<&Path>, env: Option<&str>) {
+        self.secret(key, text.is_some());
+        self.path(&format!("{key}_file"), file);
+        // Anything but the name of a variable may be the password itself.
+        let is_name = |name: &&str| name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'));
+        self.set(&format!("{key}_env"), env.filter(is_name));
+        self.warnings.extend(text.and_then(|text| placeholder_warning(key, text)));
+    }
+}
+
+/// The report on a node's configuration.
+pub fn node(config: &NodeConfig) -> Report {
+    let mut report = Report::default();
+    report.set("name", &config.name);
+    report.set("cluster", config.cluster);
+    report.set("datacenter", &config.datacenter);
+    report.dir(Some(&config.dir));
+    report.pds(&config.pd);
+    config.addresses().iter().for_each(|(key, address)| report.address(key, address));
+    report.set("replica_port", config.replica_port);
+    config.tls.iter().for_each(|files| report.tls(files));
+    let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());
+    report.password("requirepass", config.requirepass.as_deref(), file, env);
+    if let Some(files) = &config.client_tls {
+        report.path("client_tls.cert", Some(&files.cert));
+        report.path("client_tls.key", Some(&files.key));
+        report.path("client_tls.ca", files.ca.as_ref());
+        report.set("client_tls.client_cert_optional", files.client_cert_optional);
+        report.set("client_tls.allow_plaintext", files.allow_plaintext);
+    }
+    report.with(|report| node_resources(report, config))
+}
+
+fn node_resources(report: &mut Report, config: &NodeConfig) {
+    let (memory, limits, raft) = (config.memory_bytes(), &config.limits, &config.raft);
+    report.size("memory", memory);
+    report.set("threads", config.command_threads());
+    let is_batch = config.scheduling == Scheduling::Batch;
+    report.set("scheduling", if is_batch { "batch" } else { "normal" });
+    report.set("wave_wait_ms", config.wave_wait_ms());
+    report.set("read_lease_ms", config.read_lease_ms);
+    report.set("reply_deadline_ms", config.reply_deadline_ms);
+    report.set("scripts", config.scripts);
+    for (name, bytes) in config.storage.settings(memory) {
+        report.size(&format!("storage.{}", name.replace('-', "_")), bytes);
+    }
+    report.set("limits.connections_max", limits.connections_max);
+    report.set("limits.arguments_max", limits.arguments_max);
+    report.size("limits.key_bytes_max", limits.key_bytes_max);
+    report.size("limits.value_bytes_max", limits.value_bytes_max);
+    report.size("limits.output_bytes_max", limits.output_bytes_max);
+    report.size("limits.clients_memory_max", limits.clients_memory_max);
+    report.size("limits.disk_reserve", limits.disk_reserve);
+    report.set("raft.rtt_ms", raft.rtt_ms);
+    report.set("raft.park_after_ms", raft.park_after_ms);
+    report.size("raft.snapshot_bytes_per_second", raft.snapshot_bytes_per_second);
+    report.size("raft.catch_up_bytes_per_second", raft.catch_up_bytes_per_second);
+}
+
+/// The report on a PD's configuration.
+pub fn pd(config: &flotilla_pd::Config) -> Report {
+    let mut report = Report::default();
+    report.set("name", &config.name);
+    report.set("cluster", config.cluster);
+    report.set("cluster_name", &config.cluster_name);
+    report.set("incarnation", config.incarnation);
+    report.dir(Some(&config.dir));
+    report.path("topology", config.topology.as_ref());
+    report.address("listen.rpc", &config.listen.rpc);
+    report.address("listen.http", &config.listen.http);
+    report.address("advertise", config.advertise.as_ref().unwrap_or(&config.listen.rpc));
+    report.tls(&config.tls);
+    let bootstrap = &config.bootstrap;
+    report.set("bootstrap.nodes", bootstrap.nodes);
+    report.set("bootstrap.partitions", bootstrap.partitions);
+    report.set("bootstrap.replicas", bootstrap.replicas());
+    report.set("bootstrap.colocated", bootstrap.colocated);
+    report.set("bootstrap.databases", bootstrap.databases);
+    report.size("backlog_budget_bytes", config.backlog_budget_bytes);
+    report.set("backlog_budget_seconds", config.backlog_budget_seconds);
+    report.set("fence_after_seconds", config.fence_after_seconds);
+    let Some((etcd, access)) = config.store.etcd() else {
+        return report.with(|report| report.set("store", "embedded"));
+    };
+    report.set("store.etcd.endpoints", &etcd.endpoints);
+    report.set("store.etcd.lease_seconds", etcd.lease_seconds);
+    report.set("store.etcd.user", &access.user);
+    let password = access.password.as_ref().map(|password| password.0.as_str());
+    let (file, env) = (access.password_file.as_deref(), access.password_env.as_deref());
+    report.password("store.etcd.password", password, file, env);
+    if let Some(tls) = &access.tls {
+        report.path("store.etcd.tls.ca", Some(&tls.ca));
+        report.path("store.etcd.tls.cert", tls.cert.as_ref());
+        report.path("store.etcd.tls.key", tls.key.as_ref());
+    } else if access.user.is_some() {
+        let line = "the password for etcd is sent unencrypted: set store.etcd.tls";
+        report.warnings.push(line.to_owned());
+    }
+    report
+}
+
+/// The report on a syncer's configuration.
+pub fn syncer(config: &flotilla_syncer::Config) -> Report {
+    let mut report = Report::default();
+    report.set("name", &config.name);
+    report.set("cluster", config.cluster);
+    report.set("datacenter", &config.datacenter);
+    report.dir(config.dir.as_deref());
+    report.pds(&config.pd);
+    let advertised = config.advertise.as_ref().unwrap_or(&config.listen);
+    for (table, all) in [("listen", &config.listen), ("advertise", advertised)] {
+        for (key, address) in [("rpc", &all.rpc), ("link", &all.link), ("http", &all.http)] {
+            report.address(&format!("{table}.{key}"), address);
+        }
+    }
+    report.tls(&config.tls);
+    report.size("memory", config.memory);
+    report.set("audit_every", format!("{:?}", config.audit_every));
+    report
+}
