@@ -232,6 +232,7 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         | PdRequest::SyncNamespace { .. }
         | PdRequest::ReplaceNode { .. }
         | PdRequest::RemoveNode { .. }
+        | PdRequest::ForceRecover { .. }
         | PdRequest::RemoveSyncer { .. }
         | PdRequest::RemovePd { .. }
         | PdRequest::ResetUsers
@@ -279,6 +280,7 @@ fn method(request: &PdRequest) -> &'static str {
         PdRequest::SyncNamespace { .. } => "sync_namespace",
         PdRequest::ReplaceNode { .. } => "replace_node",
         PdRequest::RemoveNode { .. } => "remove_node",
+        PdRequest::ForceRecover { .. } => "force_recover",
         PdRequest::RemoveSyncer { .. } => "remove_syncer",
         PdRequest::GetUsers => "get_users",
         PdRequest::ChangeUsers { .. } => "change_users",

@@ -8,6 +8,7 @@ mod calls;
 mod health;
 mod levels;
 mod links;
+mod recovery;
 mod storage;
 mod users;
 
@@ -15,6 +16,10 @@ pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
 pub use health::{ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport};
 pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
+};
+pub use recovery::{
+    ForcedRecovery, GroupRecovery, HostedReplicas, LogAction, LogOutcome, LogRequest, RecoveryPlan,
+    RecoveryRequest, ReplicaLog,
 };
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 pub use users::{StoredUser, USER_TABLE_BYTES_MAX, UserChange, UserRules, UserTable};
@@ -209,6 +214,9 @@ pub struct ClusterMap {
     /// The number of each node's data directory, by name: a PD that lost its store learns them from here.
     #[serde(default)]
     pub directories: BTreeMap<String, u64>,
+    /// Forced recoveries whose replicas do not lead yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recoveries: Vec<ForcedRecovery>,
     /// The version of the cluster's [`UserTable`]; 0 if no user was ever set.
     #[serde(default, skip_serializing_if = "users::is_unset")]
     pub users_version: u64,
@@ -247,6 +255,7 @@ impl ClusterMap {
             mesh_version: 0,
             backlog: BacklogBudget::default(),
             next_group: GroupId(0),
+            recoveries: Vec::new(),
             users_version: 0,
             directories: BTreeMap::new(),
             level: FormatLevel::CURRENT,

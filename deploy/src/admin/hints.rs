@@ -13,7 +13,7 @@ const READ_STATE: [&str; 7] = ["status", "lag", "verify", "census", "link", "mem
 /// Operations that change one cluster, which `--cluster` names.
 const CHANGE_ONE: [(&str, &[&str]); 3] = [
     ("link", &["pause", "resume", "rewind", "merge", "fence", "return", "add", "remove"]),
-    ("member", &["replace", "remove"]),
+    ("member", &["replace", "remove", "force-recover"]),
     ("namespace", &["create", "sync", "drop"]),
 ];
 

@@ -4,6 +4,7 @@
 //! `list` and `ok-to-stop` use the read-only HTTP ports. The other subcommands call a PD's RPC port
 //! with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
 
+mod force_recover;
 mod ok_to_stop;
 
 use crate::admin::find::{self, Where};
@@ -37,6 +38,9 @@ enum Command {
     /// Remove a node, syncer or PD from the cluster. Refused while it is alive, or while a node
     /// still hosts replicas.
     Remove(RemoveArgs),
+    /// Bring back the groups that have lost their majority for good, from their most advanced
+    /// survivors. Can lose acknowledged writes. Without --yes, only prints what would be lost.
+    ForceRecover(force_recover::ForceRecoverArgs),
 }
 
 #[derive(Debug, Args)]
@@ -93,6 +97,7 @@ pub fn run(args: MemberArgs) -> anyhow::Result<ExitCode> {
         Command::OkToStop(args) => ok_to_stop::run(&args),
         Command::Replace(args) => replace(&args),
         Command::Remove(args) => remove(args),
+        Command::ForceRecover(args) => force_recover::run(&args),
     }
 }
 

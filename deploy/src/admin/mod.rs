@@ -11,6 +11,8 @@ pub mod link;
 pub mod link_summary;
 pub mod member;
 pub mod namespace;
+pub mod namespace_logs;
+pub mod nodes;
 pub mod state;
 pub mod status;
 pub mod topology;

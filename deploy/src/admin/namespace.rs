@@ -6,11 +6,12 @@
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
 use crate::admin::link::{self, Operator};
+use crate::admin::namespace_logs;
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_topology::api::{
-    ClusterMap, ClusterStatus, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
+    ClusterMap, ClusterStatus, LogAction, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
 };
 use flotilla_topology::database::{database_number, join_names};
 use flotilla_topology::policy::{NamespaceOptions, PublishScope};
@@ -44,6 +45,11 @@ enum Command {
     /// Delete a namespace and all its data in one cluster. Cannot be undone. Without --yes, only
     /// prints what would be deleted.
     Drop(DropArgs),
+    /// Have every replica of a namespace or group flush its applied state now, so that a restart
+    /// replays no log. This is not a backup.
+    Snapshot(namespace_logs::LogArgs),
+    /// Take a snapshot, and delete the log entries that no replica, linked cluster or archive needs.
+    PurgeLog(namespace_logs::LogArgs),
 }
 
 #[derive(Debug, Args)]
@@ -142,6 +148,8 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
         Command::List(args) => list(&args),
         Command::Create(args) => create(args),
         Command::Drop(args) => drop_it(args),
+        Command::Snapshot(args) => namespace_logs::run(&args, LogAction::Snapshot),
+        Command::PurgeLog(args) => namespace_logs::run(&args, LogAction::Purge),
         Command::Sync(SyncArgs { names, operator }) => {
             for name in names {
                 change(&operator, PdRequest::SyncNamespace { name, dry_run: operator.dry_run })?;

@@ -24,6 +24,7 @@ mod internal_ports;
 mod limits;
 mod link_ops;
 mod lone_reads;
+mod lost_majority;
 mod monitoring;
 mod notifications;
 mod oracle;

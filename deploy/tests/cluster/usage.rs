@@ -63,6 +63,10 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         (&["member", "list"], 2),
         (&["member", "remove", "n1"], 2),
         (&["member", "replace", "n1"], 2),
+        (&["member", "force-recover", "n1", "--yes", "--dry-run"], 2),
+        (&["namespace", "purge-log"], 2),
+        (&["config", "check", &missing], 2),
+        (&["config", "check", &file.display().to_string()], 1),
         (&["namespace", "list"], 2),
         (&["namespace", "sync", "jobs"], 2),
         (&["namespace", "drop", "jobs", "--yes"], 2),
@@ -88,7 +92,7 @@ fn help_lists_each_subcommand_under_its_heading() {
     let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
-        Operating status lag link member namespace user verify census cert topology completions man \
+        Operating status lag link member namespace user verify census cert config topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }

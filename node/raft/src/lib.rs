@@ -19,6 +19,7 @@ mod completions;
 mod config;
 mod convert;
 mod follower_lease;
+mod force;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 mod group;
@@ -44,6 +45,7 @@ mod tests;
 pub use catch_up_rate::Pace;
 pub use completions::Completions;
 pub use follower_lease::{LeaseWaits, READ_LEASE_MAX};
+pub use force::{force_sole_voter, is_forced};
 pub use group::{RaftGroup, Start, StartError};
 pub use leader_lease::Moment;
 pub use machine::{

@@ -9,6 +9,7 @@ mod dropped;
 mod format;
 mod join;
 mod members;
+mod recovery;
 
 #[cfg(test)]
 mod tests;
@@ -79,6 +80,7 @@ pub struct GroupKeeper {
     /// The node stops in good order: groups that stop now were told to.
     stopping: AtomicBool,
     format: tokio::sync::Mutex<Option<format::DirectoryFormat>>,
+    newer_map: recovery::NewerMap,
 }
 
 impl GroupKeeper {
@@ -110,6 +112,7 @@ impl GroupKeeper {
             not_started: Default::default(),
             stopping: AtomicBool::new(false),
             format: Default::default(),
+            newer_map: Default::default(),
         })
     }
 
@@ -145,6 +148,7 @@ impl GroupKeeper {
 
     /// Starts, ends and leads groups as the map says, but for those that run and `can_wait`.
     async fn reconcile_but(&self, map: &ClusterMap, can_wait: fn(&Group) -> bool) {
+        self.stop_for_recovery(map).await;
         let (mut led, mut not_started) = (Vec::new(), BTreeSet::new());
         for info in &map.groups {
             let running = self.places.group(info.id);
@@ -165,6 +169,7 @@ impl GroupKeeper {
                 continue;
             }
             match (mine, running) {
+                (Some(replica), None) if self.newer_map.lacks(map.epoch, replica.id) => {}
                 (Some(replica), None) if self.admits(replica.id) => {
                     if let Err(error) = self.start_group(map, info, replica).await {
                         tracing::error!(group = %info.id, %error, "cannot start the group");
@@ -206,6 +211,7 @@ impl GroupKeeper {
         if !integrity.map_or(Ok(true), |integrity| integrity.verify(info.id))? {
             return Ok(());
         }
+        self.force_if_ordered(map, info.id, replica.id).await?;
         let (machine, applied) = Machine::open(&self.engine, info.id, replica.id, origin)?;
         let feed = machine.feed();
         let start = Start {

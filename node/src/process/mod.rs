@@ -9,6 +9,7 @@ mod groups;
 mod host;
 mod identity;
 mod integrity;
+mod logs;
 mod report;
 mod security;
 mod standalone;
@@ -166,6 +167,7 @@ impl Node {
         let (rpc, rpc_address) = match &tls {
             Some(tls) => {
                 let service = NodeService::new(places.clone(), raft.clone(), Handle::current());
+                let service = logs::LogService::around(service, &places, (&engine, &logs));
                 let server = bind_rpc(&config, tls, service, &raft_handle).await?;
                 server.limit_connections(open_files.incoming);
                 let address = server.local_addr().to_string();
@@ -320,7 +322,7 @@ async fn listen_as_replica(
 async fn bind_rpc(
     config: &Config,
     tls: &Tls,
-    service: Arc<NodeService>,
+    service: Arc<dyn transport::Service>,
     runtime: &Handle,
 ) -> Result<transport::Server, StartError> {
     let (address, cluster) = (config.listen.rpc.clone(), config.cluster);
@@ -339,11 +341,16 @@ async fn bind_rpc(
 /// What the node tells PD of itself: advertised addresses, with the ports that the system chose
 /// where the configuration left that open (port 0).
 fn node_info(config: &Config, bound: &NodeAddresses) -> NodeInfo {
+    let with_ports = |addresses: &NodeAddresses| crate::config::with_bound_ports(addresses, bound);
     NodeInfo {
         name: config.name.clone(),
         datacenter: config.datacenter.clone(),
-        addresses: config.advertise.clone().unwrap_or_else(|| bound.clone()),
-        advertise: config.advertise_to.clone(),
+        addresses: config.advertise.as_ref().map_or_else(|| bound.clone(), with_ports),
+        advertise: config
+            .advertise_to
+            .iter()
+            .map(|(to, it)| (to.clone(), with_ports(it)))
+            .collect(),
         alive: true,
     }
 }

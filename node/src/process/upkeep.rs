@@ -13,7 +13,7 @@ use crate::process::backlog::Backlog;
 use crate::process::disk::{Disk, MassDeletes};
 use crate::process::group_metrics::GroupMetrics;
 use crate::process::groups::GroupKeeper;
-use crate::router::Router;
+use crate::router::{Places, Router};
 use flotilla_engine::rocks::Engine;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::live_set::LiveSet;
@@ -275,7 +275,7 @@ fn purge_upto(
         let lag_max = lag_max.max(last.saturating_sub(LAG_ENTRIES_MAX));
         lacked = lacked_from(group.raft.lags(), last, lag_max);
     }
-    match floor(keeper, group) {
+    match link_floor(&keeper.places, group) {
         Ok(Some(floor)) => {
             let behind = backlog.bytes_behind(floor, applied.bytes) as f64;
             let label = group.context.group.to_string();
@@ -329,8 +329,8 @@ async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
 
 /// The smallest position that a live peer has acknowledged; `None` if nobody follows this group.
 /// Who is fenced holds nothing back.
-fn floor(keeper: &GroupKeeper, group: &Group) -> std::io::Result<Option<u64>> {
-    let Some(map) = keeper.places.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
+pub(super) fn link_floor(places: &Places, group: &Group) -> std::io::Result<Option<u64>> {
+    let Some(map) = places.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
     let positions = group.acknowledged(map.peers.iter().filter(|peer| peer.counts()))?;
     Ok(positions.into_iter().map(|(_, index)| index).min())
 }

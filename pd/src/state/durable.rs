@@ -223,6 +223,9 @@ pub struct GroupRecord {
     /// Replicas that were replaced and may vote still.
     #[serde(default)]
     pub former: Vec<ReplicaInfo>,
+    /// A forced recovery that its survivor has not completed yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced: Option<flotilla_topology::api::ForcedRecovery>,
     /// The node that should lead.
     pub preferred_leader: String,
     /// The present or last hold of a syncer.

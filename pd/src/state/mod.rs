@@ -17,6 +17,8 @@ mod schedule;
 
 mod behind;
 
+mod force;
+
 mod live;
 
 mod members;
@@ -185,6 +187,7 @@ enum Done {
         lines: Vec<String>,
         done: bool,
     },
+    Recovery(flotilla_topology::api::RecoveryPlan),
     Status,
     Users {
         applied: bool,
@@ -410,6 +413,7 @@ impl State {
             PdRequest::DropNamespace { name } => self.drop_namespace(&name),
             PdRequest::ReplaceNode { name, dry_run } => self.replace_node(&name, dry_run),
             PdRequest::RemoveNode { name } => self.remove_node(&name),
+            PdRequest::ForceRecover { recovery } => self.force_recover(&recovery),
             PdRequest::RemoveSyncer { name } => self.remove_syncer(&name),
             PdRequest::GetUsers => Ok(Done::Users { applied: !self.durable.users.is_lost() }),
             PdRequest::ChangeUsers { changes } => self.change_users(&changes),
@@ -436,6 +440,7 @@ impl State {
         }
         self.prefer_reachable_leaders();
         self.tend_tenures();
+        self.finish_recoveries();
         self.forget_former();
         self.rebuild_lost();
         self.notice_returned();
@@ -482,6 +487,7 @@ impl State {
             Done::Registered => PdResponse::Registered { map: Box::new((*self.map).clone()) },
             Done::Namespace(namespace) => PdResponse::Namespace { namespace },
             Done::Plan { lines, done } => PdResponse::LinkPlan { lines, done },
+            Done::Recovery(plan) => PdResponse::Recovery { plan },
             Done::Status => PdResponse::Status { status: Box::new(self.status()) },
             Done::Users { applied } => {
                 PdResponse::Users { table: Arc::clone(&self.durable.users.table), applied }
@@ -566,6 +572,7 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
         mesh_version: durable.counters.mesh,
         backlog: settings.backlog(),
         next_group: GroupId(durable.counters.group),
+        recoveries: durable.groups.values().filter_map(|group| group.forced).collect(),
         users_version: durable.users.version(),
         directories: directories.collect(),
         level: durable.level(),

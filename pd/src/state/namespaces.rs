@@ -245,6 +245,7 @@ impl State {
                 former: Vec::new(),
                 birth,
                 preferred_leader: placed.leader,
+                forced: None,
                 tenure: None,
                 tenures: 0,
             };

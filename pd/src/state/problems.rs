@@ -138,7 +138,8 @@ impl State {
                  logs and the network between them"
                     .to_owned()
             } else {
-                format!("start {}", silent.join(" or "))
+                let (one, all) = (silent.join(" or "), silent.join(" "));
+                format!("start {one}; the last resort is `flotilla member force-recover {all}`")
             };
             lines.push(format!(
                 "group {} ({}, slots {}) has no leader, {} of {} replicas are up: {what_to_do}",

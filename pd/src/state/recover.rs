@@ -138,6 +138,7 @@ fn group(info: &GroupInfo, map: &ClusterMap) -> GroupRecord {
         replicas: info.replicas.clone(),
         former: info.former.clone(),
         preferred_leader: info.preferred_leader.clone(),
+        forced: map.recoveries.iter().find(|order| order.group == info.id).copied(),
         tenure: None,
         // Above all that there were, also after a second recovery.
         tenures: next_epoch(map).0 * 1024,

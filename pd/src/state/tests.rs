@@ -15,6 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 mod behind;
 
+mod force;
+
 mod health;
 
 mod laws;

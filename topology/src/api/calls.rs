@@ -1,5 +1,6 @@
 //! PD's requests and responses.
 
+use super::recovery::{RecoveryPlan, RecoveryRequest};
 use super::storage::{StorageReport, StorageVerdict};
 use super::users::{UserChange, UserTable};
 use super::{
@@ -190,6 +191,12 @@ pub enum PdRequest {
         /// Node name.
         name: String,
     },
+    /// Lets groups that have lost their majority continue from one survivor. Needs format level 2.
+    /// Answered by [`PdResponse::Recovery`].
+    ForceRecover {
+        /// The lost nodes, and the logs of the survivors.
+        recovery: RecoveryRequest,
+    },
     /// Takes a syncer out of the map for good. Refused while it is alive.
     RemoveSyncer {
         /// Syncer name.
@@ -268,6 +275,11 @@ pub enum PdResponse {
         lines: Vec<String>,
         /// Whether it was done.
         done: bool,
+    },
+    /// What a forced recovery does, or would do.
+    Recovery {
+        /// The groups, and what each may lose.
+        plan: RecoveryPlan,
     },
     /// The ACL users.
     Users {

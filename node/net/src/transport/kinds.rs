@@ -75,3 +75,10 @@ pub const REPLICA_PORT: u16 = 66;
 
 /// A request to a placement driver.
 pub const PD_CALL: u16 = 100;
+
+/// Ask a node how far the logs of its replicas go.
+pub const REPLICA_LOGS: u16 = 115;
+/// Ask a node to snapshot or purge the logs of some replicas.
+pub const LOG_ACTION: u16 = 116;
+/// Ask a node which replicas its map places on the sender, if that map is newer.
+pub const HOSTED: u16 = 117;

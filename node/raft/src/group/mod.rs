@@ -270,7 +270,10 @@ impl RaftGroup {
             .collect();
         let missing: BTreeMap<u64, Member> = wanted
             .iter()
-            .filter(|(id, _)| !current.members.contains_key(id))
+            // A map from before a forced recovery still names the expelled replicas.
+            .filter(|(id, _)| {
+                !current.members.contains_key(id) && !self.inner.door.has_expelled(**id)
+            })
             .map(|(id, member)| (id.0, member.clone()))
             .collect();
         let mut changes = Vec::new();

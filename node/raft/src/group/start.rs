@@ -5,6 +5,7 @@ use crate::adapter::Machine;
 use crate::commit_notify::Told;
 use crate::completions::Completions;
 use crate::follower_lease::Grants;
+use crate::force::Expelled;
 use crate::leader_lease::Promises;
 use crate::log::Log;
 use crate::machine::StateMachine;
@@ -72,6 +73,7 @@ pub(super) async fn start<L: Log>(
     let silence = log.vote().map(|_| settings.lease());
     let library = config::library_config(format!("group {group}"), &settings, silence.is_none())
         .map_err(|reason| StartError::Settings { group, reason })?;
+    let expelled = Expelled::of(&log, me).map_err(|error| storage_error(error.to_string()))?;
     let applied_log = log.clone();
     let (machine, progress, receiver) =
         Machine::new(machine, Box::new(move |upto| applied_log.applied(upto)))
@@ -101,7 +103,7 @@ pub(super) async fn start<L: Log>(
     let freshness = Arc::new(Freshness::new(reader.clone(), settings.lease()));
     let gate = Gate::new(settings.clone(), parking.clone(), grants.clone(), silence);
     let inward = (receiver, freshness.clone());
-    let door = Door::new(group, me, raft.clone(), inward, runtime.clone(), gate);
+    let door = Door::new(group, me, raft.clone(), inward, runtime.clone(), gate.refusing(expelled));
     if let Some(silence) = silence {
         let raft = raft.clone();
         runtime.spawn(async move {

@@ -13,6 +13,7 @@ use crate::adapter::Machine;
 use crate::config::C;
 use crate::convert;
 use crate::follower_lease::Grants;
+use crate::force::Expelled;
 use crate::machine::SnapshotReceiver;
 use crate::parking::{Ballot, Parking};
 use crate::server::recv_snapshot::Part;
@@ -64,6 +65,7 @@ pub(crate) struct Gate {
     grants: Grants,
     /// Until then it gives no votes.
     silent_until: Instant,
+    expelled: Expelled,
 }
 
 impl Gate {
@@ -79,7 +81,13 @@ impl Gate {
             parking,
             grants,
             silent_until: Instant::now() + silence.unwrap_or_default(),
+            expelled: Expelled::default(),
         }
+    }
+
+    /// Refuses all messages of these replicas.
+    pub(crate) fn refusing(self, expelled: Expelled) -> Gate {
+        Gate { expelled, ..self }
     }
 }
 
@@ -118,9 +126,16 @@ impl Door {
                 self.me, self.group, address.to, address.group
             ))));
         }
+        if self.has_expelled(address.from) {
+            return reply.send(Err(refused("a forced recovery has expelled the sender")));
+        }
         if let Err((reply, error)) = self.dispatch(kind, address, input, reply) {
             reply.send(Err(refused(error)));
         }
+    }
+
+    pub(crate) fn has_expelled(&self, replica: ReplicaId) -> bool {
+        self.gate.expelled.contains(replica) && replica != self.me
     }
 
     fn dispatch(

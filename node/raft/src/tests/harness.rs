@@ -288,6 +288,16 @@ impl Cluster {
         told.await.unwrap();
     }
 
+    /// Makes a stopped replica the only voter, and returns the end of its log.
+    pub(super) async fn force(&self, replica: ReplicaId, barrier: ReplicaId) -> LogId {
+        let store = self.store(replica);
+        let log = store.group(GROUP).unwrap();
+        let applied = self.books.get(&replica).map(Book::applied).unwrap_or_default();
+        let order = flotilla_topology::api::ForcedRecovery { group: GROUP, replica, barrier };
+        crate::force_sole_voter(&log, applied, &order, member(replica)).await.unwrap();
+        log.state().last
+    }
+
     pub(super) async fn start(&mut self, replica: ReplicaId) {
         let store = self.store(replica);
         let log = store.group(GROUP).unwrap();

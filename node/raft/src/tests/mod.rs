@@ -3,6 +3,7 @@
 
 mod cluster;
 mod door;
+mod force;
 mod harness;
 mod hunt;
 mod leases;

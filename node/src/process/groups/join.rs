@@ -48,6 +48,7 @@ pub async fn join(
             None => "there is no map yet, so no client is served until PD responds",
         };
         tracing::warn!(%error, "PD is not reachable (check `pd` and PD's `listen.rpc`): {goes_on}");
+        keeper.newer_map.clone().ask(keeper.places.clone()).await;
     }
     // Not what it has just answered: the client passes a map over that is older than the one it has.
     let newest = maps.borrow_and_update().clone();
@@ -161,7 +162,10 @@ pub(super) async fn speak(
             Err(error) if keeper.places.map().is_none() => {
                 tracing::warn!(%error, "still waiting for PD (check `pd` and PD's `listen.rpc`)");
             }
-            Err(error) => tracing::debug!(%error, "heartbeat to PD failed"),
+            Err(error) => {
+                tracing::debug!(%error, "heartbeat to PD failed");
+                tokio::spawn(keeper.newer_map.clone().ask(keeper.places.clone()));
+            }
         }
     }
 }

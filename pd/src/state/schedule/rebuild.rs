@@ -144,12 +144,17 @@ impl State {
         StorageVerdict::Current
     }
 
-    fn is_lost(&self, replica: &ReplicaInfo) -> bool {
+    /// Whether a node reports that its storage has lost replicas.
+    pub(in crate::state) fn has_lost_replicas(&self, node: &str) -> bool {
+        self.live.storage.get(node).is_some_and(|it| it.damage.is_some() || !it.lost.is_empty())
+    }
+
+    pub(in crate::state) fn is_lost(&self, replica: &ReplicaInfo) -> bool {
         self.live.storage.get(&replica.node).is_some_and(|it| it.lost.contains(&replica.id))
     }
 
     /// Whether a replica is neither lost nor in a doubtful directory.
-    pub(super) fn is_intact(&self, replica: &ReplicaInfo) -> bool {
+    pub(in crate::state) fn is_intact(&self, replica: &ReplicaInfo) -> bool {
         let reported = self.live.storage.get(&replica.node);
         !self.is_lost(replica) && reported.is_none_or(|it| it.doubt != Doubt::Open)
     }

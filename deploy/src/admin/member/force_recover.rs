@@ -1,0 +1,200 @@
+//! `flotilla member force-recover`: brings back groups that have lost their majority for good.
+//!
+//! The command collects the logs' positions from the surviving nodes. PD decides, and stores its
+//! decision, so the recovery continues if the command is interrupted.
+
+use crate::admin::link::{self, Operator};
+use crate::admin::nodes;
+use crate::admin::state::ClientFiles;
+use crate::exit::{self, Exit};
+use crate::progress::Progress;
+use crate::serve;
+use clap::Args;
+use flotilla_net::transport::kinds;
+use flotilla_topology::api::{
+    ClusterMap, GroupRecovery, NodeInfo, PdRequest, PdResponse, RecoveryPlan, RecoveryRequest,
+    ReplicaLog,
+};
+use flotilla_topology::units::parse_duration;
+use futures::future::try_join_all;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// How long a lost node's port may take to accept a connection, and then to close it.
+const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+pub(super) struct ForceRecoverArgs {
+    /// Names of all nodes that are lost for good.
+    #[arg(required = true, value_name = "NAME")]
+    lost: Vec<String>,
+    /// Confirm that acknowledged writes may be lost.
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
+    /// Start groups that have no surviving replica again, without any of their keys.
+    #[arg(long)]
+    recreate_empty: bool,
+    /// Stop waiting after this long, with exit code 5. The recovery itself continues.
+    #[arg(long, value_parser = parse_duration, default_value = "5min")]
+    timeout: Duration,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    operator: Operator,
+}
+
+pub(super) fn run(args: &ForceRecoverArgs) -> anyhow::Result<ExitCode> {
+    let (addresses, files, hints) = args.operator.find(None)?;
+    let pd = (addresses, files);
+    let (map, plan) = serve::block_on(recover(args, &pd)).map_err(|e| hints.complete_error(e))?;
+    let lines = hints.complete_all(&describe(args, &map, &plan));
+    if args.json {
+        let json = serde_json::json!({
+            "changed": !plan.groups.is_empty(), "dry_run": !args.yes, "groups": plan.groups,
+            "without_survivor": plan.without_survivor, "lines": lines,
+        });
+        println!("{}", serde_json::to_string_pretty(&json)?);
+    } else {
+        link::print_plan(&lines, args.yes);
+    }
+    if args.yes {
+        serve::block_on(wait(&pd, args.timeout))?;
+    }
+    Ok(if plan.without_survivor.is_empty() { ExitCode::SUCCESS } else { exit::FAILED.into() })
+}
+
+/// The addresses of a cluster's PDs, and the certificate to ask them with.
+type Pds = (Vec<String>, ClientFiles);
+
+async fn ask(pd: &Pds, recovery: RecoveryRequest) -> anyhow::Result<RecoveryPlan> {
+    match link::call(pd.0.clone(), pd.1.clone(), PdRequest::ForceRecover { recovery }).await? {
+        PdResponse::Recovery { plan } => Ok(plan),
+        _ => anyhow::bail!("unexpected response from PD: check that it runs the same version"),
+    }
+}
+
+async fn recover(args: &ForceRecoverArgs, pd: &Pds) -> anyhow::Result<(ClusterMap, RecoveryPlan)> {
+    let map = link::status(pd.0.clone(), pd.1.clone()).await?.map;
+    let tls = nodes::load_tls(&pd.1)?;
+    let alive = map.nodes.iter().filter(|node| node.alive);
+    let asked = alive.map(|node| nodes::call(&tls, (&map, node), kinds::REPLICA_LOGS, &()));
+    let logs: Vec<Vec<ReplicaLog>> = try_join_all(asked).await?;
+    let (lost, recreate_empty) = (args.lost.clone(), args.recreate_empty);
+    let request = RecoveryRequest { lost, logs: logs.concat(), recreate_empty, dry_run: true };
+    let mut plan = ask(pd, request.clone()).await?;
+    if plan.groups.is_empty() {
+        return Ok((map, plan));
+    }
+    let lost = map.nodes.iter().filter(|node| args.lost.contains(&node.name));
+    try_join_all(lost.map(|node| check_not_listening(&map, node))).await?;
+    if args.yes {
+        plan = RecoveryPlan { more: true, ..RecoveryPlan::default() };
+    }
+    while plan.more {
+        let step = ask(pd, RecoveryRequest { dry_run: false, ..request.clone() }).await?;
+        plan = RecoveryPlan { groups: [plan.groups, step.groups].concat(), ..step };
+    }
+    Ok((map, plan))
+}
+
+/// A suspended process answers nothing, but its kernel still accepts connections. It would wake up
+/// with its replicas running.
+async fn check_not_listening(map: &ClusterMap, node: &NodeInfo) -> anyhow::Result<()> {
+    let address = &node.addresses.rpc;
+    if map.nodes.iter().any(|other| other.alive && other.addresses.rpc == *address) {
+        return Ok(());
+    }
+    let Ok(Ok(mut stream)) = timeout(PROBE_DEADLINE, TcpStream::connect(address)).await else {
+        return Ok(());
+    };
+    // A proxy accepts too, and closes when it finds nothing behind it.
+    if timeout(PROBE_DEADLINE, stream.read(&mut [0])).await.is_ok() {
+        return Ok(());
+    }
+    anyhow::bail!(
+        "{address} still accepts connections, so node `{}` may only be paused or cut off: stop it \
+         for good, and try again",
+        node.name
+    )
+}
+
+/// Waits until no order of any earlier run is left either.
+async fn wait(pd: &Pds, limit: Duration) -> anyhow::Result<()> {
+    let (began, progress, mut total) = (Instant::now(), Progress::start("recovering", "groups"), 0);
+    loop {
+        let left = link::status(pd.0.clone(), pd.1.clone()).await?.map.recoveries.len() as u64;
+        if left == 0 {
+            return Ok(());
+        }
+        total = left.max(total);
+        progress.update(total - left, Some(total), "");
+        if began.elapsed() >= limit {
+            let line = format!(
+                "{left} groups have no leader yet: check the logs of their nodes, and run the \
+                 command again to keep waiting"
+            );
+            return Err(Exit::error(exit::TIMED_OUT, line));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn group_line(recovery: &GroupRecovery) -> String {
+    let GroupRecovery { group, namespace, slots, node, kept_index, .. } = recovery;
+    let name = format!("group {group} (namespace `{namespace}`, slots {slots})");
+    if *kept_index == 0 {
+        return format!("{name} starts again on `{node}`: ALL of its keys are lost");
+    }
+    let time = i64::try_from(recovery.last_write_ms).ok().filter(|ms| *ms > 0);
+    let time = time.and_then(chrono::DateTime::from_timestamp_millis);
+    let time = time.map(|time| format!(", last applied write at {time}")).unwrap_or_default();
+    let loss = match recovery.known_lost_entries {
+        0 => "later writes, if there were any, are lost".to_owned(),
+        count => format!("at least {count} later entries are lost"),
+    };
+    format!("{name} continues on `{node}` from entry {kept_index}{time}: {loss}")
+}
+
+fn describe(args: &ForceRecoverArgs, map: &ClusterMap, plan: &RecoveryPlan) -> Vec<String> {
+    let unknown = args.lost.iter().filter(|name| map.nodes.iter().all(|node| node.name != **name));
+    let unknown = unknown.map(|name| format!("`{name}` is not a node of cluster `{}`", map.name));
+    let mut lines: Vec<String> = unknown.chain(plan.groups.iter().map(group_line)).collect();
+    lines.extend(plan.without_survivor.iter().map(|group| {
+        format!(
+            "group {group} has no surviving replica and stays down: bring one of its nodes back, \
+             or pass --recreate-empty"
+        )
+    }));
+    if plan.groups.is_empty() {
+        if plan.without_survivor.is_empty() {
+            let line = "no group has lost its majority with these nodes: nothing changes; \
+                        `flotilla member replace` replaces the replicas of a lost node";
+            lines.push(line.to_owned());
+        }
+        return lines;
+    }
+    lines.push(
+        "each of these groups has ONE replica until PD has copied it to other nodes: add nodes if \
+         too few are left, and follow the copies with `flotilla operations --wait`"
+            .to_owned(),
+    );
+    let is_synced = |it: &GroupRecovery| {
+        map.namespaces.iter().any(|known| known.spec.name == it.namespace && known.spec.synced)
+    };
+    if !map.peers.is_empty() && plan.groups.iter().any(is_synced) {
+        lines.push(format!(
+            "if a linked cluster has writes that are lost here, the links stop and `flotilla \
+             status` says so: `flotilla link rejoin {}` then brings those writes back",
+            map.name
+        ));
+    }
+    if !args.yes {
+        lines.push("make sure that the lost nodes cannot start again, and pass --yes".to_owned());
+    }
+    lines
+}

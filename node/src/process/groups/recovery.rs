@@ -1,0 +1,104 @@
+//! The node's part in a forced recovery: the survivor carries out PD's order, and an expelled
+//! replica stops even if its node cannot reach PD.
+
+use super::GroupKeeper;
+use crate::router::Places;
+use bytes::Bytes;
+use flotilla_group::replica::Group;
+use flotilla_net::transport::{Class, kinds};
+use flotilla_raft::{Member, force_sole_voter, is_forced};
+use flotilla_topology::api::{ClusterMap, ForcedRecovery, HostedReplicas};
+use flotilla_topology::ids::{Epoch, GroupId, ReplicaId, Role};
+use flotilla_topology::policy::FormatLevel;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long other nodes may take to answer. It delays a start without PD.
+const ASK_DEADLINE: Duration = Duration::from_secs(1);
+
+/// What the newest map of any other node places on this one.
+#[derive(Clone, Default)]
+pub(super) struct NewerMap(Arc<Mutex<Option<HostedReplicas>>>);
+
+impl NewerMap {
+    /// Asks all other nodes. Expelled replicas that return together are still a majority of their
+    /// old membership, and without PD only another node can tell them so.
+    pub(super) async fn ask(self, places: Arc<Places>) {
+        let Some(map) = places.map().filter(|map| map.level >= FormatLevel::TWO) else { return };
+        let payload = Bytes::from(map.epoch.to_string());
+        let others = map.nodes.iter().filter(|node| node.name != places.node);
+        let clients = others.filter_map(|node| places.client(Role::Node, &node.name));
+        let asked = clients.map(|client| {
+            let call = client.call(Class::Control, kinds::HOSTED, payload.clone(), ASK_DEADLINE);
+            async {
+                let answer = call.await.ok()?;
+                self.note(serde_json::from_slice(&answer).ok()?);
+                Some(())
+            }
+        });
+        join_all(asked).await;
+    }
+
+    fn note(&self, hosted: HostedReplicas) {
+        let mut newest = self.0.lock();
+        if newest.as_ref().is_none_or(|newest| newest.epoch < hosted.epoch) {
+            *newest = Some(hosted);
+        }
+    }
+
+    /// Whether a replica of the map at `epoch` is gone from a newer one.
+    pub(super) fn lacks(&self, epoch: Epoch, replica: ReplicaId) -> bool {
+        let newest = self.0.lock();
+        newest.as_ref().is_some_and(|it| it.epoch > epoch && !it.replicas.contains(&replica))
+    }
+}
+
+fn order(map: &ClusterMap, group: GroupId, replica: ReplicaId) -> Option<&ForcedRecovery> {
+    map.recoveries.iter().find(|order| (order.group, order.replica) == (group, replica))
+}
+
+impl GroupKeeper {
+    /// Stops the replicas that have a recovery to carry out, and those that a newer map lacks.
+    pub(super) async fn stop_for_recovery(&self, map: &ClusterMap) {
+        if map.recoveries.is_empty() && self.newer_map.0.lock().is_none() {
+            return;
+        }
+        let must_restart = |group: &Group| {
+            let id = group.context.group;
+            order(map, id, group.replica)
+                .is_some_and(|order| self.logs.group(id).is_ok_and(|log| !is_forced(&log, order)))
+        };
+        for group in self.places.groups() {
+            if self.newer_map.lacks(map.epoch, group.replica) {
+                tracing::warn!(
+                    group = %group.context.group, replica = %group.replica,
+                    "stopping a replica that the newer map of another node does not have"
+                );
+                self.end_group(&group).await;
+            } else if must_restart(&group) {
+                self.end_group(&group).await;
+            }
+        }
+        // It is of no more use once PD has sent that map.
+        self.newer_map.0.lock().take_if(|newest| newest.epoch <= map.epoch);
+    }
+
+    /// Carries out the map's order for a replica that is about to start, if there is one.
+    pub(super) async fn force_if_ordered(
+        &self,
+        map: &ClusterMap,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> anyhow::Result<()> {
+        let Some(order) = order(map, group, replica) else { return Ok(()) };
+        let log = self.logs.group(group)?;
+        if !is_forced(&log, order) {
+            tracing::warn!(%group, %replica, "forced recovery: this replica continues alone");
+            let applied = self.engine.group(group)?.map(|meta| meta.applied).unwrap_or_default();
+            force_sole_voter(&log, applied, order, Member::node(self.places.node.clone())).await?;
+        }
+        Ok(())
+    }
+}
