@@ -4,7 +4,10 @@
 //! when two conflict. Checks against the topology file are in [`Config::settings`], because all
 //! clusters share that file.
 
+mod schedule;
+
 pub use crate::store::etcd::access::{EtcdAccess, EtcdTls, Password};
+pub use schedule::ScheduleConfig;
 
 use crate::state::{Bootstrap, PARTITIONS_MAX, Settings};
 use flotilla_base::config::{ConfigError, Source, path, read_text};
@@ -78,6 +81,9 @@ pub struct Config {
     /// When and how the namespace `default` is created.
     #[serde(default)]
     pub bootstrap: BootstrapConfig,
+    /// When and how fast replicas are moved.
+    #[serde(default)]
+    pub schedule: ScheduleConfig,
     /// Bytes of log that a group keeps for each peer that lags. Beyond, the peer needs a merge; the
     /// time until then is the runway of its link.
     #[serde(default = "default_backlog_budget", deserialize_with = "lenient::size")]
@@ -340,6 +346,7 @@ impl Config {
             ));
         }
         self.validate_bootstrap(&mut problems);
+        problems.extend(self.schedule.settings().err().into_iter().flatten());
         if let Some((etcd, access)) = self.store.etcd() {
             etcd.validate(access.tls.is_some(), &mut problems);
             access.validate(&mut problems);
@@ -415,6 +422,7 @@ impl Config {
                 colocated: self.bootstrap.colocated,
                 databases: self.bootstrap.databases,
             },
+            schedule: self.schedule.settings().map_err(ConfigError::Invalid)?,
             backlog_budget_bytes: self.backlog_budget_bytes,
             backlog_budget_seconds: self.backlog_budget_seconds,
             fence_after_seconds: self.fence_after_seconds,

@@ -246,6 +246,7 @@ impl Driver {
                 self.store.commit(reign, step.changes).await?;
                 metrics::histogram!("flotilla_pd_commit_seconds")
                     .record(began.elapsed().as_secs_f64());
+                log_operations(&state, &step.state);
             }
             state = step.state;
             self.publish(&state);
@@ -294,6 +295,16 @@ fn measure(map: Option<&Arc<ClusterMap>>) {
     metrics::gauge!("flotilla_pd_leads").set(f64::from(u8::from(map.is_some())));
     metrics::gauge!("flotilla_pd_map_epoch").set(map.map_or(0.0, |map| map.epoch.0 as f64));
     metrics::gauge!("flotilla_pd_groups").set(map.map_or(0.0, |map| map.groups.len() as f64));
+}
+
+/// Logs the operations that have begun or changed their state.
+fn log_operations(before: &State, after: &State) {
+    for now in after.operations() {
+        if !before.operations().iter().any(|was| (was.id, was.state) == (now.id, now.state)) {
+            let (id, state, detail) = (now.id, now.state.word(), &now.detail);
+            tracing::info!(id, steps = now.done, detail, "operation {state}: {}", now.kind);
+        }
+    }
 }
 
 fn measure_troubles((leaderless, problems): (usize, usize), under_replicated: usize) {
@@ -381,6 +392,7 @@ mod tests {
                 colocated: false,
                 databases: 1,
             },
+            schedule: Default::default(),
             backlog_budget_bytes: 1 << 30,
             backlog_budget_seconds: 86_400,
             fence_after_seconds: None,

@@ -231,6 +231,7 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         | PdRequest::DropNamespace { .. }
         | PdRequest::SyncNamespace { .. }
         | PdRequest::ReplaceNode { .. }
+        | PdRequest::Schedule { .. }
         | PdRequest::RemoveNode { .. }
         | PdRequest::ForceRecover { .. }
         | PdRequest::RemoveSyncer { .. }
@@ -279,6 +280,7 @@ fn method(request: &PdRequest) -> &'static str {
         PdRequest::DropNamespace { .. } => "drop_namespace",
         PdRequest::SyncNamespace { .. } => "sync_namespace",
         PdRequest::ReplaceNode { .. } => "replace_node",
+        PdRequest::Schedule { .. } => "schedule",
         PdRequest::RemoveNode { .. } => "remove_node",
         PdRequest::ForceRecover { .. } => "force_recover",
         PdRequest::RemoveSyncer { .. } => "remove_syncer",

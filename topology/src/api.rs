@@ -8,6 +8,7 @@ mod calls;
 mod health;
 mod levels;
 mod links;
+mod operations;
 mod recovery;
 mod storage;
 mod users;
@@ -16,6 +17,10 @@ pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
 pub use health::{ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport};
 pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
+};
+pub use operations::{
+    Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
+    ScheduleRequest, ScheduleStatus,
 };
 pub use recovery::{
     ForcedRecovery, GroupRecovery, HostedReplicas, LogAction, LogOutcome, LogRequest, RecoveryPlan,
@@ -217,6 +222,9 @@ pub struct ClusterMap {
     /// Forced recoveries whose replicas do not lead yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recoveries: Vec<ForcedRecovery>,
+    /// Drained nodes, the placement of namespaces, and replicas that are being moved.
+    #[serde(default, skip_serializing_if = "PlacementRules::is_default")]
+    pub placement: PlacementRules,
     /// The version of the cluster's [`UserTable`]; 0 if no user was ever set.
     #[serde(default, skip_serializing_if = "users::is_unset")]
     pub users_version: u64,
@@ -258,6 +266,7 @@ impl ClusterMap {
             recoveries: Vec::new(),
             users_version: 0,
             directories: BTreeMap::new(),
+            placement: PlacementRules::default(),
             level: FormatLevel::CURRENT,
             peer_levels: BTreeMap::new(),
         }

@@ -29,7 +29,7 @@ use flotilla_raft::{ChangeError, Member, Membership, RaftGroup, RaftGroups, Sett
 use flotilla_topology::api::{ClusterMap, GroupInfo, ReplicaInfo, ReplicaStatus};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Origin, ReplicaId, Role};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -77,6 +77,10 @@ pub struct GroupKeeper {
     swept: parking_lot::Mutex<Option<(Epoch, GroupId)>>,
     /// Groups that belong here and could not be started when it was last tried.
     not_started: parking_lot::Mutex<BTreeSet<GroupId>>,
+    /// The number of this node's data directory; unset on a standalone node.
+    directory: OnceLock<u64>,
+    /// The epoch of the map that is being reconciled. The work on older ones is over.
+    map_epoch: AtomicU64,
     /// The node stops in good order: groups that stop now were told to.
     stopping: AtomicBool,
     format: tokio::sync::Mutex<Option<format::DirectoryFormat>>,
@@ -110,6 +114,8 @@ impl GroupKeeper {
             transfers: Default::default(),
             swept: Default::default(),
             not_started: Default::default(),
+            directory: OnceLock::new(),
+            map_epoch: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             format: Default::default(),
             newer_map: Default::default(),
@@ -140,6 +146,7 @@ impl GroupKeeper {
     }
 
     async fn reconcile(&self, map: &ClusterMap) {
+        self.map_epoch.store(map.epoch.0, Ordering::SeqCst);
         self.mind_life(map);
         self.follow_level().await;
         self.reconcile_but(map, |_| false).await;
@@ -170,7 +177,7 @@ impl GroupKeeper {
             }
             match (mine, running) {
                 (Some(replica), None) if self.newer_map.lacks(map.epoch, replica.id) => {}
-                (Some(replica), None) if self.admits(replica.id) => {
+                (Some(replica), None) if self.admits(replica.id) && self.owns(map, replica) => {
                     if let Err(error) = self.start_group(map, info, replica).await {
                         tracing::error!(group = %info.id, %error, "cannot start the group");
                         not_started.insert(info.id);
@@ -189,6 +196,18 @@ impl GroupKeeper {
         // All at once: a group without a majority takes its time, and many may have lost it together.
         let all: Vec<_> = led.iter().map(|(info, group)| self.lead(map, info, group)).collect();
         futures::future::join_all(all).await;
+    }
+
+    /// Whether a replica on this node belongs to this data directory. In another one it would have
+    /// lost its log and could vote twice.
+    fn owns(&self, map: &ClusterMap, replica: &ReplicaInfo) -> bool {
+        let directories = map.directories.get(&replica.node).zip(self.directory.get());
+        directories.is_none_or(|(known, own)| known == own) && !map.placement.is_lost(replica)
+    }
+
+    /// See [`NodeReport::map_epoch`](flotilla_topology::api::NodeReport::map_epoch).
+    pub fn map_epoch(&self) -> Epoch {
+        Epoch(self.map_epoch.load(Ordering::SeqCst))
     }
 
     async fn start_group(
@@ -282,19 +301,19 @@ impl GroupKeeper {
         if let Err(error) = self.set_members(map, info, group).await {
             tracing::debug!(group = %info.id, %error, "membership not changed yet");
         }
-        if info.preferred_leader == self.places.node {
+        let is_leaving = info.replicas.iter().all(|replica| replica.id != group.replica);
+        if info.preferred_leader == self.places.node && !is_leaving {
             return;
         }
-        let preferred = info.replicas.iter().find(|replica| replica.node == info.preferred_leader);
-        let alive = map.nodes.iter().any(|node| node.name == info.preferred_leader && node.alive);
-        let votes = |id| group.raft.status().membership.is_voter(id);
-        let Some(preferred) = preferred.filter(|it| alive && votes(it.id)) else { return };
+        let next = members::next_leader(map, info, &group.raft.status(), group.replica);
+        let Some(preferred) = next else { return };
         {
             let mut transfers = self.transfers.lock();
             let last = transfers.entry(info.id).or_insert_with(Instant::now);
             // A group that was handed over and is still here takes no writes: said again at once.
             let stuck = group.raft.has_handed_over(group.term());
-            if last.elapsed() < TRANSFER_INTERVAL && !stuck {
+            let interval = if is_leaving { KEEP_INTERVAL } else { TRANSFER_INTERVAL };
+            if last.elapsed() < interval && !stuck {
                 return;
             }
             *last = Instant::now();

@@ -20,7 +20,7 @@ use failures::Failures;
 use flotilla_engine::throttle::Writes;
 use flotilla_group::replica::Group;
 use flotilla_net::http::Health;
-use flotilla_topology::api::{ClusterMap, GroupInfo, NodeReport};
+use flotilla_topology::api::{ClusterMap, GroupInfo, NodeReport, ReplicaInfo};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use replicas::{ReplicaWatch, Sample};
@@ -129,6 +129,7 @@ impl GroupKeeper {
         let observed = self.monitor.sampled(&self.places);
         NodeReport {
             stopping: observed.stopping,
+            map_epoch: self.map_epoch(),
             leaderless: observed.groups_where(ReplicaWatch::is_leaderless),
             stalled: observed.groups_where(ReplicaWatch::is_stalled),
             unreachable: observed.unreachable.iter().cloned().collect(),
@@ -163,7 +164,10 @@ fn reasons_not_ready(node: &str, map: Option<&ClusterMap>, observed: &Observed) 
         conditions.iter().filter(|(holds, _)| *holds).map(|(_, why)| (*why).to_owned()).collect();
     let mut groups: BTreeMap<&str, Vec<GroupId>> = BTreeMap::new();
     for info in &map.groups {
-        if let Some(why) = group_fault(node, info, observed) {
+        // Clients do not depend on a replica that a move is still adding here.
+        let joins = |it: &ReplicaInfo| it.node == node && map.placement.joining.contains(&it.id);
+        let holder = if info.replicas.iter().any(joins) { None } else { Some(node) };
+        if let Some(why) = group_fault(holder, info, observed) {
             groups.entry(why).or_default().push(info.id);
         }
     }
@@ -179,14 +183,14 @@ fn reasons_not_ready(node: &str, map: Option<&ClusterMap>, observed: &Observed) 
 }
 
 /// Why this node cannot serve a group properly, if it cannot.
-fn group_fault(node: &str, info: &GroupInfo, observed: &Observed) -> Option<&'static str> {
+fn group_fault(node: Option<&str>, info: &GroupInfo, observed: &Observed) -> Option<&'static str> {
     // For a group without a local replica this is the only check. PD's leader hint goes stale
     // while PD is down, and would then make every node unready after an election.
     let reachable = info.replicas.iter().filter(|it| !observed.unreachable.contains(&it.node));
     if reachable.count() * 2 <= info.replicas.len() {
         return Some("have no majority that this node can reach");
     }
-    let mine = info.replicas.iter().find(|replica| replica.node == node)?;
+    let mine = info.replicas.iter().find(|replica| Some(replica.node.as_str()) == node)?;
     match observed.replicas.get(&(info.id, mine.id)) {
         None => Some("have a replica here that is not running"),
         Some(watch) if watch.is_leaderless() => Some("have no leader that this node can reach"),

@@ -93,7 +93,7 @@ impl Progress {
     fn new(map: &ClusterMap, group: &GroupInfo) -> Progress {
         let namespace = map.namespaces.iter().find(|namespace| namespace.id == group.namespace);
         let configured = namespace.map_or(1, |namespace| usize::from(namespace.spec.replicas));
-        let voters = configured.min(group.replicas.len()).min(group.birth.len());
+        let voters = configured.min(map.fewest_voters(group)).min(group.birth.len());
         let followers = group.replicas.len().saturating_sub(1);
         Progress { group: group.id, target: None, reached: voters / 2, followers }
     }

@@ -9,6 +9,7 @@
 //! * Counters only increase, in the same transaction that uses the id.
 
 use super::links::PeerRecord;
+use super::schedule::operations::Schedule;
 use super::users::UsersRecord;
 use flotilla_topology::api::{NamespaceInfo, NodeInfo, PeerCluster, ReplicaInfo, SyncerInfo};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Incarnation, NamespaceId, ReplicaId};
@@ -243,6 +244,8 @@ pub struct Durable {
     pub counters: Counters,
     /// By name.
     pub nodes: BTreeMap<String, NodeRecord>,
+    /// Operations and placement rules. Not stored below format level 2.
+    pub schedule: Schedule,
     /// By name.
     pub syncers: BTreeMap<String, SyncerRecord>,
     /// By number.
@@ -277,6 +280,7 @@ impl Durable {
         match key.split_once('/') {
             None if key == "meta" => {}
             None if key == "counters" => self.counters = decode(key, bytes)?,
+            None if key == "schedule" => self.schedule = decode(key, bytes)?,
             None if key == "users" => {
                 // The parser's error may quote a password hash.
                 self.users = decode(key, bytes).map_err(|_| damaged(key, "not a user table"))?;
@@ -332,6 +336,7 @@ impl Durable {
         let mut changes = Vec::new();
         put_if_changed(&mut changes, "meta", &self.meta, &next.meta);
         put_if_changed(&mut changes, "counters", &self.counters, &next.counters);
+        put_if_changed(&mut changes, "schedule", &self.schedule, &next.schedule);
         let peers = |durable: &Durable| durable.peers.values().cloned().collect::<Vec<_>>();
         put_if_changed(&mut changes, "peers", &peers(self), &peers(next));
         put_if_changed(&mut changes, "users", &self.users, &next.users);

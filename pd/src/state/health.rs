@@ -176,6 +176,7 @@ impl State {
                 member.unreachable.join("`, `")
             ));
         }
+        self.schedule_notices(&mut notices);
         self.level_notices(&mut notices);
         ClusterHealth {
             pd_term: self.durable.counters.life,
@@ -183,6 +184,7 @@ impl State {
             members,
             leaderless: self.leaderless().into_iter().collect(),
             unready_replicas: self.unready_replicas(),
+            schedule: self.schedule_status(),
             lags: self.group_lags(),
             notices,
         }

@@ -109,6 +109,8 @@ pub(super) struct Live {
     pub levels: super::levels::Reported,
     /// Nodes that cannot reach each other.
     pub cuts: Cuts,
+    /// The scheduler's timers.
+    pub rounds: super::schedule::operations::Rounds,
     /// Groups whose syncers do not follow them yet.
     pub waits: Waits,
     /// Since when peers are away beyond their backlog budget.

@@ -31,16 +31,11 @@ impl State {
         check_node(&node)?;
         self.check_datacenter("node", &node.name, &node.datacenter)?;
         let durable = &*self.durable;
+        let is_wiped = durable.nodes.get(&node.name).is_some_and(|it| it.directory != directory);
+        if is_wiped && let Some(answer) = self.refuse_wiped(process, &node.name) {
+            return answer;
+        }
         match durable.nodes.get(&node.name) {
-            Some(known) if known.directory != directory => {
-                let reason = format!(
-                    "node `{0}` is registered with another data directory: a replica that lost its \
-                     log could vote twice. Start it with its old directory, or give it a new name \
-                     and run `flotilla member replace {0}`",
-                    node.name
-                );
-                return taken(process, false, reason);
-            }
             Some(known)
                 if known.info.datacenter != node.datacenter && carries(durable, &node.name) > 0 =>
             {
@@ -86,6 +81,10 @@ impl State {
         }
         let name = node.name.clone();
         let witnessed = durable.nodes.get(&name).and_then(|known| known.witnessed);
+        let witnessed = witnessed.filter(|_| !is_wiped);
+        if is_wiped {
+            self.accept_wiped(&name);
+        }
         let record = NodeRecord { info: NodeInfo { alive: false, ..node }, directory, witnessed };
         if self.durable.nodes.get(&name) != Some(&record) {
             self.durable_mut().nodes.insert(name.clone(), record);
@@ -152,10 +151,12 @@ impl State {
         if !self.durable.nodes.contains_key(name) {
             return Ok(Done::Plain);
         }
-        if self.live.shown.nodes.contains(name) {
-            refuse!("node `{name}` is alive: stop it first");
-        }
         let carried = carries(&self.durable, name);
+        if self.live.shown.nodes.contains(name) {
+            let drain = format!("empty it with `flotilla member drain {name}`, and ");
+            let drain = if carried > 0 { drain.as_str() } else { "" };
+            refuse!("node `{name}` is alive: {drain}stop it first");
+        }
         if carried > 0 {
             refuse!(
                 "node `{name}` hosts {carried} replicas: replace them first with \
@@ -170,6 +171,7 @@ impl State {
             );
         }
         self.durable_mut().nodes.remove(name);
+        self.forget_rules();
         self.live.nodes.remove(name);
         self.live.storage.remove(name);
         Ok(Done::Plain)

@@ -54,6 +54,7 @@ use std::sync::Arc;
 
 pub(crate) use namespaces::PARTITIONS_MAX;
 pub(crate) use problems::summary;
+pub use schedule::operations::{MOVES_MAX, ScheduleSettings};
 
 /// A life of the store has this many revisions: at one per microsecond, more than an hour; at the
 /// few per second that a cluster makes, some decades. Lives times this stay exact in a double
@@ -96,6 +97,8 @@ pub struct Settings {
     pub peers: Vec<PeerCluster>,
     /// The namespace `default`.
     pub bootstrap: Bootstrap,
+    /// When and how fast replicas are moved.
+    pub schedule: ScheduleSettings,
     /// Bytes of log that a group keeps for a peer that lags; beyond, that peer needs a merge.
     pub backlog_budget_bytes: u64,
     /// How old a backlog may get, in seconds.
@@ -188,6 +191,7 @@ enum Done {
         done: bool,
     },
     Recovery(flotilla_topology::api::RecoveryPlan),
+    Scheduled(flotilla_topology::api::SchedulePlan),
     Status,
     Users {
         applied: bool,
@@ -294,6 +298,9 @@ impl State {
             next.live.now_ms = now_ms;
         }
         next.upkeep();
+        if Arc::ptr_eq(&next.durable, &self.durable) {
+            next.advance_operations();
+        }
         let changes = next.publish(self);
         let answer = match outcome {
             Ok(done) => done.map(|done| next.answer(done)),
@@ -412,6 +419,7 @@ impl State {
             PdRequest::SyncNamespace { name, dry_run } => self.sync_namespace(&name, dry_run),
             PdRequest::DropNamespace { name } => self.drop_namespace(&name),
             PdRequest::ReplaceNode { name, dry_run } => self.replace_node(&name, dry_run),
+            PdRequest::Schedule { request, dry_run } => self.schedule_request(request, dry_run),
             PdRequest::RemoveNode { name } => self.remove_node(&name),
             PdRequest::ForceRecover { recovery } => self.force_recover(&recovery),
             PdRequest::RemoveSyncer { name } => self.remove_syncer(&name),
@@ -488,6 +496,7 @@ impl State {
             Done::Namespace(namespace) => PdResponse::Namespace { namespace },
             Done::Plan { lines, done } => PdResponse::LinkPlan { lines, done },
             Done::Recovery(plan) => PdResponse::Recovery { plan },
+            Done::Scheduled(plan) => PdResponse::Scheduled { plan },
             Done::Status => PdResponse::Status { status: Box::new(self.status()) },
             Done::Users { applied } => {
                 PdResponse::Users { table: Arc::clone(&self.durable.users.table), applied }
@@ -575,6 +584,7 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
         recoveries: durable.groups.values().filter_map(|group| group.forced).collect(),
         users_version: durable.users.version(),
         directories: directories.collect(),
+        placement: durable.schedule.published(),
         level: durable.level(),
         peer_levels: durable.peer_levels(),
     }

@@ -105,7 +105,7 @@ impl State {
         Ok(())
     }
 
-    fn find_namespace(&self, name: &str) -> Result<NamespaceInfo, Refusal> {
+    pub(super) fn find_namespace(&self, name: &str) -> Result<NamespaceInfo, Refusal> {
         check_name("namespace", name)?;
         let all = self.durable.namespaces.values().map(|record| &record.info);
         if let Some(info) = all.clone().find(|info| info.spec.name == name) {
@@ -202,7 +202,8 @@ impl State {
             .map(|info| Host {
                 name: info.name.clone(),
                 datacenter: info.datacenter.clone(),
-                alive: self.live.shown.nodes.contains(&info.name),
+                alive: self.live.shown.nodes.contains(&info.name)
+                    && !self.schedule().rules.drained.contains(&info.name),
                 replicas: carried.get(info.name.as_str()).copied().unwrap_or(0),
             })
             .chain(empty.map(|datacenter| Host {
@@ -335,6 +336,7 @@ impl State {
         let durable = self.durable_mut();
         durable.namespaces.remove(&id);
         durable.groups.retain(|_, group| group.namespace != id);
+        self.forget_rules();
         let left = self.durable.clone();
         self.live.forget_groups(|group| !left.groups.contains_key(&group));
         Ok(Done::Plain)
@@ -343,8 +345,11 @@ impl State {
     /// Creates `default` and the databases once as many nodes are alive as are expected.
     pub(super) fn bootstrap(&mut self) {
         if self.waits_for().is_none() {
-            // `problems` reports a refusal, and every step tries again.
-            let _ = self.create_initial_namespaces();
+            // All or none: `problems` reports a refusal, and every step tries again.
+            let mut next = self.clone();
+            if next.create_initial_namespaces().is_ok() {
+                *self = next;
+            }
         }
     }
 
@@ -359,9 +364,12 @@ impl State {
         }
         let default = spec(DEFAULT_NAMESPACE.to_owned(), partitions);
         self.create_namespace(default, colocated.then_some(options))?;
-        for number in 1..databases {
+        for name in (1..databases).map(|number| number.to_string()) {
             // An operator may have created it already, with other settings.
-            let _ = self.create_namespace(spec(number.to_string(), 1), Some(options));
+            if self.durable.namespaces.values().all(|known| known.info.spec.name != name) {
+                let refusal = |Refusal(why)| Refusal(format!("database {name}: {why}"));
+                self.create_namespace(spec(name.clone(), 1), Some(options)).map_err(refusal)?;
+            }
         }
         Ok(())
     }
@@ -425,7 +433,7 @@ fn what_options_mean(info: &NamespaceInfo, options: NamespaceOptions) -> Vec<Str
     lines
 }
 
-fn check_spec(spec: &NamespaceSpec) -> Result<(), Refusal> {
+pub(super) fn check_spec(spec: &NamespaceSpec) -> Result<(), Refusal> {
     check_name("namespace", &spec.name)?;
     if !(1..=PARTITIONS_MAX).contains(&spec.partitions) {
         refuse!(

@@ -4,7 +4,7 @@
 
 use super::State;
 use super::durable::GroupRecord;
-use flotilla_topology::api::{LinkState, Standing};
+use flotilla_topology::api::{LinkState, OperationKind, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
 use flotilla_topology::slot::Slot;
@@ -162,17 +162,28 @@ impl State {
     }
 
     fn placement_problems(&self, lines: &mut Vec<String>) {
-        let groups: Vec<GroupVoters> = self
-            .durable
-            .groups
-            .values()
-            .map(|group| GroupVoters {
+        let (hosts, mut all) = (self.hosts(), Vec::new());
+        for (id, namespace) in &self.durable.namespaces {
+            let spec = &namespace.info.spec;
+            let alter = OperationKind::Alter { namespace: spec.name.clone() };
+            if self
+                .schedule()
+                .running(&alter)
+                .is_some_and(|id| self.schedule().undo.contains_key(&id))
+            {
+                continue; // an operator has just changed the rules, and the operation reports on it
+            }
+            let groups = self.durable.groups.range(namespace.first_group..).map(|(_, group)| group);
+            let voters = |group: &GroupRecord| GroupVoters {
                 group: group.id,
                 voters: group.replicas.iter().map(|replica| replica.node.clone()).collect(),
-                wanted: group.birth.len(),
-            })
-            .collect();
-        let all = violations(&self.hosts(), &groups);
+                wanted: usize::from(spec.replicas),
+            };
+            let groups: Vec<_> = groups.take_while(|it| it.namespace == *id).map(voters).collect();
+            let placement = self.durable.placement(*id);
+            let allowed = hosts.iter().filter(|host| placement.allows(&host.datacenter));
+            all.extend(violations(&allowed.cloned().collect::<Vec<_>>(), &groups));
+        }
         // A dead node is told once, and a group that it stops is told as one without a leader.
         let told = |violation: &&Violation| !matches!(violation, Violation::DeadVoters { .. });
         lines.extend(all.iter().filter(told).map(Violation::to_string));

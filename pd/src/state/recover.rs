@@ -8,6 +8,7 @@
 use super::durable::{Counters, Durable, GroupRecord, Meta, NamespaceRecord, NodeRecord};
 use super::durable::{LoadError, SyncerRecord};
 use super::links::{Gone, PeerRecord};
+use super::schedule::operations::Schedule;
 use super::users::UsersRecord;
 use super::{REVISIONS_PER_LIFE, Settings};
 use flotilla_topology::api::{ClusterMap, GroupInfo, NodeInfo, PeerCluster, SyncerInfo};
@@ -47,6 +48,7 @@ pub fn recovered(
         },
         counters: counters(map),
         nodes: map.nodes.iter().map(|info| node(info, map)).collect(),
+        schedule: Schedule::recovered(map, next_epoch(map)),
         syncers: map.syncers.iter().map(syncer).collect(),
         namespaces: namespaces(map)?,
         groups: map.groups.iter().map(|info| (info.id, group(info, map))).collect(),

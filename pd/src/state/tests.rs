@@ -31,6 +31,8 @@ mod rebuild;
 
 mod replace;
 
+mod schedule;
+
 mod speakers;
 
 mod stuck;
@@ -53,6 +55,8 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
             ..PeerCluster::default()
         }],
         bootstrap: Bootstrap { nodes, partitions: 8, replicas, colocated: false, databases: 1 },
+        // Tests that are not about moves keep their spare nodes empty.
+        schedule: ScheduleSettings { rebalance: false, replace_after_ms: None, moves_max: 4 },
         backlog_budget_bytes: 1 << 30,
         backlog_budget_seconds: 86_400,
         fence_after_seconds: None,

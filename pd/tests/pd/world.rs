@@ -63,6 +63,7 @@ impl World {
             topology: None,
             bootstrap: BootstrapConfig { nodes: 3, partitions: 4, ..BootstrapConfig::default() },
             peers: None,
+            schedule: Default::default(),
             backlog_budget_bytes: 1 << 30,
             backlog_budget_seconds: flotilla_pd::config::BACKLOG_SECONDS_DEFAULT,
             fence_after_seconds: None,

@@ -42,8 +42,8 @@ pub enum PdRequest {
     RegisterNode {
         /// The node's name, datacenter and addresses.
         node: NodeInfo,
-        /// Random number made when its directory was created; a known name with another one is
-        /// refused, since a replica that lost its log would vote twice.
+        /// Random number made when its directory was created; a known name with another one
+        /// loses its replicas or is refused, since a replica without its log would vote twice.
         directory: u64,
     },
     /// A syncer (re)appears; its earlier tenures end. Answered by [`PdResponse::Registered`].
@@ -186,6 +186,13 @@ pub enum PdRequest {
         /// Only tell what would happen.
         dry_run: bool,
     },
+    /// Starts or stops an operation. Needs format level 2. Answered by [`PdResponse::Scheduled`].
+    Schedule {
+        /// What to do.
+        request: super::ScheduleRequest,
+        /// Only describe what would happen.
+        dry_run: bool,
+    },
     /// Takes a node out of the map for good. Refused while it is alive or carries replicas.
     RemoveNode {
         /// Node name.
@@ -280,6 +287,11 @@ pub enum PdResponse {
     Recovery {
         /// The groups, and what each may lose.
         plan: RecoveryPlan,
+    },
+    /// What a request to the scheduler does, or would do.
+    Scheduled {
+        /// The description, and the operation to wait for.
+        plan: super::SchedulePlan,
     },
     /// The ACL users.
     Users {

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub struct NodeReport {
     /// The node is shutting down.
     pub stopping: bool,
+    /// The node starts no membership change from a map with a lower epoch any more.
+    pub map_epoch: crate::ids::Epoch,
     /// Groups whose local replica is not in contact with a leader that has a quorum.
     pub leaderless: Vec<GroupId>,
     /// Groups that the node leads, and whose pending entries are not being committed and applied.
@@ -60,6 +62,9 @@ pub struct ClusterHealth {
     pub leaderless: Vec<GroupId>,
     /// Replicas that a quorum cannot rely on now: down, not started, stuck or behind.
     pub unready_replicas: Vec<ReplicaId>,
+    /// PD's operations, such as drains, with their progress.
+    #[serde(skip_serializing_if = "super::ScheduleStatus::is_default")]
+    pub schedule: super::ScheduleStatus,
     /// The lag of every peer in every synced group.
     pub lags: Vec<GroupLag>,
     /// Conditions that deserve attention but are not problems, one line each.

@@ -1,7 +1,7 @@
 //! Replica placement: which nodes host a group's replicas, and which replica should lead.
 //!
-//! Three pure decisions that PD makes repeatedly: [`place`] new groups (and [`add_voter`] to an
-//! existing one), `spread_leaders`, and list the `violations` in the current placement.
+//! Pure decisions that PD makes repeatedly: [`place`] new groups (and [`add_voter`] to an existing
+//! one), plan moves ([`Planner`]), `spread_leaders`, and list the `violations` of a placement.
 //!
 //! Invariants:
 //! * The spread rule is a hard constraint: a group's replicas are spread evenly over as many
@@ -15,9 +15,11 @@
 //! PD itself decides which nodes are alive, assigns replica ids, and chooses when to act.
 
 mod leaders;
+mod moves;
 mod violations;
 
 pub use leaders::{GroupLeader, spread_leaders};
+pub use moves::{CannotMove, Change, Members, Planner};
 pub use violations::{GroupVoters, Violation, violations};
 
 use crate::api::ClusterMap;

@@ -4,8 +4,8 @@
 //!
 //! A group's absence from the map does not prove that it was dropped: a PD running on an old copy
 //! of its store does not know the newest groups. So a group is removed only if PD has already
-//! allocated its id. Likewise, a replica is removed only if the map has a replica of that group
-//! with a higher id, which must have been created later.
+//! allocated its id. Likewise, a replica is removed only if the map shows that PD has issued its
+//! id: by `issued_below`, or by a replica of that group with a higher id.
 
 use super::GroupKeeper;
 use flotilla_engine::rocks::EngineError;
@@ -52,8 +52,11 @@ impl GroupKeeper {
         let known = map.groups.iter().filter(|info| info.id < map.next_group);
         let replaced = |info: &&GroupInfo| {
             let mut all = info.replicas.iter().chain(&info.former);
-            let newer = |replica| info.replicas.iter().any(|other| other.id > replica);
-            stored.get(&info.id).is_some_and(|replica| newer(*replica))
+            let is_issued = |replica: &ReplicaId| {
+                *replica < map.placement.issued_below
+                    || info.replicas.iter().any(|other| other.id > *replica)
+            };
+            stored.get(&info.id).is_some_and(is_issued)
                 && all.all(|replica| replica.node != self.places.node)
         };
         known.filter(replaced).map(|info| info.id).collect()

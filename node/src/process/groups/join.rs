@@ -35,6 +35,7 @@ pub async fn join(
     directory: u64,
     stop: CancellationToken,
 ) -> Result<(), StartError> {
+    keeper.directory.get_or_init(|| directory);
     let mut maps = pd.watch_map();
     let cached = maps.borrow().clone();
     if let Some(map) = cached {
@@ -145,6 +146,7 @@ pub(super) async fn speak(
             _ = tick.tick() => {}
         }
         let request = if registered {
+            // The report first: the voters must be at least as new as its map epoch.
             let report = Some(keeper.report());
             PdRequest::NodeHeartbeat { name: name(), replicas: keeper.statuses(), report }
         } else {

@@ -1,16 +1,18 @@
 //! Raft membership changes: reconciles the members of the groups that this node leads with the map.
-//! That covers syncer learners and replacement replicas. A replacement also starts as a learner,
-//! and is promoted to voter once it has caught up.
+//! That covers syncer learners and new replicas. A new replica also starts as a learner, and is
+//! promoted to voter once it has caught up.
 
 use super::GroupKeeper;
 use flotilla_group::replica::Group;
 use flotilla_raft::{ChangeError, Member, RaftStatus};
-use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::api::{ClusterMap, GroupInfo, ReplicaInfo};
 use flotilla_topology::ids::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A replica may vote when it lacks so many entries at most: a majority that needs it waits for them.
 const VOTER_LAG_MAX: u64 = 1000;
+/// A leader that is being removed passes over a preferred successor that lacks more entries.
+const LEADER_LAG_MAX: u64 = 100;
 
 /// Who votes, in either set while that changes; nobody as long as it may still come to nothing.
 pub(super) fn voters(status: &RaftStatus) -> Vec<ReplicaId> {
@@ -44,57 +46,114 @@ impl GroupKeeper {
             matched > 0 && matched + VOTER_LAG_MAX >= status.last_index
         };
         let alive = |id: ReplicaId| {
-            let replica = info.former.iter().find(|replica| replica.id == id);
-            let node = replica.and_then(|it| map.nodes.iter().find(|node| node.name == it.node));
-            node.is_some_and(|node| node.alive)
+            let mut all = info.replicas.iter().chain(&info.former);
+            id == group.replica || all.any(|it| it.id == id && is_alive(map, &it.node))
         };
-        let Some(next) = next_voters(&status.membership.configs, &wanted, has_log, alive) else {
+        let (configs, leader) = (&status.membership.configs, group.replica);
+        let Some(next) = next_voters(configs, (&wanted, leader), has_log, alive) else {
             return Ok(());
         };
-        tracing::info!(
-            group = %info.id, voters = ?next,
-            "changing the voters to complete a replica replacement"
-        );
+        tracing::info!(group = %info.id, voters = ?next, "changing the voters");
         group.raft.set_voters(&next).await
     }
 }
 
-/// Who is to vote next, if that is to change: each new one that has the log takes the place of one that is not
-/// wanted any more, and that is not `alive` if there is such a one. Those who have not wait, and hold up no others.
+fn is_alive(map: &ClusterMap, node: &str) -> bool {
+    map.nodes.iter().any(|known| known.name == node && known.alive)
+}
+
+/// The voter that `leader` should transfer its leadership to, if any: the preferred one. A leader
+/// that is being removed takes any that stays.
+pub(super) fn next_leader<'a>(
+    map: &ClusterMap,
+    info: &'a GroupInfo,
+    status: &RaftStatus,
+    leader: ReplicaId,
+) -> Option<&'a ReplicaInfo> {
+    let is_leaving = info.replicas.iter().all(|replica| replica.id != leader);
+    let is_preferred = |replica: &ReplicaInfo| replica.node == info.preferred_leader;
+    let able = info.replicas.iter().filter(|replica| {
+        (is_leaving || is_preferred(replica))
+            && replica.id != leader
+            && status.membership.is_voter(replica.id)
+            && is_alive(map, &replica.node)
+    });
+    able.max_by_key(|replica| {
+        let matched = status.matched(replica.id);
+        (matched + LEADER_LAG_MAX >= status.last_index, is_preferred(replica), matched)
+    })
+}
+
+/// The next set of voters on the way to `wanted`, if it is time for a change.
+///
+/// * A new replica that has the log replaces an unwanted one, a dead one first. One that is still
+///   catching up delays no other.
+/// * A group grows in one step, because an even number of voters would tolerate fewer failures.
+/// * The `leader` is never removed, which would cost an election. It transfers its leadership
+///   first; if it is the only voter, the new replica joins it for that purpose.
+/// * A majority of the next voters must be `alive`, or the joint configuration could not commit.
 fn next_voters(
     configs: &[BTreeSet<ReplicaId>],
-    wanted: &BTreeSet<ReplicaId>,
+    (wanted, leader): (&BTreeSet<ReplicaId>, ReplicaId),
     has_log: impl Fn(ReplicaId) -> bool,
     alive: impl Fn(ReplicaId) -> bool,
 ) -> Option<BTreeSet<ReplicaId>> {
     let current = configs.last()?;
-    let new: Vec<ReplicaId> =
-        wanted.difference(current).copied().filter(|id| has_log(*id)).collect();
+    let missing = || wanted.difference(current).copied();
+    let waits = wanted.len() > current.len() && !missing().all(&has_log);
+    let new: Vec<ReplicaId> = missing().filter(|id| !waits && has_log(*id)).collect();
     let mut former: Vec<ReplicaId> = current.difference(wanted).copied().collect();
-    former.sort_by_key(|id| alive(*id));
-    former.truncate(new.len());
-    let next = current.iter().filter(|id| !former.contains(id)).copied().chain(new).collect();
-    // Two sets are left where a change was begun and not ended.
-    (configs.len() > 1 || next != *current).then_some(next)
+    former.sort_by_key(|id| (*id == leader, alive(*id)));
+    former.truncate((current.len() + new.len()).saturating_sub(wanted.len()));
+    let transfers_first = former.contains(&leader) && !current.is_disjoint(wanted);
+    let staying = current.iter().copied().filter(|id| *id == leader || !former.contains(id));
+    let next: BTreeSet<ReplicaId> = staying.chain(new).collect();
+    let has_majority = next.iter().filter(|id| alive(**id)).count() * 2 > next.len();
+    if next != *current && has_majority && !transfers_first {
+        return Some(next);
+    }
+    // A joint configuration is left over from a change that was interrupted.
+    (configs.len() > 1).then(|| current.clone())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn who_has_the_log_takes_a_place_and_waits_for_nobody() {
+    /// The next voters under leader 1, while replicas 5 and 9 are dead.
+    fn next(configs: &[&[u64]], wanted: &[u64], have_log: &[u64]) -> Option<Vec<u64>> {
         let ids = |all: &[u64]| all.iter().copied().map(ReplicaId).collect::<BTreeSet<_>>();
-        let next = |configs: &[&[u64]], wanted: &[u64], have: &[u64]| {
-            let configs: Vec<_> = configs.iter().map(|config| ids(config)).collect();
-            next_voters(&configs, &ids(wanted), |id| have.contains(&id.0), |id| id.0 != 5)
-        };
+        let configs: Vec<_> = configs.iter().map(|config| ids(config)).collect();
+        let has_log = |id: ReplicaId| have_log.contains(&id.0);
+        let alive = |id: ReplicaId| id.0 != 5 && id.0 != 9;
+        let next = next_voters(&configs, (&ids(wanted), ReplicaId(1)), has_log, alive)?;
+        Some(next.iter().map(|id| id.0).collect())
+    }
+
+    #[test]
+    fn a_replica_that_has_the_log_is_promoted_without_waiting_for_others() {
         assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 3], &[]), None);
         assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 4], &[]), None, "it has nothing yet");
-        assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 4], &[4]), Some(ids(&[1, 2, 4])));
+        assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 4], &[4]), Some(vec![1, 2, 4]));
         let five: &[u64] = &[1, 2, 3, 4, 5];
-        assert_eq!(next(&[five], &[1, 2, 3, 6, 7], &[7]), Some(ids(&[1, 2, 3, 4, 7])), "5 is dead");
-        assert_eq!(next(&[&[1, 2, 3], &[1, 2, 4]], &[1, 2, 4], &[]), Some(ids(&[1, 2, 4])));
-        assert_eq!(next(&[], &[1], &[1]), None, "it is not born yet");
+        assert_eq!(next(&[five], &[1, 2, 3, 6, 7], &[7]), Some(vec![1, 2, 3, 4, 7]), "5 is dead");
+        assert_eq!(next(&[&[1, 2, 3], &[1, 2, 4]], &[1, 2, 4], &[]), Some(vec![1, 2, 4]));
+        assert_eq!(next(&[], &[1], &[1]), None, "it has no membership yet");
+    }
+
+    #[test]
+    fn a_group_grows_in_one_step_and_shrinks_only_to_a_live_majority() {
+        assert_eq!(next(&[&[1]], &[1, 2, 3], &[2]), None);
+        assert_eq!(next(&[&[1]], &[1, 2, 3], &[2, 3]), Some(vec![1, 2, 3]));
+        assert_eq!(next(&[&[1, 2, 3, 5, 9]], &[1, 2, 5], &[]), Some(vec![1, 2, 5]));
+        assert_eq!(next(&[&[1, 2, 3, 5, 9]], &[1, 5, 9], &[]), None);
+    }
+
+    #[test]
+    fn a_leader_does_not_remove_itself() {
+        assert_eq!(next(&[&[1, 2, 3]], &[2, 3, 4], &[4]), None);
+        assert_eq!(next(&[&[1]], &[2], &[2]), Some(vec![1, 2]));
+        assert_eq!(next(&[&[1, 2]], &[2], &[]), None);
+        assert_eq!(next(&[&[1, 2]], &[1], &[]), Some(vec![1]));
     }
 }

@@ -173,6 +173,37 @@ async fn nothing_is_left_of_a_replica_that_was_replaced_and_counts_no_more() {
     keeper.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_newest_replica_is_dropped_too_once_the_map_shows_that_pd_issued_it() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    let mut map = home.map(5, 2, 3);
+    keeper.reconcile(&map).await;
+    home.both_are_born().await;
+    map.epoch = Epoch(6);
+    map.groups[1].replicas = vec![ReplicaInfo { id: ReplicaId(0), node: "other".into() }];
+    map.placement.issued_below = ReplicaId(1_000);
+    keeper.reconcile(&map).await;
+    assert_eq!(home.stored(), [[1], [1]]);
+    keeper.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicas_of_another_directory_never_start() {
+    let home = Home::new().await;
+    let keeper = home.keeper();
+    keeper.directory.get_or_init(|| 7);
+    let (mut map, node) = (home.map(5, 2, 3), keeper.places.node.clone());
+    map.directories.insert(node.clone(), 6);
+    keeper.reconcile(&map).await;
+    assert!(keeper.places.groups().is_empty(), "PD has not accepted this directory");
+    map.directories.insert(node.clone(), 7);
+    map.placement.lost_below.insert(node, map.groups[1].replicas[0].id);
+    keeper.reconcile(&map).await;
+    assert!(keeper.places.group(GroupId(1)).is_none() && keeper.places.group(GroupId(2)).is_some());
+    keeper.stop().await;
+}
+
 /// A PD that answers the first requests so, and all others by `Done`; what it was asked is sent on.
 async fn pd_that_answers(
     authority: &Authority,

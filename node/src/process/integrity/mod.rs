@@ -125,7 +125,8 @@ impl Integrity {
     /// Whether an empty replica may give its group the initial membership. Repaired replicas that
     /// kept nothing could otherwise found the group a second time, beside an intact one.
     pub fn may_initialize(&self, group: &GroupInfo, replica: ReplicaId) -> bool {
-        group.birth.len() == 1 || !self.state.lock().repaired.contains(&replica)
+        let is_alone = group.birth.len() == 1 && group.replicas == group.birth;
+        is_alone || !self.state.lock().repaired.contains(&replica)
     }
 
     /// Whether a group's log and rows belong together. If they do not, that is damage.

@@ -9,6 +9,7 @@
 
 use super::NodeHealth;
 use crate::state::State;
+use crate::state::durable::GroupRecord;
 use crate::state::problems::named_groups;
 use flotilla_topology::api::ReplicaInfo;
 use flotilla_topology::ids::{GroupId, ReplicaId};
@@ -164,7 +165,17 @@ impl State {
             condition < Condition::Unready || !self.live.shown.nodes.contains(&replica.node)
         };
         let groups = self.durable.groups.values();
-        groups.filter(|group| group.replicas.iter().any(|it| is_missing(group.id, it))).count()
+        let lacks_one = |group: &&GroupRecord| {
+            // While a move adds a replica, the one that it removes still counts.
+            let kept =
+                group.replicas.iter().filter(|it| !self.map.placement.joining.contains(&it.id));
+            let leaving = self.schedule().move_of(group.id).into_iter().flat_map(|it| &it.remove);
+            let wanted =
+                self.durable.namespaces.get(&group.namespace).map(|it| it.info.spec.replicas);
+            kept.chain(leaving).any(|replica| is_missing(group.id, replica))
+                || wanted.is_some_and(|wanted| group.replicas.len() < usize::from(wanted))
+        };
+        groups.filter(lacks_one).count()
     }
 
     /// One line for each live node and each condition that its replicas are in.
@@ -175,6 +186,10 @@ impl State {
             for replica in
                 group.replicas.iter().filter(|it| self.live.shown.nodes.contains(&it.node))
             {
+                // No quorum relies on it yet, and its operation shows the progress.
+                if self.map.placement.joining.contains(&replica.id) {
+                    continue;
+                }
                 let (condition, lacks) =
                     self.condition(group.id, replica, highest.get(&group.id).copied());
                 let (groups, entries) = found.entry((&replica.node, condition)).or_default();

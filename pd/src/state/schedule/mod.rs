@@ -2,8 +2,14 @@
 
 pub(super) mod assignments;
 pub(super) mod auto_fence;
+mod leaders;
+pub(super) mod moves;
+pub(super) mod operations;
+mod planning;
 pub(super) mod reachable_leaders;
 pub(super) mod rebuild;
 pub(super) mod reconcile;
 pub(super) mod replace;
+mod requests;
 pub(super) mod stuck;
+mod wiped;

@@ -12,7 +12,9 @@ use super::replace::{REPLACED_PER_STEP, Voters};
 use crate::state::durable::{GroupRecord, Witnessed};
 use crate::state::problems::count_groups;
 use crate::state::{Done, Refusal, State, refuse};
-use flotilla_topology::api::{DirectoryVersion, ReplicaInfo, StorageReport, StorageVerdict};
+use flotilla_topology::api::{
+    DirectoryVersion, Operation, OperationKind, ReplicaInfo, StorageReport, StorageVerdict,
+};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -151,6 +153,12 @@ impl State {
 
     pub(in crate::state) fn is_lost(&self, replica: &ReplicaInfo) -> bool {
         self.live.storage.get(&replica.node).is_some_and(|it| it.lost.contains(&replica.id))
+            || self.schedule().rules.is_lost(replica)
+    }
+
+    /// Whether a replica is intact and on a live node.
+    pub(super) fn is_up(&self, replica: &ReplicaInfo) -> bool {
+        self.live.shown.nodes.contains(&replica.node) && self.is_intact(replica)
     }
 
     /// Whether a replica is neither lost nor in a doubtful directory.
@@ -162,7 +170,12 @@ impl State {
     /// Whether an intact replica leads the group, and a majority of its voters is intact and was
     /// running at `since_ms` or later. A node counts as alive for seconds after it was killed, so
     /// that alone would not show that it was spared by whatever damaged another node.
-    fn has_intact_quorum(&self, group: &GroupRecord, voters: &Voters<'_>, since_ms: u64) -> bool {
+    pub(super) fn has_intact_quorum(
+        &self,
+        group: &GroupRecord,
+        voters: &Voters<'_>,
+        since_ms: u64,
+    ) -> bool {
         let Some((_, voters)) = voters.get(&group.id) else { return false };
         let running = |replica: &ReplicaInfo| {
             let node =
@@ -179,9 +192,10 @@ impl State {
 
     /// Gives each lost replica that can be rebuilt a successor on the same node.
     pub(in crate::state) fn rebuild_lost(&mut self) {
-        if self.live.storage.values().all(|reported| reported.lost.is_empty())
-            || self.check_no_foreign_replicas().is_err()
-        {
+        let reported = self.live.storage.values().any(|reported| !reported.lost.is_empty());
+        let is_rebuild = |it: &Operation| matches!(it.kind, OperationKind::Rebuild { .. });
+        let wiped = self.operations().iter().any(|it| it.state.is_active() && is_rebuild(it));
+        if !(reported || wiped) || self.check_no_foreign_replicas().is_err() {
             return;
         }
         let voters = self.voters();
@@ -189,8 +203,12 @@ impl State {
             let is_due =
                 |it: &ReplicaInfo| self.is_lost(it) && self.live.shown.nodes.contains(&it.node);
             let place = group.replicas.iter().position(is_due)?;
-            let since_ms = self.live.storage.get(&group.replicas[place].node)?.lost_since_ms;
-            self.has_intact_quorum(group, &voters, since_ms + 1).then_some((group.id, place))
+            let reported = self.live.storage.get(&group.replicas[place].node);
+            let since_ms = reported.filter(|it| !it.lost.is_empty()).map(|it| it.lost_since_ms + 1);
+            // With two changes at once, the leader could pair the wrong replicas.
+            let is_free = self.schedule().move_of(group.id).is_none();
+            (is_free && self.has_intact_quorum(group, &voters, since_ms.unwrap_or(0)))
+                .then_some((group.id, place))
         };
         let due: Vec<(GroupId, usize)> =
             self.durable.groups.values().filter_map(due).take(REPLACED_PER_STEP).collect();

@@ -14,8 +14,8 @@
 
 use crate::state::durable::{CHANGES_MAX, GroupRecord};
 use crate::state::{Done, Refusal, State, refuse};
-use flotilla_topology::api::ReplicaInfo;
-use flotilla_topology::ids::{GroupId, ReplicaId};
+use flotilla_topology::api::{Placement, ReplicaInfo, ReplicaStatus};
+use flotilla_topology::ids::{Epoch, GroupId, ReplicaId};
 use flotilla_topology::placement::{CannotPlace, Host, add_voter};
 use std::collections::BTreeMap;
 
@@ -112,13 +112,13 @@ impl State {
                 all.push(Replacement { group: id, former: former.id, by: Successor::Back(back) });
                 continue;
             }
-            match choose(&mut hosts, group, name) {
+            match choose(&mut hosts, (group, self.durable.placement(group.namespace)), name) {
                 Ok(by) => {
                     all.push(Replacement { group: id, former: former.id, by: Successor::New(by) });
                 }
                 Err(CannotPlace::TooFewNodes { .. }) => left.push(format!(
                     "group {id} already has a replica on every live node: start another node \
-                     first, with an empty directory and a new name"
+                     first, or `{name}` with an empty directory"
                 )),
                 Err(why) => left.push(format!("group {id}: {why}")),
             }
@@ -160,6 +160,7 @@ impl State {
             };
             if group.preferred_leader == name {
                 group.preferred_leader.clone_from(&new.node);
+                durable.schedule.rules.pinned_leaders.remove(&group.id);
             }
             let place = group.replicas.iter_mut().find(|replica| replica.id == former);
             let former = std::mem::replace(place.expect("it was found just above"), new);
@@ -169,7 +170,10 @@ impl State {
 
     /// Forgets replicas that were replaced and vote no more.
     pub(in crate::state) fn forget_former(&mut self) {
-        let voters = self.voters();
+        if self.durable.groups.values().all(|group| group.former.is_empty()) {
+            return;
+        }
+        let voters = self.confirmed_voters();
         let over = |group: &&GroupRecord| {
             let voters = voters.get(&group.id).map(|(_, voters)| *voters);
             voters.is_some_and(|all| group.former.iter().any(|former| !all.contains(&former.id)))
@@ -195,8 +199,9 @@ impl State {
 
     /// Groups that are letting another replica in, in a line.
     pub(in crate::state) fn replacement_problems(&self, lines: &mut Vec<String>) {
-        let under_way =
-            self.durable.groups.values().filter(|group| !group.former.is_empty()).count();
+        let changing = self.durable.groups.values().filter(|group| !group.former.is_empty());
+        // A move is an operation, and its group has as many voters as before.
+        let under_way = changing.filter(|it| self.schedule().move_of(it.id).is_none()).count();
         if under_way > 0 {
             lines.push(format!(
                 "{under_way} groups are replacing a replica: wait for the new replicas to catch \
@@ -206,17 +211,29 @@ impl State {
     }
 
     pub(super) fn voters(&self) -> Voters<'_> {
-        let alive = |name: &&String| self.live.shown.nodes.contains(*name);
-        let nodes = self.live.nodes.iter().filter(|(name, _)| alive(name));
-        let led = nodes.flat_map(|(_, node)| node.replicas.iter()).filter(|replica| replica.leads);
-        let mut all = Voters::new();
-        for replica in led.filter(|replica| !replica.voters.is_empty()) {
-            let told = all.entry(replica.group).or_insert((replica.term, &replica.voters));
-            if replica.term > told.0 {
-                *told = (replica.term, &replica.voters);
+        self.voters_as_of(Epoch(0))
+    }
+
+    /// The voters of the groups whose leaders have seen the last rollback.
+    pub(super) fn confirmed_voters(&self) -> Voters<'_> {
+        self.voters_as_of(self.schedule().rollback_epoch)
+    }
+
+    /// The voters of the groups whose leaders act on a map of this epoch or a later one.
+    fn voters_as_of(&self, epoch: Epoch) -> Voters<'_> {
+        let nodes =
+            self.live.nodes.iter().filter(|(name, _)| self.live.shown.nodes.contains(*name));
+        let mut newest: BTreeMap<GroupId, (&ReplicaStatus, bool)> = BTreeMap::new();
+        for (name, node) in nodes {
+            let is_current = self.report_of(name).map_or(Epoch(0), |it| it.map_epoch) >= epoch;
+            for replica in node.replicas.iter().filter(|it| it.leads && !it.voters.is_empty()) {
+                if newest.get(&replica.group).is_none_or(|(known, _)| replica.term > known.term) {
+                    newest.insert(replica.group, (replica, is_current));
+                }
             }
         }
-        all
+        let current = newest.into_values().filter(|(_, is_current)| *is_current);
+        current.map(|(leader, _)| (leader.group, (leader.term, &leader.voters[..]))).collect()
     }
 
     /// Whether more than half of a group's voters are intact and on nodes that are alive.
@@ -232,12 +249,17 @@ impl State {
 }
 
 /// A live node that has and had no replica of the group, for the one that it has on `gone`.
-fn choose(hosts: &mut [Host], group: &GroupRecord, gone: &str) -> Result<String, CannotPlace> {
+fn choose(
+    hosts: &mut [Host],
+    (group, placement): (&GroupRecord, &Placement),
+    gone: &str,
+) -> Result<String, CannotPlace> {
     let stay = group.replicas.iter().map(|replica| &replica.node).filter(|node| *node != gone);
     let stay: Vec<String> = stay.cloned().collect();
     let had = |host: &Host| group.former.iter().any(|replica| replica.node == host.name);
     // Datacenters count also where nobody can be placed.
-    let free = hosts.iter().map(|host| Host { alive: host.alive && !had(host), ..host.clone() });
+    let allowed = hosts.iter().filter(|host| placement.allows(&host.datacenter));
+    let free = allowed.map(|host| Host { alive: host.alive && !had(host), ..host.clone() });
     let chosen = add_voter(&free.collect::<Vec<_>>(), &stay)?;
     if let Some(host) = hosts.iter_mut().find(|host| host.name == chosen) {
         host.replicas += 1;

@@ -1,0 +1,59 @@
+//! The table `schedule` of PD's configuration.
+
+use crate::state::{MOVES_MAX, ScheduleSettings};
+use flotilla_topology::duration::Ms;
+use serde::Deserialize;
+
+/// PD notices a dead node after 3 s, and any restart takes about as long.
+const REPLACE_AFTER_MIN_MS: f64 = 5_000.0;
+
+/// When and how fast PD moves replicas. `None` stands for the default.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ScheduleConfig {
+    /// Whether PD evens out replicas and leaders. Default: true.
+    pub rebalance: Option<bool>,
+    /// How long a node must be down before its replicas are replaced, or `never`. Default: `10m`.
+    pub replace_after: Option<String>,
+    /// Replica moves in flight, 1 to 16. Default: 4.
+    pub moves_max: Option<usize>,
+}
+
+impl ScheduleConfig {
+    pub(super) fn settings(&self) -> Result<ScheduleSettings, Vec<String>> {
+        let (mut settings, mut problems) = (ScheduleSettings::default(), Vec::new());
+        settings.rebalance = self.rebalance.unwrap_or(settings.rebalance);
+        settings.moves_max = self.moves_max.unwrap_or(settings.moves_max);
+        if !(1..=MOVES_MAX).contains(&settings.moves_max) {
+            let found = settings.moves_max;
+            problems.push(format!("schedule.moves_max ({found}) must be 1 to {MOVES_MAX}"));
+        }
+        if let Some(text) = &self.replace_after {
+            match text.parse::<Ms>().map(Ms::ms) {
+                Ok(ms) if ms >= REPLACE_AFTER_MIN_MS => settings.replace_after_ms = Some(ms as u64),
+                _ if text.trim().eq_ignore_ascii_case("never") => settings.replace_after_ms = None,
+                _ => problems.push(format!(
+                    "schedule.replace_after (`{text:.40}`) must be a duration of at least 5s, such \
+                     as \"10m\", or \"never\""
+                )),
+            }
+        }
+        if problems.is_empty() { Ok(settings) } else { Err(problems) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replacement_takes_a_duration_or_never_and_bad_values_are_named() {
+        let settings = |text: &str| toml::from_str::<ScheduleConfig>(text).unwrap().settings();
+        let after = |text: &str| settings(text).unwrap().replace_after_ms;
+        assert_eq!(after(""), Some(600_000));
+        assert_eq!(after("replace_after = '90s'"), Some(90_000));
+        assert_eq!(after("replace_after = 'never'"), None);
+        let problems = settings("replace_after = '1s'\nmoves_max = 0").unwrap_err();
+        assert!(problems[0].contains("moves_max (0)") && problems[1].contains("(`1s`)"));
+    }
+}
