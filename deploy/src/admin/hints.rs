@@ -8,12 +8,14 @@ use crate::exit::{self, Exit};
 use std::path::PathBuf;
 
 /// Subcommands that read the state file.
-const READ_STATE: [&str; 7] = ["status", "lag", "verify", "census", "link", "member", "namespace"];
+const READ_STATE: [&str; 8] =
+    ["status", "lag", "verify", "census", "link", "member", "namespace", "operations"];
 
 /// Operations that change one cluster, which `--cluster` names.
-const CHANGE_ONE: [(&str, &[&str]); 3] = [
+const CHANGE_ONE: [(&str, &[&str]); 4] = [
     ("link", &["pause", "resume", "rewind", "merge", "fence", "return", "add", "remove"]),
-    ("member", &["replace", "remove", "force-recover"]),
+    ("member", &["drain", "replace", "remove", "force-recover"]),
+    ("operations", &["resume", "transfer-leader"]),
     ("namespace", &["create", "sync", "drop"]),
 ];
 

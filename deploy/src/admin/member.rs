@@ -1,5 +1,5 @@
 //! `flotilla member`: lists the nodes, syncers and PDs of clusters, checks whether one may be
-//! stopped, and replaces or removes lost ones.
+//! stopped, drains a node, and replaces or removes lost ones.
 //!
 //! `list` and `ok-to-stop` use the read-only HTTP ports. The other subcommands call a PD's RPC port
 //! with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
@@ -10,10 +10,11 @@ mod ok_to_stop;
 use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
 use crate::admin::link::{self, Operator};
+use crate::admin::operations::{Submission, submit};
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};
-use flotilla_topology::api::{ClusterStatus, MemberHealth, PdRequest};
+use flotilla_topology::api::{ClusterStatus, MemberHealth, PdRequest, ScheduleRequest};
 use flotilla_topology::ids::Role;
 use ok_to_stop::OkToStopArgs;
 use std::process::ExitCode;
@@ -32,6 +33,9 @@ enum Command {
     /// Check whether a node, syncer or PD can be stopped now without interrupting service. Exit
     /// code 0 means yes, and 1 means no.
     OkToStop(OkToStopArgs),
+    /// Move all replicas off a node and place no more on it, so that it can be stopped and
+    /// removed. Returns when the node is empty.
+    Drain(DrainArgs),
     /// Rebuild the replicas of a permanently lost node on other nodes. Refused while the node is
     /// alive, and for groups that have lost their quorum.
     Replace(ReplaceArgs),
@@ -53,9 +57,23 @@ struct ListArgs {
 }
 
 #[derive(Debug, Args)]
+struct DrainArgs {
+    /// Name of the node.
+    name: String,
+    /// Cancel the drain, or let a drained node have replicas again.
+    #[arg(long)]
+    cancel: bool,
+    #[command(flatten)]
+    submission: Submission,
+}
+
+#[derive(Debug, Args)]
 struct ReplaceArgs {
     /// Name of the lost node.
     name: String,
+    /// Print as JSON.
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     operator: Operator,
 }
@@ -67,6 +85,9 @@ struct RemoveArgs {
     /// Role of the member. Required if members of different roles share the name.
     #[arg(long)]
     role: Option<Member>,
+    /// Print as JSON.
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     operator: Operator,
 }
@@ -95,6 +116,10 @@ pub fn run(args: MemberArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args),
         Command::OkToStop(args) => ok_to_stop::run(&args),
+        Command::Drain(DrainArgs { name: node, cancel, submission }) => match cancel {
+            true => submit(&submission, ScheduleRequest::Undrain { node }),
+            false => submit(&submission, ScheduleRequest::Drain { node }),
+        },
         Command::Replace(args) => replace(&args),
         Command::Remove(args) => remove(args),
         Command::ForceRecover(args) => force_recover::run(&args),
@@ -104,41 +129,83 @@ pub fn run(args: MemberArgs) -> anyhow::Result<ExitCode> {
 fn replace(args: &ReplaceArgs) -> anyhow::Result<ExitCode> {
     let dry_run = args.operator.dry_run;
     let (addresses, files, hints) = args.operator.find(None)?;
-    serve::block_on(async {
+    let (changed, lines) = serve::block_on(async {
+        let status = link::status(addresses.clone(), files.clone()).await?;
+        let mut all = Vec::new();
         loop {
             let request = PdRequest::ReplaceNode { name: args.name.clone(), dry_run };
             // PD does as much at a time as it can store at once.
             let (lines, done) = link::ask(addresses.clone(), files.clone(), request).await?;
-            link::print_plan(&hints.complete_all(&lines), !dry_run);
+            let lines = hints.complete_all(&lines);
+            if !args.json {
+                link::print_plan(&lines, !dry_run);
+            }
+            all.extend(lines);
             if done || dry_run {
-                return anyhow::Ok(());
+                let mut replicas = status.map.groups.iter().flat_map(|group| &group.replicas);
+                return anyhow::Ok((replicas.any(|replica| replica.node == args.name), all));
             }
         }
     })
     .map_err(|error| hints.complete_error(error))?;
+    if args.json {
+        print_json(changed, dry_run, &lines)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 fn remove(args: RemoveArgs) -> anyhow::Result<ExitCode> {
-    let RemoveArgs { name, role, operator } = args;
-    if operator.dry_run {
-        return Err(Exit::usage(
-            "`member remove` has no dry run: a removed member registers again when it is restarted",
-        ));
-    }
+    let RemoveArgs { name, role, json, operator } = args;
     let (addresses, files, hints) = operator.find(None)?;
-    let line = serve::block_on(async {
+    let (changed, line) = serve::block_on(async {
         let status = link::status(addresses.clone(), files.clone()).await?;
         let cluster = &status.map.name;
         let Some(request) = removal(&status, &name, role)? else {
-            return Ok(format!("`{name}` is not a member of cluster `{cluster}`: nothing changes"));
+            let line = format!("`{name}` is not a member of cluster `{cluster}`: nothing changes");
+            return Ok((false, line));
         };
+        if operator.dry_run {
+            check_removable(&status, &request)?;
+            return Ok((true, format!("`{name}` can be removed from cluster `{cluster}`")));
+        }
         link::call(addresses, files, request).await?;
-        anyhow::Ok(format!("removed `{name}` from cluster `{cluster}`"))
+        anyhow::Ok((true, format!("removed `{name}` from cluster `{cluster}`")))
     })
     .map_err(|error| hints.complete_error(error))?;
-    println!("{line}");
+    match json {
+        true => print_json(changed, operator.dry_run, &[line])?,
+        false => link::print_plan(&[line], !operator.dry_run),
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_json(changed: bool, dry_run: bool, lines: &[String]) -> anyhow::Result<()> {
+    let report = serde_json::json!({ "changed": changed, "dry_run": dry_run, "plan": lines });
+    println!("{}", serde_json::to_string_pretty(&report)?);
+    Ok(())
+}
+
+/// Refuses as PD would. The request has no dry run, because release 0.1.0 would ignore the flag.
+fn check_removable(status: &ClusterStatus, request: &PdRequest) -> anyhow::Result<()> {
+    let map = &status.map;
+    let (name, is_alive) = match request {
+        PdRequest::RemoveNode { name } => {
+            let all = map.groups.iter().flat_map(|it| it.replicas.iter().chain(&it.former));
+            let count = all.filter(|replica| replica.node == *name).count();
+            anyhow::ensure!(
+                count == 0,
+                "node `{name}` hosts {count} replicas: empty it with `flotilla member drain {name}`"
+            );
+            (name, map.nodes.iter().any(|node| node.name == *name && node.alive))
+        }
+        PdRequest::RemoveSyncer { name } => {
+            (name, map.syncers.iter().any(|syncer| syncer.name == *name && syncer.alive))
+        }
+        PdRequest::RemovePd { name } => (name, pds(status).any(|pd| pd.name == *name && pd.alive)),
+        _ => return Ok(()),
+    };
+    anyhow::ensure!(!is_alive, "`{name}` is alive: stop it first");
+    Ok(())
 }
 
 /// The request that removes a member; `None` if there is none of that name.
@@ -177,6 +244,7 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
             let (map, pds) = (&status.map, pds(status).collect::<Vec<_>>());
             serde_json::json!({
                 "cluster": map.name, "nodes": map.nodes, "syncers": map.syncers, "pds": pds,
+                "drained": map.placement.drained,
             })
         };
         let all: Vec<serde_json::Value> = all.iter().map(of).collect();
@@ -194,23 +262,29 @@ fn table(all: &[&ClusterStatus]) -> String {
     let up = |alive| if alive { "up" } else { "DOWN" };
     for status in all {
         let map = &status.map;
-        let mut row = |role: &str, name: &str, datacenter: &str, alive, groups: usize| {
+        let mut row = |role: &str, name: &str, datacenter: &str, state: &str, groups: usize| {
             let groups = groups.to_string();
-            let cells = [map.name.as_str(), role, name, datacenter, up(alive), &groups];
+            let cells = [map.name.as_str(), role, name, datacenter, state, &groups];
             rows.push(cells.map(str::to_owned));
         };
         for node in &map.nodes {
             let replicas = map.groups.iter().flat_map(|group| &group.replicas);
             let carried = replicas.filter(|replica| replica.node == node.name).count();
-            row("node", &node.name, &node.datacenter, node.alive, carried);
+            let drain = match map.placement.drained.contains(&node.name) {
+                true if carried > 0 => ", draining",
+                true => ", drained",
+                false => "",
+            };
+            let state = format!("{}{drain}", up(node.alive));
+            row("node", &node.name, &node.datacenter, &state, carried);
         }
         for syncer in &map.syncers {
             let learners = map.groups.iter().flat_map(|group| &group.learners);
             let held = learners.filter(|learner| learner.syncer == syncer.name).count();
-            row("syncer", &syncer.name, &syncer.datacenter, syncer.alive, held);
+            row("syncer", &syncer.name, &syncer.datacenter, up(syncer.alive), held);
         }
         for pd in pds(status) {
-            row("pd", &pd.name, "-", pd.alive, 0);
+            row("pd", &pd.name, "-", up(pd.alive), 0);
         }
     }
     columns(&rows)
@@ -232,6 +306,7 @@ mod tests {
             "ok-to-stop p --role pd --cluster east --wait --timeout 30s --json",
             "remove n1 --state s.json --cluster east",
             "replace n1 --state s.json --dry-run",
+            "drain n1 --state s.json --cancel --json",
             "remove s1 --role syncer --pd-rpc h:1 --ca a --cert b --key c",
         ] {
             assert!(parses::<MemberArgs>(good), "{good}");

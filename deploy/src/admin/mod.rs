@@ -13,6 +13,7 @@ pub mod member;
 pub mod namespace;
 pub mod namespace_logs;
 pub mod nodes;
+pub mod operations;
 pub mod state;
 pub mod status;
 pub mod topology;

@@ -7,11 +7,13 @@ use crate::admin::find::{self, Where};
 use crate::admin::lag::columns;
 use crate::admin::link::{self, Operator};
 use crate::admin::namespace_logs;
+use crate::admin::operations::{Submission, submit};
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_topology::api::{
     ClusterMap, ClusterStatus, LogAction, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
+    Placement, ScheduleRequest,
 };
 use flotilla_topology::database::{database_number, join_names};
 use flotilla_topology::policy::{NamespaceOptions, PublishScope};
@@ -34,6 +36,8 @@ enum Command {
     List(ListArgs),
     /// Create a namespace. Safe to repeat with the same settings.
     Create(CreateArgs),
+    /// Change the replica count or the placement of a namespace. Returns when its groups match.
+    Alter(AlterArgs),
     /// Start replicating a namespace, including its existing data, with the other clusters. Cannot
     /// be undone.
     Sync(SyncArgs),
@@ -82,6 +86,30 @@ struct CreateArgs {
     synced: bool,
     #[command(flatten)]
     operator: Operator,
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
+struct AlterArgs {
+    /// Name of the namespace.
+    name: String,
+    /// Replicas of each group: 1, 3 or 5.
+    #[arg(long, group = "setting")]
+    replicas: Option<u8>,
+    /// The only datacenters that may hold replicas, separated by commas.
+    #[arg(long, group = "setting", value_delimiter = ',', value_name = "NAMES")]
+    datacenters: Option<Vec<String>>,
+    /// Allow replicas in all datacenters.
+    #[arg(long, group = "setting", conflicts_with = "datacenters")]
+    all_datacenters: bool,
+    /// The datacenter that should hold the leaders.
+    #[arg(long, group = "setting", value_name = "NAME")]
+    leader_datacenter: Option<String>,
+    /// Spread the leaders over all datacenters.
+    #[arg(long, group = "setting", conflicts_with = "leader_datacenter")]
+    any_leader_datacenter: bool,
+    #[command(flatten)]
+    submission: Submission,
 }
 
 #[derive(Debug, Args)]
@@ -147,6 +175,7 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args),
         Command::Create(args) => create(args),
+        Command::Alter(args) => alter(args),
         Command::Drop(args) => drop_it(args),
         Command::Snapshot(args) => namespace_logs::run(&args, LogAction::Snapshot),
         Command::PurgeLog(args) => namespace_logs::run(&args, LogAction::Purge),
@@ -175,6 +204,28 @@ fn change(operator: &Operator, request: PdRequest) -> anyhow::Result<ExitCode> {
     let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
     link::print_plan(&hints.complete_all(&lines), done);
     Ok(ExitCode::SUCCESS)
+}
+
+fn alter(args: AlterArgs) -> anyhow::Result<ExitCode> {
+    let datacenters = args.datacenters.or(args.all_datacenters.then(Vec::new));
+    let request = ScheduleRequest::Alter {
+        namespace: args.name,
+        replicas: args.replicas,
+        datacenters: datacenters.map(|names| names.into_iter().collect()),
+        leader_datacenter: args.leader_datacenter.or(args.any_leader_datacenter.then(String::new)),
+    };
+    submit(&args.submission, request)
+}
+
+/// A namespace's placement in words; empty if it has none.
+fn placement_in_words(map: &ClusterMap, name: &str) -> Vec<String> {
+    let Some(Placement { datacenters, leader_datacenter }) = map.placement.namespaces.get(name)
+    else {
+        return Vec::new();
+    };
+    let names: Vec<&str> = datacenters.iter().map(String::as_str).collect();
+    let only = (!names.is_empty()).then(|| format!("only in {}", names.join("+")));
+    only.into_iter().chain(leader_datacenter.iter().map(|it| format!("leaders in {it}"))).collect()
 }
 
 fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
@@ -253,7 +304,7 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
     let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status).collect();
     if args.json {
-        let of = |status: &&ClusterStatus| serde_json::json!({ "cluster": status.map.name, "namespaces": status.map.namespaces });
+        let of = |status: &&ClusterStatus| serde_json::json!({ "cluster": status.map.name, "namespaces": status.map.namespaces, "placement": status.map.placement.namespaces });
         let all: Vec<serde_json::Value> = all.iter().map(of).collect();
         println!("{}", serde_json::to_string_pretty(&all)?);
     } else if !all.is_empty() {
@@ -270,7 +321,9 @@ fn table(all: &[&ClusterStatus]) -> String {
             let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
             let (groups, replicas) = (partitions.to_string(), replicas.to_string());
             let sync = sync_in_words(namespace).to_owned();
-            let options = options_in_words(namespace).join(", ");
+            let options = options_in_words(namespace).into_iter().map(str::to_owned);
+            let options = Vec::from_iter(options.chain(placement_in_words(&status.map, name)));
+            let options = options.join(", ");
             rows.push([status.map.name.clone(), name.clone(), groups, replicas, sync, options]);
         }
     }
@@ -336,6 +389,7 @@ mod tests {
             "create jobs --colocated --publish mesh --state s.json",
             "colocate jobs --off --dry-run --state s.json",
             "publish jobs mesh --state s.json",
+            "alter jobs --replicas 5 --datacenters a,b,c --leader-datacenter a --state s.json",
             "drop jobs --state s.json",
             "drop jobs --yes --state s.json --cluster east",
         ] {
@@ -347,6 +401,7 @@ mod tests {
             "sync --state s.json",
             "publish jobs everywhere --state s.json",
             "unsync jobs --state s.json",
+            "alter jobs --state s.json",
             "drop jobs --yes --dry-run --state s.json",
         ] {
             assert!(!parses::<NamespaceArgs>(bad), "{bad}");

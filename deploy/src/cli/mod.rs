@@ -3,6 +3,7 @@
 mod help;
 mod lenient;
 
+use crate::admin::operations;
 use crate::admin::{census, cert, lag, link, member, namespace, status, topology, user, verify};
 #[cfg(feature = "lab")]
 use crate::lab::{bench, chaos, fuzz, simulate};
@@ -48,10 +49,12 @@ pub enum Command {
     Lag(lag::LagArgs),
     /// List, pause, rewind, fully sync, fence, add and remove links between clusters.
     Link(link::LinkArgs),
-    /// List nodes and syncers, and replace or remove dead ones.
+    /// List, drain, replace and remove nodes and other members.
     Member(member::MemberArgs),
-    /// List, create and drop namespaces, and turn on their replication.
+    /// List, create, alter and drop namespaces, and turn on their replication.
     Namespace(namespace::NamespaceArgs),
+    /// Show, pause and cancel moves of replicas and leaders.
+    Operations(operations::OperationsArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
     /// Check that clusters hold the same data.
@@ -128,6 +131,7 @@ impl Command {
             Command::Link(args) => link::run(args),
             Command::Member(args) => member::run(args),
             Command::Namespace(args) => namespace::run(args),
+            Command::Operations(args) => operations::run(args),
             Command::User(args) => user::run(args),
             Command::Verify(args) => verify::run(args),
             Command::Census(args) => census::run(args),

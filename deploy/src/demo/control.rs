@@ -56,6 +56,16 @@ pub enum Verb {
         /// Name of a process or a datacenter.
         name: String,
     },
+    /// Start one more node in a datacenter. PD moves replicas and leaders onto it.
+    AddNode {
+        /// Name of the datacenter.
+        datacenter: String,
+    },
+    /// Delete the data of a dead node. After `restart`, its replicas are rebuilt.
+    Wipe {
+        /// Name of the node.
+        name: String,
+    },
     /// Suspend a process, or every process in a datacenter (SIGSTOP).
     Pause {
         /// Name of a process or a datacenter.

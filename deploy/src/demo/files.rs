@@ -4,6 +4,7 @@
 //! DIR/demo.json     identifies the demo         DIR/certs/    certificates from this run's CA
 //! DIR/config/       a TOML file per process     DIR/data/     kept between runs
 //! DIR/logs/         a log per process           DIR/state.json, DIR/control   default locations
+//! DIR/added-nodes.json   nodes from `add-node`, if any
 //! DIR/disks/        dedicated node disks, if used
 //! DIR/clocks/       per-process clock offsets, if set
 //! ```
@@ -180,45 +181,46 @@ pub fn begin_life(dir: &Path, cluster: &Cluster) -> anyhow::Result<()> {
     Ok(std::fs::write(&path, toml::to_string(&table)?)?)
 }
 
-/// Writes everything; returns the command line's certificate for each cluster.
+/// Writes everything; returns the command line's certificate for each cluster, and the CA.
 pub fn write(
     dir: &Path,
     layout: &Layout,
     roads: &Roads,
     rtt: Duration,
-) -> anyhow::Result<BTreeMap<ClusterId, ClientFiles>> {
-    let writer = Writer {
-        dir,
-        layout,
-        roads,
-        rtt,
-        authority: Authority::create("Flotilla demo", CERTIFICATE_DAYS)?,
-    };
+) -> anyhow::Result<(BTreeMap<ClusterId, ClientFiles>, Authority)> {
+    let authority = Authority::create("Flotilla demo", CERTIFICATE_DAYS)?;
+    let writer = Writer { dir, layout, roads, rtt, authority: &authority };
     let mut clients = BTreeMap::new();
     for cluster in &layout.clusters {
         writer.cluster(cluster)?;
         let TlsFiles { ca, cert, key } = writer.tls(cluster.id, Role::Client, CLIENT)?;
         clients.insert(cluster.id, ClientFiles { ca, cert, key });
     }
-    Ok(clients)
+    Ok((clients, authority))
 }
 
-struct Writer<'a> {
-    dir: &'a Path,
-    layout: &'a Layout,
-    roads: &'a Roads,
-    rtt: Duration,
+/// Writes the certificates and configurations of processes.
+pub struct Writer<'a> {
+    pub dir: &'a Path,
+    pub layout: &'a Layout,
+    pub roads: &'a Roads,
+    pub rtt: Duration,
     /// One for all clusters, so that they trust each other's links; it is not written down.
-    authority: Authority,
+    pub authority: &'a Authority,
 }
 
 impl Writer<'_> {
+    /// Writes the files of one node.
+    pub fn write_node(&self, cluster: &Cluster, node: &Node) -> anyhow::Result<()> {
+        self.toml(&node.name, &self.node(cluster, node)?)
+    }
+
     fn cluster(&self, cluster: &Cluster) -> anyhow::Result<()> {
         let topology = self.dir.join("config").join(format!("{}-topology.toml", cluster.name));
         std::fs::write(&topology, self.topology(cluster).to_toml())?;
         self.toml(&cluster.pd.name, &self.pd(cluster, &cluster.pd, &topology)?)?;
         for node in &cluster.nodes {
-            self.toml(&node.name, &self.node(cluster, node)?)?;
+            self.write_node(cluster, node)?;
         }
         for syncer in &cluster.syncers {
             self.toml(&syncer.name, &self.syncer(cluster, syncer)?)?;
@@ -304,6 +306,9 @@ impl Writer<'_> {
         if let Some(BacklogBudget { bytes, age_seconds }) = self.layout.backlog {
             config["backlog_budget_bytes"] = json!(bytes);
             config["backlog_budget_seconds"] = json!(age_seconds);
+        }
+        if let Some(after) = self.layout.make.replace_after {
+            config["schedule"] = json!({ "replace_after": format!("{}ms", after.as_millis()) });
         }
         if let Some(seconds) = self.layout.fence_after {
             config["fence_after_seconds"] = json!(seconds);

@@ -1,9 +1,9 @@
 //! Runs a demo's processes and the emulated network between them. Shared with `flotilla chaos` and
 //! `flotilla bench`.
 
-use super::files;
 use super::layout::{Cluster, Layout, Process};
 use super::roads::Roads;
+use super::{added, files};
 use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
 };
@@ -15,6 +15,7 @@ use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::process::{Death, HeldPort, Plan, ProcessError, Runner, State};
 use flotilla_chaos::vitals::{Census, Vital};
 use flotilla_chaos::wan::Relay;
+use flotilla_net::tls::issue::Authority;
 use flotilla_topology::api::{ClusterStatus, PeerCluster};
 use flotilla_topology::ids::{ClusterId, Role};
 use std::collections::BTreeMap;
@@ -30,8 +31,12 @@ const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Running processes.
 pub struct Fleet {
-    /// The clusters and their processes.
+    /// The clusters, and the processes that they started with.
     pub layout: Layout,
+    /// The same with the nodes that were added since.
+    grown: parking_lot::Mutex<Layout>,
+    /// Issues the certificates of added nodes. Its lock admits one addition at a time.
+    authority: tokio::sync::Mutex<Authority>,
     /// Where everything is kept.
     pub dir: PathBuf,
     /// The emulated network.
@@ -52,6 +57,7 @@ impl Fleet {
         dir: &Path,
         rtt: Duration,
     ) -> anyhow::Result<(Fleet, mpsc::Receiver<Death>)> {
+        let (original, layout) = (layout.clone(), added::restore(dir, &layout)?);
         let mut held = Vec::new();
         for port in layout.ports() {
             held.push(HeldPort::wanted(port).map_err(|taken| {
@@ -59,7 +65,7 @@ impl Fleet {
             })?);
         }
         let program = program(&layout)?;
-        files::prepare(dir, &layout)?;
+        files::prepare(dir, &original)?;
         let disks = files::mount_disks(dir, &layout)?;
         let relay = Relay::new(0)?;
         for (n, a) in layout.datacenters.iter().enumerate() {
@@ -68,14 +74,66 @@ impl Fleet {
             }
         }
         let roads = Roads::open(&relay, &layout).await?;
-        let clients = files::write(dir, &layout, &roads, rtt)?;
+        let (clients, authority) = files::write(dir, &layout, &roads, rtt)?;
         let (runner, deaths) = Runner::new();
         drop(held);
         for process in layout.processes() {
             runner.start(plan(&process, dir, &program))?;
         }
         let dir = dir.to_owned();
-        Ok((Fleet { layout, dir, relay, roads, rtt, runner, clients, disks }, deaths))
+        let (grown, authority) = (layout.clone().into(), authority.into());
+        let fleet =
+            Fleet { layout, grown, authority, dir, relay, roads, rtt, runner, clients, disks };
+        Ok((fleet, deaths))
+    }
+
+    /// The clusters and their processes as of now.
+    fn current(&self) -> Layout {
+        self.grown.lock().clone()
+    }
+
+    /// Starts one more node in a datacenter, and returns it.
+    pub async fn add_node(&self, datacenter: &str) -> anyhow::Result<Process> {
+        self.check_datacenter(datacenter)?;
+        let authority = self.authority.lock().await;
+        let (mut layout, mut roads) = (self.current(), self.roads.clone());
+        let taken = layout.ports();
+        let (cluster, node) = layout.add_node(datacenter)?;
+        let (cluster, node) = (cluster.clone(), node.clone());
+        let ports = layout.ports().into_iter().filter(|port| !taken.contains(port));
+        let held: Vec<HeldPort> =
+            ports.map(HeldPort::wanted).collect::<Result<_, _>>().map_err(Exit::usage)?;
+        for from in &cluster.datacenters {
+            roads.open_node(&self.relay, from, &node).await?;
+        }
+        let (dir, rtt) = (self.dir.as_path(), self.rtt);
+        files::Writer { dir, layout: &layout, roads: &roads, rtt, authority: &authority }
+            .write_node(&cluster, &node)?;
+        let process = layout.processes().into_iter().find(|process| process.name == node.name);
+        let process = process.context("the new node is not in the layout")?;
+        let program = program(&layout)?;
+        added::record(dir, datacenter)?;
+        *self.grown.lock() = layout;
+        drop(held);
+        self.runner.start(plan(&process, dir, &program))?;
+        Ok(process)
+    }
+
+    /// Deletes the data of a dead node.
+    pub fn wipe_node(&self, name: &str) -> anyhow::Result<()> {
+        let is_it = |process: &Process| process.name == name && process.role == Role::Node;
+        if !self.named(name)?.iter().any(is_it) {
+            return Err(Exit::usage(format!("`{name}` is not a node")));
+        }
+        if let State::Running { pid } = self.runner.state(name)? {
+            anyhow::bail!("{name} is still running (pid {pid}): kill it first");
+        }
+        let data = self.data_dir(name);
+        if data.exists() {
+            std::fs::remove_dir_all(&data)
+                .with_context(|| format!("cannot remove {}", data.display()))?;
+        }
+        Ok(())
     }
 
     /// Waits until all is at rest; exit code 5 with what is missing when it takes too long.
@@ -97,14 +155,15 @@ impl Fleet {
     /// What keeps the clusters from being at rest: processes that are not heard of, groups without
     /// a leader, links that are not live.
     pub async fn missing(&self) -> Vec<String> {
-        let asked =
-            self.layout.clusters.iter().map(|cluster| async {
-                find::status_of(std::slice::from_ref(&cluster.pd.http)).await
-            });
+        let layout = self.current();
+        let asked = layout
+            .clusters
+            .iter()
+            .map(|cluster| async { find::status_of(std::slice::from_ref(&cluster.pd.http)).await });
         let answers = futures::future::join_all(asked).await;
         let told: Vec<&ClusterStatus> = answers.iter().flatten().collect();
         let mut missing = Vec::new();
-        for (cluster, answer) in self.layout.clusters.iter().zip(&answers) {
+        for (cluster, answer) in layout.clusters.iter().zip(&answers) {
             match answer {
                 Ok(status) => {
                     let sizes = (cluster.nodes.len(), cluster.syncers.len());
@@ -113,7 +172,7 @@ impl Fleet {
                 Err(error) => missing.push(error.to_string()),
             }
         }
-        for process in self.layout.processes() {
+        for process in layout.processes() {
             if missing.is_empty() && process.role == Role::Node {
                 let ready = self.runner.ready(&process.name, Duration::ZERO).await;
                 missing.extend(ready.err().map(|error| error.to_string()));
@@ -132,7 +191,7 @@ impl Fleet {
 
     /// The processes that `name` means: one, or all in a datacenter.
     pub fn named(&self, name: &str) -> anyhow::Result<Vec<Process>> {
-        let all = self.layout.processes();
+        let all = self.current().processes();
         let found: Vec<Process> =
             all.iter().filter(|one| one.name == name || one.datacenter == name).cloned().collect();
         if !found.is_empty() {
@@ -301,7 +360,8 @@ impl Fleet {
 
     /// The state file as of now.
     pub fn state(&self, control: &Path) -> StateFile {
-        let clusters = self.layout.clusters.iter().map(|cluster| ClusterState {
+        let layout = self.current();
+        let clusters = layout.clusters.iter().map(|cluster| ClusterState {
             name: cluster.name.clone(),
             nodes: cluster.nodes.iter().map(|node| self.node_state(node)).collect(),
             pd: vec![PdState {

@@ -86,6 +86,8 @@ pub struct Make {
     pub disk_reserve: Option<u64>,
     /// Whether two nodes of each cluster reach each other through the relay; see `Layout::zones`.
     pub zones: bool,
+    /// How long a node must be down before PD replaces its replicas.
+    pub replace_after: Option<std::time::Duration>,
 }
 
 impl Make {
@@ -261,6 +263,25 @@ impl Layout {
     pub fn cluster(&self, name: &str) -> anyhow::Result<&Cluster> {
         let found = self.clusters.iter().find(|cluster| cluster.name == name);
         found.ok_or_else(|| Exit::usage(format!("there is no cluster `{name}`")))
+    }
+
+    /// Adds the next node of a datacenter, and returns it with its cluster.
+    pub fn add_node(&mut self, datacenter: &str) -> anyhow::Result<(&Cluster, &Node)> {
+        let is_here = |node: &&Node| node.datacenter == datacenter;
+        let mut clusters = self.clusters.iter_mut();
+        let Some(cluster) = clusters.find(|it| it.nodes.iter().any(|node| is_here(&node))) else {
+            return Err(Exit::usage(format!("there is no datacenter `{datacenter}`")));
+        };
+        let here: Vec<&Node> = cluster.nodes.iter().filter(is_here).collect();
+        let count = here.len();
+        if count >= NODES_MAX {
+            return Err(Exit::usage(format!("a datacenter has ports for {NODES_MAX} nodes only")));
+        }
+        // The first node's plain port is the datacenter's first port.
+        let base = here[0].at.resp.parse::<std::net::SocketAddr>()?.port();
+        cluster.nodes.push(node(datacenter, usize::from(base), count));
+        let cluster = &*cluster;
+        Ok((cluster, &cluster.nodes[cluster.nodes.len() - 1]))
     }
 
     /// Whether a cluster is told of another one from the beginning.

@@ -2,6 +2,7 @@
 //!
 //! Processes are never restarted automatically. All of them exit with the demo, however it exits.
 
+mod added;
 mod control;
 mod files;
 pub mod fleet;
@@ -21,7 +22,7 @@ use control::Orders;
 use fleet::Fleet;
 use flotilla_chaos::process::Death;
 use flotilla_topology::units::parse_duration;
-use layout::{Layout, Mode, Wish};
+use layout::{Layout, Make, Mode, Wish};
 use load::Load;
 use run::Demo;
 use screen::Screen;
@@ -59,6 +60,9 @@ pub struct DemoArgs {
     /// Round-trip time between any two datacenters.
     #[arg(long, default_value = "60ms", value_parser = parse_duration)]
     rtt: Duration,
+    /// How long a node must be down before PD replaces its replicas, at least 5s. Default: 10m.
+    #[arg(long, value_parser = parse_duration)]
+    replace_after: Option<Duration>,
     /// First port; each datacenter uses the next 100 ports.
     #[arg(long, default_value_t = 7000)]
     port: u16,
@@ -84,8 +88,8 @@ pub struct CtlArgs {
     /// State file of the demo. Defaults to FLOTILLA_STATE.
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, pause, resume, load,
-    /// status, stop, help.
+    /// The command, as at the demo's prompt: wan, cut, heal, kill, restart, add-node, wipe, pause,
+    /// resume, load, status, stop, help.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     words: Vec<String>,
 }
@@ -112,6 +116,10 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
     if args.rtt >= RTT_MAX {
         return Err(Exit::usage(format!("--rtt must be below {RTT_MAX:?}")));
     }
+    let replace_after = args.replace_after;
+    if replace_after.is_some_and(|after| after < Duration::from_secs(5)) {
+        return Err(Exit::usage("--replace-after must be at least 5s"));
+    }
     let place = Place::of(&args)?;
     let layout = Layout::new(&Wish {
         mode: args.mode,
@@ -119,7 +127,7 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         nodes: args.nodes,
         syncers: args.syncers,
         port: args.port,
-        make: files::make_for(&place.dir, args.partitions)?,
+        make: Make { replace_after, ..files::make_for(&place.dir, args.partitions)? },
         ..Wish::default()
     })?;
     let result = serve::block_on(serve_demo(&args, layout, &place));

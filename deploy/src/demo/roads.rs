@@ -1,7 +1,7 @@
 //! Routes: the address that each process dials. Within a datacenter that is the target itself;
 //! across datacenters it is the relay's address for the target.
 
-use super::layout::{Cluster, Layout};
+use super::layout::{Cluster, Layout, Node};
 use anyhow::Context;
 use flotilla_chaos::wan::Relay;
 use flotilla_topology::api::NodeAddresses;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// Addresses as seen from each datacenter.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Roads {
     /// By viewing datacenter and own address.
     seen: BTreeMap<(String, String), String>,
@@ -41,10 +41,7 @@ impl Roads {
         self.open_tcp(relay, from, &cluster.pd.datacenter, &cluster.pd.rpc).await?;
         if cluster.datacenters.iter().any(|own| own == from) {
             for node in &cluster.nodes {
-                let NodeAddresses { resp, cluster_resp, rpc, .. } = &node.at;
-                for target in [resp, cluster_resp, rpc] {
-                    self.open_tcp(relay, from, &node.datacenter, target).await?;
-                }
+                self.open_node(relay, from, node).await?;
             }
         }
         for syncer in &cluster.syncers {
@@ -52,6 +49,20 @@ impl Roads {
             let address = relay.forward_udp(from, &syncer.datacenter, target).await;
             let address = address.with_context(|| format!("cannot relay {target}"))?;
             self.seen.insert((from.to_owned(), syncer.link.clone()), address.to_string());
+        }
+        Ok(())
+    }
+
+    /// Opens the relay's ports by which the datacenter `from` reaches a node.
+    pub async fn open_node(
+        &mut self,
+        relay: &Relay,
+        from: &str,
+        node: &Node,
+    ) -> anyhow::Result<()> {
+        let NodeAddresses { resp, cluster_resp, rpc, .. } = &node.at;
+        for target in [resp, cluster_resp, rpc] {
+            self.open_tcp(relay, from, &node.datacenter, target).await?;
         }
         Ok(())
     }

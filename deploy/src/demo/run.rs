@@ -91,6 +91,8 @@ impl Demo {
             }
             Verb::Kill { name } => self.kill(&name).await,
             Verb::Restart { name } => self.restart(&name).await,
+            Verb::AddNode { datacenter } => self.add_node(&datacenter).await,
+            Verb::Wipe { name } => self.fleet.wipe_node(&name).map(|()| format!("wiped {name}")),
             Verb::Pause { name } => self.each(&name, "paused", Fleet::pause),
             Verb::Resume { name } => self.each(&name, "resumed", Fleet::resume),
             Verb::Load { switch } => {
@@ -150,6 +152,18 @@ impl Demo {
         self.save().await?;
         ready?;
         Ok(format!("restarted {}", names(&dead)))
+    }
+
+    async fn add_node(&self, datacenter: &str) -> anyhow::Result<String> {
+        let node = self.fleet.add_node(datacenter).await?;
+        let ready = self.fleet.ready(&node.name, RESTART_PATIENCE).await;
+        self.save().await?;
+        ready?;
+        Ok(format!(
+            "added {} at {}; `flotilla operations` shows the replicas that move to it",
+            node.name,
+            node.resp.unwrap_or_default()
+        ))
     }
 
     fn each(

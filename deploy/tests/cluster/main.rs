@@ -37,6 +37,7 @@ mod release;
 mod replaced;
 mod returns;
 mod rolling_restart;
+mod scaling;
 mod scripts;
 mod security;
 mod space;

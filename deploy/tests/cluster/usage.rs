@@ -67,6 +67,10 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         (&["namespace", "purge-log"], 2),
         (&["config", "check", &missing], 2),
         (&["config", "check", &file.display().to_string()], 1),
+        (&["member", "drain", "n1"], 2),
+        (&["operations"], 2),
+        (&["operations", "--pd", &nobody], 3),
+        (&["demo-ctl", "status"], 2),
         (&["namespace", "list"], 2),
         (&["namespace", "sync", "jobs"], 2),
         (&["namespace", "drop", "jobs", "--yes"], 2),
@@ -92,7 +96,7 @@ fn help_lists_each_subcommand_under_its_heading() {
     let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
-        Operating status lag link member namespace user verify census cert config topology completions man \
+        Operating status lag link member namespace operations user verify census cert config topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }
