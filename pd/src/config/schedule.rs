@@ -2,6 +2,7 @@
 
 use crate::state::{MOVES_MAX, ScheduleSettings};
 use flotilla_topology::duration::Ms;
+use flotilla_topology::lenient;
 use serde::Deserialize;
 
 /// PD notices a dead node after 3 s, and any restart takes about as long.
@@ -12,10 +13,12 @@ const REPLACE_AFTER_MIN_MS: f64 = 5_000.0;
 #[serde(deny_unknown_fields, default)]
 pub struct ScheduleConfig {
     /// Whether PD evens out replicas and leaders. Default: true.
+    #[serde(deserialize_with = "lenient::flag")]
     pub rebalance: Option<bool>,
     /// How long a node must be down before its replicas are replaced, or `never`. Default: `10m`.
     pub replace_after: Option<String>,
     /// Replica moves in flight, 1 to 16. Default: 4.
+    #[serde(deserialize_with = "lenient::number")]
     pub moves_max: Option<usize>,
 }
 
