@@ -68,6 +68,8 @@ fn messages() -> Target {
         Message::Refused { reason: "no".into() },
         Message::AskHistories { namespace: "default".into(), slots },
         Message::Histories(vec![flotilla_group::fuzz::sample_history(); 2]),
+        Message::AskMarks { namespace: "default".into() },
+        Message::Marks(vec![flotilla_group::fuzz::sample_mark(); 2]),
         Message::Receiving,
         Message::MeshApplied { mesh: 300 },
     ];

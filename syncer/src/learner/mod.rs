@@ -22,6 +22,7 @@ use flotilla_base::codec::Encoder;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::messages::sync::{LinkFloor, RemoteEffect, Vector};
 use flotilla_group::sync::cursor::{self, Cursors};
+use flotilla_group::sync::history;
 use flotilla_model::entry::{Entry, Fence, RowOp};
 use flotilla_model::{Effect, Parts, ShippedMessage, effect_of};
 use flotilla_raft::{
@@ -85,7 +86,8 @@ pub struct Tap {
     membership: Membership,
     at: Position,
     cursors: Cursors,
-    /// Closed stamps as of the seed, until cursor rows behind it say more.
+    /// Watermarks as of the seed, until later cursor rows say more. The entry of this cluster is
+    /// the id of the group's history, once its row was seen.
     seeded: BTreeMap<flotilla_topology::ids::ClusterId, Stamp>,
     outlets: Outlets,
     jumped: bool,
@@ -170,6 +172,13 @@ impl Tap {
                 });
             }
             let RowOp::Put { key, value, parts } = op else { continue };
+            if let Some(hlc) =
+                history::id_in_row(key, value).map_err(|e| self.unreadable(id, &e))?
+            {
+                // Receivers must learn of a new history no later than of its first timestamp.
+                self.seeded.insert(self.own.cluster, Stamp { hlc, cluster: self.own.cluster });
+                (moved, to.news) = (true, true);
+            }
             let row = cursor::read_row(key, value).map_err(|error| self.unreadable(id, &error))?;
             if let Some((name, cursor)) = row {
                 self.cursors.insert(name, cursor);

@@ -65,6 +65,8 @@ pub trait Host: Send + Sync + 'static {
     fn audits(&self, audit: OpenedAudit);
     /// Takes a request for histories; must not block.
     fn histories(&self, asked: AskedHistories);
+    /// Takes a request for marks; must not block.
+    fn marks(&self, _asked: AskedMarks) {}
 }
 
 /// Accepts until the endpoint is closed.
@@ -215,6 +217,7 @@ async fn hand_on(
         Ok(Message::AskHistories { namespace, slots }) => {
             host.histories(AskedHistories { by: origin.cluster, namespace, slots, wire });
         }
+        Ok(Message::AskMarks { namespace }) => host.marks(AskedMarks { namespace, wire }),
         Ok(_) => connection.close(1u32.into(), b"a stream must begin with an open message"),
         Err(LinkError::Protocol(what)) => connection.close(1u32.into(), what.as_bytes()),
         // Opened and abandoned: the connection goes on.
@@ -229,6 +232,13 @@ pub struct AskedHistories {
     /// Name of the namespace.
     pub namespace: String,
     pub slots: SlotRange,
+    pub wire: Wire,
+}
+
+/// Another cluster's request for the marks of a namespace.
+pub struct AskedMarks {
+    /// Name of the namespace.
+    pub namespace: String,
     pub wire: Wire,
 }
 

@@ -15,6 +15,7 @@ impl Outbound {
         }
         // Earlier comparisons were with data that is gone.
         self.audit.forget();
+        self.delivered.send_replace(None);
         self.diverged = Some(diverged);
         self.lost(detail);
     }

@@ -29,7 +29,8 @@ use crate::route::Route;
 use crate::wire::Message;
 use flotilla_base::clock;
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing};
-use flotilla_topology::ids::LogId;
+use flotilla_topology::ids::{ClusterId, LogId};
+use flotilla_topology::stamp::Hlc;
 use merging::Merging;
 use parking_lot::Mutex;
 use slow_peer::Patience;
@@ -77,6 +78,10 @@ pub struct Window {
     pub status: Arc<Mutex<LinkStatus>>,
     /// What the receiver has committed last, for the group to remember.
     pub floor: watch::Receiver<Option<Position>>,
+    /// The receiving cluster.
+    pub peer: ClusterId,
+    /// Up to which timestamp it has acknowledged the group's writes during this assignment.
+    pub delivered: watch::Receiver<Option<Hlc>>,
     /// Audit results.
     pub audit: Shown,
     /// Whether the group's learner keeps up.
@@ -126,6 +131,7 @@ pub struct Outbound {
     status: Arc<Mutex<LinkStatus>>,
     gauges: Option<Gauges>,
     floor: watch::Sender<Option<Position>>,
+    delivered: watch::Sender<Option<Hlc>>,
 }
 
 impl Outbound {
@@ -154,8 +160,15 @@ impl Outbound {
         }));
         let audit = Shown::default();
         let following = begin.following.clone();
-        let window =
-            Window { status: Arc::clone(&status), floor: floors, audit: audit.clone(), following };
+        let delivered = watch::Sender::new(None);
+        let window = Window {
+            status: Arc::clone(&status),
+            floor: floors,
+            peer: route.peer,
+            delivered: delivered.subscribe(),
+            audit: audit.clone(),
+            following,
+        };
         let unsent = Unsent::new(&begin, (now, clock::wall_ms()));
         let acknowledged = begin.had.as_ref().filter(|_| begin.lacks_since.is_none());
         let acknowledged = acknowledged.map_or(LogId::default(), |had| had.id);
@@ -200,6 +213,7 @@ impl Outbound {
             status,
             gauges,
             floor,
+            delivered,
         };
         (outbound, window)
     }
@@ -479,6 +493,9 @@ impl Outbound {
         let (now, before) = (Instant::now(), self.shipper.backlog().bytes);
         let mut actions = Vec::new();
         self.shipper.step(now, event, &mut actions);
+        if let Some(hlc) = self.shipper.delivered() {
+            self.delivered.send_if_modified(|known| known.replace(hlc) != Some(hlc));
+        }
         self.gate.sub((before + fresh).saturating_sub(self.shipper.backlog().bytes));
         for action in actions {
             match action {

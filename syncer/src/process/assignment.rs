@@ -397,13 +397,16 @@ async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
                 continue;
             }
             let index = position.id.index;
+            // In an acknowledged position, the group's own entry would mark a full sync (`pin`).
+            let mut vector = position.vector.to_vec();
+            vector.retain(|(cluster, _)| *cluster != context.own.cluster);
             let floor = LinkFloor {
                 group,
                 peer,
                 position: position.id,
                 fence: position.fence,
                 closed: position.closed,
-                vector: position.vector.to_vec(),
+                vector,
                 merged: None,
             };
             let (leaders, payload) = (&context.leaders, floor.encode());

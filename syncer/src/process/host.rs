@@ -2,7 +2,7 @@
 //! each stream.
 
 use super::Shared;
-use crate::link::accept::{AskedHistories, Host, Opened, OpenedAudit, OpenedMerge};
+use crate::link::accept::{AskedHistories, AskedMarks, Host, Opened, OpenedAudit, OpenedMerge};
 use crate::local::mesh::{self, Mesh, Seen};
 use crate::wire::{Hello, LINK_VERSION};
 use crate::{audit, divergence, full_sync, inbound};
@@ -11,6 +11,9 @@ use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// How the refusal of a fenced cluster begins. That cluster recognises the fence by it.
+pub(super) const FENCED_YOURS: &str = "this cluster has fenced yours";
 
 impl Host for Shared {
     fn hello(&self) -> Hello {
@@ -30,8 +33,7 @@ impl Host for Shared {
         match found.map(|peer| peer.standing) {
             Some(Standing::Live | Standing::Returning) => Ok(()),
             Some(Standing::Fenced) => {
-                Err("this cluster has fenced yours: yours must rejoin (flotilla link rejoin)"
-                    .into())
+                Err(format!("{FENCED_YOURS}: yours must rejoin (flotilla link rejoin)"))
             }
             None => Err(format!("cluster {cluster} is not a peer of this cluster")),
         }
@@ -67,6 +69,10 @@ impl Host for Shared {
     fn audits(&self, opened: OpenedAudit) {
         let (leaders, map) = (self.leaders.clone(), self.map.clone());
         tokio::spawn(audit::serve::run(opened, self.audits.clone(), leaders, map));
+    }
+
+    fn marks(&self, asked: AskedMarks) {
+        tokio::spawn(super::marks::serve(asked, self.leaders.clone(), self.map.clone()));
     }
 
     fn histories(&self, asked: AskedHistories) {

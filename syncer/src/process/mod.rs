@@ -8,6 +8,7 @@ mod applied_mesh;
 pub(crate) mod assignment;
 pub mod config;
 mod host;
+mod marks;
 pub(crate) mod peers;
 mod poll;
 pub mod ports;
@@ -114,6 +115,9 @@ impl Syncer {
         let leaders = Leaders::new(tls.clone(), here, map.clone(), raft.clone());
         let (groups, doors) = (RaftGroups::default(), Doors::default());
         let door = RpcDoor { groups: groups.clone(), doors: Arc::clone(&doors) };
+        let (started, runtime) =
+            (Arc::new(std::sync::OnceLock::new()), tokio::runtime::Handle::current());
+        let door = marks::RpcService { raft: door, shared: Arc::clone(&started), runtime };
         let (addr, own) = (&config.listen.rpc, config.cluster);
         let allow = move |peer: &Identity| peer.cluster == own && peer.role == Role::Node;
         let rpc = bind_rpc(addr, &tls, allow, Arc::new(door), &raft).await?;
@@ -139,6 +143,7 @@ impl Syncer {
             tenures: Mutex::default(),
             raft,
         });
+        started.get_or_init(|| Arc::downgrade(&shared));
         let http = bind_http(&http_addr, &shared).await?;
         let addresses = [addresses[0], addresses[1], http.local_addr()];
         let mut tasks = JoinSet::new();

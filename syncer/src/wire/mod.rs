@@ -18,6 +18,7 @@ use flotilla_group::messages::sync::{
     CURSORS_MAX, EFFECTS_MAX, Outcome, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, clip,
     put_vector, take_vector,
 };
+use flotilla_group::messages::token::Mark;
 use flotilla_group::sync::history::History;
 use flotilla_model::entry::Fence;
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
@@ -35,6 +36,8 @@ pub const HISTORY_VERSION: u8 = 3;
 pub const MESH_APPLIED_VERSION: u8 = 4;
 /// The version that added the cluster's format level and the shape of a namespace.
 pub const LEVEL_VERSION: u8 = 4;
+/// The version that added [`Message::AskMarks`].
+pub const MARKS_VERSION: u8 = 4;
 /// Effects of one batch, before compression, unless a single entry is larger: enough to fill a
 /// path, and less than a stream's window of 2 MiB.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -213,6 +216,13 @@ pub enum Message {
     },
     /// Answer to `AskHistories`, with the groups' watermarks of the asking cluster.
     Histories(Vec<History>),
+    /// First on a stream of its own: asks for the marks of all groups of a namespace.
+    AskMarks {
+        /// Name of the namespace, the same in both clusters.
+        namespace: String,
+    },
+    /// Answer to `AskMarks`; empty if the cluster has nothing to send.
+    Marks(Vec<Mark>),
     /// A frame is arriving slowly on this stream. Sent by the accepting side, on any stream.
     Receiving,
     /// The receiver will not take this; it closes the stream.
@@ -238,6 +248,8 @@ const KIND_ASK_HISTORIES: u8 = 13;
 const KIND_HISTORIES: u8 = 14;
 const KIND_RECEIVING: u8 = 15;
 const KIND_MESH_APPLIED: u8 = 16;
+const KIND_ASK_MARKS: u8 = 20;
+const KIND_MARKS: u8 = 21;
 
 const SHAPE_COLOCATED: u8 = 1;
 
@@ -261,6 +273,7 @@ impl Message {
                 HISTORY_VERSION
             }
             Message::MeshApplied { .. } => MESH_APPLIED_VERSION,
+            Message::AskMarks { .. } | Message::Marks(_) => MARKS_VERSION,
             _ => 1,
         });
         self.put(&mut out);
@@ -332,6 +345,14 @@ impl Message {
                 out.put_varint(all.len() as u64);
                 all.iter().for_each(|history| history.put(out));
             }
+            Message::AskMarks { namespace } => {
+                out.put_u8(KIND_ASK_MARKS);
+                out.put_text(namespace);
+            }
+            Message::Marks(marks) => {
+                out.put_u8(KIND_MARKS);
+                marks.put(out);
+            }
             Message::Receiving => out.put_u8(KIND_RECEIVING),
             Message::MeshApplied { mesh } => {
                 out.put_u8(KIND_MESH_APPLIED);
@@ -401,6 +422,10 @@ impl Message {
                 let all = (0..count).map(|_| History::take(&mut from));
                 Message::Histories(all.collect::<Decoded<_>>()?)
             }
+            KIND_ASK_MARKS => {
+                Message::AskMarks { namespace: from.text(TEXT_BYTES_MAX)?.to_owned() }
+            }
+            KIND_MARKS => Message::Marks(Vec::<Mark>::take(&mut from)?),
             KIND_RECEIVING => Message::Receiving,
             KIND_MESH_APPLIED => Message::MeshApplied { mesh: from.varint()? },
             _ => return Err(error),

@@ -228,3 +228,13 @@ proptest! {
         prop_assert_eq!(Message::decode(&payload(&message)), Ok(message));
     }
 }
+
+#[test]
+fn the_frames_that_fetch_marks_are_pinned() {
+    let body = |message: Message| {
+        let frame = message.encode();
+        frame[4..frame.len() - 4].to_vec()
+    };
+    assert_eq!(body(Message::AskMarks { namespace: "a".into() }), [4, 20, 1, b'a']);
+    assert_eq!(body(Message::Marks(Vec::new())), [4, 21, 0]);
+}

@@ -2,11 +2,13 @@
 
 mod feed;
 mod history;
+mod marks;
 mod messages;
 pub mod sample;
 mod scripts;
 
 pub use history::sample_history;
+pub use marks::sample_mark;
 
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -29,6 +31,7 @@ pub fn targets() -> Vec<Target> {
     all.extend([commands(), replies(), requests(), flotilla_eval::fuzz_target()]);
     all.extend(crate::fuzz::messages::targets());
     all.extend(history::targets());
+    all.extend(marks::targets());
     all.extend(feed::targets());
     all.extend(scripts::targets());
     all.extend(flotilla_raft::fuzz::targets());

@@ -2,6 +2,7 @@
 //! commands store counter totals.
 
 use super::{Leader, LeaderClock};
+use crate::proposer::Verdict;
 use crate::sync::history::Gap;
 use crate::sync::history::record::{Record, passed};
 use flotilla_model::Synced;
@@ -72,6 +73,22 @@ impl Leader {
             self.close();
         }
         self.choose_counter_id(rows)
+    }
+
+    /// Writes the history row again. Syncers ship such an entry at once, with the history's id.
+    pub(super) fn announce(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        answer: oneshot::Sender<Verdict>,
+    ) -> io::Result<()> {
+        self.entry(clock, answer, |run, _| {
+            let mut view = View::new(rows, &mut run.overlay);
+            if let Some(record) = Record::read(&view)? {
+                record.write(&mut view);
+            }
+            Ok(())
+        })
     }
 
     /// Does what has become due since; the open entry must be empty.

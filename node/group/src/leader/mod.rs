@@ -110,6 +110,11 @@ pub enum Work {
         /// Whether it was applied.
         answer: oneshot::Sender<Verdict>,
     },
+    /// Commit an entry that syncers ship at once, and that carries the id of the group's history.
+    Announce {
+        /// Whether it was applied.
+        answer: oneshot::Sender<Verdict>,
+    },
     /// Commit a stamp at or above this time, so that keys due by then have passed everywhere.
     Tick {
         /// Milliseconds since 1970.
@@ -137,6 +142,7 @@ impl Work {
             Work::LinkFloor { answer, .. }
             | Work::Live { answer, .. }
             | Work::SwitchOn { answer }
+            | Work::Announce { answer }
             | Work::Tick { answer, .. } => drop(answer.send(Verdict::NotApplied)),
         }
     }
@@ -248,6 +254,7 @@ impl Leader {
                 self.close();
                 switched.and_then(|()| self.follow_history(rows, clock))
             }
+            Work::Announce { answer } => self.announce(rows, clock, answer),
             Work::Tick { at_ms, answer } => {
                 let tick = self.context.stamp_at_ms(at_ms);
                 self.entry(clock, answer, |run, stamp| {

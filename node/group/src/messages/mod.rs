@@ -3,6 +3,8 @@
 mod events;
 pub mod exec;
 pub mod feed;
+pub mod marks;
 pub mod script;
 pub mod sync;
+pub mod token;
 pub mod transaction;

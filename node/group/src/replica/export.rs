@@ -180,6 +180,10 @@ pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::
     let view = View::new(rows, &mut overlay);
     let set = LiveSet::read(&view)?.unwrap_or_default();
     let cursors = cursor::read_view(&view)?;
+    let mut vector = closed_vector(&cursors, context.slots);
+    // The group's own entry is the id of its history, see `sync::receipts`.
+    let history = Some(crate::sync::history::current_id(&view)?).filter(|id| id.0 > 0);
+    vector.extend(history.map(|id| (context.origin.cluster, context.stamp(id))));
     Ok(StateCut {
         origin: context.origin,
         group: context.group,
@@ -187,7 +191,7 @@ pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::
         position: meta.applied,
         fence: meta.fence,
         closed: meta.own,
-        vector: closed_vector(&cursors, context.slots),
+        vector,
         forgotten_ms: gc_horizon::read(&view)?,
         heard: Heard::of(&cursors),
         fenced: set.barred_now(),

@@ -28,6 +28,8 @@ mod read;
 
 mod key_count;
 
+mod marks;
+
 #[cfg(test)]
 mod churn_tests;
 mod stall;
@@ -99,6 +101,8 @@ pub struct Group {
     /// Until then reads do not wait for this replica: one had to wait for too long.
     lags_until: Mutex<Option<Instant>>,
     readers: Mutex<barrier::Readers>,
+    /// The last write that this replica has followed with an announcement, see [`Group::mark`].
+    announced: Mutex<Option<flotilla_topology::stamp::Hlc>>,
     messaging: Arc<feed::Messaging>,
 }
 
@@ -158,6 +162,7 @@ impl Group {
             scans,
             lags_until: Mutex::default(),
             readers: Mutex::default(),
+            announced: Mutex::default(),
             messaging,
         })
     }

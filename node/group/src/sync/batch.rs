@@ -10,7 +10,7 @@ use crate::messages::sync::{self, Answer, LinkFloor, RemoteAnswer, RemoteBatch, 
 use crate::proposer::Run;
 use crate::sync::cursor::Cursor;
 use crate::sync::full::import;
-use crate::sync::{conflict_log, live_set};
+use crate::sync::{conflict_log, live_set, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_base::flaws::{self, Flaw};
@@ -87,6 +87,8 @@ pub(crate) fn evaluate_batch(
     let lowest = effects.iter().map(Effect::max_stamp).min().unwrap_or(batch.closed);
     ahead_ms = ahead_ms.max(highest.hlc.ms().saturating_sub(wall_ms));
     if ahead_ms > context.max_skew_ms {
+        let mut view = View::new(rows, &mut run.overlay);
+        receipts::clock_ran_ahead(&mut view, batch.origin, wall_ms + ahead_ms)?;
         let parked = sync::Verdict::Parked { ahead_ms };
         return Ok(Merge::Answer(Answer::Done(parked)));
     }
@@ -101,8 +103,9 @@ pub(crate) fn evaluate_batch(
         vector: batch.vector.clone(),
     };
     let first = cursor.is_none();
-    let next = advanced(cursor, to);
+    let next = advanced(cursor.clone(), to);
     let mut view = View::new(rows, &mut run.overlay);
+    receipts::cursor_moved(&mut view, source, cursor.as_ref(), &next)?;
     if first {
         import::end_former(&mut view, source, batch.source_slots)?;
     }

@@ -27,7 +27,8 @@ pub struct Cursor {
     pub closed: Stamp,
     /// The slots of the source group.
     pub slots: SlotRange,
-    /// What the source group had of every other cluster as of `position`.
+    /// What the source group had of every other cluster as of `position`. The entry of its own
+    /// cluster is the id of its history instead (see `receipts`).
     pub vector: Vector,
 }
 

@@ -9,4 +9,5 @@ pub mod full;
 pub mod history;
 pub mod incarnation;
 pub mod live_set;
+pub(crate) mod receipts;
 pub(crate) mod reconcile;

@@ -225,6 +225,7 @@ fn take(
     // What the cursor itself says is true of all slots.
     let closed = levelled.closed(wanted);
     if closed > cursor.closed && !flaws::has(Flaw::LevelUntold) {
+        crate::sync::receipts::end_history(view, (heard.origin, heard.group), &mut cursor)?;
         cursor.closed = closed;
         view.put(row, cursor.encode(), Parts::NONE);
     }

@@ -20,6 +20,7 @@
 //! | 0x69 `LEVELS` | | the sources whose snapshots were merged since a fence |
 //! | 0x6A `SYNCED` | | timestamp of the entry that enabled sync |
 //! | 0x6B `HISTORY` | | the group's cold starts, and the ids of its counter totals |
+//! | 0x6F `RECEIPTS` | | ended histories and fast clocks of other clusters |
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
 //! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
 //! | 0x72 | | the first expiry index row without an `expired` event |
@@ -80,6 +81,8 @@ pub const LEVELS: u8 = 0x69;
 pub const SYNCED: u8 = 0x6A;
 /// The group's cold starts, one row.
 pub const HISTORY: u8 = 0x6B;
+/// What a group has seen of other clusters' histories and clocks, one row.
+pub const RECEIPTS: u8 = 0x6F;
 /// Rows of the log of losers, local upkeep.
 pub const LOSER: u8 = 0x70;
 

@@ -82,3 +82,11 @@ pub const REPLICA_LOGS: u16 = 115;
 pub const LOG_ACTION: u16 = 116;
 /// Ask a node which replicas its map places on the sender, if that map is newer.
 pub const HOSTED: u16 = 117;
+/// Ask a leader for its group's mark.
+pub const MARK: u16 = 135;
+/// Ask a leader whether its group has the writes of a mark.
+pub const ARRIVAL: u16 = 136;
+/// Ask a syncer which peers have acknowledged a group's writes.
+pub const DELIVERY: u16 = 137;
+/// Ask a syncer for the marks of a peer.
+pub const PROBE_PEER: u16 = 138;

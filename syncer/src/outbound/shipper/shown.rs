@@ -24,6 +24,12 @@ impl Shipper {
         self.cursor
     }
 
+    /// The timestamp up to which the receiver has committed the group's writes, while it is
+    /// connected and its cursor is in our log.
+    pub fn delivered(&self) -> Option<flotilla_topology::stamp::Hlc> {
+        (self.up && self.base.id.index <= self.cursor.index).then_some(self.base.closed.hlc)
+    }
+
     /// Everything up to here has been learned.
     pub fn committed_at(&self) -> LogId {
         self.entries.back().map_or(self.base.id, |entry| entry.at.id)

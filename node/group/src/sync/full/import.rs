@@ -10,7 +10,7 @@ use crate::sync::full::import_request::{
 };
 use crate::sync::full::merge_id::is_former;
 use crate::sync::live_set::{self, LiveSet};
-use crate::sync::{batch, incarnation, reconcile};
+use crate::sync::{batch, incarnation, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{Coverage, STEP_BYTES_MAX, Txn};
@@ -95,7 +95,11 @@ pub(crate) fn evaluate(
             let closed = cut.closed;
             let to =
                 Cursor { position: cut.position, closed, slots: cut.slots, vector: cut.vector };
-            let next = batch::advanced(cursor, to);
+            let next = batch::advanced(cursor.clone(), to);
+            receipts::cursor_moved(&mut view, (*origin, *group), cursor.as_ref(), &next)?;
+            if closed.hlc.ms().saturating_sub(wall_ms) > context.max_skew_ms {
+                receipts::clock_ran_ahead(&mut view, *origin, closed.hlc.ms())?;
+            }
             view.put(key, next.encode(), Parts::NONE);
             // What the source knew of keys that it forgot is here now, or gone.
             run.forget(rows, cut.forgotten_ms)?;
@@ -223,6 +227,7 @@ fn chunk(
     let last = effects.iter().map(Effect::max_stamp).max().unwrap_or(Stamp::ZERO);
     let ahead_ms = last.hlc.ms().saturating_sub(wall_ms);
     if ahead_ms > context.max_skew_ms {
+        receipts::clock_ran_ahead(&mut View::new(rows, &mut run.overlay), origin, last.hlc.ms())?;
         return told(StateVerdict::Parked { ahead_ms });
     }
     if !flaws::has(Flaw::ClockBehind) {

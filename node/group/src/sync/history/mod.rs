@@ -17,6 +17,8 @@ use crate::messages::sync::Outcome;
 use crate::sync::full::import_request::{HEARD_MAX, Heard};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_model::keys;
+use flotilla_model::view::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -39,6 +41,19 @@ pub struct Gap {
 impl Gap {
     fn contains(&self, hlc: Hlc) -> bool {
         self.after < hlc && hlc < self.before
+    }
+}
+
+/// The id of a group's history: the timestamp of its last cold start, or zero.
+pub(crate) fn current_id(view: &View<'_>) -> std::io::Result<Hlc> {
+    Ok(record::Record::read(view)?.map_or(Hlc::ZERO, |record| record.history_id()))
+}
+
+/// The id of the group's history, if this is its history row.
+pub fn id_in_row(key: &[u8], value: &[u8]) -> Decoded<Option<Hlc>> {
+    match key {
+        [keys::HISTORY] => Ok(Some(record::Record::decode(value)?.history_id())),
+        _ => Ok(None),
     }
 }
 

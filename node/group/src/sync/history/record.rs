@@ -79,6 +79,11 @@ impl Record {
         self.gaps.push(gap);
     }
 
+    /// The timestamp of the last cold start, or zero.
+    pub fn history_id(&self) -> Hlc {
+        self.gaps.last().map_or(Hlc::ZERO, |gap| gap.before)
+    }
+
     /// The provisional id, while some live peer has not `passed` the last cold start.
     pub fn unconfirmed(&self, passed: Hlc) -> Option<Incarnation> {
         self.provisional.filter(|_| self.gaps.last().is_some_and(|gap| passed < gap.before))

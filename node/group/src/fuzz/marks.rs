@@ -1,0 +1,60 @@
+//! Fuzz targets for tokens, the RPCs about marks, and the receipts row.
+
+use crate::fuzz::sample::{GROUP, ORIGIN};
+use crate::messages::marks::{
+    Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, Peers, Probe, ProbeRequest,
+};
+use crate::messages::sync::{Answer, Outcome};
+use crate::messages::token::{Mark, Token};
+use crate::sync::receipts::{EndedHistory, Receipts};
+use flotilla_base::fuzz::Target;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
+
+/// A mark that uses every field.
+pub fn sample_mark() -> Mark {
+    Mark { group: GROUP, slots: SlotRange::partition(1, 3), history: Hlc(300), written: Hlc(900) }
+}
+
+fn answers<T: Outcome + PartialEq + 'static>(name: &'static str, all: Vec<T>) -> Target {
+    let all = all.into_iter().map(Answer::Done).collect();
+    Target::new(name, all, |b| Answer::<T>::decode(b), Answer::encode)
+}
+
+pub(super) fn targets() -> Vec<Target> {
+    let (group, origin, mark, peer) = (GROUP, ORIGIN, sample_mark(), ClusterId(3));
+    let namespaces = vec![("default".to_owned(), vec![mark; 2]), ("7".to_owned(), vec![mark])];
+    let tokens = vec![Token { origin, namespaces }];
+    let ended = EndedHistory { source: (origin, group), history: Hlc(3), watermark: Hlc(8) };
+    let rows = vec![Receipts { ended: vec![ended; 2], ahead: [(origin, Hlc(9))].into() }];
+    let marks = vec![MarkRequest { group }];
+    let arrivals = vec![ArrivalRequest { group, origin, mark, any_history: false, wait: true }];
+    let delivery = |wait_beyond| DeliveryRequest { group, written: Hlc(9), wait_beyond };
+    let deliveries = vec![delivery(None), delivery(Some([peer].into()))];
+    let probes = vec![ProbeRequest { peer, namespace: "default".into() }];
+    let probed = vec![Probe::Marks(origin, vec![mark]), Probe::Unreachable("no".into())];
+    vec![
+        Target::new("token", tokens.clone(), |b| Token::decode(b), Token::encode).sealed(),
+        Target::new("token text", tokens, |b| Token::from_text(b), Token::to_text),
+        Target::new("receipts row", rows, |b| Receipts::decode(b), Receipts::encode).sealed(),
+        Target::new("mark request", marks, |b| MarkRequest::decode(b), MarkRequest::encode),
+        Target::new(
+            "arrival request",
+            arrivals,
+            |b| ArrivalRequest::decode(b),
+            ArrivalRequest::encode,
+        ),
+        Target::new(
+            "delivery request",
+            deliveries,
+            |b| DeliveryRequest::decode(b),
+            DeliveryRequest::encode,
+        ),
+        Target::new("probe request", probes, |b| ProbeRequest::decode(b), ProbeRequest::encode),
+        answers("mark answer", vec![mark]),
+        answers("arrival answer", vec![Arrival::Arrived]),
+        answers("delivery answer", vec![Peers::from([peer])]),
+        answers("probe answer", probed),
+    ]
+}

@@ -1,0 +1,104 @@
+//! A replica's part in safe times, `WAITDC` and tokens: it issues marks, and reports what it has of
+//! other clusters' writes (see `sync::receipts`).
+
+use crate::leader::Work;
+use crate::messages::marks::{Arrival, ArrivalRequest, POLL_MAX};
+use crate::messages::sync::Answer;
+use crate::messages::token::Mark;
+use crate::proposer::Verdict;
+use crate::replica::Group;
+use crate::sync::{history, incarnation, receipts};
+use flotilla_base::clock;
+use flotilla_model::view::{Overlay, View};
+use flotilla_topology::api::GroupSafeTime;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// A poll pauses for this fraction of its age after each look, so that thousands of them do not
+/// read a row for every entry of a busy group.
+const PAUSE_DIVISOR: u32 = 16;
+
+impl Group {
+    fn with_view<T>(&self, read: impl FnOnce(&View<'_>) -> io::Result<T>) -> io::Result<T> {
+        read(&View::new(&self.rows(), &mut Overlay::new()))
+    }
+
+    /// A mark that covers every write acknowledged so far, if this replica leads.
+    pub async fn mark(&self) -> io::Result<Answer<Mark>> {
+        if self.barrier().await.is_err() || !self.synced().is_on() {
+            return Ok(self.not_leader());
+        }
+        let written = self.applied().own.hlc;
+        // The last write may be one that ships nothing, and peers may not know the history's id.
+        if *self.announced.lock() < Some(written) {
+            let (answer, verdict) = oneshot::channel();
+            let sent = self.work.send(Work::Announce { answer }.into()).await;
+            if sent.is_err() || !matches!(verdict.await, Ok(Verdict::Applied(_))) {
+                return Ok(self.not_leader());
+            }
+            let mut announced = self.announced.lock();
+            *announced = (*announced).max(Some(written));
+        }
+        let history = self.with_view(history::current_id)?;
+        let (group, slots) = (self.context.group, self.context.slots);
+        Ok(Answer::Done(Mark { group, slots, history, written }))
+    }
+
+    /// Whether the group still needs a peer's state before it sends anything in this incarnation.
+    pub fn is_rejoining(&self) -> io::Result<bool> {
+        self.with_view(|view| Ok(!incarnation::is_whole(view)?))
+    }
+
+    /// Whether this replica has the writes of a mark. Once it has, every later read sees them,
+    /// except for stale reads of other replicas.
+    pub async fn arrival(&self, request: &ArrivalRequest) -> io::Result<Arrival> {
+        let (began, mut applied) = (Instant::now(), self.applied.clone());
+        let is_own = request.origin.cluster == self.context.origin.cluster;
+        // Before the cursor is read, so that nothing can arrive in between.
+        let is_cut_off = !is_own && self.with_view(|view| receipts::is_cut_off(view, request))?;
+        loop {
+            let own = applied.borrow_and_update().own.hlc;
+            match self.with_view(|view| receipts::arrival(view, &self.context, own, request))? {
+                Arrival::Pending if is_cut_off => return Ok(Arrival::Lost),
+                Arrival::Pending => {}
+                Arrival::Arrived if !is_own => {
+                    // Rows can be read a moment before read barriers include their entry.
+                    let included = self.wait_applied(self.raft.last_index()).await;
+                    return Ok(included.map_or(Arrival::Pending, |()| Arrival::Arrived));
+                }
+                settled => return Ok(settled),
+            }
+            let changed = async {
+                sleep(began.elapsed() / PAUSE_DIVISOR).await;
+                applied.changed().await
+            };
+            if !request.wait || !matches!(timeout_at(began + POLL_MAX, changed).await, Ok(Ok(()))) {
+                return Ok(Arrival::Pending);
+            }
+        }
+    }
+
+    /// The safe times with every cluster for which one is known, from applied state.
+    pub fn safe_times(&self) -> io::Result<Vec<GroupSafeTime>> {
+        let received = self.with_view(|view| receipts::safe_times(view, &self.context))?;
+        let (own, now_ms) = (self.context.origin.cluster, clock::wall_ms());
+        let mut delivered = BTreeMap::new();
+        for floor in self.link_floors()? {
+            // A full sync pins a position that the peer lacks, and notes what it really has.
+            let pinned = floor.vector.iter().find(|(cluster, _)| *cluster == own);
+            let ms = pinned.map_or(floor.closed, |(_, stamp)| *stamp).hlc.ms().min(now_ms);
+            let ms = ms.checked_sub(receipts::margin_ms(&self.context));
+            delivered.extend(ms.map(|ms| (floor.peer, ms)));
+        }
+        let peers: BTreeSet<_> = received.keys().chain(delivered.keys()).copied().collect();
+        let time = |peer| GroupSafeTime {
+            group: self.context.group,
+            peer,
+            received_ms: received.get(&peer).copied(),
+            delivered_ms: delivered.get(&peer).copied(),
+        };
+        Ok(peers.into_iter().map(time).collect())
+    }
+}

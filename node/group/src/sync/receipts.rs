@@ -1,0 +1,268 @@
+//! What a group can vouch for about the writes of other clusters: its safe time, and whether the
+//! writes of a mark have arrived.
+//!
+//! A cursor's watermark alone proves neither:
+//! * A source group that lost entries goes on with later timestamps, so its watermark passes writes
+//!   that never arrived. The source therefore sends the id of its history (see `Mark::history`) as
+//!   its own entry of the version vector, which garbage collection never reads. When the id
+//!   changes, the group records how far it had come under the old one.
+//! * A watermark is a reading of the source's clock. The group records when it has seen that clock
+//!   run ahead of its own, and then does not take the watermark for a time.
+//!
+//! Both are kept in one row, which earlier releases ignore. Losing part of it refuses a token.
+
+use crate::context::GroupContext;
+use crate::messages::marks::{Arrival, ArrivalRequest};
+use crate::messages::sync::VECTOR_MAX;
+use crate::messages::token::Mark;
+use crate::sync::cursor::{self, Cursor, SourceGroup};
+use crate::sync::history::GAPS_MAX;
+use crate::sync::history::record::Record;
+use crate::sync::{incarnation, live_set};
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
+use flotilla_model::view::View;
+use flotilla_model::{Parts, keys};
+use flotilla_topology::ids::{ClusterId, Origin};
+use flotilla_topology::stamp::{Hlc, Stamp};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+const RECEIPTS_VERSION: u8 = 1;
+/// Ended histories that a group remembers; the oldest is dropped first.
+const ENDED_MAX: usize = 256;
+/// A clock that was seen ahead is distrusted for its next 30 to 60 seconds.
+const DISTRUST_MS: u64 = 30_000;
+/// The history id of a cursor that a third cluster has advanced.
+const UNKNOWN_HISTORY: Hlc = Hlc(u64::MAX);
+
+/// How far a source group had come here when its history id changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct EndedHistory {
+    pub source: SourceGroup,
+    pub history: Hlc,
+    pub watermark: Hlc,
+}
+
+/// The value of the row.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Receipts {
+    /// Oldest first.
+    pub ended: Vec<EndedHistory>,
+    /// The timestamps of a cluster up to this one may be far ahead of the true time.
+    pub ahead: BTreeMap<Origin, Hlc>,
+}
+
+impl Receipts {
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(RECEIPTS_VERSION);
+        out.put_varint(self.ended.len() as u64);
+        for EndedHistory { source: (origin, group), history, watermark } in &self.ended {
+            out.put_origin(*origin);
+            out.put_group(*group);
+            out.put_hlc(*history);
+            out.put_hlc(*watermark);
+        }
+        out.put_varint(self.ahead.len() as u64);
+        for (origin, until) in &self.ahead {
+            out.put_origin(*origin);
+            out.put_hlc(*until);
+        }
+        out.seal(0);
+        out.into_bytes()
+    }
+
+    pub fn decode(value: &[u8]) -> Result<Receipts, DecodeError> {
+        let mut from = Decoder::new(unseal(value)?);
+        from.version(RECEIPTS_VERSION)?;
+        let mut receipts = Receipts::default();
+        for _ in 0..from.count(ENDED_MAX, 19)? {
+            let source = (from.origin()?, from.group()?);
+            let (history, watermark) = (from.hlc()?, from.hlc()?);
+            receipts.ended.push(EndedHistory { source, history, watermark });
+        }
+        for _ in 0..from.count(2 * VECTOR_MAX, 10)? {
+            receipts.ahead.insert(from.origin()?, from.hlc()?);
+        }
+        from.finish()?;
+        Ok(receipts)
+    }
+
+    fn read(view: &View<'_>) -> io::Result<Receipts> {
+        let row = view.get(&keys::single(keys::RECEIPTS))?;
+        let known = row.map(|value| Receipts::decode(&value)).transpose();
+        Ok(known.map_err(io::Error::other)?.unwrap_or_default())
+    }
+
+    fn write(&self, view: &mut View<'_>) {
+        view.put(keys::single(keys::RECEIPTS), self.encode(), Parts::NONE);
+    }
+}
+
+fn vector_entry(cursor: &Cursor, of: ClusterId) -> Option<Hlc> {
+    cursor.vector.iter().find(|(cluster, _)| *cluster == of).map(|(_, stamp)| stamp.hlc)
+}
+
+/// The id of the source's history at a cursor.
+fn history_at(cursor: &Cursor, origin: Origin) -> Hlc {
+    vector_entry(cursor, origin.cluster).unwrap_or_default()
+}
+
+/// Must be called in the entry that replaces the cursor `old` with `new`.
+pub(crate) fn cursor_moved(
+    view: &mut View<'_>,
+    source: SourceGroup,
+    old: Option<&Cursor>,
+    new: &Cursor,
+) -> io::Result<()> {
+    let Some(old) = old else { return Ok(()) };
+    let history = history_at(old, source.0);
+    if history == history_at(new, source.0) {
+        return Ok(());
+    }
+    let mut receipts = Receipts::read(view)?;
+    if receipts.ended.len() == ENDED_MAX {
+        receipts.ended.remove(0);
+    }
+    receipts.ended.push(EndedHistory { source, history, watermark: old.closed.hlc });
+    receipts.write(view);
+    Ok(())
+}
+
+/// Must be called before a fenced cluster's watermark is raised to that of a third cluster, which
+/// may have followed it into another history.
+pub(crate) fn end_history(
+    view: &mut View<'_>,
+    source: SourceGroup,
+    cursor: &mut Cursor,
+) -> io::Result<()> {
+    let (old, cluster) = (cursor.clone(), source.0.cluster);
+    cursor.vector.retain(|(of, _)| *of != cluster);
+    cursor.vector.push((cluster, Stamp { hlc: UNKNOWN_HISTORY, cluster }));
+    cursor.vector.sort_unstable();
+    cursor_moved(view, source, Some(&old), cursor)
+}
+
+/// Records that `origin` has sent a timestamp that is too far ahead of this cluster's clock.
+pub(crate) fn clock_ran_ahead(view: &mut View<'_>, origin: Origin, ms: u64) -> io::Result<()> {
+    let after = |ms_more: u64| Hlc::from_ms(ms.saturating_add(ms_more).min(Hlc(u64::MAX).ms()));
+    let mut receipts = Receipts::read(view)?;
+    if receipts.ahead.get(&origin).is_some_and(|until| *until >= after(DISTRUST_MS)) {
+        return Ok(()); // a parked batch is retried often
+    }
+    // Two incarnations per cluster bound the row, and `safe_times` reads no more than that.
+    let others = receipts.ahead.keys().filter(|it| it.cluster == origin.cluster && **it != origin);
+    let newest = others.max().copied();
+    receipts.ahead.retain(|it, _| it.cluster != origin.cluster || Some(*it) == newest);
+    receipts.ahead.insert(origin, after(2 * DISTRUST_MS));
+    receipts.write(view);
+    Ok(())
+}
+
+/// How much a timestamp may lead the true time unnoticed: a leader's clock may lead its voters' by
+/// the skew limit, and a group adopts timestamps that lead its leader's clock by as much again.
+pub(crate) fn margin_ms(context: &GroupContext) -> u64 {
+    2 * context.max_skew_ms
+}
+
+/// For each cluster, the time before which all its acknowledged writes to the group's slots are
+/// here. Clusters for which that is unknown are left out.
+pub(crate) fn safe_times(
+    view: &View<'_>,
+    context: &GroupContext,
+) -> io::Result<BTreeMap<ClusterId, u64>> {
+    // Cursors first: the record of a clock is never younger than the watermarks that it covers.
+    let cursors = cursor::read_view(view)?;
+    let receipts = Receipts::read(view)?;
+    let origins: BTreeSet<Origin> = cursors.keys().map(|(origin, _)| *origin).collect();
+    let mut times = BTreeMap::new();
+    for origin in origins.iter().copied() {
+        // The previous incarnation stands in while the newest has not sent all its groups.
+        let later = origins.range(origin..).filter(|it| it.cluster == origin.cluster).count() - 1;
+        if later > 1 || incarnation::covers(view, origin.cluster)? {
+            continue;
+        }
+        let time_of = |cursor: &Cursor| {
+            let watermark = cursor.closed.hlc;
+            if receipts.ahead.get(&origin).is_none_or(|until| *until < watermark) {
+                return Some(watermark);
+            }
+            // The source's log had one of our own timestamps by then, so it was at least that late.
+            Some(watermark.min(vector_entry(cursor, context.origin.cluster)?))
+        };
+        let sources = cursor::sources_of(&cursors, origin, context.slots).unwrap_or_default();
+        let earliest = sources.into_iter().map(time_of).min().flatten();
+        if let Some(ms) = earliest.and_then(|hlc| hlc.ms().checked_sub(margin_ms(context))) {
+            let known = times.entry(origin.cluster).or_insert(ms);
+            *known = ms.max(*known);
+        }
+    }
+    Ok(times)
+}
+
+/// Whether the group has the writes of a mark. `own` is the timestamp of its own last write, read
+/// before the rows.
+pub(crate) fn arrival(
+    view: &View<'_>,
+    context: &GroupContext,
+    own: Hlc,
+    request: &ArrivalRequest,
+) -> io::Result<Arrival> {
+    let ArrivalRequest { origin, mark, any_history, .. } = *request;
+    if origin.cluster == context.origin.cluster {
+        return match (origin, mark.group) == (context.origin, context.group) {
+            true => own_arrival(view, own, mark),
+            false => Ok(Arrival::Lost),
+        };
+    }
+    if any_history && mark.written == Hlc::ZERO {
+        return Ok(Arrival::Arrived);
+    }
+    if incarnation::covers(view, origin.cluster)? {
+        return Ok(Arrival::Pending);
+    }
+    let row = view.get(&keys::cursor(origin, mark.group))?;
+    let cursor = row.map(|value| Cursor::decode(&value)).transpose().map_err(io::Error::other)?;
+    let Some(cursor) = cursor else { return Ok(Arrival::Pending) };
+    let history = if any_history { mark.history } else { history_at(&cursor, origin) };
+    Ok(if history > mark.history {
+        let covers = |ended: &EndedHistory| {
+            (ended.source, ended.history) == ((origin, mark.group), mark.history)
+                && ended.watermark >= mark.written
+        };
+        match Receipts::read(view)?.ended.iter().any(covers) {
+            true => Arrival::Arrived,
+            false => Arrival::Lost,
+        }
+    } else if history == mark.history && cursor.closed.hlc >= mark.written {
+        Arrival::Arrived
+    } else {
+        Arrival::Pending
+    })
+}
+
+/// Whether the group accepts nothing more from the source of a mark: it was fenced, has rejoined,
+/// or has created the namespace again.
+pub(crate) fn is_cut_off(view: &View<'_>, request: &ArrivalRequest) -> io::Result<bool> {
+    let source = (request.origin, request.mark.group);
+    Ok(live_set::refusal(view, source, request.mark.slots)?.is_some())
+}
+
+/// Whether the group still has the writes of a mark that it has issued itself.
+fn own_arrival(view: &View<'_>, own: Hlc, mark: Mark) -> io::Result<Arrival> {
+    let gaps = Record::read(view)?.map(|record| record.gaps).unwrap_or_default();
+    let current = gaps.last().map_or(Hlc::ZERO, |gap| gap.before);
+    if mark.history >= current {
+        let arrived = mark.history == current && mark.written <= own;
+        return Ok(if arrived { Arrival::Arrived } else { Arrival::Pending });
+    }
+    // Each history ends where the next gap begins, unless a full list has dropped that gap.
+    let histories = std::iter::once(Hlc::ZERO).chain(gaps.iter().map(|gap| gap.before));
+    let mut ends = histories.zip(&gaps);
+    let kept = ends.any(|(history, next)| history == mark.history && mark.written <= next.after);
+    Ok(if kept && gaps.len() < GAPS_MAX { Arrival::Arrived } else { Arrival::Lost })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,187 @@
+use super::*;
+use crate::leader::Work;
+use crate::messages::sync::RemoteBatch;
+use crate::sync::history::Gap;
+use crate::sync::live_set::LiveSet;
+use crate::testing::{GROUP, HOME, Solo};
+use flotilla_model::entry::Fence;
+use flotilla_model::view::Overlay;
+use flotilla_topology::ids::{GroupId, Incarnation, LogId};
+use flotilla_topology::slot::SlotRange;
+use tokio::sync::oneshot;
+
+const WEST: Origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(1) };
+const CONTEXT: GroupContext = GroupContext {
+    group: GROUP,
+    slots: SlotRange::ALL,
+    born_synced: true,
+    origin: HOME,
+    max_skew_ms: 500,
+};
+
+/// A group at 100 s on its clock.
+fn group() -> Solo {
+    let mut solo = Solo::new(true);
+    solo.wall_ms = 100_000;
+    solo
+}
+
+fn stamp(ms: u64, origin: Origin) -> Stamp {
+    Stamp { hlc: Hlc::from_ms(ms), cluster: origin.cluster }
+}
+
+/// A batch of the peer's only group up to `ms`, in the history that began at `history_ms`.
+fn batch(history_ms: u64, ms: u64) -> RemoteBatch {
+    RemoteBatch {
+        target: GROUP,
+        origin: WEST,
+        source_group: GROUP,
+        source_slots: SlotRange::ALL,
+        from: LogId::default(),
+        to: LogId { term: 1, index: ms },
+        closed: stamp(ms, WEST),
+        fence: Fence::default(),
+        vector: vec![(WEST.cluster, stamp(history_ms, WEST))],
+        effects: Vec::new(),
+    }
+}
+
+fn receive(solo: &mut Solo, batch: RemoteBatch) {
+    solo.submit(Work::Remote { batch, answer: oneshot::channel().0 });
+    solo.land();
+}
+
+fn safe_time(solo: &Solo) -> Option<u64> {
+    let times = safe_times(&View::new(&solo.rows, &mut Overlay::new()), &CONTEXT).unwrap();
+    times.get(&WEST.cluster).copied()
+}
+
+fn request(origin: Origin, history_ms: u64, ms: u64) -> ArrivalRequest {
+    let (history, written) = (Hlc::from_ms(history_ms), Hlc::from_ms(ms));
+    let mark = Mark { group: GROUP, slots: SlotRange::ALL, history, written };
+    ArrivalRequest { group: GROUP, origin, mark, any_history: false, wait: false }
+}
+
+fn ask(solo: &Solo, request: ArrivalRequest) -> Arrival {
+    let own = Hlc::from_ms(90_000);
+    arrival(&View::new(&solo.rows, &mut Overlay::new()), &CONTEXT, own, &request).unwrap()
+}
+
+#[test]
+fn the_safe_time_is_the_lowest_watermark_less_the_margin_and_unknown_until_all_slots_have_one() {
+    let mut solo = group();
+    let half = |part: u32, ms| RemoteBatch {
+        source_group: GroupId(part + 1),
+        source_slots: SlotRange::partition(part, 2),
+        ..batch(1, ms)
+    };
+    receive(&mut solo, half(0, 90_000));
+    assert_eq!(safe_time(&solo), None);
+    receive(&mut solo, half(1, 80_000));
+    assert_eq!(safe_time(&solo), Some(79_000));
+    let rejoined = Origin { incarnation: Incarnation(2), ..WEST };
+    receive(&mut solo, RemoteBatch { origin: rejoined, ..half(0, 95_000) });
+    assert_eq!(safe_time(&solo), Some(79_000), "half of the new incarnation is missing");
+    receive(&mut solo, RemoteBatch { origin: rejoined, ..half(1, 96_000) });
+    assert_eq!(safe_time(&solo), Some(94_000));
+}
+
+#[test]
+fn a_clock_that_ran_ahead_does_not_advance_the_safe_time() {
+    let mut solo = group();
+    let with_echo = |ms, echo_ms| {
+        let mut batch = batch(1, ms);
+        batch.vector.insert(0, (HOME.cluster, stamp(echo_ms, HOME)));
+        batch
+    };
+    // Written at 100 s by a clock that is an hour ahead.
+    receive(&mut solo, with_echo(3_700_000, 99_000));
+    receive(&mut solo, with_echo(3_700_000, 99_000));
+    assert_eq!(solo.log.len(), 1, "a parked batch is recorded once");
+    solo.wall_ms = 3_700_000;
+    receive(&mut solo, with_echo(3_700_000, 99_000));
+    assert_eq!(safe_time(&solo), Some(98_000));
+    solo.wall_ms = 3_800_000;
+    receive(&mut solo, with_echo(3_800_000, 99_000));
+    assert_eq!(safe_time(&solo), Some(3_799_000), "the clock has been right for a while");
+}
+
+#[test]
+fn a_mark_arrives_with_its_watermark_in_its_own_history_only() {
+    let mut solo = group();
+    assert_eq!(ask(&solo, request(WEST, 10, 50)), Arrival::Pending);
+    receive(&mut solo, batch(10, 50));
+    assert_eq!(ask(&solo, request(WEST, 10, 50)), Arrival::Arrived);
+    assert_eq!(ask(&solo, request(WEST, 10, 60)), Arrival::Pending);
+    assert_eq!(ask(&solo, request(WEST, 9, 20)), Arrival::Lost, "another deployment");
+    assert_eq!(ask(&solo, request(WEST, 11, 20)), Arrival::Pending, "another deployment");
+    // The source loses what it wrote at 60, and continues.
+    receive(&mut solo, batch(70, 80));
+    assert_eq!(ask(&solo, request(WEST, 10, 60)), Arrival::Lost);
+    assert_eq!(ask(&solo, request(WEST, 10, 50)), Arrival::Arrived);
+    assert_eq!(ask(&solo, request(WEST, 70, 50)), Arrival::Arrived);
+    let lag_only = ArrivalRequest { any_history: true, ..request(WEST, 10, 60) };
+    assert_eq!(ask(&solo, lag_only), Arrival::Arrived);
+}
+
+#[test]
+fn a_watermark_from_a_third_cluster_confirms_no_mark() {
+    let mut solo = group();
+    receive(&mut solo, batch(10, 50));
+    let mut overlay = Overlay::new();
+    let mut view = View::new(&solo.rows, &mut overlay);
+    let mut cursor = cursor::read_view(&view).unwrap().remove(&(WEST, GROUP)).unwrap();
+    end_history(&mut view, (WEST, GROUP), &mut cursor).unwrap();
+    cursor.closed = stamp(90, WEST);
+    view.put(keys::cursor(WEST, GROUP), cursor.encode(), Parts::NONE);
+    let ask = |ms| arrival(&view, &CONTEXT, Hlc::ZERO, &request(WEST, 10, ms)).unwrap();
+    assert_eq!((ask(50), ask(60)), (Arrival::Arrived, Arrival::Lost));
+}
+
+#[test]
+fn a_fence_cuts_off_what_has_not_arrived() {
+    let mut solo = group();
+    receive(&mut solo, batch(10, 50));
+    let cut_off = |solo: &Solo| {
+        is_cut_off(&View::new(&solo.rows, &mut Overlay::new()), &request(WEST, 10, 60)).unwrap()
+    };
+    assert!(!cut_off(&solo));
+    let set = LiveSet { version: 1, fenced: [WEST.cluster].into(), ..LiveSet::default() };
+    solo.submit(Work::Live { set, answer: oneshot::channel().0 });
+    solo.land();
+    assert!(cut_off(&solo));
+    assert_eq!(ask(&solo, request(WEST, 10, 50)), Arrival::Arrived);
+}
+
+#[test]
+fn a_group_recognises_its_own_marks_and_those_that_it_has_lost() {
+    let mut solo = group();
+    let gap = |after, before| Gap { after: Hlc::from_ms(after), before: Hlc::from_ms(before) };
+    let mut record = Record::renewed(None, HOME.incarnation, Hlc::ZERO);
+    record.gaps = vec![gap(0, 10), gap(50, 70)];
+    solo.rows.insert(keys::single(keys::HISTORY), record.encode());
+    let ask = |history_ms, ms| ask(&solo, request(HOME, history_ms, ms));
+    assert_eq!((ask(10, 50), ask(70, 90_000)), (Arrival::Arrived, Arrival::Arrived));
+    assert_eq!((ask(10, 60), ask(55, 40)), (Arrival::Lost, Arrival::Lost));
+    assert_eq!((ask(70, 90_001), ask(80, 20)), (Arrival::Pending, Arrival::Pending));
+    let former = Origin { incarnation: Incarnation(7), ..HOME };
+    assert_eq!(self::ask(&solo, request(former, 70, 80)), Arrival::Lost);
+}
+
+#[test]
+fn the_row_is_bounded_and_its_bytes_are_pinned() {
+    let mut solo = group();
+    (1..ENDED_MAX as u64 + 10).for_each(|ms| receive(&mut solo, batch(ms, ms)));
+    for incarnation in (1..5).map(Incarnation) {
+        let origin = Origin { incarnation, ..WEST };
+        receive(&mut solo, RemoteBatch { origin, ..batch(1, 900_000) });
+    }
+    let mut row = Receipts::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+    assert_eq!((row.ended.len(), row.ahead.len()), (ENDED_MAX, 2));
+    assert_eq!(ask(&solo, request(WEST, 1, 1)), Arrival::Lost, "it was dropped");
+    row.ended = vec![EndedHistory { source: (WEST, GROUP), history: Hlc(5), watermark: Hlc(9) }];
+    row.ahead = [(WEST, Hlc(7))].into();
+    let bytes = row.encode();
+    let hex: String = unseal(&bytes).unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(hex, "0101020101000000000000000500000000000000090102010000000000000007");
+}

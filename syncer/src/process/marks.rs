@@ -1,0 +1,187 @@
+//! The syncer's part in `WAITDC` and in the nodes' availability check: it reports which peers have
+//! acknowledged a group's writes, fetches a peer's marks, and serves those of its own cluster.
+
+use super::Shared;
+use super::host::FENCED_YOURS;
+use super::ports::RpcDoor;
+use crate::inbound::owners;
+use crate::link::accept::AskedMarks;
+use crate::link::dial::{Link, LinkStatus as Connection};
+use crate::link::stream::Wire;
+use crate::local::UNSUPPORTED;
+use crate::local::leaders::{Leaders, MapWatch};
+use crate::wire::{MARKS_VERSION, Message};
+use bytes::Bytes;
+use flotilla_group::messages::marks::{
+    DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe, ProbeRequest,
+};
+use flotilla_group::messages::sync::{Answer, LeaderIs};
+use flotilla_group::messages::token::Mark;
+use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
+use flotilla_topology::ids::{ClusterId, Identity, Origin};
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
+use futures::future::{select_all, try_join_all};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long a peer may take to send its marks, including a round trip and an election.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// One request to a leader.
+const ASK_DEADLINE: Duration = Duration::from_secs(2);
+
+/// The syncer's internal port: requests about marks, and everything else for Raft.
+pub(super) struct RpcService {
+    pub raft: RpcDoor,
+    /// Set once the process has started.
+    pub shared: Arc<OnceLock<Weak<Shared>>>,
+    /// Where requests about marks are served, so that they never delay Raft.
+    pub runtime: Handle,
+}
+
+impl Service for RpcService {
+    fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
+        if !matches!(kind, kinds::DELIVERY | kinds::PROBE_PEER) {
+            return self.raft.call(peer, kind, payload, reply);
+        }
+        let refused = |why: String| RpcRefused::new(RpcRefused::FIRST_FREE, why);
+        let Some(shared) = self.shared.get().and_then(Weak::upgrade) else {
+            return reply.send(Err(refused("the syncer is starting or stopping".into())));
+        };
+        self.runtime.spawn(async move {
+            let answer = async {
+                Ok::<_, flotilla_base::codec::DecodeError>(match kind {
+                    kinds::DELIVERY => {
+                        shared.delivery(DeliveryRequest::decode(&payload)?).await.encode()
+                    }
+                    _ => Answer::Done(shared.probe(ProbeRequest::decode(&payload)?).await).encode(),
+                })
+            };
+            reply.send(answer.await.map_err(|error| refused(format!("bad payload: {error}"))));
+        });
+    }
+}
+
+/// What a peer has acknowledged of one group.
+type Delivered = (ClusterId, watch::Receiver<Option<Hlc>>);
+
+impl Shared {
+    async fn delivery(&self, request: DeliveryRequest) -> Answer<Peers> {
+        let windows = self.tenures.lock().get(&request.group).map(|it| Arc::clone(&it.windows));
+        let mut links: Vec<Delivered> = Vec::new();
+        if let Some(windows) = windows {
+            links.extend(windows.lock().iter().map(|it| (it.peer, it.delivered.clone())));
+        }
+        let answered = peers_with_writes(links, &request).await;
+        answered.map_or(Answer::NotLeader(LeaderIs::default()), Answer::Done)
+    }
+
+    async fn probe(&self, request: ProbeRequest) -> Probe {
+        let peer = self.peers.all().into_iter().find(|peer| peer.id == request.peer);
+        let connection = peer.map(|peer| peer.link.borrow().clone());
+        let link = match connection {
+            Some(Connection::Up(link)) => link,
+            Some(Connection::Down(why)) if why.contains(FENCED_YOURS) => return Probe::Fenced,
+            Some(Connection::Down(why)) => return Probe::Unreachable(why),
+            None => return Probe::Unreachable("the syncer does not know the peer yet".into()),
+        };
+        let origin = Origin { cluster: request.peer, incarnation: link.life };
+        match timeout(PROBE_TIMEOUT, ask_for_marks(&link, request.namespace)).await {
+            Ok(Ok(marks)) => Probe::Marks(origin, marks),
+            Ok(Err(why)) => Probe::Unreachable(why),
+            Err(_) => Probe::Unreachable(format!("no answer within {PROBE_TIMEOUT:?}")),
+        }
+    }
+}
+
+/// The answer to a request; `None` if the group's assignment has not begun or has ended.
+async fn peers_with_writes(mut links: Vec<Delivered>, request: &DeliveryRequest) -> Option<Peers> {
+    let has_writes = |delivered: &Option<Hlc>| *delivered >= Some(request.written);
+    if links.is_empty() {
+        return None;
+    }
+    if let Some(known) = &request.wait_beyond {
+        let missing = links.iter_mut().filter(|(peer, _)| !known.contains(peer));
+        let mut waits = Vec::new();
+        for (_, link) in missing {
+            waits.push(Box::pin(async move { link.wait_for(has_writes).await.is_ok() }));
+        }
+        if waits.is_empty() {
+            tokio::time::sleep(POLL_MAX).await;
+        } else if let Ok((false, ..)) = timeout(POLL_MAX, select_all(waits)).await {
+            return None;
+        }
+    }
+    let confirmed = links.iter().filter(|(_, link)| has_writes(&link.borrow()));
+    Some(confirmed.map(|(peer, _)| *peer).collect())
+}
+
+async fn ask_for_marks(link: &Link, namespace: String) -> Result<Vec<Mark>, String> {
+    if link.version < MARKS_VERSION {
+        return Err("it runs an earlier release".into());
+    }
+    let (send, receive) = link.connection.open_bi().await.map_err(|error| error.to_string())?;
+    let mut wire = Wire::start(send, receive, |_| {});
+    wire.send(Message::AskMarks { namespace });
+    match wire.next().await.map_err(|error| error.to_string())? {
+        Message::Marks(marks) => Ok(marks),
+        Message::Refused { reason } => Err(reason),
+        other => Err(format!("unexpected reply to a request for marks: {other:?}")),
+    }
+}
+
+/// Answers a peer's request for this cluster's marks, unless it gives up first.
+pub(super) async fn serve(asked: AskedMarks, leaders: Leaders, map: MapWatch) {
+    let AskedMarks { namespace, mut wire } = asked;
+    if map.borrow().is_none() {
+        return wire.close_with(Message::Refused { reason: "its syncer has no map yet".into() });
+    }
+    // A namespace that is missing or not synced has nothing to send.
+    let groups = owners(&map, &namespace, SlotRange::ALL).unwrap_or_default();
+    let marks = try_join_all(groups.iter().map(|(group, _)| {
+        let request = MarkRequest { group: *group }.encode();
+        leaders.ask_until_answered::<Mark>(*group, kinds::MARK, request, ASK_DEADLINE)
+    }));
+    let answer = tokio::select! {
+        marks = marks => match marks {
+            Ok(marks) => Message::Marks(marks),
+            Err(reason) if reason == UNSUPPORTED => Message::Refused { reason },
+            Err(_rejoining) => Message::Marks(Vec::new()),
+        },
+        _ = wire.next() => return,
+    };
+    wire.close_with(answer);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::ids::GroupId;
+    use futures::FutureExt;
+
+    #[tokio::test]
+    async fn a_poll_is_answered_by_the_first_new_peer_and_ends_with_its_assignment() {
+        let (west, north) = (ClusterId(2), ClusterId(3));
+        let (to_west, at_west) = watch::channel(Some(Hlc(9)));
+        let (to_north, at_north) = watch::channel(None);
+        let links = vec![(west, at_west), (north, at_north)];
+        let request = |written, wait_beyond| DeliveryRequest {
+            group: GroupId(1),
+            written: Hlc(written),
+            wait_beyond,
+        };
+        let never_written = peers_with_writes(links.clone(), &request(0, None)).await;
+        assert_eq!(never_written, Some([west].into()), "nothing is known of north");
+        let beyond_west = request(9, Some([west].into()));
+        let mut poll = Box::pin(peers_with_writes(links.clone(), &beyond_west));
+        to_north.send_replace(Some(Hlc(8)));
+        assert_eq!((&mut poll).now_or_never(), None);
+        to_north.send_replace(Some(Hlc(9)));
+        assert_eq!(poll.now_or_never(), Some(Some([west, north].into())));
+        drop((to_west, to_north));
+        assert_eq!(peers_with_writes(links, &request(10, Some(Peers::new()))).await, None);
+    }
+}
