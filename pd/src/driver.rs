@@ -6,6 +6,8 @@
 //! * While this PD is not the leader, it publishes nothing and answers every request with
 //!   `PdResponse::NotLeader`.
 
+mod safe_time;
+
 use crate::state::durable::LoadError;
 use crate::state::{Assigned, Input, Settings, State};
 use crate::store::{Reign, Store, StoreError};
@@ -130,6 +132,7 @@ pub struct Driver {
     view: watch::Sender<Option<Arc<View>>>,
     listened: Listened,
     lag_gauges: LagGauges,
+    safe_gauges: safe_time::SafeTimeGauges,
     stop: CancellationToken,
 }
 
@@ -163,7 +166,9 @@ impl Driver {
         let door = Door { requests: sender, view: watched, store: Arc::clone(&store) };
         let listened = Listened::new(Instant::now());
         let lag_gauges = LagGauges::default();
-        let driver = Driver { settings, store, requests, view, listened, lag_gauges, stop };
+        let safe_gauges = Default::default();
+        let driver =
+            Driver { settings, store, requests, view, listened, lag_gauges, safe_gauges, stop };
         (driver, door)
     }
 
@@ -176,6 +181,7 @@ impl Driver {
             measure(None);
             measure_troubles((0, 0), 0);
             self.lag_gauges.set(BTreeMap::new());
+            self.safe_gauges.set(Vec::new());
             self.store.resign(reign).await;
             match end {
                 Ok(()) => return Ok(()),
@@ -225,6 +231,7 @@ impl Driver {
                 measured = Instant::now();
                 measure_troubles(state.troubles(), state.under_replicated());
                 self.lag_gauges.set(state.link_lags());
+                self.safe_gauges.set(state.named_safe_times());
             }
             let (input, reply) = tokio::select! {
                 biased;

@@ -10,6 +10,7 @@ mod levels;
 mod links;
 mod operations;
 mod recovery;
+mod safe_time;
 mod storage;
 mod users;
 
@@ -26,6 +27,7 @@ pub use recovery::{
     ForcedRecovery, GroupRecovery, HostedReplicas, LogAction, LogOutcome, LogRequest, RecoveryPlan,
     RecoveryRequest, ReplicaLog,
 };
+pub use safe_time::{GroupSafeTime, SafeTime};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 pub use users::{StoredUser, USER_TABLE_BYTES_MAX, UserChange, UserRules, UserTable};
 

@@ -1,7 +1,9 @@
-//! `flotilla lag`: prints the replication lag of every link. Exit code 1 when a link is not live.
+//! `flotilla lag`: prints the replication lag and the safe time of every link. Exit code 1 when a
+//! link is not live.
 
 use crate::admin::find::{self, Told, Where};
 use crate::admin::link_summary::{self, LinkSummary};
+use crate::admin::safe_time;
 use crate::serve::{self, Stop};
 use clap::Args;
 use std::io::IsTerminal;
@@ -22,26 +24,29 @@ pub struct LagArgs {
     /// Print as JSON; with --watch, one array per line.
     #[arg(long)]
     json: bool,
+    /// Show the safe time of each namespace instead of the earliest one.
+    #[arg(long)]
+    namespaces: bool,
 }
 
 /// Runs `flotilla lag`.
 pub fn run(args: LagArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     if args.watch {
-        return serve::block_on(watch(known, args.json));
+        return serve::block_on(watch(known, args.json, args.namespaces));
     }
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
     let all = summaries(&answers.told);
     if args.json {
         println!("{}", serde_json::to_string_pretty(&all)?);
     } else if !answers.told.is_empty() {
-        print!("{}", table(&all));
+        print!("{}{}", table(&all), safe_times(&answers.told, args.namespaces));
     }
     let live = all.iter().all(LinkSummary::is_live);
     Ok(answers.code(live))
 }
 
-async fn watch(known: Vec<find::Known>, json: bool) -> anyhow::Result<ExitCode> {
+async fn watch(known: Vec<find::Known>, json: bool, namespaces: bool) -> anyhow::Result<ExitCode> {
     let mut stop = Stop::listen()?;
     let mut tick = tokio::time::interval(WATCH_PERIOD);
     let screen = std::io::stdout().is_terminal() && !json;
@@ -54,7 +59,7 @@ async fn watch(known: Vec<find::Known>, json: bool) -> anyhow::Result<ExitCode> 
         let all = summaries(&answers.told);
         let mut text = match json {
             true => format!("{}\n", serde_json::to_string(&all)?),
-            false => table(&all),
+            false => table(&all) + &safe_times(&answers.told, namespaces),
         };
         for line in &answers.silent {
             // Whoever watches wants to see it come back.
@@ -67,6 +72,10 @@ async fn watch(known: Vec<find::Known>, json: bool) -> anyhow::Result<ExitCode> 
 
 fn summaries(told: &[Told]) -> Vec<LinkSummary> {
     told.iter().flat_map(|one| link_summary::outgoing(&one.status)).collect()
+}
+
+fn safe_times(told: &[Told], by_namespace: bool) -> String {
+    safe_time::table(told.iter().map(|one| &one.status), by_namespace)
 }
 
 fn table(all: &[LinkSummary]) -> String {

@@ -51,6 +51,12 @@ pub struct LinkSummary {
     /// Largest over groups: how long ago all of its slots had been compared. `None` while one of them
     /// was not compared yet.
     pub audit_age_seconds: Option<f64>,
+    /// The safe time: `from` has every write that `to` acknowledged before it, in all namespaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub received_ms: Option<u64>,
+    /// `to` has confirmed every write that `from` acknowledged before this time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delivered_ms: Option<u64>,
 }
 
 impl LinkSummary {
@@ -116,7 +122,11 @@ pub fn outgoing(status: &ClusterStatus) -> Vec<LinkSummary> {
     let links = map.peers.iter().map(|peer| {
         let links: Vec<&LinkStatus> =
             status.links.iter().filter(|link| link.peer == peer.id).collect();
-        summary(&map.name, peer, &links, groups_wanted).with_lag(status.lag_to(peer.id))
+        LinkSummary {
+            received_ms: status.received_from(peer.id, None),
+            delivered_ms: status.delivered_to(peer.id, None),
+            ..summary(&map.name, peer, &links, groups_wanted).with_lag(status.lag_to(peer.id))
+        }
     });
     links.collect()
 }
@@ -163,6 +173,8 @@ fn summary(
         different_slots: sum(|audit| audit.different_slots),
         undecided_slots: sum(|audit| audit.undecided_slots),
         audit_age_seconds: ages.unwrap_or_default().into_iter().max_by(f64::total_cmp),
+        received_ms: None,
+        delivered_ms: None,
     }
 }
 

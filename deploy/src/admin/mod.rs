@@ -14,6 +14,7 @@ pub mod namespace;
 pub mod namespace_logs;
 pub mod nodes;
 pub mod operations;
+pub mod safe_time;
 pub mod state;
 pub mod status;
 pub mod topology;

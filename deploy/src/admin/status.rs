@@ -2,7 +2,7 @@
 //! or 5 when `--wait` has timed out.
 
 use crate::admin::find::{self, Answers, Told, Where};
-use crate::admin::{fresh, link_summary, namespace};
+use crate::admin::{fresh, link_summary, namespace, safe_time};
 use crate::{exit, serve};
 use clap::Args;
 use flotilla_topology::api::{ClusterStatus, NodeInfo};
@@ -106,6 +106,9 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
             link.backlog_shown(),
             link.compared()
         )?;
+    }
+    for line in safe_time::status_lines(status) {
+        writeln!(out, "  {line}")?;
     }
     for notice in status.health.iter().flat_map(|health| &health.notices) {
         writeln!(out, "  note: {notice}")?;

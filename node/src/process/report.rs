@@ -5,6 +5,7 @@
 //! * `failures`: whether client requests have failed lately.
 //! * `probes`: which other nodes answer.
 //! * `link_lag`: the age of the oldest client write that each peer cluster lacks.
+//! * `safe_time`: up to when the local replicas have all writes of each peer cluster.
 //!
 //! Everything is sampled. Nothing here runs on the path of a successful command.
 
@@ -12,6 +13,7 @@ mod failures;
 mod link_lag;
 mod probes;
 mod replicas;
+mod safe_time;
 
 use crate::config::Config;
 use crate::process::groups::GroupKeeper;
@@ -20,7 +22,7 @@ use failures::Failures;
 use flotilla_engine::throttle::Writes;
 use flotilla_group::replica::Group;
 use flotilla_net::http::Health;
-use flotilla_topology::api::{ClusterMap, GroupInfo, NodeReport, ReplicaInfo};
+use flotilla_topology::api::{ClusterMap, GroupInfo, GroupSafeTime, NodeReport, ReplicaInfo};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use replicas::{ReplicaWatch, Sample};
@@ -48,6 +50,7 @@ struct Observed {
     replicas: BTreeMap<(GroupId, ReplicaId), ReplicaWatch>,
     unreachable: BTreeSet<String>,
     lags: link_lag::Published,
+    safe_times: Vec<GroupSafeTime>,
 }
 
 impl Observed {
@@ -108,9 +111,12 @@ pub fn start(
 }
 
 async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>) {
+    let mut reader = safe_time::SafeTimes::default();
     loop {
         {
+            let safe_times = reader.read(&keeper.places);
             let mut observed = keeper.monitor.0.lock();
+            observed.safe_times = safe_times;
             observed.disk_full = router.is_disk_full();
             observed.failures.observe(router.failed_requests(), Instant::now());
         }
@@ -137,6 +143,7 @@ impl GroupKeeper {
             throttled,
             failed_requests: observed.failures.recent(),
             lags: observed.lags.as_of(Instant::now()),
+            safe_times: observed.safe_times.clone(),
         }
     }
 

@@ -1,11 +1,13 @@
 //! Derives the cluster's health from heartbeats: group leaders, the state of each member, and the
 //! problems that nodes report about themselves. None of it is persisted, except the names of PDs.
 //!
-//! Submodules: replica lag (`replicas`), replication lag of links (`lag`), and standby PDs (`pds`).
+//! Submodules: replica lag (`replicas`), replication lag of links (`lag`), safe times
+//! (`safe_time`), and standby PDs (`pds`).
 
 mod lag;
 mod pds;
 mod replicas;
+mod safe_time;
 
 use super::State;
 use super::problems::{count_groups, named_groups};
@@ -186,6 +188,7 @@ impl State {
             unready_replicas: self.unready_replicas(),
             schedule: self.schedule_status(),
             lags: self.group_lags(),
+            safe_times: self.safe_times(),
             notices,
         }
     }

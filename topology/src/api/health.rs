@@ -4,7 +4,7 @@
 //! that the peer lacks. Ticks and garbage collection do not count. A lag that cannot be determined
 //! is unknown, never 0.
 
-use super::ClusterStatus;
+use super::{ClusterStatus, GroupSafeTime, SafeTime};
 use crate::ids::{ClusterId, GroupId, ReplicaId, Role};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,9 @@ pub struct NodeReport {
     pub failed_requests: u64,
     /// The lag of each peer in each synced group that the node leads. Unknown lags are left out.
     pub lags: Vec<LogLag>,
+    /// The safe times of each synced group that has a replica on the node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub safe_times: Vec<GroupSafeTime>,
 }
 
 /// A peer's lag according to a group's log and the acknowledged position recorded in the group.
@@ -67,6 +70,9 @@ pub struct ClusterHealth {
     pub schedule: super::ScheduleStatus,
     /// The lag of every peer in every synced group.
     pub lags: Vec<GroupLag>,
+    /// The safe times of every peer in every synced namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub safe_times: Vec<SafeTime>,
     /// Conditions that deserve attention but are not problems, one line each.
     pub notices: Vec<String>,
 }

@@ -408,3 +408,32 @@ fn a_summary_ends_before_the_details_whatever_they_contain() {
         assert_eq!(summary(line), expected);
     }
 }
+
+#[test]
+fn a_namespace_is_as_safe_as_the_best_replica_of_its_slowest_group() {
+    let mut cluster = Cluster::new(true);
+    let groups: Vec<GroupId> = cluster.world.state.map().groups.iter().map(|it| it.id).collect();
+    let times = |first_ms: u64| {
+        let time = |(group, ms): (&GroupId, u64)| flotilla_topology::api::GroupSafeTime {
+            group: *group,
+            peer: WEST,
+            received_ms: Some(ms),
+            delivered_ms: Some(ms + 1),
+        };
+        groups.iter().zip(first_ms..).map(time).collect::<Vec<_>>()
+    };
+    let safe = |cluster: &mut Cluster| {
+        cluster.pass(500);
+        let status = cluster.world.state.status();
+        (status.received_from(WEST, None), status.delivered_to(WEST, None))
+    };
+    cluster.reports[0].safe_times = times(200)[1..].to_vec();
+    assert_eq!(safe(&mut cluster), (None, None), "one group is unknown");
+    cluster.reports[1].safe_times = times(100);
+    assert_eq!(safe(&mut cluster), (Some(100), Some(101)));
+    cluster.reports[2].safe_times = times(150);
+    assert_eq!(safe(&mut cluster), (Some(150), Some(151)));
+    let link = cluster.syncers.get_mut("s1").unwrap();
+    link.reason = Some(flotilla_topology::api::LinkReason::ReceiverRolledBack);
+    assert_eq!(safe(&mut cluster), (Some(150), None), "the peer has lost what it confirmed");
+}
