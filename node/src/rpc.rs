@@ -1,6 +1,7 @@
 //! The node's internal RPC service: Raft messages, forwarded commands, read barriers, batches from
 //! other clusters, and digests. Requests on one connection are accepted in arrival order.
 
+mod marks;
 mod replies;
 
 use crate::router::Places;
@@ -403,6 +404,8 @@ impl Service for NodeService {
             }
             kinds::KEY_COUNTS => peer.role == Role::Node,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
+            kinds::MARK => matches!(peer.role, Role::Node | Role::Syncer),
+            kinds::ARRIVAL => peer.role == Role::Node,
             kinds::REPLICATED | kinds::REPLICA_PORT => peer.role == Role::Node,
             kinds::FEED_POLL => peer.role == Role::Node,
             kinds::SCRIPTS => peer.role == Role::Node,
@@ -445,6 +448,8 @@ impl Service for NodeService {
             LINK_FLOOR => self.floor(&payload),
             LINK_SEED => self.seed(&payload),
             kinds::LINK_HISTORY => self.history(&payload),
+            kinds::MARK => self.mark(peer.role, &payload),
+            kinds::ARRIVAL => self.arrival(&payload),
             kinds::KEY_COUNTS => self.key_counts(&payload),
             DIGEST => self.digest(&payload),
             CENSUS => self.census(&payload),

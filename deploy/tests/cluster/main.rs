@@ -32,6 +32,7 @@ mod parked;
 mod pubsub;
 mod random_members;
 mod read_leases;
+mod regions;
 mod rejoin;
 mod release;
 mod replaced;

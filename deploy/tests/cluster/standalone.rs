@@ -36,6 +36,9 @@ fn what_was_acknowledged_survives_a_stop_and_a_kill() {
     let (dir, log) = (temp.path().join("data"), temp.path().join("log"));
     let mut first = Standalone::start(&dir, &log);
     first.write("stopped");
+    for command in [&["WAITDC", "1", "1"][..], &["FLOTILLA", "TOKEN"]] {
+        assert!(first.redis().try_call(command).unwrap_err().contains("standalone node"));
+    }
     let status = first.process.terminate();
     assert!(status.success(), "{status}: {}", first.process.output());
     let mut second = Standalone::start(&dir, &log);

@@ -197,6 +197,9 @@ fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
     restart(&nodes[0]);
     let mut redis = site.demo.redis("east", 0);
     is_refused(&mut redis, SCRIPT, THIS_CLUSTER);
+    for command in [&["WAITDC", "1", "1"][..], &["FLOTILLA", "TOKEN"]] {
+        assert!(redis.try_call(command).unwrap_err().contains("needs format level 2"));
+    }
     site.status_says(&format!("held back by node `{}`, node `{}`, syncer", nodes[1], nodes[2]));
 
     install(released, &site.program);
@@ -237,6 +240,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
         site.status_says("cluster `west` is at format level 1");
         let mut east = demo.redis("east", 0);
         east.becomes(SCRIPT, "OK");
+        assert_eq!(east.call(&["WAITDC", "west", "60000"]), "1", "a released peer confirms too");
         is_refused(&mut east, STREAM, LINKED_CLUSTERS);
         let error =
             east.try_call(&["EVAL", "redis.call('XADD', KEYS[1], '*', 'f', 'v')", "1", "s"]);

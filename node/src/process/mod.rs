@@ -184,6 +184,7 @@ impl Node {
         let health = keeper.clone();
         let ready = keeper.clone();
         let routes = flotilla_net::http::ready_route(move || ready.readiness());
+        let routes = routes.merge(report::availability::routes(keeper.clone(), stop.clone()));
         let http =
             Http::bind(&listen.http, move || health.health(), routes).await.map_err(|source| {
                 StartError::Listen { address: listen.http.clone(), what: "http", source }

@@ -7,8 +7,11 @@
 //! * `link_lag`: the age of the oldest client write that each peer cluster lacks.
 //! * `safe_time`: up to when the local replicas have all writes of each peer cluster.
 //!
+//! `availability` adds the lag behind peer clusters to `/ready`, for load balancers.
+//!
 //! Everything is sampled. Nothing here runs on the path of a successful command.
 
+pub mod availability;
 mod failures;
 mod link_lag;
 mod probes;

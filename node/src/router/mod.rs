@@ -26,6 +26,7 @@ mod flush;
 mod keyspace;
 mod leaders;
 mod leases;
+mod marks;
 mod migrate;
 mod policies;
 mod replicas;
@@ -43,6 +44,7 @@ mod write_batching;
 
 pub use feed::accept as accept_poll;
 pub use leaders::FORWARD_DEADLINE;
+pub(crate) use marks::arrival_requests;
 pub use routes::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 
@@ -56,6 +58,8 @@ use crate::server::{Backend, Budget, Deadline, Door, Executed, Patience, RunLimi
 use crate::server::{Space, space_of};
 use bytes::Bytes;
 use flotilla_eval::admission;
+use flotilla_group::messages::marks::Peers;
+use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
@@ -331,6 +335,32 @@ impl Backend for Router {
         namespaces: Vec<NamespaceId>,
     ) -> futures::stream::BoxStream<'static, usize> {
         self.count_replicas(&namespaces)
+    }
+
+    fn is_standalone(&self) -> bool {
+        self.places.is_standalone()
+    }
+
+    fn peers_with_writes(
+        &self,
+        namespaces: &[NamespaceId],
+    ) -> Result<futures::stream::BoxStream<'static, Peers>, Reply> {
+        self.places.peers_with_writes(namespaces)
+    }
+
+    fn token(
+        self: Arc<Self>,
+        namespaces: Vec<NamespaceId>,
+    ) -> BoxFuture<'static, Result<Token, Reply>> {
+        Box::pin(async move { self.places.token(namespaces).await })
+    }
+
+    fn await_token(
+        self: Arc<Self>,
+        token: Token,
+        stale_reads: bool,
+    ) -> BoxFuture<'static, Result<(), Reply>> {
+        Box::pin(async move { self.places.await_token(token, stale_reads).await })
     }
 
     fn replica_port(&self, node: &str) -> Option<u16> {

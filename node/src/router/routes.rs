@@ -1,6 +1,7 @@
 //! Routing state: the partition map, the local groups, and connections to the other nodes.
 
 use crate::router::count::KeyCounts;
+use crate::router::marks::WaitLimits;
 use crate::router::policies::Policies;
 use crate::router::replicas::ReplicaPorts;
 use crate::router::script_cache::ScriptCache;
@@ -58,6 +59,7 @@ pub struct Places {
     clients_memory: OnceLock<Arc<Budget>>,
     pub(super) key_counts: Arc<KeyCounts>,
     pub(crate) replica_ports: ReplicaPorts,
+    pub(super) wait_limits: WaitLimits,
 }
 
 impl Places {
@@ -91,6 +93,7 @@ impl Places {
             clients_memory: OnceLock::new(),
             key_counts: Arc::default(),
             replica_ports: ReplicaPorts::default(),
+            wait_limits: WaitLimits::default(),
         })
     }
 
@@ -107,6 +110,11 @@ impl Places {
     /// An empty charge on that budget.
     pub(crate) fn reply_memory(&self) -> Option<Arc<ReplyMemory>> {
         self.clients_memory().map(ReplyMemory::new)
+    }
+
+    /// Whether this node belongs to no cluster.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.tls.is_none()
     }
 
     /// The newest map.

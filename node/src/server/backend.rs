@@ -5,6 +5,8 @@ use super::memory::Budget;
 use super::push::Space;
 use super::run_limits::{Executed, RunLimits};
 use bytes::Bytes;
+use flotilla_group::messages::marks::Peers;
+use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
@@ -127,6 +129,31 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(futures::stream::empty())
     }
 
+    /// Whether this node belongs to no cluster. The next three methods are then not called.
+    fn is_standalone(&self) -> bool {
+        true
+    }
+
+    /// The peer clusters that have committed every write acknowledged so far in these namespaces.
+    /// The first set comes without waiting for a peer; later ones are supersets.
+    fn peers_with_writes(&self, _: &[NamespaceId]) -> Result<BoxStream<'static, Peers>, Reply> {
+        Err(no_peers())
+    }
+
+    /// A token for every write acknowledged so far in these namespaces. It waits for their leaders.
+    fn token(self: Arc<Self>, _: Vec<NamespaceId>) -> BoxFuture<'static, Result<Token, Reply>> {
+        Box::pin(async { Err(no_peers()) })
+    }
+
+    /// Waits until reads see the writes of a token; with `stale_reads`, also those after READONLY.
+    fn await_token(
+        self: Arc<Self>,
+        _token: Token,
+        _stale_reads: bool,
+    ) -> BoxFuture<'static, Result<(), Reply>> {
+        Box::pin(async { Err(no_peers()) })
+    }
+
     /// The port under which cluster clients know a node as a replica, if it has one.
     fn replica_port(&self, _node: &str) -> Option<u16> {
         None
@@ -185,4 +212,8 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Settings that CONFIG GET shows, beside those of the server.
     fn settings(&self) -> Vec<(String, String)>;
+}
+
+fn no_peers() -> Reply {
+    Reply::error("ERR this server has no peer clusters")
 }

@@ -8,6 +8,7 @@
 
 mod admin;
 mod pushes;
+mod regions;
 
 use super::backend::{Door, SessionView};
 use super::blocked::{Ended, Patience};
@@ -221,6 +222,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if self.end.is_some() {
                 return;
             }
+            self.session.written.note_targets(&command);
             if alone && local::cluster::is_for_first_master(self.session, &command) {
                 return Box::pin(self.answer_at_first_master(command)).await;
             }
@@ -397,7 +399,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         };
         let used = closed.with_select().map(|queued| self.session.namespace_of(queued));
         let selected = match used.transpose() {
-            Ok(used) => used.map(|used| std::mem::replace(&mut self.session.namespace, used)),
+            Ok(used) => used.map(|used| {
+                self.session.written.leave(&self.session.namespace);
+                std::mem::replace(&mut self.session.namespace, used)
+            }),
             Err(reply) => return reply,
         };
         for (index, command) in closed.scripts() {
@@ -416,6 +421,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let shown =
             shared.monitors.any().then(|| (session.namespace.clone(), session.record.clone()));
         if let Some(selected) = selected {
+            self.session.written.leave(&self.session.namespace);
             self.session.namespace = selected; // the queued SELECTs are executed below
         }
         let local = |command: &Command| local::execute(self.session, command);
@@ -462,6 +468,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     /// A node that stops does not end before the client has its answers.
     fn owe(&self) {
+        self.session.written.note();
         self.session.record.update(|state| state.owed = true);
     }
 

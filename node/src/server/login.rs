@@ -79,6 +79,7 @@ impl Session {
     }
 
     fn enter_home(&mut self) {
+        self.written.leave(&self.namespace);
         self.namespace = self.login.home().to_owned();
         self.record.update(|state| state.namespace.clone_from(&self.namespace));
     }

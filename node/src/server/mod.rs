@@ -50,6 +50,7 @@ mod stats;
 mod tests;
 mod tls;
 mod transaction;
+mod written;
 
 pub use backend::{Backend, Door, SessionView};
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};

@@ -9,6 +9,7 @@ use super::listener::Shared;
 use super::login::Login;
 use super::push::{Pushes, Space};
 use super::transaction::Pending;
+use super::written::Written;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::ids::NamespaceId;
@@ -42,6 +43,7 @@ pub(super) struct Session {
     pub(super) namespace: String,
     /// Namespaces that were selected before. WAIT covers them too.
     pub(super) earlier_namespaces: std::collections::BTreeSet<String>,
+    pub(super) written: Written,
     pub(super) silence: Silence,
     pub(super) transaction: Pending,
     /// Whether to close when what was answered is written.
@@ -65,6 +67,7 @@ impl Session {
             readonly: false,
             namespace: DEFAULT_NAMESPACE.to_owned(),
             earlier_namespaces: Default::default(),
+            written: Written::default(),
             silence: Silence::Off,
             transaction: Pending::default(),
             closing: false,

@@ -62,8 +62,10 @@ pub const BEYOND_REDIS: &[&str] = &[
     "delex",
     "delifeq",
     "flotilla",
+    "flotilla|after",
     "flotilla|conflicts",
     "flotilla|help",
+    "flotilla|token",
     "hexpire",
     "hexpireat",
     "hexpiretime",
@@ -78,6 +80,7 @@ pub const BEYOND_REDIS: &[&str] = &[
     "httl",
     "txn",
     "waitaof",
+    "waitdc",
 ];
 
 /// Why a command of Redis is not there, if it is one of those refused.

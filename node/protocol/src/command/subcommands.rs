@@ -55,6 +55,7 @@ impl Subcommand {
             ("@slow", true),
             ("@dangerous", self.flags.has(Flags::ADMIN)),
             ("@connection", matches!(self.container, Id::Client | Id::Command)),
+            ("@connection", matches!(self.full_name, "flotilla|after" | "flotilla|token")),
             ("@scripting", matches!(self.container, Id::Script | Id::Function)),
         ];
         all.into_iter().filter(|(_, has)| *has).map(|(category, _)| category).collect()
@@ -193,8 +194,10 @@ subcommands! {
     Function "function|restore" -3 LOADS, "Stores the libraries of a payload, with APPEND, REPLACE or FLUSH.";
     Function "function|stats" 2 KILLS, "The numbers of libraries and functions.";
 
+    Flotilla "flotilla|after" 4 Flags::NOSCRIPT, "token timeout: waits until this cluster has the writes of a token.";
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;
+    Flotilla "flotilla|token" 2 Flags::NOSCRIPT, "A token for the connection's writes so far, for AFTER in another cluster.";
 
     Cluster "cluster|count-failure-reports" 3 TOPOLOGY, "1 if the placement driver considers the node dead, else 0.";
     Cluster "cluster|countkeysinslot" 3 Flags::STALE, "How many keys a slot has, whichever node serves it. Visits them all.";

@@ -372,12 +372,13 @@ commands! {
     Role "role" 1 ALWAYS_FAST.and(Flags::NOSCRIPT), NONE, Server, Connection, No, "O(N) of N groups", SERVER, "`master` on the plain port; on the cluster port, the role that CLUSTER NODES shows.";
     Wait "wait" 3 Flags::NOSCRIPT, NONE, Connection, Connection, No, "O(N) of N groups", "counts replicas in this cluster only", "Waits until so many replicas besides the leader have the connection's writes; returns how many do.";
     WaitAof "waitaof" 4 Flags::NOSCRIPT, NONE, Connection, Connection, No, "O(N) of N groups", "counts replicas in this cluster only", "WAIT with a local count, which is always 1: replicas sync their logs before they acknowledge.";
+    WaitDc "waitdc" 3 Flags::NOSCRIPT, NONE, Connection, Connection, No, "O(N) of N groups", "a confirmed write survives the loss of this cluster", "Waits until a number of peer clusters, or a named one, have the connection's writes; returns how many do.";
     Save "save" 1 SAVES.and(Flags::NO_MULTI), NONE, Server, Connection, No, "O(1)", SERVER, "Succeeds at once, because every acknowledged write is on disk already. It writes no RDB file.";
     BgSave "bgsave" -1 SAVES, NONE, Server, Connection, No, "O(1)", SERVER, "The same as SAVE.";
     LastSave "lastsave" 1 ALWAYS_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "The time up to which acknowledged writes are on disk, which is now.";
     Lolwut "lolwut" -1 READ_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "The version, without a drawing.";
     Asking "asking" 1 Flags::FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Changes nothing, because no slot is ever being imported (cluster port).";
-    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "lists the writes that lost when this cluster merged; another cluster may know of others", "Flotilla's own subcommands.";
+    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "CONFLICTS lists the writes that lost when this cluster merged, and another cluster may know of others; a token is valid in every linked cluster", "Flotilla's own subcommands.";
     Cluster "cluster" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N nodes", SERVER, "Which nodes serve the slots of the namespace (cluster port).";
 }
 

@@ -18,6 +18,7 @@ pub(super) fn is_admin(command: &Command) -> bool {
         Id::Client => matches!(local::display_name(command), "client|kill" | "client|pause"),
         Id::Cluster | Id::Config | Id::Info | Id::Latency | Id::Slowlog => true,
         Id::Wait | Id::WaitAof | Id::Save | Id::BgSave | Id::LastSave => true,
+        Id::WaitDc | Id::Flotilla => local::regions::is_one(command),
         _ => false,
     }
 }
@@ -70,7 +71,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
 
     /// Sends the replies so far and waits for `work`, unless the connection ends first. The time
     /// does not count as latency.
-    async fn while_connected<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn while_connected<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         self.write_answered().await;
         if self.end.is_some() {
             return None;
@@ -108,6 +109,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                 return Some(reply);
             }
             Id::Wait | Id::WaitAof => return self.wait_for_replicas(command).await,
+            _ if local::regions::is_one(command) => return self.across_clusters(command).await,
             Id::Cluster if self.session.door == Door::Cluster => {
                 if slot_keys::answers(command) {
                     let keys = slot_keys::execute(self.session, command);

@@ -169,6 +169,7 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
         return session.no_namespace(name);
     }
     session.earlier_namespaces.insert(session.namespace.clone());
+    session.written.leave(&session.namespace);
     session.namespace = name.to_owned();
     session.record.update(|state| state.namespace = name.to_owned());
     Reply::Ok

@@ -12,6 +12,7 @@ mod memory;
 pub(super) mod password;
 mod process;
 mod pubsub;
+pub(super) mod regions;
 pub(super) mod replication;
 pub(super) mod slot_keys;
 mod slowlog;
@@ -31,6 +32,7 @@ use flotilla_protocol::resp::Reply;
 /// whose other subcommands are answered by groups.
 pub(super) fn answers(command: &Command) -> bool {
     match command.spec.id {
+        Id::Flotilla if regions::is_one(command) => true,
         Id::Flotilla | Id::Object | Id::Xgroup | Id::Xinfo => {
             subcommand(command.spec.id, &command.args).map_or(true, |sub| sub.name() == "help")
         }

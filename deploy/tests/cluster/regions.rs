@@ -1,0 +1,496 @@
+//! What clients can ask for across regions: the safe time, WAITDC, tokens and the availability
+//! check.
+
+use crate::clients::libraries;
+use crate::harness::{Demo, Process, Redis, alone, eventually, metric, said};
+use flotilla_base::clock::wall_ms;
+use serde_json::Value as Json;
+use std::io::Write;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+/// A timeout that only a failure reaches.
+const LONG: &str = "60000";
+/// A timeout that is meant to run out.
+const SHORT: &str = "300";
+
+fn ensure(holds: bool, seen: impl std::fmt::Debug) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(format!("{seen:?}")) }
+}
+
+#[track_caller]
+fn refuses(redis: &mut Redis, command: &[&str], words: &str) {
+    let reply = redis.try_call(command);
+    assert!(reply.as_ref().is_err_and(|error| error.contains(words)), "{command:?}: {reply:?}");
+}
+
+fn token(redis: &mut Redis) -> String {
+    redis.call(&["FLOTILLA", "TOKEN"])
+}
+
+#[track_caller]
+fn await_token(redis: &mut Redis, token: &str) {
+    assert_eq!(redis.call(&["FLOTILLA", "AFTER", token, LONG]), "OK");
+}
+
+/// The status code and body of a process's HTTP route.
+fn http_get(process: &Json, path: &str) -> Result<(u16, String), String> {
+    let address = process["http"].as_str().expect("an address");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let asked = flotilla_net::http_client::get(address, path, Duration::from_secs(10));
+    let answer = runtime.expect("a runtime").block_on(asked).map_err(|e| e.to_string())?;
+    Ok((answer.status, String::from_utf8_lossy(&answer.body).into_owned()))
+}
+
+fn median(mut all: Vec<Duration>) -> Duration {
+    all.sort_unstable();
+    all[all.len() / 2]
+}
+
+impl Demo {
+    /// Waits until the first node of a cluster answers a route with this status and these words.
+    fn route_answers(&self, cluster: &str, path: &str, status: u16, words: &str) {
+        eventually(&format!("{path} of {cluster} is {status}"), || {
+            let answer = http_get(&self.cluster(cluster)["nodes"][0], path)?;
+            ensure(answer.0 == status && answer.1.contains(words), answer)
+        });
+    }
+
+    /// A time in the `flotilla lag` of a cluster with one peer.
+    fn safe_time_of(&self, cluster: &str, field: &str) -> Result<u64, String> {
+        let output = self.tool(&["lag", "--json", "--cluster", cluster]);
+        let links: Json = serde_json::from_slice(&output.stdout).map_err(|_| said(&output))?;
+        links[0][field].as_u64().ok_or_else(|| links.to_string())
+    }
+
+    /// Creates a namespace, and returns once the first node serves it.
+    fn add_namespace_in(&self, cluster: &str, name: &str, options: &[&str]) {
+        let create = ["namespace", "create", name, "--replicas", "1", "--cluster", cluster];
+        self.does(&[&create[..], options].concat());
+        for node in 0..self.cluster(cluster)["nodes"].as_array().map_or(0, Vec::len) {
+            self.redis(cluster, node).becomes(&["SELECT", name], "OK");
+        }
+    }
+
+    fn name_of(&self, cluster: &str, kind: &str, index: usize) -> String {
+        self.cluster(cluster)[kind][index]["name"].as_str().expect("a name").to_owned()
+    }
+
+    /// Pauses the link from east to west, and waits until every group has stopped sending.
+    fn pause_east_to_west(&self) {
+        self.does(&["link", "pause", "west", "--cluster", "east"]);
+        self.link_becomes("east", "is paused", |link| {
+            link["states"]["paused"] == link["groups_wanted"]
+        });
+    }
+}
+
+fn confirmed_writes_are_at_the_peer(demo: &Demo, rtt: Duration) {
+    let (mut east, mut west) = (demo.redis("east", 1), demo.redis("west", 2));
+    let (mut waits, mut afters) = (Vec::new(), Vec::new());
+    for round in 0..15 {
+        let (key, value) = (format!("key:{round}"), round.to_string());
+        east.call(&["SET", &key, &value]);
+        let began = Instant::now();
+        assert_eq!(east.call(&["WAITDC", if round % 2 == 0 { "1" } else { "west" }, LONG]), "1");
+        waits.push(began.elapsed());
+        assert_eq!(west.call(&["GET", &key]), value);
+
+        east.call(&["SET", &key, "again"]);
+        let began = Instant::now();
+        await_token(&mut west, &token(&mut east));
+        afters.push(began.elapsed());
+        assert_eq!(west.call(&["GET", &key]), "again");
+    }
+    let (wait, after) = (median(waits), median(afters));
+    println!("round trip {rtt:?}: median WAITDC {wait:?}, TOKEN and AFTER {after:?}");
+    // Polls last a second, and so does the wait for a tick.
+    assert!(wait.max(after) < Duration::from_millis(500));
+    assert_eq!(east.call(&["WAITDC", "2", SHORT]), "1", "there is only one peer");
+    assert_eq!(east.call(&["WAITDC", "0", "0"]), "1");
+    await_token(&mut demo.redis("east", 0), &token(&mut east));
+}
+
+/// Every kind of write is covered, also from a namespace that the connection has left.
+fn nothing_is_confirmed_while_the_link_is_paused(demo: &Demo) {
+    let kinds: [(&[&[&str]], &str); 5] = [
+        (&[&["SELECT", "1"], &["SET", "plain", "v"]], "plain"),
+        (&[&["SELECT", "1"], &["EVAL", "redis.call('SET', 'script', 'v')", "0"]], "script"),
+        (&[&["MULTI"], &["SELECT", "1"], &["SET", "multi", "v"], &["EXEC"]], "multi"),
+        (&[&["SELECT", "1"], &["LPUSH", "list", "v"], &["SELECT", "scratch"]], "list"),
+        (&[&["SELECT", "2"], &["SET", "moved", "v"], &["MOVE", "moved", "1"]], "moved"),
+    ];
+    let mut idle = demo.redis("east", 0);
+    idle.call(&["SELECT", "1"]);
+    assert_eq!(idle.call(&["WAITDC", "1", LONG]), "1");
+    idle.call(&["SELECT", "3"]);
+    assert_eq!(idle.call(&["WAITDC", "1", LONG]), "1");
+    demo.pause_east_to_west();
+    let mut west = demo.redis("west", 0);
+    let waiting = kinds.map(|(commands, key)| {
+        let mut east = demo.redis("east", 0);
+        commands.iter().for_each(|command| drop(east.call(command)));
+        east.call(&["SELECT", "3"]);
+        assert_eq!(east.call(&["WAITDC", "1", "150"]), "0", "{key}");
+        let token = token(&mut east);
+        refuses(&mut west, &["FLOTILLA", "AFTER", &token, "20"], "TIMEOUT");
+        (east, token, key)
+    });
+    assert_eq!(idle.call(&["WAITDC", "1", LONG]), "1", "it only looked at the other namespace");
+    waiters_end_with_their_connections(demo, &waiting[0].1);
+    demo.route_answers("west", "/available?max_lag_ms=200", 503, "peer `east`");
+    demo.route_answers("west", "/available?max_lag_ms=200&namespace=3", 200, "");
+    demo.route_answers("east", "/available", 200, "");
+
+    demo.does(&["link", "resume", "west", "--cluster", "east"]);
+    west.call(&["SELECT", "1"]);
+    for (mut east, token, key) in waiting {
+        await_token(&mut west, &token);
+        assert_eq!(west.call(&["EXISTS", key]), "1");
+        assert_eq!(east.call(&["WAITDC", "1", LONG]), "1");
+    }
+    demo.route_answers("west", "/available?max_lag_ms=200", 200, "");
+}
+
+fn waiters_end_with_their_connections(demo: &Demo, token: &str) {
+    let after = format!("FLOTILLA AFTER {token} 0\r\n");
+    for (cluster, line) in [("east", "WAITDC 9 0\r\n"), ("west", after.as_str())] {
+        let node = &demo.cluster(cluster)["nodes"][0];
+        let blocked = |count: usize| {
+            eventually("the blocked clients are counted", || {
+                let info = demo.redis(cluster, 0).try_call(&["INFO", "clients"])?;
+                let info = info.text().unwrap_or_default();
+                ensure(info.contains(&format!("blocked_clients:{count}\r")), info)
+            });
+        };
+        let mut client = std::net::TcpStream::connect(node["resp"].as_str().unwrap()).unwrap();
+        client.write_all(line.as_bytes()).unwrap();
+        blocked(1);
+        drop(client);
+        blocked(0);
+    }
+}
+
+fn bad_requests_are_refused(demo: &Demo) {
+    let mut east = demo.redis("east", 0);
+    let good = token(&mut east);
+    refuses(&mut east, &["WAITDC", "north", "1"], "neither a count nor a peer");
+    refuses(&mut east, &["WAITDC", "-1", "1"], "out of range");
+    refuses(&mut east, &["WAITDC", "1", "-1"], "timeout is negative");
+    refuses(&mut east, &["FLOTILLA", "AFTER", &good], "wrong number of arguments");
+    for bad in ["", "not a token", &good[..good.len() - 4], &good[4..]] {
+        refuses(&mut east, &["FLOTILLA", "AFTER", bad, "1"], "not a token");
+    }
+    east.call(&["ACL", "SETUSER", "data", "on", ">abc", "~*", "+@all", "-@connection"]);
+    let mut user = demo.redis("east", 0);
+    user.becomes(&["AUTH", "data", "abc"], "OK");
+    let all: [&[&str]; 3] =
+        [&["WAITDC", "1", "1"], &["FLOTILLA", "TOKEN"], &["FLOTILLA", "AFTER", &good, "1"]];
+    for command in all {
+        refuses(&mut user, command, "NOPERM");
+        east.call(&["MULTI"]);
+        refuses(&mut east, command, "cannot be part of a transaction");
+        refuses(&mut east, &["EXEC"], "EXECABORT");
+        let script = [&["EVAL", "return redis.call(unpack(ARGV))", "0"][..], command].concat();
+        refuses(&mut east, &script, "not allowed from script");
+        east.call(&["SELECT", "scratch"]);
+        refuses(&mut east, command, "'scratch' is not synced");
+        east.call(&["SELECT", "0"]);
+    }
+    demo.route_answers("east", "/available?max_lag=1", 400, "max_lag");
+    demo.route_answers("east", "/available?namespace=absent", 404, "no such namespace");
+    demo.route_answers("east", "/v1/bdbs/99/availability", 404, "uid");
+    demo.add_namespace_in("east", "lonely", &["--synced", "--partitions", "1"]);
+    east.call(&["SELECT", "lonely"]);
+    assert_eq!(east.call(&["WAITDC", "1", "100"]), "0", "west does not have the namespace");
+    let lonely = ["FLOTILLA", "AFTER", &token(&mut east), "1"];
+    refuses(&mut demo.redis("west", 0), &lonely, "'lonely' is not synced");
+}
+
+#[test]
+fn writes_are_confirmed_by_the_peer_and_read_there_with_a_token() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "40ms"]);
+    for (cluster, partitions) in [("east", "3"), ("west", "2")] {
+        demo.add_namespace_in(cluster, "1", &["--synced", "--colocated"]);
+        demo.add_namespace_in(cluster, "2", &["--synced", "--partitions", partitions]);
+        demo.add_namespace_in(cluster, "3", &["--synced", "--partitions", "1"]);
+    }
+    demo.add_namespace_in("east", "scratch", &["--partitions", "1"]);
+    confirmed_writes_are_at_the_peer(&demo, Duration::from_millis(40));
+    nothing_is_confirmed_while_the_link_is_paused(&demo);
+    bad_requests_are_refused(&demo);
+    demo.stop();
+}
+
+/// A write that east acknowledged.
+struct Acknowledged {
+    key: String,
+    at_ms: u64,
+    /// WAITDC returned 1 for it.
+    confirmed: bool,
+}
+
+fn write_until(
+    mut east: Redis,
+    (name, waits): (usize, bool),
+    (stop, count): (&AtomicBool, &AtomicUsize),
+) -> Vec<Acknowledged> {
+    let mut all = Vec::new();
+    for number in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+        let key = format!("{name}:{number}");
+        if east.try_call(&["SET", &key, "v"]).is_ok() {
+            let at_ms = wall_ms();
+            let mut wait = || east.try_call(&["WAITDC", "1", "1000"]);
+            let confirmed = waits && wait().is_ok_and(|reply| crate::harness::show(&reply) == "1");
+            all.push(Acknowledged { key, at_ms, confirmed });
+            count.fetch_add(usize::from(confirmed || !waits), Ordering::Relaxed);
+        }
+        std::thread::sleep(Duration::from_millis(3));
+    }
+    all
+}
+
+/// Ends the writers, also when the test fails.
+struct StopWriters<'a>(&'a AtomicBool);
+
+impl Drop for StopWriters<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Cuts the link under load, kills east, and checks west against its safe time, which is returned.
+fn lose_east_under_load(demo: &Demo, confirmations: usize) -> u64 {
+    let (stop, counts) = (AtomicBool::new(false), [AtomicUsize::new(0), AtomicUsize::new(0)]);
+    let grows = |which: usize, by: usize| {
+        let wanted = counts[which].load(Ordering::Relaxed) + by;
+        eventually("writes go on", || ensure(counts[which].load(Ordering::Relaxed) >= wanted, by));
+    };
+    let (cut_ms, written) = std::thread::scope(|scope| {
+        let stopper = StopWriters(&stop);
+        let writers = [0, 1, 2].map(|name| {
+            let (east, waits) = (demo.redis("east", 0), name == 0);
+            let shared = (&stop, &counts[usize::from(waits)]);
+            scope.spawn(move || write_until(east, (name, waits), shared))
+        });
+        grows(0, 100);
+        let loaded_ms = wall_ms();
+        grows(1, confirmations);
+        eventually("the safe time follows the load", || {
+            let safe_ms = demo.safe_time_of("west", "received_ms")?;
+            ensure(safe_ms > loaded_ms, safe_ms)
+        });
+        demo.ctl(&["cut", "east", "west"]);
+        let cut_ms = wall_ms();
+        grows(0, 100);
+        demo.ctl(&["kill", "east"]);
+        drop(stopper);
+        (cut_ms, writers.map(|writer| writer.join().unwrap()))
+    });
+    // Nothing of the survivor's memory may be needed.
+    for kind in ["pd", "syncers", "nodes"] {
+        let name = demo.name_of("west", kind, 0);
+        demo.ctl(&["kill", &name]);
+        demo.ctl(&["restart", &name]);
+    }
+    let safe_ms = eventually("the safe time is known", || demo.safe_time_of("west", "received_ms"));
+    let (mut west, mut lost, mut confirmed) = (demo.redis("west", 0), 0, 0);
+    for write in written.iter().flatten() {
+        let exists = eventually("west answers", || west.try_call(&["EXISTS", &write.key]));
+        let is_there = crate::harness::show(&exists) == "1";
+        assert!(is_there || write.at_ms >= safe_ms, "{} precedes the safe time", write.key);
+        assert!(is_there || !write.confirmed, "{} was confirmed", write.key);
+        lost += usize::from(!is_there);
+        confirmed += usize::from(write.confirmed);
+    }
+    println!(
+        "{} writes, {confirmed} confirmed, {lost} lost; the safe time is {} ms before the cut",
+        written.iter().flatten().count(),
+        cut_ms as i64 - safe_ms as i64
+    );
+    assert!(lost > 0, "the cut must have cost writes");
+    safe_ms
+}
+
+#[test]
+fn the_survivor_has_every_confirmed_write_and_all_before_the_safe_time() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
+    demo.route_answers("west", "/available", 200, "");
+    let safe_ms = lose_east_under_load(&demo, 10);
+    let status = said(&demo.tool(&["status", "--cluster", "west"]));
+    assert!(status.contains("safe time: from east 2"), "{status}");
+    let table = said(&demo.tool(&["lag", "--namespaces", "--cluster", "west"]));
+    assert!(table.lines().any(|row| row.contains("default") && row.contains("ago)")), "{table}");
+    eventually("the metric shows the safe time", || {
+        let seconds = metric(&demo.cluster("west")["pd"][0], "flotilla_pd_safe_timestamp_seconds");
+        ensure(seconds.contains(&(safe_ms as f64 / 1000.0)), seconds)
+    });
+    demo.route_answers("west", "/available?unreachable=fail", 503, "cannot be asked");
+    demo.does(&["link", "fence", "east", "--cluster", "west"]);
+    demo.route_answers("west", "/available?unreachable=fail", 200, "");
+    assert_eq!(demo.safe_time_of("west", "received_ms"), Ok(safe_ms));
+    refuses(&mut demo.redis("west", 0), &["WAITDC", "east", "1"], "is fenced");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_safe_time_is_true_when_the_clocks_of_the_lost_region_ran_ahead() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
+    let clocks = Path::new(&demo.state).with_file_name("demo").join("clocks");
+    std::fs::create_dir_all(&clocks).unwrap();
+    demo.ctl(&["kill", "east"]);
+    for kind in ["nodes", "syncers"] {
+        std::fs::write(clocks.join(demo.name_of("east", kind, 0)), "5000").unwrap();
+    }
+    demo.ctl(&["restart", "east"]);
+    lose_east_under_load(&demo, 0);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_safe_time_advances_on_an_idle_link_in_both_directions() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
+    let started_ms = wall_ms();
+    for field in ["received_ms", "delivered_ms"] {
+        eventually(field, || {
+            let safe_ms = demo.safe_time_of("west", field)?;
+            ensure(safe_ms > started_ms && safe_ms < wall_ms(), safe_ms)
+        });
+    }
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn waits_and_tokens_outlast_changes_of_leaders_and_syncers() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "20ms", "--syncers", "2"]);
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    let victims = [("east", "nodes"), ("west", "nodes"), ("east", "syncers"), ("west", "syncers")];
+    for (cluster, kind) in victims {
+        let victim = demo.name_of(cluster, kind, usize::from(kind == "nodes"));
+        let keys: Vec<String> = (0..16).map(|number| format!("{victim}:{number}")).collect();
+        demo.pause_east_to_west();
+        keys.iter().for_each(|key| east.becomes(&["SET", key, "v"], "OK"));
+        let token = token(&mut east);
+        std::thread::scope(|scope| {
+            let confirmed = scope.spawn(|| east.call(&["WAITDC", "1", LONG]));
+            let arrived = scope.spawn(|| await_token(&mut west, &token));
+            demo.ctl(&["kill", &victim]);
+            assert!(!confirmed.is_finished() && !arrived.is_finished());
+            demo.does(&["link", "resume", "west", "--cluster", "east"]);
+            assert_eq!(confirmed.join().unwrap(), "1", "without {victim}");
+        });
+        keys.iter().for_each(|key| assert_eq!(west.call(&["GET", key]), "v"));
+        demo.ctl(&["restart", &victim]);
+        demo.does(&["status", "--wait", "--timeout", "90s"]);
+    }
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_token_from_a_lost_history_or_another_deployment_is_never_accepted() {
+    let _alone = alone();
+    let small = ["--rtt", "10ms", "--nodes", "1"];
+    let other = Demo::start(&small);
+    let foreign = token(&mut other.redis("east", 0));
+    other.stop();
+    let demo = Demo::start(&small);
+    let never = |cluster, token: &str| {
+        let mut redis = demo.redis(cluster, 0);
+        refuses(&mut redis, &["FLOTILLA", "AFTER", token, LONG], "cannot be confirmed");
+    };
+    let write = |key: &str| {
+        let mut east = demo.redis("east", 0);
+        east.becomes(&["SET", key, "v"], "OK");
+        eventually("a token", || east.try_call(&["FLOTILLA", "TOKEN"])).text().unwrap()
+    };
+    let (mut west, delivered) = (demo.redis("west", 0), write("delivered"));
+    await_token(&mut west, &delivered);
+    never("west", &foreign);
+
+    // East is restored from a copy that has all that west has, so the link notices nothing.
+    let data = Path::new(&demo.state).with_file_name("demo/data");
+    let dirs = ["nodes", "pd"].map(|kind| data.join(demo.name_of("east", kind, 0)));
+    demo.pause_east_to_west();
+    demo.ctl(&["kill", "east"]);
+    for dir in &dirs {
+        let copied = Command::new("cp").arg("-a").arg(dir).arg(dir.with_extension("old")).status();
+        assert!(copied.unwrap().success());
+    }
+    demo.ctl(&["cut", "west", "east"]);
+    demo.ctl(&["restart", "east"]);
+    let lost = write("lost");
+    demo.ctl(&["kill", "east"]);
+    for dir in &dirs {
+        std::fs::remove_dir_all(dir).unwrap();
+        std::fs::rename(dir.with_extension("old"), dir).unwrap();
+    }
+    demo.ctl(&["restart", "east"]);
+    demo.ctl(&["heal"]);
+    let later = write("later");
+    demo.does(&["link", "resume", "west", "--cluster", "east"]);
+    await_token(&mut west, &later);
+    assert_eq!(west.call(&["MGET", "delivered", "lost", "later"]), "v nil v");
+    for cluster in ["west", "east"] {
+        never(cluster, &lost);
+        await_token(&mut demo.redis(cluster, 0), &delivered);
+    }
+
+    demo.pause_east_to_west();
+    let cut_off = write("cut-off");
+    demo.does(&["link", "fence", "east", "--cluster", "west"]);
+    never("west", &cut_off);
+    await_token(&mut west, &later);
+    demo.route_answers("east", "/available", 503, "has fenced this cluster");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_multi_database_client_of_redis_py_leaves_a_lagging_region_and_returns() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
+    let port = |cluster, kind: &str| {
+        let address = demo.cluster(cluster)["nodes"][0][kind].clone();
+        address.as_str().and_then(|it| it.rsplit(':').next()).expect("a port").to_owned()
+    };
+    ["east", "west"].iter().for_each(|cluster| demo.route_answers(cluster, "/available", 200, ""));
+    let [python, breaker] = ["python", "pybreaker"].map(|name| libraries().join(name));
+    assert!(breaker.exists(), "{} is missing: run `make setup-test`", breaker.display());
+    let path = format!("PYTHONPATH={}:{}", python.display(), breaker.display());
+    let ports = ["west", "east"].map(|cluster| [port(cluster, "resp"), port(cluster, "http")]);
+    let mut args = vec![path.as_str(), "python3", "tests/clients/redis_py_multidb.py"];
+    args.extend(ports.iter().flatten().map(String::as_str));
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let client = Process::start_program(Path::new("env"), &args, log.path());
+    let is_served_by = |cluster: &str| {
+        let began = Instant::now();
+        eventually(&format!("the client is served by {cluster}"), || {
+            let output = client.output();
+            let last = output.lines().rfind(|line| ["east", "west"].contains(line));
+            ensure(last == Some(cluster), &output)
+        });
+        println!("the client is served by {cluster} after {:?}", began.elapsed());
+    };
+    is_served_by("west");
+    demo.pause_east_to_west();
+    demo.redis("east", 0).call(&["SET", "missing", "in west"]);
+    is_served_by("east");
+    demo.does(&["link", "resume", "west", "--cluster", "east"]);
+    is_served_by("west");
+    assert_eq!(demo.redis("west", 0).call(&["GET", "missing"]), "in west");
+
+    // Without a home, the survivor of a region stays in service.
+    demo.ctl(&["kill", "west"]);
+    is_served_by("east");
+    demo.route_answers("east", "/available?max_lag_ms=1&unreachable=fail", 503, "cannot be asked");
+    demo.route_answers("east", "/available?max_lag_ms=1", 200, "");
+}

@@ -1,0 +1,203 @@
+//! The lag-aware availability check: whether this node is ready, and its cluster has the recent
+//! writes of its peers.
+//!
+//! `/available` is for load balancers. `/v1/bdbs` and `/v1/bdbs/{uid}/availability` give the same
+//! answer in the form of Redis Enterprise's REST API, which client libraries ask for.
+//!
+//! `probe` measures the lag, but only while checks keep coming. `rule` decides.
+
+mod probe;
+mod rule;
+
+use crate::process::groups::GroupKeeper;
+use axum::Router;
+use axum::extract::{Path, Query, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Json, Response};
+use axum::routing::get;
+use flotilla_topology::api::{ClusterMap, NamespaceInfo, Standing};
+use probe::Probes;
+use rule::Duty;
+use serde::Deserialize;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio_util::sync::CancellationToken;
+
+/// The tolerance of a check that names none; redis-py's default is the same.
+const MAX_LAG_DEFAULT_MS: u64 = 5_000;
+/// How long the first check waits for its measurements.
+const FIRST_RESULT_WAIT: Duration = Duration::from_millis(1_500);
+
+struct Availability {
+    keeper: Arc<GroupKeeper>,
+    probes: Arc<Probes>,
+}
+
+/// What to do while a peer cannot be asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Unreachable {
+    #[default]
+    Pass,
+    Fail,
+}
+
+/// The parameters of `/available`. A misspelt one must not pass for the default.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Check {
+    max_lag_ms: Option<u64>,
+    namespace: Option<String>,
+    #[serde(default)]
+    unreachable: Unreachable,
+}
+
+/// The parameters of Redis Enterprise's check.
+#[derive(Debug, Deserialize)]
+struct DatabaseCheck {
+    extend_check: Option<String>,
+    availability_lag_tolerance_ms: Option<u64>,
+    namespace: Option<String>,
+}
+
+/// The routes of the check. Its measurements end with `stop`.
+pub fn routes(keeper: Arc<GroupKeeper>, stop: CancellationToken) -> Router {
+    let probes = Probes::new(keeper.places.clone(), stop);
+    Router::new()
+        .route("/available", get(available))
+        .route("/v1/bdbs", get(databases))
+        .route("/v1/bdbs/{uid}/availability", get(database_available))
+        .with_state(Arc::new(Availability { keeper, probes }))
+}
+
+type Shared = State<Arc<Availability>>;
+
+async fn available(State(node): Shared, Query(check): Query<Check>) -> Response {
+    node.answer(Some(check)).await
+}
+
+/// The whole cluster is one database, whose uid is the cluster id.
+async fn databases(State(node): Shared, headers: HeaderMap) -> Response {
+    let Some(map) = node.keeper.places.map() else { return node.answer(None).await };
+    let asked = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    let endpoint = |host: String| json!({ "dns_name": host, "addr": [host] });
+    let endpoints: Vec<_> = hosts(&map, asked).into_iter().map(endpoint).collect();
+    Json(json!([{ "uid": map.cluster, "name": map.name, "endpoints": endpoints }])).into_response()
+}
+
+/// The names under which a client may know this cluster. It looks for the one that it connects to.
+fn hosts(map: &ClusterMap, asked: Option<&str>) -> BTreeSet<String> {
+    let all = map.nodes.iter().flat_map(|node| node.advertise.values().chain([&node.addresses]));
+    let addresses = all.flat_map(|it| [it.resp.as_str(), it.cluster_resp.as_str()]).chain(asked);
+    let authorities = addresses.filter_map(|address| address.parse::<Authority>().ok());
+    authorities.map(|authority| authority.host().replace(['[', ']'], "")).collect()
+}
+
+async fn database_available(
+    State(node): Shared,
+    Path(uid): Path<String>,
+    Query(check): Query<DatabaseCheck>,
+) -> Response {
+    if node.keeper.places.map().is_some_and(|map| map.cluster.to_string() != uid) {
+        return refusal(StatusCode::NOT_FOUND, "no database has this uid: see /v1/bdbs");
+    }
+    let DatabaseCheck { extend_check, availability_lag_tolerance_ms: max_lag_ms, namespace } =
+        check;
+    match extend_check.as_deref() {
+        None => node.answer(None).await,
+        Some("lag") => node.answer(Some(Check { max_lag_ms, namespace, ..Check::default() })).await,
+        Some(_) => refusal(StatusCode::BAD_REQUEST, "extend_check must be `lag`"),
+    }
+}
+
+fn refusal(status: StatusCode, reason: &str) -> Response {
+    (status, Json(json!({ "ok": false, "reasons": [reason] }))).into_response()
+}
+
+impl Availability {
+    /// The answer of `/ready`, and with a `check` also of the lag.
+    async fn answer(&self, check: Option<Check>) -> Response {
+        let mut lagging = Vec::new();
+        if let Some((check, map)) = check.zip(self.keeper.places.map()) {
+            let named = |info: &&NamespaceInfo| {
+                check.namespace.as_ref().is_none_or(|name| *name == info.spec.name)
+            };
+            let mut namespaces: Vec<_> = map.namespaces.iter().filter(named).collect();
+            if namespaces.is_empty() && check.namespace.is_some() {
+                return refusal(StatusCode::NOT_FOUND, "there is no such namespace");
+            }
+            namespaces.retain(|info| info.spec.synced);
+            lagging = self.lagging(&map, &namespaces, &check).await;
+        }
+        let mut health = self.keeper.readiness();
+        health.ok &= lagging.is_empty();
+        if let Some(reasons) = health.details.get_mut("reasons").and_then(|it| it.as_array_mut()) {
+            reasons.extend(lagging.into_iter().map(Into::into));
+        }
+        let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        (status, Json(health)).into_response()
+    }
+
+    /// One line for each live peer that this cluster is too far behind.
+    async fn lagging(
+        &self,
+        map: &ClusterMap,
+        namespaces: &[&NamespaceInfo],
+        check: &Check,
+    ) -> Vec<String> {
+        let homes: Vec<_> = namespaces.iter().map(|info| home_of(map, info.id)).collect();
+        let is_a_home = homes.contains(&Some(map.cluster));
+        let mut measured = Vec::new();
+        for peer in map.peers.iter().filter(|peer| peer.standing == Standing::Live) {
+            for (info, home) in namespaces.iter().zip(&homes) {
+                let strict = check.unreachable == Unreachable::Fail;
+                let duty = Duty::of(peer.id, *home, is_a_home, strict);
+                measured.push((peer, *info, duty, self.probes.watch(peer.id, info.id)));
+            }
+        }
+        let max_lag = Duration::from_millis(check.max_lag_ms.unwrap_or(MAX_LAG_DEFAULT_MS));
+        let first_results = tokio::time::Instant::now() + FIRST_RESULT_WAIT;
+        let (mut lines, mut blamed) = (Vec::new(), BTreeSet::new());
+        for (peer, info, duty, mut lag) in measured {
+            let _ = tokio::time::timeout_at(first_results, lag.wait_for(|lag| lag.measured)).await;
+            let fault = lag.borrow().fault(duty, max_lag, Instant::now());
+            if let Some(fault) = fault.filter(|_| blamed.insert(peer.id)) {
+                lines
+                    .push(format!("peer `{}`, namespace `{}`: {fault}", peer.name, info.spec.name));
+            }
+        }
+        lines
+    }
+}
+
+fn home_of(
+    _map: &ClusterMap,
+    _namespace: flotilla_topology::ids::NamespaceId,
+) -> Option<flotilla_topology::ids::ClusterId> {
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::{NodeAddresses, NodeInfo};
+    use flotilla_topology::ids::ClusterId;
+
+    #[test]
+    fn a_cluster_is_known_by_its_nodes_and_by_the_name_that_the_client_used() {
+        let at = |resp: &str| NodeAddresses { resp: resp.into(), ..NodeAddresses::default() };
+        let node = NodeInfo {
+            name: "n1".into(),
+            datacenter: "east".into(),
+            addresses: at("10.0.0.1:6379"),
+            advertise: [("west".to_owned(), at("[fd00::1]:6379"))].into(),
+            alive: true,
+        };
+        let map = ClusterMap { nodes: vec![node], ..ClusterMap::new(ClusterId(1), "east") };
+        let found = hosts(&map, Some("east.example:9443"));
+        assert_eq!(Vec::from_iter(found), ["10.0.0.1", "east.example", "fd00::1"]);
+    }
+}

@@ -1,0 +1,149 @@
+//! Measures how far this cluster is behind a peer, without comparing clocks.
+//!
+//! An idle peer and one whose writes are stuck look the same from here, so the node fetches the
+//! peer's marks once a second through a syncer, and times how long their writes take to arrive. A
+//! measurement starts with the first check that needs it, and ends when checks stop coming.
+
+use super::rule::{Contact, Lag};
+use crate::router::{Places, arrival_requests};
+use flotilla_group::messages::marks::{ArrivalRequest, Probe, ProbeRequest};
+use flotilla_group::messages::sync::Answer;
+use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::{ClusterId, NamespaceId, Role};
+use futures::future::join_all;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::watch;
+use tokio::time::{sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// A measurement ends when no check has used it for this long.
+const UNUSED_MAX: Duration = Duration::from_secs(90);
+/// How long a node counts as starting, see [`Lag::starting_until`].
+const STARTING: Duration = Duration::from_secs(15);
+/// Longer than a syncer waits for the peer.
+const CALL_DEADLINE: Duration = Duration::from_secs(5);
+/// Fetched marks that wait for their writes. Dropping some makes a large lag look larger.
+const BACKLOG_MAX: usize = 32;
+
+type Key = (ClusterId, NamespaceId);
+/// When marks were fetched, and what shows that their writes are here.
+type Fetched = (Instant, Vec<ArrivalRequest>);
+
+/// The running measurements: at most one for each peer and namespace.
+pub(super) struct Probes {
+    places: Arc<Places>,
+    stop: CancellationToken,
+    starting_until: Instant,
+    /// When each was last used, and its result.
+    running: Mutex<BTreeMap<Key, (Instant, watch::Receiver<Lag>)>>,
+}
+
+impl Probes {
+    pub fn new(places: Arc<Places>, stop: CancellationToken) -> Arc<Probes> {
+        let starting_until = Instant::now() + STARTING;
+        Arc::new(Probes { places, stop, starting_until, running: Mutex::default() })
+    }
+
+    /// The lag behind a peer in a namespace, which is measured from now on.
+    pub fn watch(
+        self: &Arc<Self>,
+        peer: ClusterId,
+        namespace: NamespaceId,
+    ) -> watch::Receiver<Lag> {
+        let mut running = self.running.lock();
+        let (used, lag) = running.entry((peer, namespace)).or_insert_with(|| {
+            let (publish, lag) = watch::channel(Lag::new(self.starting_until));
+            let measure = Arc::clone(self).measure((peer, namespace), publish);
+            tokio::spawn(self.stop.clone().run_until_cancelled_owned(measure));
+            (Instant::now(), lag)
+        });
+        *used = Instant::now();
+        lag.clone()
+    }
+
+    /// Ends a measurement that is no longer used.
+    fn goes_on(&self, key: Key) -> bool {
+        let mut running = self.running.lock();
+        let is_used = running.get(&key).is_some_and(|(used, _)| used.elapsed() < UNUSED_MAX);
+        if !is_used {
+            running.remove(&key);
+        }
+        is_used
+    }
+
+    async fn measure(self: Arc<Self>, key: Key, lag: watch::Sender<Lag>) {
+        let mut backlog: VecDeque<Fetched> = VecDeque::new();
+        while self.goes_on(key) {
+            let fetched = self.fetch(key).await;
+            let now = Instant::now();
+            match fetched {
+                Ok(requests) => {
+                    backlog.truncate(BACKLOG_MAX - 1);
+                    backlog.push_back((now, requests));
+                }
+                Err(contact) => {
+                    backlog.clear();
+                    lag.send_modify(|lag| lag.lose_contact(contact, now));
+                }
+            }
+            let round_end = (now + INTERVAL).into();
+            while let Some((fetched, requests)) = backlog.front() {
+                let since = Some(*fetched);
+                lag.send_modify(|lag| {
+                    (lag.contact, lag.missing_since) = (Contact::Answered, since)
+                });
+                // A request also ends when its writes never can arrive.
+                let each: Vec<_> =
+                    requests.iter().map(|it| self.places.await_arrival(*it)).collect();
+                if timeout_at(round_end, join_all(each)).await.is_err() {
+                    break;
+                }
+                lag.send_modify(|lag| {
+                    lag.arrived(*fetched, Instant::now());
+                    lag.missing_since = None;
+                });
+                backlog.pop_front();
+            }
+            lag.send_modify(|lag| lag.measured = true);
+            sleep_until(round_end).await;
+        }
+    }
+
+    async fn fetch(&self, (peer, namespace): Key) -> Result<Vec<ArrivalRequest>, Contact> {
+        let map = self.places.map();
+        let info = map.iter().flat_map(|map| &map.namespaces).find(|info| info.id == namespace);
+        let (Some(map), Some(info)) = (&map, info) else { return Ok(Vec::new()) };
+        match self.ask_syncers(map, ProbeRequest { peer, namespace: info.spec.name.clone() }).await
+        {
+            Probe::Marks(origin, marks) => {
+                let mut requests = arrival_requests(map, namespace, origin, &marks);
+                requests.iter_mut().for_each(|request| request.any_history = true);
+                Ok(requests)
+            }
+            Probe::Unreachable(why) => Err(Contact::Unreachable(why)),
+            Probe::Fenced => Err(Contact::Fenced),
+        }
+    }
+
+    /// Asks the syncers in turn, the live ones first, until one has reached the peer.
+    async fn ask_syncers(&self, map: &ClusterMap, request: ProbeRequest) -> Probe {
+        let mut syncers: Vec<_> = map.syncers.iter().collect();
+        syncers.sort_by_key(|syncer| !syncer.alive);
+        let mut failure = None;
+        for syncer in syncers {
+            let Some(client) = self.places.client(Role::Syncer, &syncer.name) else { continue };
+            let call = client.call(Class::Wait, kinds::PROBE_PEER, request.encode(), CALL_DEADLINE);
+            match call.await.ok().and_then(|answer| Answer::<Probe>::decode(&answer).ok()) {
+                Some(Answer::Done(Probe::Unreachable(why))) => failure = failure.or(Some(why)),
+                Some(Answer::Done(probe)) => return probe,
+                _ => {}
+            }
+        }
+        Probe::Unreachable(failure.unwrap_or_else(|| "no syncer of this cluster answers".into()))
+    }
+}

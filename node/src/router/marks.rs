@@ -1,0 +1,368 @@
+//! Waits for writes across clusters: `WAITDC`, `FLOTILLA TOKEN` and `FLOTILLA AFTER`.
+//!
+//! All three start from the marks of the groups of a namespace. `WAITDC` then polls each group's
+//! syncer, and `AFTER` the leaders of the groups that own a mark's slots. A poll is answered as soon
+//! as there is news, and after a second at the latest. Nothing here times out: the caller drops the
+//! future, which ends everything but the polls in flight.
+
+use crate::router::transact::no_map;
+use crate::router::{Places, RETRY_PAUSE_MIN, Target};
+use bytes::Bytes;
+use flotilla_group::messages::marks::{
+    Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers,
+};
+use flotilla_group::messages::sync::{Answer, Outcome};
+use flotilla_group::messages::token::{Mark, TOKEN_MARKS_MAX, Token};
+use flotilla_net::transport::{Class, kinds};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::{GroupId, NamespaceId, Origin, Role};
+use futures::future::try_join_all;
+use futures::stream::{self, BoxStream, StreamExt};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
+
+/// Groups that the clients of a node may wait for at a time, counting each client's separately.
+const WAITS_MAX: usize = 16_384;
+/// Polls that other processes hold for this node. Further waiters ask without waiting, which leaves
+/// most of a connection's calls to blocking commands.
+const POLLS_MAX: usize = 1_024;
+/// The pause of a waiter that got no place for a poll.
+const CROWDED_PAUSE: Duration = Duration::from_millis(100);
+/// The longest pause after a failure.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
+/// How long another process may take to answer.
+const CALL_DEADLINE: Duration = POLL_MAX.saturating_mul(2);
+
+/// The limits on waiting across clusters.
+pub(super) struct WaitLimits {
+    waits: Arc<Semaphore>,
+    polls: Semaphore,
+}
+
+impl Default for WaitLimits {
+    fn default() -> WaitLimits {
+        WaitLimits { waits: Arc::new(Semaphore::new(WAITS_MAX)), polls: Semaphore::new(POLLS_MAX) }
+    }
+}
+
+impl WaitLimits {
+    fn admit(&self, groups: usize) -> Result<OwnedSemaphorePermit, Reply> {
+        let groups = u32::try_from(groups).unwrap_or(u32::MAX);
+        self.waits.clone().try_acquire_many_owned(groups).map_err(|_| {
+            Reply::error(format!(
+                "ERR the clients of this node may wait for at most {WAITS_MAX} groups across \
+                 clusters: use shorter timeouts, or more nodes"
+            ))
+        })
+    }
+}
+
+fn dropped() -> Reply {
+    Reply::error("ERR the namespace was dropped")
+}
+
+fn lost() -> Reply {
+    Reply::error(
+        "ERR the token's writes cannot be confirmed here: its cluster was fenced, restored or \
+         restarted before they arrived, or the token is from another deployment",
+    )
+}
+
+fn groups_of(map: &ClusterMap, namespace: NamespaceId) -> impl Iterator<Item = GroupId> {
+    map.groups.iter().filter(move |group| group.namespace == namespace).map(|group| group.id)
+}
+
+/// The requests that show whether a namespace here has the writes of these marks.
+pub(crate) fn arrival_requests(
+    map: &ClusterMap,
+    namespace: NamespaceId,
+    origin: Origin,
+    marks: &[Mark],
+) -> Vec<ArrivalRequest> {
+    let mut requests = Vec::new();
+    for group in map.groups.iter().filter(|group| group.namespace == namespace) {
+        let shared = marks.iter().filter(|mark| mark.slots.intersects(&group.slots));
+        requests.extend(shared.map(|mark| ArrivalRequest {
+            group: group.id,
+            origin,
+            mark: *mark,
+            any_history: false,
+            wait: true,
+        }));
+    }
+    requests
+}
+
+impl Places {
+    /// Calls another process of this cluster; `None` if it gives no readable answer.
+    async fn call<T: Outcome>(
+        &self,
+        (role, name): (Role, &str),
+        class: Class,
+        kind: u16,
+        payload: Bytes,
+    ) -> Option<Answer<T>> {
+        let answer = self.client(role, name)?.call(class, kind, payload, CALL_DEADLINE);
+        Answer::decode(&answer.await.ok()?).ok()
+    }
+
+    /// Asks a group's leader until one answers.
+    async fn ask_leader<T, F>(&self, group: GroupId, ask: impl Fn(Target) -> F) -> Result<T, Reply>
+    where
+        F: Future<Output = Option<Answer<T>>>,
+    {
+        let (mut hint, mut pause) = (None::<String>, RETRY_PAUSE_MIN);
+        loop {
+            let map = self.map().filter(|map| map.groups.iter().any(|it| it.id == group));
+            let leader = self.leader(&*map.ok_or_else(dropped)?, group, hint.as_deref());
+            hint = match ask(leader).await {
+                Some(Answer::Done(outcome)) => return Ok(outcome),
+                Some(Answer::Refused { reason }) => {
+                    return Err(Reply::error(format!("ERR {reason}")));
+                }
+                Some(Answer::NotLeader(leader)) => leader.node,
+                None => None,
+            };
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        }
+    }
+
+    async fn mark(&self, group: GroupId) -> Result<Mark, Reply> {
+        let ask = |leader| async move {
+            match leader {
+                Target::Local(leader) => leader.mark().await.ok(),
+                Target::Node(node) => {
+                    let request = MarkRequest { group }.encode();
+                    self.call((Role::Node, node.as_str()), Class::Forward, kinds::MARK, request)
+                        .await
+                }
+                Target::Unknown => None,
+            }
+        };
+        self.ask_leader(group, ask).await
+    }
+
+    /// Waits until a group has the writes of a mark (true), or never can show that (false).
+    pub(crate) async fn await_arrival(&self, request: ArrivalRequest) -> Result<bool, Reply> {
+        let ask = |leader| async move {
+            match leader {
+                Target::Local(leader) => leader.arrival(&request).await.ok().map(Answer::Done),
+                Target::Node(node) => self.poll_arrival(&node, request).await,
+                Target::Unknown => None,
+            }
+        };
+        loop {
+            match self.ask_leader(request.group, ask).await? {
+                // A replica that is stopping answers at once.
+                Arrival::Pending => sleep(RETRY_PAUSE_MIN).await,
+                settled => return Ok(settled == Arrival::Arrived),
+            }
+        }
+    }
+
+    async fn poll_arrival(&self, node: &str, request: ArrivalRequest) -> Option<Answer<Arrival>> {
+        let place = self.wait_limits.polls.try_acquire().ok();
+        let class = if place.is_some() { Class::Wait } else { Class::Forward };
+        let payload = ArrivalRequest { wait: place.is_some(), ..request }.encode();
+        let answer = self.call((Role::Node, node), class, kinds::ARRIVAL, payload).await;
+        if place.is_none() && answer == Some(Answer::Done(Arrival::Pending)) {
+            sleep(CROWDED_PAUSE).await;
+        }
+        answer
+    }
+
+    /// See [`Backend::token`](crate::server::Backend::token).
+    pub(super) async fn token(&self, wanted: Vec<NamespaceId>) -> Result<Token, Reply> {
+        let map = self.map().ok_or_else(no_map)?;
+        let count = wanted.iter().flat_map(|id| groups_of(&map, *id)).count();
+        if count > TOKEN_MARKS_MAX {
+            return Err(Reply::error(format!(
+                "ERR a token covers at most {TOKEN_MARKS_MAX} groups: use a connection for each \
+                 namespace"
+            )));
+        }
+        let _admitted = self.wait_limits.admit(count)?;
+        let mut each = Vec::new();
+        for id in wanted {
+            let info = map.namespaces.iter().find(|info| info.id == id).ok_or_else(dropped)?;
+            let marks: Vec<_> = groups_of(&map, id).map(|group| self.mark(group)).collect();
+            if marks.is_empty() {
+                return Err(Reply::error("TRYAGAIN the namespace has no groups yet"));
+            }
+            let name = info.spec.name.clone();
+            each.push(async move { Ok::<_, Reply>((name, try_join_all(marks).await?)) });
+        }
+        let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
+        Ok(Token { origin, namespaces: try_join_all(each).await? })
+    }
+
+    /// See [`Backend::await_token`](crate::server::Backend::await_token).
+    pub(super) async fn await_token(&self, token: Token, stale_reads: bool) -> Result<(), Reply> {
+        let requests = token_requests(&*self.map().ok_or_else(no_map)?, &token)?;
+        let _admitted = self.wait_limits.admit(requests.len())?;
+        let arrive = |request: ArrivalRequest| async move {
+            if !self.await_arrival(request).await? {
+                return Err(lost());
+            }
+            // Stale reads are served by this node's replica, whatever its leader has.
+            while let Some(local) = self.group(request.group).filter(|_| stale_reads) {
+                if matches!(local.arrival(&request).await, Ok(Arrival::Arrived)) {
+                    break;
+                }
+                sleep(CROWDED_PAUSE).await;
+            }
+            Ok(())
+        };
+        let each: Vec<_> = requests.into_iter().map(arrive).collect();
+        try_join_all(each).await.map(drop)
+    }
+
+    /// See [`Backend::peers_with_writes`](crate::server::Backend::peers_with_writes).
+    pub(super) fn peers_with_writes(
+        self: &Arc<Self>,
+        namespaces: &[NamespaceId],
+    ) -> Result<BoxStream<'static, Peers>, Reply> {
+        let map = self.map().ok_or_else(no_map)?;
+        let groups: Vec<GroupId> = namespaces.iter().flat_map(|id| groups_of(&map, *id)).collect();
+        let admitted = self.wait_limits.admit(groups.len())?;
+        let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
+        let mut each: Vec<BoxStream<'static, (usize, Peers)>> = Vec::new();
+        for (index, group) in groups.iter().copied().enumerate() {
+            let delivery =
+                Delivery { places: self.clone(), origin, group, mark: None, peers: None, turn: 0 };
+            let polls = stream::unfold(delivery, move |mut delivery| async move {
+                let peers = delivery.poll().await?;
+                Some(((index, peers), delivery))
+            });
+            each.push(polls.boxed());
+        }
+        let mut known: Vec<Option<Peers>> = vec![None; groups.len()];
+        let common = stream::select_all(each).filter_map(move |(index, peers)| {
+            let _admitted = &admitted;
+            let changed = known[index].as_ref() != Some(&peers);
+            known[index] = Some(peers);
+            std::future::ready(changed.then(|| in_all(&known)).flatten())
+        });
+        Ok(common.boxed())
+    }
+}
+
+/// The peers that every group names, once each has answered.
+fn in_all(groups: &[Option<Peers>]) -> Option<Peers> {
+    let mut common = groups.first()?.clone()?;
+    for peers in groups {
+        let peers = peers.as_ref()?;
+        common.retain(|peer| peers.contains(peer));
+    }
+    Some(common)
+}
+
+/// The requests for a token, or why it is refused.
+fn token_requests(map: &ClusterMap, token: &Token) -> Result<Vec<ArrivalRequest>, Reply> {
+    let cluster = token.origin.cluster;
+    if cluster != map.cluster && map.peers.iter().all(|peer| peer.id != cluster) {
+        return Err(Reply::error(format!(
+            "ERR the token is from cluster {cluster}, which is not linked to this one"
+        )));
+    }
+    let mut requests = Vec::new();
+    for (name, marks) in &token.namespaces {
+        let info = map.namespaces.iter().find(|info| info.spec.name == *name && info.spec.synced);
+        let here = info.map(|info| arrival_requests(map, info.id, token.origin, marks));
+        requests.extend(here.filter(|here| !here.is_empty()).ok_or_else(|| {
+            let name = name.escape_default();
+            Reply::error(format!(
+                "ERR the token's namespace '{name}' is not synced in this cluster"
+            ))
+        })?);
+        if requests.len() > WAITS_MAX {
+            break; // it is refused for its size
+        }
+    }
+    Ok(requests)
+}
+
+/// One group's part of a `WAITDC`.
+struct Delivery {
+    places: Arc<Places>,
+    origin: Origin,
+    group: GroupId,
+    mark: Option<Mark>,
+    /// The peers that have the mark's writes; `None` before the first poll, which does not wait.
+    peers: Option<Peers>,
+    /// Which of the group's learners to ask.
+    turn: usize,
+}
+
+impl Delivery {
+    /// Polls the group's syncer once. `None` if no further peer can be confirmed.
+    async fn poll(&mut self) -> Option<Peers> {
+        let mark = match self.mark {
+            Some(mark) => mark,
+            None => *self.mark.insert(self.places.mark(self.group).await.ok()?),
+        };
+        let answered = self.ask_syncer(mark).await;
+        let mut peers = self.peers.clone().unwrap_or_default();
+        match answered {
+            Some(answered) if !answered.is_subset(&peers) => {
+                // Peers acknowledge timestamps, which also pass writes that the group has lost.
+                let (group, origin) = (self.group, self.origin);
+                let kept = ArrivalRequest { group, origin, mark, any_history: false, wait: true };
+                self.places.await_arrival(kept).await.ok().filter(|kept| *kept)?;
+                peers.extend(answered);
+            }
+            Some(_) => {}
+            None => {
+                self.turn += 1;
+                sleep(RETRY_PAUSE_MAX.min(RETRY_PAUSE_MIN * (1 << self.turn.min(8)))).await;
+            }
+        }
+        Some(self.peers.insert(peers).clone())
+    }
+
+    async fn ask_syncer(&self, mark: Mark) -> Option<Peers> {
+        let map = self.places.map()?;
+        let learners = &map.groups.iter().find(|info| info.id == self.group)?.learners;
+        let syncer = &learners.get(self.turn % learners.len().max(1))?.syncer;
+        let polls = &self.places.wait_limits.polls;
+        let place = self.peers.as_ref().and_then(|_| polls.try_acquire().ok());
+        if self.peers.is_some() && place.is_none() {
+            sleep(CROWDED_PAUSE).await;
+        }
+        let class = if place.is_some() { Class::Wait } else { Class::Forward };
+        let wait_beyond = self.peers.clone().filter(|_| place.is_some());
+        let request = DeliveryRequest { group: self.group, written: mark.written, wait_beyond };
+        let to = (Role::Syncer, syncer.as_str());
+        match self.places.call(to, class, kinds::DELIVERY, request.encode()).await? {
+            Answer::Done(peers) => Some(peers),
+            Answer::NotLeader(_) | Answer::Refused { .. } => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::ids::ClusterId;
+
+    #[test]
+    fn a_peer_counts_once_every_group_names_it() {
+        let peers = |ids: &[u8]| Some(ids.iter().copied().map(ClusterId).collect::<Peers>());
+        assert_eq!(in_all(&[peers(&[2, 3]), None]), None);
+        assert_eq!(in_all(&[peers(&[2]), peers(&[3])]), peers(&[]));
+        assert_eq!(in_all(&[peers(&[2, 3]), peers(&[3])]), peers(&[3]));
+    }
+
+    #[test]
+    fn waiters_are_limited_and_give_their_places_back() {
+        let limits = WaitLimits::default();
+        let first = limits.admit(WAITS_MAX - 1).unwrap();
+        assert!(limits.admit(2).is_err());
+        drop(first);
+        assert!(limits.admit(WAITS_MAX).is_ok() && limits.admit(usize::MAX).is_err());
+    }
+}

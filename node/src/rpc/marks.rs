@@ -1,0 +1,36 @@
+//! Serves the requests about marks that go to a group's leader.
+
+use super::{NodeService, Pending, bad_payload, unreadable};
+use bytes::Bytes;
+use flotilla_group::messages::marks::{Arrival, ArrivalRequest, MarkRequest};
+use flotilla_group::messages::sync::Answer;
+use flotilla_group::messages::token::Mark;
+use flotilla_net::transport::RpcRefused;
+use flotilla_topology::ids::Role;
+
+impl NodeService {
+    pub(super) fn mark(&self, caller: Role, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = MarkRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(request.group)?;
+        Ok(Box::pin(async move {
+            // A syncer asks for a peer, which is not behind a group that sends nothing yet.
+            if caller == Role::Syncer && group.is_rejoining().map_err(|e| unreadable(&e))? {
+                let reason = "the group is rejoining".to_owned();
+                return Ok(Answer::<Mark>::Refused { reason }.encode());
+            }
+            Ok(group.mark().await.map_err(|e| unreadable(&e))?.encode())
+        }))
+    }
+
+    pub(super) fn arrival(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = ArrivalRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(request.group)?;
+        Ok(Box::pin(async move {
+            // Any replica's answer would be true, but a follower's may never come.
+            if !group.leads() {
+                return Ok(group.not_leader::<Arrival>().encode());
+            }
+            Ok(Answer::Done(group.arrival(&request).await.map_err(|e| unreadable(&e))?).encode())
+        }))
+    }
+}

@@ -1,0 +1,67 @@
+//! The namespaces that a connection has written to, which `WAITDC` and tokens cover.
+//!
+//! A write only sets a flag. The flag is attributed to a namespace when the connection leaves it.
+
+use flotilla_protocol::command::{Command, Id};
+use flotilla_topology::database::{DATABASES, database_name};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Where a connection has sent writes, whatever came of them.
+#[derive(Default)]
+pub(super) struct Written {
+    selected: AtomicBool,
+    others: BTreeSet<String>,
+}
+
+impl Written {
+    /// A write is sent to the selected namespace.
+    #[inline]
+    pub(super) fn note(&self) {
+        self.selected.store(true, Ordering::Relaxed);
+    }
+
+    /// Must be called before the selected namespace changes.
+    pub(super) fn leave(&mut self, namespace: &str) {
+        if std::mem::take(self.selected.get_mut()) {
+            self.others.insert(namespace.to_owned());
+        }
+    }
+
+    /// Notes the databases that a command writes besides the selected namespace.
+    pub(super) fn note_targets(&mut self, command: &Command) {
+        let number = |arg: &[u8]| std::str::from_utf8(arg).ok()?.parse::<i64>().ok();
+        let numbers: Vec<i64> = match command.spec.id {
+            Id::FlushAll => (0..i64::from(DATABASES)).collect(),
+            Id::Move => number(&command.args[2]).into_iter().collect(),
+            Id::Copy => command.args[3..].iter().filter_map(|arg| number(arg)).collect(),
+            _ => return,
+        };
+        self.others.extend(numbers.into_iter().filter_map(database_name).map(str::to_owned));
+    }
+
+    /// Whether a namespace was written before the connection selected its present one.
+    pub(super) fn includes(&self, namespace: &str) -> bool {
+        self.others.contains(namespace)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_group::testing::command;
+
+    #[test]
+    fn only_namespaces_that_were_written_are_remembered() {
+        let mut written = Written::default();
+        written.leave("default");
+        written.note();
+        written.leave("jobs");
+        written.leave("1");
+        written.note_targets(&command("MOVE 7 2"));
+        written.note_targets(&command("COPY 8 9 REPLACE DB 3"));
+        assert_eq!(Vec::from_iter(&written.others), ["2", "3", "jobs"]);
+        written.note_targets(&command("FLUSHALL"));
+        assert!(written.includes("default") && written.includes("15"));
+    }
+}
