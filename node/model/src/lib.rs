@@ -170,6 +170,6 @@ impl fmt::Debug for Parts {
 const STAMP_MS_MAX: u64 = (1 << 48) - 1;
 
 /// The stamp below which a passed expiry at `ms` hides; `ms` may come from another cluster.
-fn expiry_stamp(ms: u64) -> Stamp {
+pub fn expiry_stamp(ms: u64) -> Stamp {
     Stamp::floor_at_ms(ms.min(STAMP_MS_MAX))
 }

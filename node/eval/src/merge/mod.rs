@@ -15,13 +15,17 @@
 //!   within seconds are counted too. After a longer partition, the conflict is reported by the side
 //!   that keeps its value, when the losing write arrives there. Fields hidden by a key tombstone
 //!   are reported as one conflict, on the key.
+//!
+//! Two local losses are certainly conflicts, so they are reported however old the writes are: a
+//! counter total that grew after the key tombstone that hides it, and elements that another cluster
+//! saw expire although their expiry had been renewed here.
 
 pub(crate) mod digest;
 pub(crate) mod rejoin;
 
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
-use flotilla_model::{Closed, Effect, Element, Head, Type};
+use flotilla_model::{Closed, Effect, Element, Floor, Head, Sum, Type, expiry_stamp, keys};
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
@@ -32,6 +36,9 @@ pub const CONFLICT_WINDOW_MS: u64 = 5_000;
 
 /// Most losers that one call describes; all are counted.
 const LOSERS_TOLD_MAX: usize = 64;
+
+/// The element rows that are examined for losses when a renewed expiry is overruled.
+const EXPIRED_ROWS_MAX: usize = 1024;
 
 /// How much of a losing value is told.
 const VALUE_TOLD_BYTES: usize = 32;
@@ -187,10 +194,13 @@ fn join_head(
     theirs: &Head,
     judge: &mut Judge<'_>,
 ) -> io::Result<()> {
-    let before = key.head.clone();
+    let (before, floor_before) = (key.head.clone(), key.floor);
     txn.join_head(&mut key, theirs.clone())?;
     judge.head_arrived(&key, theirs);
     judge.head_replaced(&key, &before);
+    if theirs.expiry.is_some_and(|expiry| expiry.low != 0) {
+        judge.renewal_lost(txn, &key, (&before, floor_before))?;
+    }
     key.head.trim();
     if key.head == before {
         return Ok(());
@@ -305,12 +315,20 @@ impl Judge<'_> {
             }
         }
         for sum in theirs.sums.iter().filter(|sum| floor.hides(sum.start)) {
-            self.arrived(LoserKind::Floor, key, name, (sum.stamp, floor.stamp), None);
+            let total = total_of(sum);
+            self.arrived(LoserKind::Floor, key, name, (sum.stamp, floor.stamp), Some(&total));
         }
     }
 
     /// What of the head that was here is gone now.
     fn head_replaced(&mut self, key: &Key, before: &Head) {
+        let floor = key.head.floor;
+        let is_lost = |sum: &&Sum| {
+            !before.floor.hides(sum.start) && floor.hides(sum.start) && !floor.hides(sum.stamp)
+        };
+        for sum in before.string.sums.iter().filter(is_lost) {
+            self.add(LoserKind::Replaced, key, b"", (sum.stamp, floor.stamp), Some(&total_of(sum)));
+        }
         if let Some((stamps, value)) = replaced_value(before, &key.head) {
             self.replaced(key, b"", stamps, value.as_ref());
         }
@@ -319,6 +337,46 @@ impl Judge<'_> {
         {
             self.replaced(key, b"", (old.stamp, new.stamp), None);
         }
+    }
+
+    /// Reports what was visible here under a renewed expiry, and is hidden now because the winning
+    /// expiry was set in a cluster where the key had already expired.
+    fn renewal_lost(
+        &mut self,
+        txn: &Txn<'_>,
+        key: &Key,
+        (before, floor_before): (&Head, Floor),
+    ) -> io::Result<()> {
+        let (Some(renewal), Some(won)) = (before.standing_expiry(), key.head.standing_expiry())
+        else {
+            return Ok(());
+        };
+        let expired = Floor::below(expiry_stamp(won.low));
+        // What a key tombstone hides is reported elsewhere.
+        let floor_before = floor_before.max(key.head.floor);
+        if expired <= floor_before || !expired.hides(renewal.stamp) {
+            return Ok(());
+        }
+        let mut judge = |name: &[u8], element: &Element| {
+            let value = element.value(floor_before);
+            if let Some(lost) = element.visible_stamp(floor_before)
+                && value != element.value(expired)
+            {
+                self.add(LoserKind::Replaced, key, name, (lost, won.stamp), value.as_ref());
+            }
+        };
+        if won.ty == Type::String {
+            judge(b"", &before.string);
+            return Ok(());
+        }
+        let prefix = keys::element(key.slot, &key.name, won.ty, b"").len();
+        let rows = keys::elements_of_type(key.slot, &key.name, won.ty);
+        let all = keys::elements(key.slot, &key.name);
+        for row in txn.view.scan_collection(all, rows, false, None).take(EXPIRED_ROWS_MAX) {
+            let (row, value) = row?;
+            judge(&row[prefix..], &txn.current(txn.read_element(&value)?));
+        }
+        Ok(())
     }
 
     /// The value or removal of an element that was here, if another one is there now.
@@ -330,6 +388,11 @@ impl Judge<'_> {
             self.replaced(key, name, (old.stamp, new.stamp), old.value.as_ref());
         }
     }
+}
+
+/// One cluster's counter total, as the value of a conflict.
+fn total_of(sum: &Sum) -> Bytes {
+    sum.sum.to_string().into()
 }
 
 /// The last value write of a key that was here and is gone after a join, and what took its place.

@@ -3,7 +3,9 @@
 
 mod blocking;
 mod cases;
+mod conflicts;
 mod costs;
+mod counter_rules;
 mod cover;
 mod dump;
 mod field_expiry;

@@ -83,6 +83,7 @@ const ONE_UNIT: &str = "arrives elsewhere as one unit, and there each write is m
     alone; conditions and WATCH hold in this cluster only";
 const REMOVES: &str =
     "removes what was written before it; a write that it has not seen and that is later survives";
+const REMOVES_KEY: &str = "removes what was written before it; a write that it has not seen and that is later survives, except increments of a cluster that had counted on the key before";
 const MOVES: &str = "a delete of the old name and an overwrite of the new one; a write that it has not seen and that is later stays where it was made";
 const EXPIRY: &str = "the later change of the expiry wins; once it is reached, it removes what was written before it";
 const REMOVES_IF: &str =
@@ -123,7 +124,7 @@ commands! {
     Mget "mget" -2 READ_FAST, ALL, String, Group, Values, "O(N) of N keys", LOCAL, "The values of several keys.";
     Mset "mset" -3 GROW, PAIRS, String, Group, Pairs, "O(N) of N keys", LATER, "Sets several keys.";
     GetSet "getset" 3 GROW_FAST, ONE, String, Group, No, "O(1)", LATER, "Sets a key and returns its old value.";
-    GetDel "getdel" 2 WRITE_FAST, ONE, String, Group, No, "O(1)", REMOVES, "Returns the value of a key and deletes the key.";
+    GetDel "getdel" 2 WRITE_FAST, ONE, String, Group, No, "O(1)", REMOVES_KEY, "Returns the value of a key and deletes the key.";
     GetEx "getex" -2 WRITE_FAST, ONE, String, Group, No, "O(1)", EXPIRY, "Returns the value of a key and changes its expiry.";
     SetNx "setnx" 3 GROW_FAST, ONE, String, Group, No, "O(1)", CONDITION, "Sets a key that does not exist.";
     SetEx "setex" 4 GROW, ONE, String, Group, No, "O(1)", LATER, "Sets a key that expires after so many seconds.";
@@ -145,8 +146,8 @@ commands! {
     DelIfEq "delifeq" 3 WRITE_FAST, ONE, String, Group, No, "O(1)", REMOVES_IF, "DELIFEQ key value: deletes a key that holds the value; 1 done, else 0.";
     DelEx "delex" -2 WRITE_FAST, ONE, String, Group, No, "O(1)", REMOVES_IF, "DELEX key [IFEQ or IFNE value]: deletes a key if its value is, or is not, this one; 1 done, else 0.";
 
-    Del "del" -2 WRITE, ALL, Keyspace, Group, Count, "O(N) of N keys", REMOVES, "Deletes keys.";
-    Unlink "unlink" -2 WRITE_FAST, ALL, Keyspace, Group, Count, "O(N) of N keys", REMOVES, "Deletes keys; the same as DEL, which is as quick here.";
+    Del "del" -2 WRITE, ALL, Keyspace, Group, Count, "O(N) of N keys", REMOVES_KEY, "Deletes keys.";
+    Unlink "unlink" -2 WRITE_FAST, ALL, Keyspace, Group, Count, "O(N) of N keys", REMOVES_KEY, "Deletes keys; the same as DEL, which is as quick here.";
     Exists "exists" -2 READ_FAST, ALL, Keyspace, Group, Count, "O(N) of N keys", LOCAL, "How many of the keys exist.";
     Touch "touch" -2 READ_FAST, ALL, Keyspace, Group, Count, "O(N) of N keys", LOCAL, "How many of the keys exist; no access times are kept.";
     Type "type" 2 READ_FAST, ONE, Keyspace, Group, No, "O(1)", LOCAL, "The type of a key.";

@@ -94,8 +94,7 @@ pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let count = txn.count(&key)?;
     let kept = places(start, stop, count);
     if kept.is_empty() {
-        txn.delete(key);
-        return Ok(Reply::Ok);
+        return trim_to_nothing(txn, key, count);
     }
     let (mut positions, mut budget) = (Vec::new(), Budget::write(&key));
     for (from, many) in [(0, kept.start), (kept.end, count - kept.end)] {
@@ -109,5 +108,27 @@ pub(crate) fn ltrim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         }
     }
     collection::remove(txn, key, &positions)?;
+    Ok(Reply::Ok)
+}
+
+/// In a synced namespace a key tombstone would also hide the pushes of other clusters that have not
+/// arrived yet. It is used there only for a list that is too long to remove element by element.
+fn trim_to_nothing(txn: &mut Txn<'_>, key: Key, count: u64) -> Outcome {
+    let (mut positions, mut budget) = (Vec::new(), Budget::write(&key));
+    if txn.is_synced() && budget.check_count(count).is_ok() {
+        for element in elements(txn, &key, Span::ALL, false) {
+            let (position, _) = element?;
+            if budget.take(position.len()).is_err() {
+                break;
+            }
+            // A copy, so that the positions do not keep the rows in memory.
+            positions.push(Bytes::copy_from_slice(&position));
+        }
+    }
+    if positions.len() as u64 == count {
+        collection::remove(txn, key, &positions)?;
+    } else {
+        txn.delete(key);
+    }
     Ok(Reply::Ok)
 }
