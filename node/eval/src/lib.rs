@@ -36,6 +36,9 @@ pub use commands::keys::dump::fuzz::target as fuzz_target;
 #[cfg(feature = "lab")]
 pub use commands::keys::dump::libraries::libraries_fuzz_target;
 pub use commands::keys::dump::libraries::{LIBRARIES_MAX, dump_libraries, read_libraries};
+pub use commands::keys::dump::rdb::{
+    RdbGroup, RdbItem, RdbPending, RdbReader, RdbSource, RdbStreamEnd, seal_payload,
+};
 pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
 pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;

@@ -73,9 +73,14 @@ pub(super) fn contents(body: Bytes, budget: Budget) -> Result<Contents, Stop> {
             Contents::Stream(stream::decode(&mut reader, form, budget)?)
         }
         form => {
-            let mut elements = Elements { ty: type_of(form)?, all: Vec::new(), name: None, budget };
-            reader.elements(form, &mut elements)?;
-            elements.finish()?
+            let (ty, mut all, mut budget) = (type_of(form)?, Vec::new(), budget);
+            reader.each_element(form, &mut |name, value| {
+                budget.take(name.len() + value.len()).map_err(|_| too_large())?;
+                all.push((name, value));
+                Ok(())
+            })?;
+            check_distinct(ty, &all)?;
+            Contents::Elements(ty, all)
         }
     };
     if reader.input.left() > 0 {
@@ -84,7 +89,7 @@ pub(super) fn contents(body: Bytes, budget: Budget) -> Result<Contents, Stop> {
     Ok(contents)
 }
 
-fn type_of(form: u8) -> Result<Type, Stop> {
+pub(super) fn type_of(form: u8) -> Result<Type, Stop> {
     let not_supported = |what: &str| Err(Stop::error(format!("ERR Bad data format: {what}")));
     Ok(match form {
         form::LIST | form::LIST_ZIPLIST | form::LIST_QUICKLIST | form::LIST_QUICKLIST_2 => {
@@ -114,12 +119,18 @@ enum Len {
 
 pub(super) struct Reader {
     pub(super) input: Input,
-    unpacked_left: usize,
+    /// What may still be decompressed; `None` limits each string on its own.
+    unpacked_left: Option<usize>,
 }
 
 impl Reader {
     pub(super) fn new(body: Bytes) -> Reader {
-        Reader { input: Input::new(body), unpacked_left: UNPACKED_BYTES_MAX }
+        Reader { input: Input::new(body), unpacked_left: Some(UNPACKED_BYTES_MAX) }
+    }
+
+    /// A reader for callers that do not keep the strings, so their total size needs no limit.
+    pub(super) fn streaming(input: Input) -> Reader {
+        Reader { input, unpacked_left: None }
     }
 
     fn len(&mut self) -> Result<Len, Stop> {
@@ -161,7 +172,9 @@ impl Reader {
         let (bytes, len) = (self.count()?, self.count()?);
         let bytes = self.input.take(bytes)?;
         let len = usize::try_from(len).map_err(|_| bad())?;
-        self.unpacked_left = self.unpacked_left.checked_sub(len).ok_or_else(too_large)?;
+        let left = self.unpacked_left.unwrap_or(UNPACKED_BYTES_MAX);
+        let left = left.checked_sub(len).ok_or_else(too_large)?;
+        self.unpacked_left = self.unpacked_left.map(|_| left);
         Ok(lzf::unpacked(&bytes, len).ok_or_else(bad)?.into())
     }
 
@@ -174,8 +187,15 @@ impl Reader {
         }
     }
 
-    /// Each element takes a byte of the payload at least, so a number of them that lies ends soon.
-    fn elements(&mut self, form: u8, into: &mut Elements) -> Result<(), Stop> {
+    /// Reads a list, set, hash or sorted set, and passes on the name and value of each element.
+    pub(super) fn each_element(&mut self, form: u8, each: EachElement<'_>) -> Result<(), Stop> {
+        let mut elements = Elements { ty: type_of(form)?, name: None, each };
+        self.elements(form, &mut elements)?;
+        if elements.name.is_some() { Err(bad()) } else { Ok(()) }
+    }
+
+    /// Each element takes at least one byte of the payload, so a count that is too high fails soon.
+    fn elements(&mut self, form: u8, into: &mut Elements<'_>) -> Result<(), Stop> {
         match form {
             form::LIST_ZIPLIST | form::HASH_ZIPLIST | form::SORTED_SET_ZIPLIST => {
                 return packed::ziplist(self.text()?, &mut |item| into.item(item));
@@ -212,7 +232,7 @@ impl Reader {
         Ok(())
     }
 
-    fn node(&mut self, into: &mut Elements) -> Result<(), Stop> {
+    fn node(&mut self, into: &mut Elements<'_>) -> Result<(), Stop> {
         match self.count()? {
             NODE_ELEMENT => into.item(self.text()?),
             NODE_LISTPACK => packed::listpack(self.text()?, &mut |item| into.item(item)),
@@ -230,16 +250,17 @@ fn parse_score(text: &[u8]) -> Result<f64, Stop> {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or_else(bad)
 }
 
-/// Elements that were read so far.
-struct Elements {
+type EachElement<'a> = &'a mut dyn FnMut(Bytes, Bytes) -> Result<(), Stop>;
+
+/// Assembles elements from the items of a collection.
+struct Elements<'a> {
     ty: Type,
-    all: Vec<(Bytes, Bytes)>,
     /// A field or a member whose value or score comes next.
     name: Option<Bytes>,
-    budget: Budget,
+    each: EachElement<'a>,
 }
 
-impl Elements {
+impl Elements<'_> {
     /// An element of a list or a set; of a hash and a sorted set names and values by turns.
     fn item(&mut self, item: Bytes) -> Result<(), Stop> {
         match (self.ty, self.name.take()) {
@@ -262,18 +283,13 @@ impl Elements {
     }
 
     fn push(&mut self, name: Bytes, value: Bytes) -> Result<(), Stop> {
-        self.budget.take(name.len() + value.len()).map_err(|_| too_large())?;
-        self.all.push((fitting(name)?, fitting(value)?));
-        Ok(())
+        (self.each)(fitting(name)?, fitting(value)?)
     }
+}
 
-    /// There must be an element, no half one, and none twice but in a list.
-    fn finish(self) -> Result<Contents, Stop> {
-        let mut seen = HashSet::with_capacity(self.all.len());
-        let twice = self.ty != Type::List && !self.all.iter().all(|(name, _)| seen.insert(name));
-        if self.name.is_some() || self.all.is_empty() || twice {
-            return Err(bad());
-        }
-        Ok(Contents::Elements(self.ty, self.all))
-    }
+/// There must be an element, and only a list may have one twice.
+fn check_distinct(ty: Type, all: &[(Bytes, Bytes)]) -> Result<(), Stop> {
+    let mut seen = HashSet::with_capacity(all.len());
+    let twice = ty != Type::List && !all.iter().all(|(name, _)| seen.insert(name));
+    if all.is_empty() || twice { Err(bad()) } else { Ok(()) }
 }

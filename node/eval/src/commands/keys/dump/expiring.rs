@@ -41,51 +41,67 @@ const REDIS_MS_MAX: u64 = (1 << 48) - 1;
 /// Precedes a length of eight bytes.
 const LONGER_MARK: u8 = 0x81;
 
-/// Decodes the body of a payload with this RDB version. Other forms go to `decode`.
-pub(super) fn contents(body: Bytes, version: u16, budget: Budget) -> Result<Contents, Stop> {
-    let valkey = version >= VALKEY_VERSION_MIN;
-    let form = match (body.first().copied(), valkey) {
-        (Some(form @ VALKEY_TABLE), true) | (Some(form @ TABLE_CANDIDATE..=LISTPACK), false) => {
-            form
-        }
+/// Whether a form is a hash with field expiries in this RDB version.
+pub(super) fn is_expiring(form: u8, version: u16) -> Result<bool, Stop> {
+    match (form, version >= VALKEY_VERSION_MIN) {
+        (VALKEY_TABLE, true) | (TABLE_CANDIDATE..=LISTPACK, false) => Ok(true),
         // From here on Valkey's numbers do not mean what those of Redis do.
-        (Some(VALKEY_TABLE..), true) => return Err(bad()),
-        _ => return decode::contents(body, budget),
-    };
-    let mut reader = Reader::new(body.slice(1..));
-    let mut fields = Fields { all: Vec::new(), budget };
+        (VALKEY_TABLE.., true) => Err(bad()),
+        _ => Ok(false),
+    }
+}
+
+/// Decodes the body of a payload with this RDB version. Other forms go to `decode`.
+pub(super) fn contents(body: Bytes, version: u16, mut budget: Budget) -> Result<Contents, Stop> {
+    let form = *body.first().ok_or_else(bad)?;
+    if !is_expiring(form, version)? {
+        return decode::contents(body, budget);
+    }
+    let (mut reader, mut all) = (Reader::new(body.slice(1..)), Vec::new());
+    each_field(&mut reader, form, version, &mut |field| {
+        budget.take(field.name.len() + field.value.len()).map_err(|_| too_large())?;
+        all.push(field);
+        Ok(())
+    })?;
+    let mut seen = HashSet::with_capacity(all.len());
+    let distinct = all.iter().all(|field| seen.insert(&field.name));
+    if !distinct || all.is_empty() || reader.input.left() > 0 {
+        return Err(bad());
+    }
+    Ok(contents_of(all))
+}
+
+type EachField<'a> = &'a mut dyn FnMut(TimedField) -> Result<(), Stop>;
+
+/// Reads a hash of a form for which [`is_expiring`] holds, and passes on each field.
+pub(super) fn each_field(
+    reader: &mut Reader,
+    form: u8,
+    version: u16,
+    each: EachField<'_>,
+) -> Result<(), Stop> {
+    let mut fields = Fields(each);
     let earliest_ms = match form {
         TABLE | LISTPACK => u64::from_le_bytes(reader.input.array()?),
         _ => 1,
     };
     match form {
-        _ if valkey => fields.valkey_table(&mut reader)?,
-        LISTPACK | LISTPACK_CANDIDATE => fields.listpack(reader.text()?)?,
-        _ => fields.table(&mut reader, earliest_ms)?,
+        _ if version >= VALKEY_VERSION_MIN => fields.valkey_table(reader),
+        LISTPACK | LISTPACK_CANDIDATE => fields.listpack(reader.text()?),
+        _ => fields.table(reader, earliest_ms),
     }
-    let mut seen = HashSet::with_capacity(fields.all.len());
-    let distinct = fields.all.iter().all(|field| seen.insert(&field.name));
-    if !distinct || fields.all.is_empty() || reader.input.left() > 0 {
-        return Err(bad());
-    }
-    Ok(contents_of(fields.all))
 }
 
-/// The fields read so far.
-struct Fields {
-    all: Vec<TimedField>,
-    budget: Budget,
-}
+/// Assembles fields from the items of a hash.
+struct Fields<'a>(EachField<'a>);
 
 fn redis_time(ms: Option<u64>) -> Result<u64, Stop> {
     ms.filter(|ms| *ms <= REDIS_MS_MAX).ok_or_else(bad)
 }
 
-impl Fields {
+impl Fields<'_> {
     fn push(&mut self, name: Bytes, value: Bytes, expires_ms: Option<u64>) -> Result<(), Stop> {
-        self.budget.take(name.len() + value.len()).map_err(|_| too_large())?;
-        self.all.push(TimedField { name: fitting(name)?, value: fitting(value)?, expires_ms });
-        Ok(())
+        (self.0)(TimedField { name: fitting(name)?, value: fitting(value)?, expires_ms })
     }
 
     /// Each field takes some bytes of the payload, so a count that is too high fails soon.

@@ -23,6 +23,7 @@ mod input;
 pub(crate) mod libraries;
 mod lzf;
 mod packed;
+pub(crate) mod rdb;
 mod stream;
 
 use super::contents::{self, Contents};

@@ -47,7 +47,7 @@ pub(super) fn listpack(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
             return end(&input, told, seen);
         }
         let item = listpack_item(&mut input, first)?;
-        let (length, used) = back_length(before - input.left());
+        let (length, used) = back_length((before - input.left()) as usize);
         // At a bound older servers write a leading zero, and current ones one byte fewer.
         match input.byte()? {
             first if first == length[0] => check(input.take(used as u64 - 1)? == length[1..used])?,
@@ -114,7 +114,7 @@ pub(super) fn ziplist(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     let told = u16::from_le_bytes(input.array()?);
     let (mut seen, mut length, mut begin) = (0, 0, ZIPLIST_HEAD_BYTES);
     loop {
-        let before = input.left();
+        let before = input.left() as usize;
         let told_length = match input.byte()? {
             END => {
                 check(last == begin)?;
@@ -126,7 +126,7 @@ pub(super) fn ziplist(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
         check(told_length == length)?;
         begin = bytes - before;
         each(ziplist_item(&mut input)?)?;
-        length = before - input.left();
+        length = before - input.left() as usize;
         seen += 1;
     }
 }
@@ -159,7 +159,7 @@ pub(super) fn intset(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     let mut input = Input::new(blob);
     let width = u32::from_le_bytes(input.array()?);
     let many = u32::from_le_bytes(input.array()?);
-    check(input.left() as u64 == u64::from(width) * u64::from(many))?;
+    check(input.left() == u64::from(width) * u64::from(many))?;
     let mut before = None;
     for _ in 0..many {
         let number = match width {

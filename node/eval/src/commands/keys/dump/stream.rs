@@ -115,7 +115,20 @@ fn encode_group(out: &mut Vec<u8>, group: &GroupImage) {
 
 /// Reads a stream in the form of Redis 5.0, 7.0, 7.2 or 8.8.
 pub(super) fn decode(reader: &mut Reader, form: u8, budget: Budget) -> Result<StreamImage, Stop> {
-    let mut decoder = StreamDecoder { reader, form, budget, image: StreamImage::default() };
+    decode_with(reader, form, budget, None)
+}
+
+pub(super) type EachEntry<'a> = &'a mut dyn FnMut(StreamId, Fields) -> Result<(), Stop>;
+
+/// As [`decode`]. With `each`, the entries go there, and neither into the image nor the budget.
+pub(super) fn decode_with(
+    reader: &mut Reader,
+    form: u8,
+    budget: Budget,
+    each: Option<EachEntry<'_>>,
+) -> Result<StreamImage, Stop> {
+    let (image, last_entry) = (StreamImage::default(), StreamId::ZERO);
+    let mut decoder = StreamDecoder { reader, form, budget, image, each, last_entry, length: 0 };
     for _ in 0..decoder.reader.count()? {
         decoder.node()?;
     }
@@ -149,14 +162,17 @@ impl<'a> Items<'a> {
     }
 }
 
-struct StreamDecoder<'r> {
+struct StreamDecoder<'r, 'e> {
     reader: &'r mut Reader,
     form: u8,
     budget: Budget,
     image: StreamImage,
+    each: Option<EachEntry<'e>>,
+    last_entry: StreamId,
+    length: u64,
 }
 
-impl StreamDecoder<'_> {
+impl StreamDecoder<'_, '_> {
     fn count_row(&mut self, bytes: usize) -> Result<(), Stop> {
         self.budget.take(bytes).map_err(|_| too_large())
     }
@@ -172,10 +188,6 @@ impl StreamDecoder<'_> {
     /// A time, or none if it is negative, which means never.
     fn time(&mut self) -> Result<Option<u64>, Stop> {
         Ok(u64::try_from(i64::from_le_bytes(self.reader.input.array()?)).ok())
-    }
-
-    fn last_entry(&self) -> StreamId {
-        self.image.entries.last().map_or(StreamId::ZERO, |(id, _)| *id)
     }
 
     fn node(&mut self) -> Result<(), Stop> {
@@ -209,9 +221,14 @@ impl StreamDecoder<'_> {
                 continue;
             }
             seen.0 += 1;
-            check(id > self.last_entry() && !fields.0.is_empty())?;
+            check(id > self.last_entry && !fields.0.is_empty())?;
             if fields.bytes() > VALUE_BYTES_MAX {
                 return Err(too_large());
+            }
+            (self.last_entry, self.length) = (id, self.length + 1);
+            if let Some(each) = &mut self.each {
+                each(id, fields)?;
+                continue;
             }
             self.count_row(fields.bytes() + fields.0.len() * size_of::<Bytes>())?;
             self.image.entries.push((id, fields));
@@ -220,8 +237,8 @@ impl StreamDecoder<'_> {
     }
 
     fn counters(&mut self) -> Result<(), Stop> {
-        let length = self.image.entries.len();
-        check(self.reader.count()? == length as u64)?;
+        let length = self.length;
+        check(self.reader.count()? == length)?;
         self.image.mark.last_id = self.id()?;
         self.image.mark.entries_added = length as i64;
         if self.form != form::STREAM {
@@ -230,7 +247,7 @@ impl StreamDecoder<'_> {
             let added = self.reader.count()?;
             self.image.mark.entries_added = i64::try_from(added).map_err(|_| bad())?;
         }
-        check(self.image.mark.last_id >= self.last_entry())
+        check(self.image.mark.last_id >= self.last_entry)
     }
 
     fn group(&mut self) -> Result<(), Stop> {
