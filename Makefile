@@ -74,6 +74,7 @@ test-extra: test-slow package ## slow checks: test-slow, and the demo runs from 
 
 test-slow: setup-test sources ## the slow end-to-end tests; T=name selects some (one of them needs root)
 	@./.ci/setup-redis8
+	@./.ci/setup-valkey
 	@./.ci/setup-helm
 	cargo test $(CARGO_FLAGS) --test cluster -- --ignored $(T)
 
@@ -146,7 +147,7 @@ fmt: ## formats the code
 lint: setup-test sources ## checks formatting, and runs shellcheck, ruff, ESLint, clippy and rustdoc
 	cargo fmt --all --check
 	shellcheck .ci/lint-scripts .ci/package .ci/quick .ci/released-binary .ci/setup-frameworks \
-		.ci/setup-helm .ci/setup-redis8 .ci/test-package
+		.ci/setup-helm .ci/setup-redis8 .ci/setup-valkey .ci/test-package
 	.ci/lint-scripts
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	cargo clippy $(PACKAGED) -- -D warnings

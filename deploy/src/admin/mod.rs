@@ -6,6 +6,7 @@ pub mod config;
 pub mod find;
 pub mod fresh;
 pub mod hints;
+pub mod import;
 pub mod lag;
 pub mod link;
 pub mod link_summary;

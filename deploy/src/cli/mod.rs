@@ -61,6 +61,8 @@ pub enum Command {
     Verify(verify::VerifyArgs),
     /// Count live rows and rows that await garbage collection.
     Census(census::CensusArgs),
+    /// Copy the data of a running Redis or Valkey, or of an RDB file.
+    Import(Box<crate::admin::import::ImportArgs>),
     /// Create and inspect certificates.
     Cert(cert::CertArgs),
     /// Check a configuration file, and show the values in effect.
@@ -135,6 +137,7 @@ impl Command {
             Command::User(args) => user::run(args),
             Command::Verify(args) => verify::run(args),
             Command::Census(args) => census::run(args),
+            Command::Import(args) => crate::admin::import::run(&args),
             // Every error of `cert` comes from its arguments.
             Command::Cert(args) => cert::run(args).map_err(exit::Exit::usage_chain),
             Command::Config(args) => crate::admin::config::run(args),

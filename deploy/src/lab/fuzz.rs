@@ -33,7 +33,7 @@ pub struct FuzzArgs {
 
 /// Runs `flotilla fuzz`.
 pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
-    let fuzzer = match fuzz::fuzzer() {
+    let fuzzer = match fuzz::fuzzer_with(flotilla_import::fuzz::targets()) {
         Ok(fuzzer) => fuzzer,
         Err(finding) => return Ok(told(&finding)),
     };
@@ -147,7 +147,8 @@ mod tests {
     fn as_many_inputs_are_run_as_were_asked_for() {
         let args =
             FuzzArgs { seconds: 0, iterations: Some(25_001), seed: 3, first: 7, replay: None };
-        let fuzzer = fuzz::fuzzer().unwrap_or_else(|finding| panic!("{finding}"));
+        let fuzzer = fuzz::fuzzer_with(flotilla_import::fuzz::targets())
+            .unwrap_or_else(|finding| panic!("{finding}"));
         let (report, finding) = search(&fuzzer, &args);
         assert_eq!((report.inputs(), finding), (25_001, None));
     }

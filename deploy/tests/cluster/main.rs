@@ -20,6 +20,7 @@ mod hangup;
 mod harness;
 mod helm;
 mod hints;
+mod import;
 mod internal_ports;
 mod limits;
 mod link_ops;

@@ -20,7 +20,13 @@ pub use fuzz::{Finding, Fuzzer, Report, Tally};
 
 /// Over all formats. The error is a valid encoding that is not read as what it is.
 pub fn fuzzer() -> Result<Fuzzer, Finding> {
+    fuzzer_with(Vec::new())
+}
+
+/// The same with the targets of crates that the syncer does not use.
+pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
     let mut all = vec![messages(), batches(), merges(), audits()];
+    all.extend(more);
     all.extend(flotilla_group::fuzz::targets());
     Fuzzer::new(all)
 }

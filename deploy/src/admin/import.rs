@@ -1,0 +1,297 @@
+//! `flotilla import`: copies the data of a running Redis or Valkey, or of an RDB file.
+
+use crate::exit::{self, Exit};
+use crate::progress::Progress;
+use clap::Args;
+use flotilla_import::{Access, Endpoint, Error, Event, Existing, Options, Report, Source};
+use flotilla_topology::units::parse_duration;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Arguments of `flotilla import`. It has no `Debug` output, because URLs may contain passwords.
+#[derive(Args)]
+pub struct ImportArgs {
+    /// The source: redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://... or an RDB file.
+    #[arg(long, value_name = "URL|FILE", required_unless_present = "cutover")]
+    from: Option<String>,
+    /// The plain port of a node, as a URL. Repeat it to survive the loss of a node.
+    #[arg(long, value_name = "URL", required_unless_present = "cutover")]
+    to: Vec<String>,
+    /// Import only this database, optionally into another namespace. May be repeated.
+    #[arg(long, value_name = "DB[=NAMESPACE]")]
+    db: Vec<String>,
+    /// Keep copying the source's writes until `flotilla import --cutover`.
+    #[arg(long)]
+    follow: bool,
+    /// End the import that follows in --dir, once the source's writers have stopped.
+    #[arg(long, conflicts_with_all = ["from", "to", "follow", "flush", "merge", "restart"])]
+    cutover: bool,
+    /// Delete the keys that the target's databases already have.
+    #[arg(long, conflicts_with = "merge")]
+    flush: bool,
+    /// Keep the keys that the target already has, except those that the source has too.
+    #[arg(long)]
+    merge: bool,
+    /// Directory for the progress and for a copy of the source's data.
+    #[arg(long, value_name = "DIR", default_value = "flotilla-import")]
+    dir: PathBuf,
+    /// Discard the progress in --dir and start again.
+    #[arg(long)]
+    restart: bool,
+    /// Skip the final comparison.
+    #[arg(long, conflicts_with = "cutover")]
+    no_compare: bool,
+    /// Only compare the source with the target.
+    #[arg(long, conflicts_with_all = ["follow", "cutover", "flush", "restart", "no_compare"])]
+    compare_only: bool,
+    /// Connections that write in parallel.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u8).range(1..=32))]
+    connections: u8,
+    /// How long to wait for a server that has become unavailable.
+    #[arg(long, default_value = "120s", value_parser = parse_duration)]
+    timeout: Duration,
+    /// File with the source's password; or set FLOTILLA_FROM_PASSWORD.
+    #[arg(long, value_name = "FILE")]
+    from_password_file: Option<PathBuf>,
+    /// File with the target's password; or set FLOTILLA_TO_PASSWORD.
+    #[arg(long, value_name = "FILE")]
+    to_password_file: Option<PathBuf>,
+    /// Authority of the source's certificate [default: the system's authorities].
+    #[arg(long, value_name = "FILE")]
+    from_ca: Option<PathBuf>,
+    /// Client certificate for the source.
+    #[arg(long, value_name = "FILE", requires = "from_key")]
+    from_cert: Option<PathBuf>,
+    /// Key of --from-cert.
+    #[arg(long, value_name = "FILE", requires = "from_cert")]
+    from_key: Option<PathBuf>,
+    /// Authority of the target's certificate [default: the system's authorities].
+    #[arg(long, value_name = "FILE")]
+    to_ca: Option<PathBuf>,
+    /// Client certificate for the target.
+    #[arg(long, value_name = "FILE", requires = "to_key")]
+    to_cert: Option<PathBuf>,
+    /// Key of --to-cert.
+    #[arg(long, value_name = "FILE", requires = "to_cert")]
+    to_key: Option<PathBuf>,
+    /// Check the source's data and the target, and write nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+impl std::fmt::Debug for ImportArgs {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("ImportArgs").finish_non_exhaustive()
+    }
+}
+
+/// The password in a file, without its final line break, or else in a variable.
+fn password(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Vec<u8>>> {
+    let Some(file) = file else {
+        return Ok(std::env::var_os(variable).map(OsStringExt::into_vec).filter(|p| !p.is_empty()));
+    };
+    let mut password = std::fs::read(file)
+        .map_err(|error| Exit::usage(format!("cannot read {}: {error}", file.display())))?;
+    password.pop_if(|last| *last == b'\n');
+    password.pop_if(|last| *last == b'\r');
+    Ok(Some(password))
+}
+
+/// The databases to import, from `--db` and from the paths of both URLs.
+fn selection(
+    words: &[String],
+    from: Option<&str>,
+    to: Option<&str>,
+) -> Result<BTreeMap<u32, String>, &'static str> {
+    if from.is_some() && !words.is_empty() {
+        return Err("name the source's databases either in --from or with --db");
+    }
+    let mut all = BTreeMap::new();
+    for word in words.iter().map(String::as_str).chain(from) {
+        let (db, namespace) = match (word.split_once('='), to) {
+            (Some(_), Some(_)) => return Err("name the namespace either in --to or with --db"),
+            (Some(pair), None) => pair,
+            (None, to) => (word, to.unwrap_or(word)),
+        };
+        let db = db.parse().map_err(|_| "a database of the source must be a number")?;
+        let namespace = if namespace == "default" { "0" } else { namespace };
+        let is_taken = all.values().any(|other| other == namespace);
+        if namespace.is_empty() || is_taken || all.insert(db, namespace.to_owned()).is_some() {
+            return Err("each database must be named once, and needs a namespace of its own");
+        }
+    }
+    if to.is_some() && all.is_empty() {
+        return Err("--to names a namespace, so choose one database of the source with --db");
+    }
+    Ok(all)
+}
+
+impl ImportArgs {
+    fn source(&self) -> anyhow::Result<Source> {
+        let from = self.from.as_deref().unwrap_or_default();
+        // A mistyped URL must not be echoed as the name of a missing file.
+        let is_url = from.contains("://") || from.contains('@') && !Path::new(from).exists();
+        if !is_url && self.follow {
+            return Err(Exit::usage("--follow needs a running server, not a file"));
+        } else if !is_url {
+            return Ok(Source::File(from.into()));
+        }
+        let access = Access {
+            password: password(self.from_password_file.as_deref(), "FLOTILLA_FROM_PASSWORD")?,
+            ca: self.from_ca.clone(),
+            identity: self.from_cert.clone().zip(self.from_key.clone()),
+        };
+        let endpoint = Endpoint::parse(from, &access);
+        endpoint.map(Source::Server).map_err(|error| Exit::usage(format!("--from: {error}")))
+    }
+
+    fn options(&self) -> anyhow::Result<Options> {
+        let source = self.source()?;
+        let access = Access {
+            password: password(self.to_password_file.as_deref(), "FLOTILLA_TO_PASSWORD")?,
+            ca: self.to_ca.clone(),
+            identity: self.to_cert.clone().zip(self.to_key.clone()),
+        };
+        let targets: Result<Vec<_>, _> =
+            self.to.iter().map(|url| Endpoint::parse(url, &access)).collect();
+        let targets = targets.map_err(|error| Exit::usage(format!("--to: {error}")))?;
+        let to = targets.first().and_then(|target| target.database.as_deref());
+        if targets.iter().any(|target| target.database.as_deref() != to) {
+            return Err(Exit::usage("every --to must name the same namespace"));
+        }
+        let from = match &source {
+            Source::Server(endpoint) => endpoint.database.as_deref(),
+            Source::File(_) => None,
+        };
+        Ok(Options {
+            databases: selection(&self.db, from, to).map_err(Exit::usage)?,
+            source,
+            targets,
+            dir: self.dir.clone(),
+            existing: match (self.flush, self.merge) {
+                (true, _) => Existing::Flush,
+                (_, true) => Existing::Merge,
+                _ => Existing::Refuse,
+            },
+            follow: self.follow,
+            restart: self.restart,
+            dry_run: self.dry_run,
+            copy: !self.compare_only,
+            compare: !self.no_compare,
+            connections: usize::from(self.connections),
+            timeout: self.timeout,
+        })
+    }
+}
+
+/// Shows the progress of the current phase.
+#[derive(Default)]
+struct Screen(Mutex<Option<(&'static str, Progress)>>);
+
+impl Screen {
+    fn show(&self, event: Event<'_>) {
+        let mut current = self.0.lock();
+        match event {
+            Event::Note(text) => {
+                *current = None;
+                eprintln!("{text}");
+            }
+            Event::Progress { phase, unit, done, total, detail } => {
+                current.take_if(|(shown, _)| *shown != phase);
+                let (_, bar) = current.get_or_insert_with(|| (phase, Progress::start(phase, unit)));
+                bar.update(done, total, detail);
+            }
+        }
+    }
+}
+
+fn print(report: &Report, args: &ImportArgs) {
+    for (db, keys) in &report.databases {
+        println!("database {db}: {keys} keys");
+    }
+    if report.libraries > 0 {
+        println!("function libraries: {}", report.libraries);
+    }
+    if report.keys_copied > 0 {
+        let (keys, seconds) = (report.keys_copied, report.copy_seconds);
+        println!("copied {keys} keys in {seconds:.1} s ({:.0} keys/s)", keys as f64 / seconds);
+    }
+    if report.writes_followed > 0 {
+        println!("followed {} writes", report.writes_followed);
+    }
+    let Some(comparison) = &report.comparison else {
+        let text = if args.dry_run { "dry run: nothing was changed" } else { "not compared" };
+        return println!("{text}");
+    };
+    for difference in &comparison.differences {
+        let what = match difference.kind.as_str() {
+            "missing" => "is missing in the target",
+            "extra" => "is only in the target",
+            "expiry" => "has another expiry",
+            "function" => "is a library that the target lacks",
+            _ => "has another value",
+        };
+        println!("database {}: \"{}\" {what}", difference.database, difference.key);
+    }
+    match comparison.different {
+        0 => println!("equal: compared {} keys", comparison.keys),
+        count => println!("different: {count} differences; compared {} keys", comparison.keys),
+    }
+}
+
+/// Runs `flotilla import`.
+pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
+    let outcome = if args.cutover {
+        eprintln!("waiting for the importer to catch up and compare");
+        flotilla_import::cut_over(&args.dir, args.dry_run)
+    } else {
+        let (options, screen) = (args.options()?, Screen::default());
+        if matches!(options.source, Source::Server(_)) && options.copy && !options.follow {
+            eprintln!("this copies one snapshot; add --follow to copy later writes too");
+        }
+        flotilla_import::run(&options, &|event| screen.show(event))
+    };
+    let report = outcome.map_err(|error| {
+        let code = match error {
+            Error::Usage(_) => exit::USAGE,
+            Error::Unavailable(_) => exit::CANNOT_CONNECT,
+            Error::StillWritten(_) => exit::MOVING,
+            Error::Failed(_) => exit::FAILED,
+        };
+        Exit::error(code, error.to_string())
+    })?;
+    if args.json {
+        println!("{}", serde_json::to_string_pretty(&report)?);
+    } else {
+        print(&report, args);
+    }
+    let differs = report.comparison.is_some_and(|comparison| comparison.different > 0);
+    Ok(if differs { ExitCode::from(exit::FAILED) } else { ExitCode::SUCCESS })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn databases_are_chosen_by_flag_or_by_path() {
+        let chosen = |words: &[&str], from, to| {
+            let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+            selection(&words, from, to).ok().map(|all| format!("{all:?}"))
+        };
+        assert_eq!(chosen(&[], None, None).unwrap(), "{}");
+        assert_eq!(chosen(&["0=jobs", "2"], None, None).unwrap(), r#"{0: "jobs", 2: "2"}"#);
+        assert_eq!(chosen(&[], Some("3"), Some("jobs")).unwrap(), r#"{3: "jobs"}"#);
+        assert_eq!(chosen(&[], None, Some("jobs")), None);
+        assert_eq!(chosen(&["1", "2"], None, Some("jobs")), None);
+        assert_eq!(chosen(&["0", "1=default"], None, None), None);
+        assert_eq!(chosen(&["jobs"], None, None), None);
+    }
+}

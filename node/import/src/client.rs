@@ -1,0 +1,342 @@
+//! A blocking Redis client that reconnects and repeats idempotent work.
+
+use crate::endpoint::Endpoint;
+use crate::error::{Error, Result, shown};
+use crate::resp::{self, Pipeline};
+use crate::value::{DiskFile, Value};
+use bytes::Bytes;
+use flotilla_protocol::resp::Reply;
+use rustls::pki_types::ServerName;
+use std::io::{self, BufReader, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longer than a node waits for a slow leader, so that the importer does not repeat a write that is
+/// still in flight.
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const READ_BUFFER_BYTES: usize = 64 << 10;
+/// A larger DUMP payload goes to a temporary file.
+const PAYLOAD_IN_MEMORY_MAX: u64 = 128 << 10;
+/// The keys asked for in one SCAN.
+const SCAN_COUNT: &[u8] = b"1000";
+/// Errors after which the same command may succeed.
+const TRANSIENT: [&[u8]; 6] =
+    [b"UNKNOWN ", b"TRYAGAIN ", b"LOADING ", b"BUSY ", b"MASTERDOWN ", b"NOMASTERLINK "];
+
+trait Stream: Read + Write + Send {}
+impl<S: Read + Write + Send> Stream for S {}
+
+/// An authenticated connection.
+pub(crate) struct Connection {
+    stream: BufReader<Box<dyn Stream>>,
+    socket: TcpStream,
+    /// The server, as in "the source host:6379".
+    pub(crate) peer: String,
+    selected: String,
+}
+
+/// The reply to DUMP.
+pub(crate) enum Dumped {
+    Missing,
+    Value(Value),
+    Refused(Bytes),
+}
+
+fn connect(endpoint: &Endpoint) -> io::Result<(TcpStream, Box<dyn Stream>)> {
+    let mut socket = Err(io::Error::other("the name has no address"));
+    for address in (endpoint.host.as_str(), endpoint.port).to_socket_addrs()? {
+        socket = socket.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+    }
+    let mut socket = socket?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+    socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
+    let handle = socket.try_clone()?;
+    let stream: Box<dyn Stream> = match &endpoint.tls {
+        None => Box::new(socket),
+        Some(config) => {
+            let name = ServerName::try_from(endpoint.host.clone()).map_err(io::Error::other)?;
+            let mut tls =
+                rustls::ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
+            tls.complete_io(&mut socket)?;
+            Box::new(rustls::StreamOwned::new(tls, socket))
+        }
+    };
+    handle.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    Ok((handle, stream))
+}
+
+fn broken(peer: &str, error: &io::Error) -> Error {
+    match error.kind() {
+        // A refused certificate, another protocol or a full local disk does not get better.
+        io::ErrorKind::InvalidData | io::ErrorKind::StorageFull => {
+            Error::Failed(format!("{peer}: {error}"))
+        }
+        io::ErrorKind::WouldBlock => Error::Unavailable(format!("{peer} does not answer")),
+        _ => Error::Unavailable(format!("{peer}: {error}")),
+    }
+}
+
+impl Connection {
+    /// Connects and logs in. `role` is "source" or "target".
+    pub(crate) fn open(role: &str, endpoint: &Endpoint) -> Result<Connection> {
+        let peer = format!("the {role} {endpoint}");
+        let (socket, stream) = connect(endpoint).map_err(|error| broken(&peer, &error))?;
+        let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
+        let mut connection = Connection { stream, socket, peer, selected: "0".to_owned() };
+        let Some(password) = &endpoint.password else { return Ok(connection) };
+        let args = [Some(&b"AUTH"[..]), endpoint.user.as_deref(), Some(&password[..])];
+        match connection.ask(&args.into_iter().flatten().collect::<Vec<_>>())? {
+            // The reply may quote the password, so it is not shown.
+            Reply::Error(_) => Err(Error::Failed(format!(
+                "{} refused the user name or the password",
+                connection.peer
+            ))),
+            _ => Ok(connection),
+        }
+    }
+
+    /// Does I/O on the connection, and names the server in its error.
+    pub(crate) fn io<T>(
+        &mut self,
+        work: impl FnOnce(&mut &mut dyn io::BufRead) -> io::Result<T>,
+    ) -> Result<T> {
+        let mut input: &mut dyn io::BufRead = &mut self.stream;
+        work(&mut input).map_err(|error| broken(&self.peer, &error))
+    }
+
+    pub(crate) fn set_read_timeout(&self, timeout: Duration) -> Result<()> {
+        self.socket.set_read_timeout(Some(timeout)).map_err(|error| broken(&self.peer, &error))
+    }
+
+    pub(crate) fn send(&mut self, pipeline: &Pipeline) -> Result<()> {
+        let stream = self.stream.get_mut();
+        let sent = stream.write_all(&pipeline.bytes).and_then(|()| stream.flush());
+        sent.map_err(|error| broken(&self.peer, &error))
+    }
+
+    pub(crate) fn reply(&mut self) -> Result<Reply> {
+        self.io(|input| resp::read_reply(input))
+    }
+
+    /// Sends a pipeline and reads all its replies, errors included. When it returns them, no
+    /// command is left that the server could start later.
+    pub(crate) fn exchange(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>> {
+        self.send(pipeline)?;
+        (0..pipeline.commands).map(|_| self.reply()).collect()
+    }
+
+    /// One command's reply, which may be an error unless that error is transient.
+    pub(crate) fn ask(&mut self, args: &[&[u8]]) -> Result<Reply> {
+        self.send(&Pipeline::of(args))?;
+        match self.reply()? {
+            Reply::Error(line) if is_transient(&line) => Err(self.refusal(&shown(args[0]), &line)),
+            reply => Ok(reply),
+        }
+    }
+
+    /// One command's reply, which must not be an error.
+    pub(crate) fn call(&mut self, args: &[&[u8]]) -> Result<Reply> {
+        let reply = self.ask(args)?;
+        self.check(reply, || shown(args[0]))
+    }
+
+    /// Fails if the reply is an error.
+    pub(crate) fn check(&self, reply: Reply, what: impl FnOnce() -> String) -> Result<Reply> {
+        if let Reply::Error(line) = &reply { Err(self.refusal(&what(), line)) } else { Ok(reply) }
+    }
+
+    pub(crate) fn refusal(&self, what: &str, line: &[u8]) -> Error {
+        let message = format!("{} refused {what}: {}", self.peer, shown(line));
+        if is_transient(line) { Error::Unavailable(message) } else { Error::Failed(message) }
+    }
+
+    pub(crate) fn select(&mut self, database: &str) -> Result<()> {
+        if self.selected != database {
+            let reply = self.ask(&[b"SELECT", database.as_bytes()])?;
+            self.check(reply, || format!("SELECT {}", shown(database.as_bytes())))?;
+            database.clone_into(&mut self.selected);
+        }
+        Ok(())
+    }
+
+    /// Reads the reply to DUMP. A large payload goes to a nameless file in `dir`.
+    pub(crate) fn dumped(&mut self, dir: &Path) -> Result<Dumped> {
+        let line = self.io(|input| resp::read_line(input))?;
+        let value = match resp::bulk_length(&line).filter(|len| *len > PAYLOAD_IN_MEMORY_MAX) {
+            Some(len) => {
+                let mut file = DiskFile::temporary(dir)?;
+                self.io(|input| {
+                    resp::copy_exact(input, len, &mut file.0)?;
+                    input.read_exact(&mut [0; 2])
+                })?;
+                Value::of_payload(std::sync::Arc::new(file), len)
+            }
+            None => match self.io(|input| resp::finish_reply(input, &line))? {
+                Reply::Bulk(payload) => {
+                    let len = payload.len() as u64;
+                    Value::of_payload(std::sync::Arc::new(payload), len)
+                }
+                Reply::Error(line) if is_transient(&line) => {
+                    return Err(self.refusal("DUMP", &line));
+                }
+                Reply::Error(line) => return Ok(Dumped::Refused(line)),
+                _ => return Ok(Dumped::Missing),
+            },
+        };
+        let invalid = |error| Error::Failed(format!("{} sent a bad payload: {error}", self.peer));
+        value.map(Dumped::Value).map_err(invalid)
+    }
+
+    /// Reads the reply to PEXPIRETIME: `None` for a key without an expiry, or a missing one.
+    pub(crate) fn expiry(&mut self) -> Result<Option<u64>> {
+        let reply = self.reply()?;
+        match self.check(reply, || "PEXPIRETIME".to_owned())? {
+            Reply::Int(ms) => Ok(u64::try_from(ms).ok()),
+            _ => Ok(None),
+        }
+    }
+
+    /// One step of SCAN: the next cursor, unless the scan is complete, and some keys.
+    pub(crate) fn scan(&mut self, cursor: &[u8]) -> Result<(Option<Bytes>, Vec<Bytes>)> {
+        let reply = self.call(&[b"SCAN", cursor, b"COUNT", SCAN_COUNT])?;
+        self.page(&reply)
+    }
+
+    /// Takes the reply of SCAN or one of its relatives apart.
+    pub(crate) fn page(&self, reply: &Reply) -> Result<(Option<Bytes>, Vec<Bytes>)> {
+        let [cursor, page] = resp::items(reply) else { return Err(self.unexpected("a scan")) };
+        let cursor = Some(resp::text(cursor)).filter(|cursor| cursor != "0");
+        Ok((cursor, resp::items(page).iter().map(resp::text).collect()))
+    }
+
+    pub(crate) fn unexpected(&self, what: &str) -> Error {
+        Error::Failed(format!("{} sent an unexpected reply to {what}", self.peer))
+    }
+}
+
+pub(crate) fn is_transient(line: &[u8]) -> bool {
+    TRANSIENT.iter().any(|prefix| line.starts_with(prefix))
+}
+
+/// A connection to any of some equivalent servers, which is opened when it is needed.
+pub(crate) struct Client {
+    role: &'static str,
+    endpoints: Vec<Endpoint>,
+    next: usize,
+    timeout: Duration,
+    /// The name that its connections have in CLIENT LIST.
+    name: String,
+    connection: Option<Connection>,
+}
+
+impl Client {
+    pub(crate) fn new(
+        role: &'static str,
+        endpoints: Vec<Endpoint>,
+        timeout: Duration,
+        name: &str,
+    ) -> Client {
+        Client { role, endpoints, next: 0, timeout, name: name.to_owned(), connection: None }
+    }
+
+    /// Starts at another endpoint, so that several clients spread over them.
+    pub(crate) fn starting_at(self, next: usize) -> Client {
+        Client { next, ..self }
+    }
+
+    /// Does `work` once. Any error drops the connection, which may have unread replies.
+    pub(crate) fn attempt<T>(
+        &mut self,
+        database: &str,
+        work: impl FnOnce(&mut Connection) -> Result<T>,
+    ) -> Result<T> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => {
+                let endpoint = &self.endpoints[self.next % self.endpoints.len()];
+                self.next += 1;
+                let mut connection = Connection::open(self.role, endpoint)?;
+                // The name is optional, so a user who may not set it can still import.
+                connection.ask(&[b"CLIENT", b"SETNAME", self.name.as_bytes()])?;
+                connection
+            }
+        };
+        connection.select(database)?;
+        let done = work(&mut connection)?;
+        self.connection = Some(connection);
+        Ok(done)
+    }
+
+    /// Repeats `work` while the server is unavailable. Repeating it, also after a part of it has
+    /// taken effect, must give the same result.
+    pub(crate) fn retry<T>(
+        &mut self,
+        database: &str,
+        mut work: impl FnMut(&mut Connection) -> Result<T>,
+    ) -> Result<T> {
+        let mut failing_since = None;
+        loop {
+            match self.attempt(database, &mut work) {
+                Err(Error::Unavailable(_))
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() < self.timeout =>
+                {
+                    std::thread::sleep(RETRY_PAUSE);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    /// Fails at once if no endpoint answers, since a wrong address is more likely than an outage.
+    pub(crate) fn reach(&mut self) -> Result<()> {
+        let mut outcome = Ok(());
+        for _ in 0..self.endpoints.len() {
+            outcome = self.attempt("0", |connection| connection.call(&[b"PING"]).map(drop));
+            if !matches!(outcome, Err(Error::Unavailable(_))) {
+                break;
+            }
+        }
+        outcome
+    }
+}
+
+/// The connections of one thread.
+pub(crate) struct Worker {
+    pub(crate) target: Client,
+    /// Without endpoints if the source is a file.
+    pub(crate) source: Client,
+    /// Where large payloads are spooled.
+    pub(crate) dir: PathBuf,
+}
+
+/// Does the jobs on a thread for each worker, in no particular order.
+pub(crate) fn parallel<J: Send, T: Send>(
+    workers: &mut [Worker],
+    jobs: Vec<J>,
+    work: impl Fn(&mut Worker, J) -> Result<T> + Sync,
+) -> Result<Vec<T>> {
+    let threads = jobs.len();
+    let queue = parking_lot::Mutex::new(jobs);
+    let drain = |worker: &mut Worker| {
+        let mut done = Vec::new();
+        loop {
+            let Some(job) = queue.lock().pop() else { return Ok(done) };
+            done.push(work(worker, job).inspect_err(|_| queue.lock().clear())?);
+        }
+    };
+    std::thread::scope(|scope| {
+        let drain = &drain;
+        let spawned = workers.iter_mut().take(threads).map(|one| scope.spawn(move || drain(one)));
+        let mut all = Vec::new();
+        for thread in spawned.collect::<Vec<_>>() {
+            let done: Result<Vec<T>> =
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            all.extend(done?);
+        }
+        Ok(all)
+    })
+}

@@ -1,0 +1,162 @@
+//! A server's URL, with its credentials and TLS settings.
+
+use crate::error::{Error, Result};
+use percent_encoding::percent_decode_str;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use url::{Host, Url};
+
+const DEFAULT_PORT: u16 = 6379;
+
+/// What a URL does not say about reaching a server.
+#[derive(Clone, Default)]
+pub struct Access {
+    /// Replaces the password in the URL.
+    pub password: Option<Vec<u8>>,
+    /// The authorities to trust; the system's by default.
+    pub ca: Option<PathBuf>,
+    /// A client certificate and its key.
+    pub identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// A server. It is displayed without its credentials.
+#[derive(Clone)]
+pub struct Endpoint {
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) user: Option<Vec<u8>>,
+    pub(crate) password: Option<Vec<u8>>,
+    pub(crate) tls: Option<Arc<ClientConfig>>,
+    /// The URL's path: a database or a namespace.
+    pub database: Option<String>,
+}
+
+impl Endpoint {
+    /// Parses `redis[s]://[[user]:password@]host[:port][/database]`. Errors do not quote the text.
+    pub fn parse(text: &str, access: &Access) -> Result<Endpoint> {
+        let invalid = |why: &dyn fmt::Display| {
+            Error::Usage(format!(
+                "{why}: expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE] or rediss://..., \
+                 with special characters percent-encoded"
+            ))
+        };
+        let url = Url::parse(text).map_err(|error| invalid(&error))?;
+        let is_tls = match url.scheme() {
+            "redis" | "valkey" => false,
+            "rediss" | "valkeys" => true,
+            _ => return Err(invalid(&"unknown scheme")),
+        };
+        // These are the remains of a password with an unescaped delimiter.
+        if url.query().is_some() || url.fragment().is_some() || url.path().contains('@') {
+            return Err(invalid(&"unexpected text after the host"));
+        }
+        let host = match url.host().ok_or_else(|| invalid(&"no host"))? {
+            Host::Ipv6(address) => address.to_string(),
+            host => host.to_string(),
+        };
+        if !is_tls && (access.ca.is_some() || access.identity.is_some()) {
+            return Err(Error::Usage("certificates need a rediss:// URL".to_owned()));
+        }
+        let decoded = |text: &str| percent_decode_str(text).collect::<Vec<u8>>();
+        let user = Some(decoded(url.username())).filter(|user| !user.is_empty());
+        let (user, password) = match access.password.clone().or(url.password().map(decoded)) {
+            // As in redis-cli, a single word before the host is a password.
+            None => (None, user),
+            password => (user, password),
+        };
+        let path = decoded(url.path().trim_start_matches('/'));
+        Ok(Endpoint {
+            host,
+            port: url.port().unwrap_or(DEFAULT_PORT),
+            user,
+            password,
+            tls: is_tls.then(|| tls_config(access)).transpose()?,
+            database: (!path.is_empty()).then(|| String::from_utf8_lossy(&path).into_owned()),
+        })
+    }
+}
+
+impl fmt::Display for Endpoint {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(out, "[{}]:{}", self.host, self.port),
+            false => write!(out, "{}:{}", self.host, self.port),
+        }
+    }
+}
+
+fn unusable(path: &Path, why: impl fmt::Display) -> Error {
+    Error::Usage(format!("cannot use {}: {why}", path.display()))
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let all: Vec<_> = all.map_err(|error| unusable(path, error))?;
+    if all.is_empty() { Err(unusable(path, "it holds no certificate")) } else { Ok(all) }
+}
+
+fn tls_config(access: &Access) -> Result<Arc<ClientConfig>> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(match &access.ca {
+        Some(path) => certificates(path)?,
+        None => rustls_native_certs::load_native_certs().certs,
+    });
+    let builder =
+        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| Error::Failed(format!("cannot set up TLS: {error}")))?
+            .with_root_certificates(roots);
+    let Some((cert, key)) = &access.identity else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
+    let secret =
+        PrivateKeyDer::from_pem_file(key).map_err(|_| unusable(key, "no private key found"))?;
+    let config = builder.with_client_auth_cert(certificates(cert)?, secret);
+    config.map(Arc::new).map_err(|error| unusable(key, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str) -> Endpoint {
+        Endpoint::parse(text, &Access::default()).unwrap()
+    }
+
+    #[test]
+    fn a_url_has_credentials_and_a_database() {
+        let full = parse("redis://app:p%40ss@[::1]:7000/3");
+        assert_eq!(full.to_string(), "[::1]:7000");
+        assert_eq!((full.user.unwrap(), full.password.unwrap()), (b"app".into(), b"p@ss".into()));
+        assert_eq!(full.database.as_deref(), Some("3"));
+        for text in ["redis://:secret@host", "redis://secret@host/"] {
+            let short = parse(text);
+            assert_eq!(short.to_string(), "host:6379");
+            assert_eq!((short.user, short.database), (None, None));
+            assert_eq!(short.password.unwrap(), b"secret");
+        }
+        let access = Access { password: Some(b"file".into()), ..Access::default() };
+        let named = Endpoint::parse("redis://app@host", &access).unwrap();
+        assert_eq!((named.user.unwrap(), named.password.unwrap()), (b"app".into(), b"file".into()));
+    }
+
+    #[test]
+    fn an_invalid_url_is_not_quoted() {
+        for text in [
+            "http://:secret@host",
+            "secret:x@host",
+            "redis://u:1/secret@host",
+            "redis://u:1#secret@host",
+            "redis://u:secret/x@host",
+            "redis://host?password=secret",
+            "redis://:secret@host:port",
+        ] {
+            let error = Endpoint::parse(text, &Access::default()).err().expect(text);
+            assert!(!error.to_string().contains("secret"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Why an import stops.
+
+use std::io;
+use std::path::Path;
+
+/// How much of a key's name a message shows.
+const NAME_SHOWN_BYTES: usize = 200;
+
+/// The messages never contain a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The arguments are wrong.
+    #[error("{0}")]
+    Usage(String),
+    /// A server does not answer, or cannot serve just now. Trying again may help.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The cut-over did not happen, because the source is still being written to.
+    #[error("{0}")]
+    StillWritten(String),
+    /// Anything else.
+    #[error("{0}")]
+    Failed(String),
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+impl Error {
+    /// Turns the error of a file operation into one that names the file.
+    pub(crate) fn file(path: &Path) -> impl Fn(io::Error) -> Error {
+        move |error| Error::Failed(format!("{}: {error}", path.display()))
+    }
+}
+
+/// The start of a name or reply, as printable ASCII.
+pub(crate) fn shown(name: &[u8]) -> String {
+    let more = if name.len() > NAME_SHOWN_BYTES { "..." } else { "" };
+    let escaped = name[..name.len().min(NAME_SHOWN_BYTES)].escape_ascii().to_string();
+    format!("{}{more}", escaped.replace("\\'", "'"))
+}

@@ -1,0 +1,54 @@
+//! Fuzz targets for what the importer reads from files and servers.
+
+use crate::digest::Digest;
+use crate::follow::stream_limits;
+use crate::rdb::{Position, Rdb, SAMPLE_BODY, file_of};
+use crate::resp::read_reply;
+use crate::touched::change_of;
+use bytes::{Bytes, BytesMut};
+use flotilla_base::codec::DecodeError;
+use flotilla_base::fuzz::Target;
+use flotilla_protocol::resp::RequestReader;
+use std::sync::Arc;
+
+fn refused<E>(_: E) -> DecodeError {
+    DecodeError { expected: "valid input of the importer", offset: 0 }
+}
+
+/// The input is the body of a file, because the checksum would reject every mutation.
+fn read_file(body: &Bytes) -> Result<Bytes, DecodeError> {
+    let file = Bytes::from(file_of(body));
+    let len = file.len() as u64;
+    let rdb = Rdb::new(String::new(), Arc::new(file), len).map_err(refused)?;
+    let mut keys = rdb.keys(Position::START, &|_| true);
+    while let Some((_, records)) = keys.batch().map_err(refused)? {
+        for record in records {
+            let digest = Digest::of(&record.key, &record.value, 0);
+            assert!(digest.is_ok(), "a value that passed the check can be read again");
+        }
+    }
+    Ok(body.clone())
+}
+
+fn read_stream(bytes: &Bytes) -> Result<Bytes, DecodeError> {
+    let (mut reader, mut buffer) =
+        (RequestReader::new(stream_limits()), BytesMut::from(&bytes[..]));
+    while let Some(args) = reader.next(&mut buffer).map_err(refused)? {
+        change_of(&args);
+    }
+    Ok(bytes.clone())
+}
+
+/// The targets for RDB files, replies and the replication stream.
+pub fn targets() -> Vec<Target> {
+    let replies = vec!["*3\r\n$1\r\n0\r\n*2\r\n:-1\r\n$-1\r\n+OK\r\n".into(), "-ERR no\r\n".into()];
+    let stream =
+        vec!["SELECT 1\r\nCOPY a b DB 2\r\nMOVE a 1\r\nSORT a STORE b\r\nSADD s m\r\n".into()];
+    vec![
+        Target::of_bytes("RDB file", vec![Bytes::from_static(SAMPLE_BODY)], read_file),
+        Target::of_bytes("reply to the importer", replies, |bytes| {
+            read_reply(&mut &bytes[..]).map(|_| bytes.clone()).map_err(refused)
+        }),
+        Target::of_bytes("replication stream", stream, read_stream),
+    ]
+}

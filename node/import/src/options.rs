@@ -1,0 +1,92 @@
+//! What to import, and how progress is reported.
+
+use crate::endpoint::Endpoint;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Where the data comes from.
+#[derive(Clone)]
+pub enum Source {
+    /// An RDB file.
+    File(PathBuf),
+    /// A running Redis or Valkey.
+    Server(Endpoint),
+}
+
+/// What to do with keys that a target database already has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    /// Stop before anything is written.
+    Refuse,
+    /// Delete them.
+    Flush,
+    /// Keep them, unless the source has a key of the same name.
+    Merge,
+}
+
+/// The settings of one import.
+#[derive(Clone)]
+pub struct Options {
+    /// Where the data comes from.
+    pub source: Source,
+    /// Plain ports of the target's nodes; at least one.
+    pub targets: Vec<Endpoint>,
+    /// The source databases to import, each with its namespace. Empty means all, by number.
+    pub databases: BTreeMap<u32, String>,
+    /// The directory for progress, the snapshot and the replication stream.
+    pub dir: PathBuf,
+    /// What to do with keys that the target already has.
+    pub existing: Existing,
+    /// Keep copying the source's writes until the cut-over.
+    pub follow: bool,
+    /// Discard the stored progress.
+    pub restart: bool,
+    /// Check everything, and write nothing.
+    pub dry_run: bool,
+    /// Copy keys. Without it, the run only compares.
+    pub copy: bool,
+    /// End with a comparison.
+    pub compare: bool,
+    /// Connections to the target that work in parallel.
+    pub connections: usize,
+    /// How long a server may be unavailable.
+    pub timeout: Duration,
+}
+
+impl Options {
+    /// The namespace of a source database, unless it is left out.
+    pub(crate) fn namespace(&self, db: u32) -> Option<String> {
+        match self.databases.is_empty() {
+            true => Some(db.to_string()),
+            false => self.databases.get(&db).cloned(),
+        }
+    }
+
+    pub(crate) fn includes(&self, db: u32) -> bool {
+        self.databases.is_empty() || self.databases.contains_key(&db)
+    }
+}
+
+/// Something that the operator should see.
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// How far a phase has come.
+    Progress {
+        /// The phase, such as "copying".
+        phase: &'static str,
+        /// What the amounts count.
+        unit: &'static str,
+        /// The amount done.
+        done: u64,
+        /// The amount to do, if it is known.
+        total: Option<u64>,
+        /// More text, or none.
+        detail: &'a str,
+    },
+    /// A line of text.
+    Note(&'a str),
+}
+
+/// Receives events, from any thread.
+pub type Observer<'a> = &'a (dyn Fn(Event<'_>) + Sync);

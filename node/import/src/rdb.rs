@@ -1,0 +1,430 @@
+//! The framing of an RDB file: its header, its checksum, and the opcodes between its values. The
+//! values are decoded by `flotilla_eval`.
+
+use crate::error::{Error, Result, shown};
+use crate::value::{DiskFile, Record, Shape, Value, module_name};
+use bytes::Bytes;
+use crc::{CRC_64_REDIS, Crc, Table};
+use flotilla_eval::{LIBRARIES_MAX, RdbReader, RdbSource};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+const HEADER_BYTES: u64 = 9;
+const CHECKSUM_BYTES: u64 = 8;
+/// Files have a checksum from this version on.
+const VERSION_WITH_CHECKSUM: u16 = 5;
+/// The newest version that RESTORE accepts. Valkey numbers its own from 80.
+const VERSION_MAX: u16 = 89;
+const CHECKSUM_STEP_BYTES: u64 = 1 << 20;
+/// The code of all function libraries that a namespace may have.
+const LIBRARY_BYTES_MAX: usize = 4 << 20;
+/// More databases than a cluster can have namespaces.
+const DATABASES_MAX: usize = 1024;
+const MODULES_NAMED_MAX: usize = 64;
+/// A batch ends at so many keys, or at this weight.
+const BATCH_KEYS: usize = 512;
+const BATCH_WEIGHT: u64 = 1 << 20;
+
+static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+mod opcode {
+    /// Everything below is the type of a value.
+    pub(super) const FIRST: u8 = 0xF0;
+    pub(super) const SLOT_INFO: u8 = 0xF4;
+    pub(super) const FUNCTION: u8 = 0xF5;
+    pub(super) const MODULE_AUX: u8 = 0xF7;
+    pub(super) const IDLE: u8 = 0xF8;
+    pub(super) const FREQUENCY: u8 = 0xF9;
+    pub(super) const AUX: u8 = 0xFA;
+    pub(super) const RESIZE_DB: u8 = 0xFB;
+    pub(super) const EXPIRY_MS: u8 = 0xFC;
+    pub(super) const EXPIRY_SECONDS: u8 = 0xFD;
+    pub(super) const SELECT_DB: u8 = 0xFE;
+    pub(super) const END: u8 = 0xFF;
+}
+
+/// A place between two keys, from which reading can resume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) byte: u64,
+    pub(crate) db: u32,
+    /// How many keys of the imported databases come before it.
+    pub(crate) keys: u64,
+}
+
+impl Position {
+    pub(crate) const START: Position = Position { byte: HEADER_BYTES, db: 0, keys: 0 };
+}
+
+/// An RDB file whose header and checksum are valid.
+pub(crate) struct Rdb {
+    /// What errors call it.
+    name: String,
+    source: Arc<dyn RdbSource>,
+    /// Where the checksum starts.
+    end: u64,
+    version: u16,
+    /// The checksum of the contents, which identifies them.
+    pub(crate) checksum: u64,
+    /// Whether the file has a stored checksum. Redis can be told to leave it out.
+    pub(crate) is_verified: bool,
+}
+
+/// What the imported databases of a file hold.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    /// The number of keys in each database that has any.
+    pub(crate) keys: BTreeMap<u32, u64>,
+    /// For each database with consumer groups, the first stream that has some.
+    pub(crate) with_groups: BTreeMap<u32, Bytes>,
+    pub(crate) extras: Extras,
+}
+
+/// What a file holds besides keys.
+#[derive(Debug, Default)]
+pub(crate) struct Extras {
+    /// The code of the function libraries.
+    pub(crate) libraries: Vec<Bytes>,
+    /// Modules with data outside keys, such as the definitions of search indexes.
+    pub(crate) modules: BTreeSet<String>,
+    /// The database that the replication stream after this snapshot starts in.
+    pub(crate) stream_db: u32,
+}
+
+impl Rdb {
+    pub(crate) fn open(path: &Path) -> Result<Rdb> {
+        let file = std::fs::File::open(path).map_err(Error::file(path))?;
+        Rdb::of_file(path.display().to_string(), DiskFile(file))
+    }
+
+    pub(crate) fn of_file(name: String, file: DiskFile) -> Result<Rdb> {
+        match file.0.metadata() {
+            Ok(metadata) if metadata.is_file() => Rdb::new(name, Arc::new(file), metadata.len()),
+            _ => Err(Error::Failed(format!("{name} is not a regular file"))),
+        }
+    }
+
+    /// Checks the header, and the checksum of all `len` bytes.
+    pub(crate) fn new(name: String, source: Arc<dyn RdbSource>, len: u64) -> Result<Rdb> {
+        let refused = |why: &str| Error::Failed(format!("{name} {why}"));
+        let read = |position, len: u64| {
+            let bytes = source.read_at(position, len as usize);
+            bytes.map_err(|error| refused(&format!("cannot be read: {error}")))
+        };
+        let header = read(0, HEADER_BYTES.min(len))?;
+        let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
+        let version = digits.and_then(|digits| std::str::from_utf8(digits).ok()?.parse().ok());
+        let version: u16 = version.ok_or_else(|| refused("is not an RDB file"))?;
+        if version > VERSION_MAX {
+            return Err(refused(&format!("has the RDB version {version}, which is not supported")));
+        }
+        let footer = if version >= VERSION_WITH_CHECKSUM { CHECKSUM_BYTES } else { 0 };
+        let end = len.checked_sub(footer).filter(|end| *end > HEADER_BYTES);
+        let end = end.ok_or_else(|| refused("is truncated"))?;
+        let mut digest = CHECKSUM.digest();
+        for position in (0..end).step_by(CHECKSUM_STEP_BYTES as usize) {
+            digest.update(&read(position, CHECKSUM_STEP_BYTES.min(end - position))?);
+        }
+        let (checksum, stored) = (digest.finalize(), read(end, footer)?);
+        let is_verified = stored.iter().any(|byte| *byte != 0);
+        if is_verified && stored[..] != checksum.to_le_bytes() {
+            return Err(refused("is truncated or altered: its checksum does not match"));
+        }
+        Ok(Rdb { name, source, end, version, checksum, is_verified })
+    }
+
+    /// Reads the keys of the databases that `includes` accepts.
+    pub(crate) fn keys<'a>(
+        &'a self,
+        from: Position,
+        includes: &'a dyn Fn(u32) -> bool,
+    ) -> Keys<'a> {
+        let reader = RdbReader::new(self.source.clone(), from.byte.min(self.end)..self.end);
+        let (held, extras) = (None, Extras::default());
+        Keys {
+            rdb: self,
+            reader,
+            includes,
+            db: from.db,
+            position: from,
+            held,
+            extras,
+            ended: false,
+        }
+    }
+
+    /// Decodes every value, so that nothing is written from a file that would fail later.
+    pub(crate) fn check(
+        &self,
+        includes: &dyn Fn(u32) -> bool,
+        progress: impl Fn(u64, u64),
+    ) -> Result<Summary> {
+        let (mut summary, mut keys) = (Summary::default(), self.keys(Position::START, includes));
+        while let Some((db, records)) = keys.batch()? {
+            *summary.keys.entry(db).or_default() += records.len() as u64;
+            if summary.keys.len() > DATABASES_MAX {
+                let name = &self.name;
+                return Err(Error::Failed(format!("{name} has over {DATABASES_MAX} databases")));
+            }
+            if let Some(record) = records.iter().find(|record| record.shape.has_groups) {
+                summary.with_groups.entry(db).or_insert_with(|| record.key.clone());
+            }
+            progress(keys.position.byte, self.end);
+        }
+        summary.extras = keys.extras;
+        Ok(summary)
+    }
+}
+
+/// A reader of a file's keys.
+pub(crate) struct Keys<'a> {
+    rdb: &'a Rdb,
+    reader: RdbReader,
+    includes: &'a dyn Fn(u32) -> bool,
+    db: u32,
+    /// After the last key that was returned.
+    pub(crate) position: Position,
+    /// The first key of the next batch.
+    held: Option<Record>,
+    extras: Extras,
+    ended: bool,
+}
+
+impl Keys<'_> {
+    /// The next keys, all of one database; `None` at the end of the file.
+    pub(crate) fn batch(&mut self) -> Result<Option<(u32, Vec<Record>)>> {
+        let (mut records, mut weight) = (Vec::new(), 0);
+        while records.len() < BATCH_KEYS && weight < BATCH_WEIGHT {
+            let record = match self.held.take() {
+                Some(record) => record,
+                None => match self.next().map_err(|error| self.refusal(&error))? {
+                    Some(record) => record,
+                    None => break,
+                },
+            };
+            if !records.is_empty() && self.db != self.position.db {
+                self.held = Some(record);
+                break;
+            }
+            let keys = self.position.keys + 1;
+            self.position = Position { byte: record.value.body.end, db: self.db, keys };
+            weight += record.shape.weight;
+            records.push(record);
+        }
+        Ok((!records.is_empty()).then_some((self.position.db, records)))
+    }
+
+    fn refusal(&self, error: &io::Error) -> Error {
+        let (name, byte) = (&self.rdb.name, self.reader.position());
+        Error::Failed(match error.kind() {
+            io::ErrorKind::Unsupported => format!("{name}: {error}"),
+            io::ErrorKind::InvalidData => {
+                format!("{name} is truncated or altered near byte {byte}: {error}")
+            }
+            _ => format!("{name} cannot be read: {error}"),
+        })
+    }
+
+    fn next(&mut self) -> io::Result<Option<Record>> {
+        let mut expires_ms = None;
+        while !self.ended {
+            let [code] = self.reader.array()?;
+            match code {
+                opcode::EXPIRY_MS => expires_ms = Some(i64::from_le_bytes(self.reader.array()?)),
+                opcode::EXPIRY_SECONDS => {
+                    expires_ms = Some(i64::from(i32::from_le_bytes(self.reader.array()?)) * 1000);
+                }
+                opcode::FIRST.. => self.metadata(code)?,
+                form => {
+                    // 0 would mean no expiry in RESTORE.
+                    let expires_ms = expires_ms.take().map(|ms| ms.max(1) as u64);
+                    if let Some(record) = self.record(form, expires_ms)? {
+                        return Ok(Some(record));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Reads a key and its value. Like Redis, it skips an empty collection.
+    fn record(&mut self, form: u8, expires_ms: Option<u64>) -> io::Result<Option<Record>> {
+        // A copy, so that the key does not keep the read buffer alive.
+        let key = Bytes::copy_from_slice(&self.reader.string()?);
+        let (start, version, db) = (self.reader.position(), self.rdb.version, self.db);
+        if form == 7 && !(self.includes)(db) {
+            self.reader.length()?;
+            return self.skip_module_data().map(|()| None);
+        }
+        let shape = Shape::read(&mut self.reader, (form, version), &key).map_err(|error| {
+            let key = shown(&key);
+            let message = format!("cannot import key \"{key}\" of database {db}: {error}");
+            io::Error::new(error.kind(), message)
+        })?;
+        if shape.weight == 0 || !(self.includes)(db) {
+            return Ok(None);
+        }
+        let (source, body) = (self.rdb.source.clone(), start..self.reader.position());
+        Ok(Some(Record { key, expires_ms, value: Value { source, body, form, version }, shape }))
+    }
+
+    fn skip_lengths(&mut self, count: usize) -> io::Result<()> {
+        (0..count).try_for_each(|_| self.reader.length().map(drop))
+    }
+
+    fn metadata(&mut self, code: u8) -> io::Result<()> {
+        let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
+        let unsupported = |why: String| Err(io::Error::new(io::ErrorKind::Unsupported, why));
+        match code {
+            opcode::SELECT_DB => {
+                let db = u32::try_from(self.reader.length()?);
+                self.db = db.map_err(|_| invalid("a database number is too large"))?;
+            }
+            opcode::IDLE => self.skip_lengths(1)?,
+            opcode::RESIZE_DB => self.skip_lengths(2)?,
+            opcode::SLOT_INFO => self.skip_lengths(3)?,
+            opcode::FREQUENCY => self.reader.array::<1>().map(drop)?,
+            opcode::AUX => {
+                let (name, value) = (self.reader.string()?, self.reader.string()?);
+                if name == "repl-stream-db" {
+                    self.extras.stream_db = String::from_utf8_lossy(&value).parse().unwrap_or(0);
+                }
+            }
+            opcode::FUNCTION => {
+                let libraries = &mut self.extras.libraries;
+                libraries.push(Bytes::copy_from_slice(&self.reader.string()?));
+                let bytes: usize = libraries.iter().map(Bytes::len).sum();
+                if libraries.len() > LIBRARIES_MAX || bytes > LIBRARY_BYTES_MAX {
+                    return unsupported(format!(
+                        "it has more than {LIBRARIES_MAX} function libraries, or more than \
+                         {LIBRARY_BYTES_MAX} bytes of their code"
+                    ));
+                }
+            }
+            opcode::MODULE_AUX => {
+                let name = module_name(self.reader.length()?);
+                if self.extras.modules.len() < MODULES_NAMED_MAX {
+                    self.extras.modules.insert(name);
+                }
+                self.skip_module_data()?;
+            }
+            opcode::END if self.reader.position() == self.rdb.end => self.ended = true,
+            opcode::END => return Err(invalid("data follows the end mark")),
+            _ => return unsupported(format!("the RDB opcode {code} is not supported")),
+        }
+        Ok(())
+    }
+
+    /// Module data is a sequence of tagged numbers and strings, which ends with the tag 0.
+    fn skip_module_data(&mut self) -> io::Result<()> {
+        loop {
+            match self.reader.length()? {
+                0 => return Ok(()),
+                1 | 2 => self.skip_lengths(1)?,
+                3 => self.reader.array::<4>().map(drop)?,
+                4 => self.reader.array::<8>().map(drop)?,
+                5 => self.reader.string().map(drop)?,
+                _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "bad module data")),
+            }
+        }
+    }
+}
+
+/// A file with these bytes between its header and its end mark.
+#[cfg(any(test, feature = "lab"))]
+pub(crate) fn file_of(body: &[u8]) -> Vec<u8> {
+    let mut file = [b"REDIS0012", body, &[opcode::END]].concat();
+    file.extend_from_slice(&CHECKSUM.checksum(&file).to_le_bytes());
+    file
+}
+
+/// Every opcode, and three keys in the databases 0 and 3.
+#[cfg(any(test, feature = "lab"))]
+pub(crate) const SAMPLE_BODY: &[u8] = b"\xFA\x0Erepl-stream-db\xC0\x03\xF5\x03lua\
+    \xF7\x01\x02\x01\x05\x01x\x03\0\0\0\0\0\xFE\0\xFB\x02\x01\xF4\x01\x02\x03\
+    \xFC\x01\x02\0\0\0\0\0\0\xF8\x05\0\x01a\x01v\xF9\x07\x02\x01s\x02\x01m\x01n\x02\x01e\0\
+    \xFE\x03\xFD\x02\0\0\0\x04\x01h\x01\x01f\x01v";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn open(file: Vec<u8>) -> Result<Rdb> {
+        let len = file.len() as u64;
+        Rdb::new("x.rdb".to_owned(), Arc::new(Bytes::from(file)), len)
+    }
+
+    fn check(file: Vec<u8>) -> Result<Summary> {
+        open(file)?.check(&|_| true, |_, _| ())
+    }
+
+    fn listed(rdb: &Rdb, from: Position) -> Vec<(u32, Bytes, Option<u64>)> {
+        let (mut keys, mut all) = (rdb.keys(from, &|_| true), Vec::new());
+        while let Some((db, records)) = keys.batch().unwrap() {
+            all.extend(records.into_iter().map(|record| (db, record.key, record.expires_ms)));
+        }
+        all
+    }
+
+    #[test]
+    fn keys_keep_their_database_and_expiry_and_reading_resumes() {
+        let rdb = open(file_of(SAMPLE_BODY)).unwrap();
+        let all = listed(&rdb, Position::START);
+        let key = |db, name: &'static str, ms| (db, Bytes::from(name), ms);
+        assert_eq!(all, [key(0, "a", Some(0x201)), key(0, "s", None), key(3, "h", Some(2000))]);
+        let mut keys = rdb.keys(Position::START, &|_| true);
+        keys.batch().unwrap();
+        assert_eq!(keys.position.keys, 2);
+        assert_eq!(listed(&rdb, keys.position), all[2..]);
+        let summary = rdb.check(&|db| db == 3, |_, _| ()).unwrap();
+        assert_eq!(summary.keys, BTreeMap::from([(3, 1)]));
+        assert_eq!((summary.extras.libraries, summary.extras.stream_db), (vec!["lua".into()], 3));
+        assert_eq!(summary.extras.modules.len(), 1);
+    }
+
+    #[test]
+    fn unsupported_values_are_refused_by_name() {
+        let json = b"\x07\x03doc\x81\x45\xE2\x52\x38\xDF\x91\x2C\x03\x05\x02{}\0";
+        let error = check(file_of(json)).unwrap_err().to_string();
+        assert!(error.contains("\"doc\"") && error.contains("module type ReJSON-RL"), "{error}");
+        assert!(open(file_of(json)).unwrap().check(&|db| db == 1, |_, _| ()).is_ok());
+        let error = check(file_of(b"\x63\x03new")).unwrap_err().to_string();
+        assert!(error.contains("\"new\"") && error.contains("RDB type 99"), "{error}");
+        let huge = [&b"\0\x03big\x80\x01\0\0\x01"[..], &vec![0; (16 << 20) + 1]].concat();
+        let error = check(file_of(&huge)).unwrap_err().to_string();
+        assert!(error.contains("\"big\"") && error.contains("16 MiB"), "{error}");
+    }
+
+    #[test]
+    fn a_value_may_span_many_read_windows() {
+        let mut body = b"\x01\x01l\x80\0\x01\0\0".to_vec();
+        (0..1 << 16).for_each(|_| body.extend_from_slice(b"\x0Aabcdefghij"));
+        body.extend_from_slice(b"\0\x01z\x01v");
+        let all = listed(&open(file_of(&body)).unwrap(), Position::START);
+        assert_eq!(all, [(0, "l".into(), None), (0, "z".into(), None)]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn a_truncated_or_altered_file_is_refused_with_its_name(
+            at: prop::sample::Index,
+            flipped in 1..=u8::MAX,
+        ) {
+            let mut file = file_of(SAMPLE_BODY);
+            let truncated = file[..at.index(file.len())].to_vec();
+            *at.get_mut(&mut file) ^= flipped;
+            for damaged in [truncated, file] {
+                prop_assert!(check(damaged).unwrap_err().to_string().starts_with("x.rdb"));
+            }
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! The import directory: its lock, the stored progress, and the request to cut over.
+
+use crate::error::{Error, Result};
+use crate::rdb::Position;
+use flotilla_base::files;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const VERSION: u32 = 1;
+const STATE_FILE: &str = "import.json";
+const LOCK_FILE: &str = "import.lock";
+const SNAPSHOT_FILE: &str = "import-snapshot.rdb";
+const JOURNAL_DIR: &str = "import-journal";
+const CUTOVER_FILE: &str = "import.cutover";
+/// `cut_over` takes the lock for an instant to see whether an importer runs.
+const LOCK_ATTEMPTS: usize = 5;
+const LOCK_PAUSE: Duration = Duration::from_millis(20);
+/// The differences that a comparison names. It counts all of them.
+pub(crate) const DIFFERENCES_NAMED_MAX: usize = 100;
+
+/// A key or library that is not the same on both sides.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Difference {
+    /// The source database.
+    pub database: u32,
+    /// The start of its name, with unprintable bytes escaped.
+    pub key: String,
+    /// `missing`, `extra`, `value`, `expiry` or `function`.
+    pub kind: String,
+}
+
+/// The result of comparing the source with the target.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Comparison {
+    /// The source's keys that were compared.
+    pub keys: u64,
+    /// The number of differences.
+    pub different: u64,
+    /// The first differences.
+    pub differences: Vec<Difference>,
+}
+
+/// The result of an import.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    /// Whether this run changed the target, or a dry run would.
+    pub changed: bool,
+    /// The keys of the snapshot or file in each source database.
+    pub databases: BTreeMap<u32, u64>,
+    /// The function libraries of the snapshot or file.
+    pub libraries: usize,
+    /// The keys that this run copied from the snapshot or file.
+    pub keys_copied: u64,
+    /// How long that took.
+    pub copy_seconds: f64,
+    /// The source's writes that this run followed.
+    pub writes_followed: u64,
+    /// Absent if there was no comparison.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub comparison: Option<Comparison>,
+}
+
+/// A place in the source's replication stream, between two commands.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StreamPosition {
+    /// The source's replication ID.
+    pub(crate) id: String,
+    pub(crate) offset: u64,
+    /// The database that the stream has selected.
+    pub(crate) db: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    /// There is no snapshot yet.
+    Starting,
+    /// All keys before this position are in the target.
+    Copying(Position),
+    /// All keys of the snapshot are in the target.
+    Copied,
+    /// The importer never writes to the target again.
+    Finished,
+}
+
+/// What a later run needs to resume. It is saved only after the target has acknowledged what it
+/// describes, so a resumed import may repeat work but skips none.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct State {
+    version: u32,
+    /// The source's address, or the checksum of the file.
+    pub(crate) source: String,
+    pub(crate) targets: BTreeSet<String>,
+    /// The selected databases and their namespaces; empty for all.
+    pub(crate) selection: BTreeMap<u32, String>,
+    pub(crate) merge: bool,
+    /// The name of the last run's connections.
+    pub(crate) client_name: String,
+    /// Source databases whose namespaces were checked or flushed, and may be written to.
+    pub(crate) adopted: BTreeSet<u32>,
+    pub(crate) phase: Phase,
+    /// The target has every write of the source up to here, once the snapshot is copied.
+    pub(crate) stream: Option<StreamPosition>,
+    pub(crate) report: Report,
+}
+
+impl State {
+    pub(crate) fn new(
+        source: String,
+        targets: BTreeSet<String>,
+        selection: BTreeMap<u32, String>,
+        merge: bool,
+    ) -> State {
+        let (client_name, adopted, report) = Default::default();
+        let (version, phase, stream) = (VERSION, Phase::Starting, None);
+        State {
+            version,
+            source,
+            targets,
+            selection,
+            merge,
+            client_name,
+            adopted,
+            phase,
+            stream,
+            report,
+        }
+    }
+
+    /// Whether both copy the same data to the same place. Nodes of the target may come and go.
+    pub(crate) fn is_same_import(&self, other: &State) -> bool {
+        (&self.source, &self.selection) == (&other.source, &other.selection)
+            && !self.targets.is_disjoint(&other.targets)
+    }
+}
+
+/// The import directory.
+pub(crate) struct Dir(pub(crate) PathBuf);
+
+fn remove(path: &Path, how: fn(&Path) -> io::Result<()>) -> Result<()> {
+    match how(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::file(path)(error)),
+        _ => Ok(()),
+    }
+}
+
+impl Dir {
+    /// Creates the directory for its owner only, because it will hold data.
+    pub(crate) fn create(&self) -> Result<()> {
+        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.0);
+        made.map_err(Error::file(&self.0))
+    }
+
+    /// The lock, unless an importer holds it. Closing the file releases it.
+    pub(crate) fn try_lock(&self) -> Result<Option<File>> {
+        let path = self.0.join(LOCK_FILE);
+        let file = File::create(&path).map_err(Error::file(&path))?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(file)),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(Error::file(&path)(error)),
+        }
+    }
+
+    pub(crate) fn lock(&self) -> Result<File> {
+        self.create()?;
+        for _ in 0..LOCK_ATTEMPTS {
+            match self.try_lock()? {
+                Some(lock) => return Ok(lock),
+                None => std::thread::sleep(LOCK_PAUSE),
+            }
+        }
+        Err(Error::Failed(format!("another import is running in {}", self.0.display())))
+    }
+
+    pub(crate) fn read(&self) -> Result<Option<State>> {
+        let path = self.0.join(STATE_FILE);
+        let text = match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            text => text.map_err(Error::file(&path))?,
+        };
+        let why = match serde_json::from_slice::<State>(&text) {
+            Ok(state) if state.version == VERSION => return Ok(Some(state)),
+            Ok(state) => format!("it has the unknown version {}", state.version),
+            Err(error) => error.to_string(),
+        };
+        Err(Error::Failed(format!("cannot resume from {}: {why}; use --restart", path.display())))
+    }
+
+    pub(crate) fn save(&self, state: &State) -> Result<()> {
+        let path = self.0.join(STATE_FILE);
+        let text = serde_json::to_vec_pretty(state).map_err(io::Error::other);
+        text.and_then(|text| files::replace(&path, &text)).map_err(Error::file(&path))
+    }
+
+    pub(crate) fn snapshot(&self) -> PathBuf {
+        self.0.join(SNAPSHOT_FILE)
+    }
+
+    pub(crate) fn journal(&self) -> PathBuf {
+        self.0.join(JOURNAL_DIR)
+    }
+
+    pub(crate) fn remove_snapshot(&self) -> Result<()> {
+        remove(&self.snapshot(), |path| std::fs::remove_file(path))
+    }
+
+    /// Removes everything that holds data of the source.
+    pub(crate) fn remove_data(&self) -> Result<()> {
+        self.remove_snapshot()?;
+        remove(&self.journal(), |path| std::fs::remove_dir_all(path))
+    }
+
+    pub(crate) fn request_cutover(&self) -> Result<()> {
+        let path = self.0.join(CUTOVER_FILE);
+        std::fs::write(&path, "").map_err(Error::file(&path))
+    }
+
+    pub(crate) fn is_cutover_requested(&self) -> bool {
+        self.0.join(CUTOVER_FILE).exists()
+    }
+
+    pub(crate) fn withdraw_cutover(&self) -> Result<()> {
+        remove(&self.0.join(CUTOVER_FILE), |path| std::fs::remove_file(path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOLDEN: &str = r#"{"version":1,"source":"a:1","targets":["b:2"],"selection":{"3":"jobs"},
+        "merge":false,"client_name":"n","adopted":[3],
+        "phase":{"copying":{"byte":90,"db":3,"keys":2}},"stream":{"id":"ab","offset":7,"db":0},
+        "report":{"changed":true,"databases":{"3":5},"libraries":0,"keys_copied":2,
+        "copy_seconds":0.5,"writes_followed":0}}"#;
+
+    #[test]
+    fn the_stored_format_is_stable_and_other_versions_are_refused() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = Dir(temp.path().to_owned());
+        assert_eq!(dir.read(), Ok(None));
+        std::fs::write(temp.path().join(STATE_FILE), GOLDEN).unwrap();
+        let mut state = dir.read().unwrap().unwrap();
+        assert_eq!(state.phase, Phase::Copying(Position { byte: 90, db: 3, keys: 2 }));
+        let compact: String = GOLDEN.split_whitespace().collect();
+        assert_eq!(serde_json::to_string(&state).unwrap(), compact);
+        state.version += 1;
+        dir.save(&state).unwrap();
+        assert!(dir.read().unwrap_err().to_string().contains("unknown version 2"));
+    }
+
+    #[test]
+    fn a_directory_has_one_importer() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = Dir(temp.path().join("new"));
+        let _lock = dir.lock().unwrap();
+        assert!(dir.lock().unwrap_err().to_string().contains("another import"));
+    }
+}

@@ -1,0 +1,160 @@
+//! Writes copies of keys to the target. Each copy replaces its key, so it may be repeated after any
+//! failure, also one whose outcome is unknown.
+
+use crate::client::{Client, Connection};
+use crate::error::{Result, shown};
+use crate::resp::Pipeline;
+use crate::value::Record;
+use bytes::Bytes;
+use flotilla_base::integer::format_integer;
+use flotilla_eval::RdbItem;
+
+/// A pipeline is sent when it has so many bytes or commands.
+pub(crate) const PIPELINE_BYTES: usize = 1 << 20;
+pub(crate) const PIPELINE_COMMANDS: usize = 1024;
+/// One command adds at most so many words to a large key, or about so many bytes of rows.
+const PART_WORDS: usize = 1024;
+const PART_BYTES: usize = 256 << 10;
+
+/// Sends a pipeline, and returns its first error. `keys` has the key of each command, or the one
+/// key of all.
+fn execute(connection: &mut Connection, pipeline: &Pipeline, keys: &[&Bytes]) -> Result<()> {
+    let replies = connection.exchange(pipeline)?;
+    replies.into_iter().zip(keys.iter().cycle()).try_for_each(|(reply, key)| {
+        connection.check(reply, || format!("key \"{}\"", shown(key))).map(drop)
+    })
+}
+
+/// Overwrites the keys of `records`, and deletes the keys in `deleted`.
+pub(crate) fn write(
+    target: &mut Client,
+    namespace: &str,
+    records: &[Record],
+    deleted: &[Bytes],
+) -> Result<()> {
+    let (mut pipeline, mut keys) = (Pipeline::default(), Vec::new());
+    for key in deleted {
+        pipeline.push(&[b"DEL", key]);
+        keys.push(key);
+    }
+    for record in records {
+        if record.shape.is_large() {
+            target.retry(namespace, |connection| write_in_parts(connection, record))?;
+            continue;
+        }
+        let (expiry, payload) =
+            (record.expires_ms.unwrap_or(0).to_string(), record.value.payload()?);
+        let key = &record.key;
+        pipeline.push(&[b"RESTORE", key, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+        keys.push(key);
+        if pipeline.bytes.len() >= PIPELINE_BYTES {
+            target.retry(namespace, |connection| execute(connection, &pipeline, &keys))?;
+            (pipeline, keys) = Default::default();
+        }
+    }
+    target.retry(namespace, |connection| execute(connection, &pipeline, &keys))
+}
+
+/// Replaces a key by an empty one, adds its elements, and sets its expiry last.
+fn write_in_parts(connection: &mut Connection, record: &Record) -> Result<()> {
+    let key = &record.key;
+    // Only RESTORE can create pending entries for entries that were deleted, so a stream starts
+    // with its groups. The reply is awaited: nothing may be added to the old value.
+    let first = match &record.shape.empty_stream {
+        Some(payload) => Pipeline::of(&[b"RESTORE", key, b"0", payload, b"REPLACE"]),
+        None => Pipeline::of(&[b"DEL", key]),
+    };
+    execute(connection, &first, &[key])?;
+    let mut parts = Parts::new(key);
+    let mut send =
+        |parts: &mut Parts<'_>| execute(connection, &std::mem::take(&mut parts.pipeline), &[key]);
+    record.value.walk(key, |item| {
+        parts.add(item);
+        let Pipeline { bytes, commands } = &parts.pipeline;
+        let is_full = bytes.len() >= PIPELINE_BYTES || *commands >= PIPELINE_COMMANDS;
+        if is_full { send(&mut parts) } else { Ok(()) }
+    })?;
+    parts.close();
+    if let Some(ms) = record.expires_ms {
+        parts.pipeline.push(&[b"PEXPIREAT", key, ms.to_string().as_bytes()]);
+    }
+    send(&mut parts)
+}
+
+fn stream_id((ms, seq): (u64, u64)) -> String {
+    format!("{ms}-{seq}")
+}
+
+/// Turns the items of one value into commands of bounded size.
+struct Parts<'k> {
+    key: &'k [u8],
+    pipeline: Pipeline,
+    /// The command that is being filled, with its words and their size as rows.
+    name: &'static [u8],
+    words: Vec<Bytes>,
+    bytes: usize,
+    /// The expiries of the hash fields in `words`.
+    expiries: Vec<(Bytes, u64)>,
+}
+
+impl<'k> Parts<'k> {
+    fn new(key: &'k [u8]) -> Parts<'k> {
+        let (pipeline, words, expiries) = Default::default();
+        Parts { key, pipeline, name: b"", words, bytes: 0, expiries }
+    }
+
+    fn add(&mut self, item: RdbItem) {
+        let key = self.key;
+        match item {
+            RdbItem::String(value) => self.pipeline.push(&[b"SET", key, &value]),
+            RdbItem::ListElement(value) => self.extend(b"RPUSH", [value]),
+            RdbItem::Member(name) => self.extend(b"SADD", [name]),
+            RdbItem::Scored(name, score) => {
+                let score = match score as i64 {
+                    whole if whole as f64 == score => format_integer(whole),
+                    _ => format!("{score:e}").into(),
+                };
+                self.extend(b"ZADD", [score, name]);
+            }
+            RdbItem::Field(name, value, expires_ms) => {
+                self.extend(b"HSET", [name.clone(), value]);
+                self.expiries.extend(expires_ms.map(|ms| (name, ms)));
+            }
+            RdbItem::Entry(id, words) => {
+                self.pipeline.push_with(&[b"XADD", key, stream_id(id).as_bytes()], &words);
+            }
+            RdbItem::StreamEnd(end) => self.pipeline.push(&[
+                b"XSETID",
+                key,
+                stream_id(end.last_id).as_bytes(),
+                b"ENTRIESADDED",
+                end.entries_added.to_string().as_bytes(),
+                b"MAXDELETEDID",
+                stream_id(end.max_deleted_id).as_bytes(),
+            ]),
+        }
+    }
+
+    fn extend<const N: usize>(&mut self, name: &'static [u8], words: [Bytes; N]) {
+        let bytes = self.key.len() + words.iter().map(Bytes::len).sum::<usize>();
+        if self.words.len() >= PART_WORDS || self.bytes + bytes > PART_BYTES {
+            self.close();
+        }
+        self.name = name;
+        self.bytes += bytes;
+        self.words.extend(words);
+    }
+
+    /// Moves the command that is being filled into the pipeline.
+    fn close(&mut self) {
+        if !self.words.is_empty() {
+            self.pipeline.push_with(&[self.name, self.key], &self.words);
+        }
+        for (field, ms) in self.expiries.drain(..) {
+            let ms = ms.to_string();
+            self.pipeline.push(&[b"HPEXPIREAT", self.key, ms.as_bytes(), b"FIELDS", b"1", &field]);
+        }
+        self.words.clear();
+        self.bytes = 0;
+    }
+}
