@@ -154,6 +154,16 @@ impl Connection {
         if is_transient(line) { Error::Unavailable(message) } else { Error::Failed(message) }
     }
 
+    fn check_history(&mut self, id: &str) -> Result<()> {
+        let info = self.call(&[b"INFO", b"replication"])?;
+        let has = |name| resp::info_field(&info, name).as_deref() == Some(id);
+        if has("master_replid") || has("master_replid2") {
+            return Ok(());
+        }
+        let why = "has restarted or was replaced: run the command again";
+        Err(Error::Failed(format!("{} {why}", self.peer)))
+    }
+
     pub(crate) fn select(&mut self, database: &str) -> Result<()> {
         if self.selected != database {
             let reply = self.ask(&[b"SELECT", database.as_bytes()])?;
@@ -230,6 +240,9 @@ pub(crate) struct Client {
     timeout: Duration,
     /// The name that its connections have in CLIENT LIST.
     name: String,
+    /// The replication ID that a server must have or continue. A source that has restarted empty
+    /// would otherwise report every key as deleted.
+    pub(crate) history: Option<String>,
     connection: Option<Connection>,
 }
 
@@ -240,7 +253,8 @@ impl Client {
         timeout: Duration,
         name: &str,
     ) -> Client {
-        Client { role, endpoints, next: 0, timeout, name: name.to_owned(), connection: None }
+        let name = name.to_owned();
+        Client { role, endpoints, next: 0, timeout, name, history: None, connection: None }
     }
 
     /// Starts at another endpoint, so that several clients spread over them.
@@ -262,6 +276,7 @@ impl Client {
                 let mut connection = Connection::open(self.role, endpoint)?;
                 // The name is optional, so a user who may not set it can still import.
                 connection.ask(&[b"CLIENT", b"SETNAME", self.name.as_bytes()])?;
+                self.history.as_ref().map_or(Ok(()), |id| connection.check_history(id))?;
                 connection
             }
         };

@@ -365,6 +365,8 @@ impl<'r> Follower<'r> {
         let journal = &self.receiver.journal;
         journal.check()?;
         let end = journal.end();
+        self.position.id.clone_from(&self.receiver.id.lock());
+        import.expect_history(Some(&self.position.id));
         while self.round_bytes < ROUND_BYTES_MAX {
             let buffered = self.buffer.len();
             let command = self.reader.next(&mut self.buffer).map_err(|error| {
@@ -383,7 +385,6 @@ impl<'r> Follower<'r> {
         }
         self.apply(import)?;
         self.receiver.applied.store(self.position.offset, Ordering::Relaxed);
-        self.position.id.clone_from(&self.receiver.id.lock());
         if import.is_save_due() && import.state.stream.as_ref() != Some(&self.position) {
             import.state.stream = Some(self.position.clone());
             import.save()?;

@@ -309,6 +309,7 @@ fn start_again(import: &mut Import<'_>, why: &str, resyncs: usize) -> Result<()>
     // The phase is saved only afterwards, so an interrupted flush is repeated.
     import.state.adopted.clone().into_iter().try_for_each(|db| import.flush(db))?;
     import.state.phase = Phase::Starting;
+    import.expect_history(None);
     Ok(())
 }
 

@@ -75,6 +75,11 @@ impl<'a> Import<'a> {
         self.saved_at.elapsed() >= SAVE_INTERVAL
     }
 
+    /// Sets the replication ID that new connections to the source must find.
+    pub(crate) fn expect_history(&mut self, id: Option<&String>) {
+        self.workers.iter_mut().for_each(|worker| worker.source.history = id.cloned());
+    }
+
     pub(crate) fn namespace(&self, db: u32) -> String {
         self.options.namespace(db).unwrap_or_else(|| db.to_string())
     }
