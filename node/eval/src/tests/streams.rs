@@ -333,6 +333,22 @@ fn a_stream_of_redis_8_is_restored() {
     assert_eq!(world.cmd("XPENDING s g"), r#"[2 "1-1" "1-2" [["" "1"] ["c" "1"]]]"#);
 }
 
+/// Redis 8.6 dumped two entries: one that is pending with `c`, and one that was added with IDMP.
+#[test]
+fn a_stream_of_redis_8_6_is_restored() {
+    let hex = "1a01100000000000000001000000000000000131310000000f00020100010101816102000102010001\
+               000181620204010201f40f8f78b3a201000009dfff028163020401ff0281000001a2b3788f10000101\
+               0000020101670101010100000000000000010000000000000001e08e78b3a201000001010163e08e78\
+               b3a2010000e08e78b3a201000001000000000000000100000000000000014064406401017001016981\
+               000001a2b3788f100001000d00866bbe1ec8d64e0a";
+    let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+    let payload: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+    let mut world = World::new(1, false);
+    assert_eq!(world.run(&[b"RESTORE", b"s", b"0", &payload]).0, Reply::Ok);
+    assert_eq!(world.cmd("XLEN s"), "2");
+    assert_eq!(world.cmd("XPENDING s g"), r#"[1 "1-1" "1-1" [["c" "1"]]]"#);
+}
+
 #[test]
 fn a_capped_stream_costs_the_same_for_ever() {
     for synced in [true, false] {

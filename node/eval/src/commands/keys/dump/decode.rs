@@ -44,7 +44,9 @@ pub(super) mod form {
     pub(crate) const STREAM_2: u8 = 19;
     pub(crate) const SET_LISTPACK: u8 = 20;
     pub(crate) const STREAM_3: u8 = 21;
-    /// Redis 8.8: adds pending entries without a consumer, and the records of idempotent XADD.
+    /// Redis 8.6: adds the records of idempotent XADD.
+    pub(crate) const STREAM_4: u8 = 26;
+    /// Redis 8.8: adds pending entries without a consumer.
     pub(crate) const STREAM_5: u8 = 27;
 }
 
@@ -69,7 +71,7 @@ pub(super) fn contents(body: Bytes, budget: Budget) -> Result<Contents, Stop> {
     let form = reader.input.byte()?;
     let contents = match form {
         form::STRING => Contents::String(fitting(reader.text()?)?),
-        form::STREAM | form::STREAM_2 | form::STREAM_3 | form::STREAM_5 => {
+        form::STREAM | form::STREAM_2 | form::STREAM_3 | form::STREAM_4 | form::STREAM_5 => {
             Contents::Stream(stream::decode(&mut reader, form, budget)?)
         }
         form => {

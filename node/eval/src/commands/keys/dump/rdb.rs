@@ -127,7 +127,7 @@ impl RdbReader {
 }
 
 fn is_stream(form: u8) -> bool {
-    matches!(form, form::STREAM | form::STREAM_2 | form::STREAM_3 | form::STREAM_5)
+    matches!(form, form::STREAM | form::STREAM_2 | form::STREAM_3 | form::STREAM_4 | form::STREAM_5)
 }
 
 fn read_value(

@@ -113,7 +113,7 @@ fn encode_group(out: &mut Vec<u8>, group: &GroupImage) {
     }
 }
 
-/// Reads a stream in the form of Redis 5.0, 7.0, 7.2 or 8.8.
+/// Reads a stream in the form of Redis 5.0, 7.0, 7.2, 8.6 or 8.8.
 pub(super) fn decode(reader: &mut Reader, form: u8, budget: Budget) -> Result<StreamImage, Stop> {
     decode_with(reader, form, budget, None)
 }
@@ -136,7 +136,7 @@ pub(super) fn decode_with(
     for _ in 0..decoder.reader.count()? {
         decoder.group()?;
     }
-    if form == form::STREAM_5 {
+    if form >= form::STREAM_4 {
         decoder.skip_idempotence()?;
     }
     Ok(decoder.image)
