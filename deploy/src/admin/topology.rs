@@ -1,8 +1,17 @@
-//! `flotilla topology check`: validates a topology file and summarizes the deployment it describes.
+//! `flotilla topology`: validates a topology file, and renders the deployment that it describes.
+
+mod certificates;
+mod configs;
+mod inventory;
+mod render;
+mod site;
+#[cfg(test)]
+mod tests;
 
 use crate::exit::{self, Exit};
 use clap::{Args, Subcommand};
 use flotilla_topology::check::Check;
+use flotilla_topology::file::deployment::Deployment;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -24,20 +33,34 @@ enum Command {
         #[arg(long)]
         json: bool,
     },
+    /// Write every configuration file, the certificates, an Ansible inventory and Prometheus
+    /// targets for the hosts of a topology file. Safe to repeat: it keeps the CA and valid
+    /// certificates. Exit code 1 if the file is invalid.
+    Render(render::RenderArgs),
 }
 
 /// Runs `flotilla topology`.
 pub fn run(args: TopologyArgs) -> anyhow::Result<ExitCode> {
-    let Command::Check { file, json } = args.command;
-    check(&file, json)
+    match args.command {
+        Command::Check { file, json } => report(&check(&read(&file)?), &file, json),
+        Command::Render(args) => render::run(&args),
+    }
 }
 
-fn check(file: &Path, json: bool) -> anyhow::Result<ExitCode> {
+fn read(file: &Path) -> anyhow::Result<String> {
+    flotilla_base::config::read_text(file).map_err(Exit::usage)
+}
+
+/// Checks the text of a topology file, including the settings of its hosts.
+pub fn check(text: &str) -> Check {
+    let problems = Deployment::parse(text).map_or(Vec::new(), |it| configs::problems(&it));
+    if problems.is_empty() { Check::of(text) } else { Check { ok: false, problems, plan: None } }
+}
+
+fn report(check: &Check, file: &Path, json: bool) -> anyhow::Result<ExitCode> {
     let shown = file.display().to_string();
-    let text = flotilla_base::config::read_text(file).map_err(Exit::usage)?;
-    let check = Check::of(&text);
     if json {
-        println!("{}", serde_json::to_string_pretty(&check)?);
+        println!("{}", serde_json::to_string_pretty(check)?);
     } else {
         print!("{}", check.text(&shown));
     }

@@ -67,7 +67,7 @@ pub enum Command {
     Cert(cert::CertArgs),
     /// Check a configuration file, and show the values in effect.
     Config(crate::admin::config::ConfigArgs),
-    /// Check a topology file.
+    /// Check a topology file, or render it into configuration, certificates and an inventory.
     Topology(topology::TopologyArgs),
     /// Print the completion script for a shell.
     Completions(help::CompletionsArgs),

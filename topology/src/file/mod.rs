@@ -6,6 +6,8 @@
 //!
 //! What the declaration leaves open (mode, clusters, links) is decided in `plan`.
 
+pub mod deployment;
+
 mod raw;
 mod typed;
 

@@ -33,6 +33,10 @@ impl Problems {
         (!problems.is_empty()).then_some(Problems(problems))
     }
 
+    pub(crate) fn one(problem: Problem) -> Problems {
+        Problems(vec![problem])
+    }
+
     /// All of them, by line.
     pub fn all(&self) -> &[Problem] {
         &self.0

@@ -7,6 +7,7 @@
 use super::problem::Problem;
 use super::typed;
 use serde::Deserialize;
+use std::collections::BTreeMap;
 use toml::Spanned;
 
 /// A value and the line where it stands.
@@ -32,6 +33,12 @@ pub(crate) struct RawFile {
     pub clusters: Vec<Spanned<RawCluster>>,
     #[serde(default, rename = "link")]
     pub links: Vec<Spanned<RawLink>>,
+    #[serde(default)]
+    pub deploy: RawDeploy,
+    #[serde(default)]
+    pub settings: RawSettings,
+    #[serde(default, rename = "host")]
+    pub hosts: Vec<Spanned<RawHost>>,
 }
 
 #[derive(Deserialize, Default)]
@@ -75,6 +82,8 @@ pub(crate) struct RawCluster {
     pub syncers: Vec<Spanned<String>>,
     #[serde(default, deserialize_with = "typed::integer")]
     pub replicas: Option<Spanned<i64>>,
+    #[serde(default)]
+    pub settings: RawSettings,
 }
 
 #[derive(Deserialize)]
@@ -82,6 +91,64 @@ pub(crate) struct RawCluster {
 pub(crate) struct RawLink {
     pub from: Option<Spanned<String>>,
     pub to: Option<Spanned<String>>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawDeploy {
+    pub ssh_user: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "typed::integer")]
+    pub ssh_port: Option<Spanned<i64>>,
+    pub dir: Option<Spanned<String>>,
+    pub password_file: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "typed::integer")]
+    pub certificate_days: Option<Spanned<i64>>,
+    #[serde(default, deserialize_with = "typed::list")]
+    pub files: Vec<Spanned<String>>,
+    #[serde(default)]
+    pub ports: BTreeMap<String, Spanned<i64>>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawSettings {
+    #[serde(default)]
+    pub node: toml::Table,
+    #[serde(default)]
+    pub pd: toml::Table,
+    #[serde(default)]
+    pub syncer: toml::Table,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawHost {
+    pub name: Option<Spanned<String>>,
+    pub address: Option<Spanned<String>>,
+    pub datacenter: Option<Spanned<String>>,
+    pub cluster: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "roles")]
+    pub roles: Option<Vec<Spanned<String>>>,
+    pub listen: Option<Spanned<String>>,
+    pub public_address: Option<Spanned<String>>,
+    pub ssh_host: Option<Spanned<String>>,
+    pub ssh_user: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "typed::integer")]
+    pub ssh_port: Option<Spanned<i64>>,
+    pub dir: Option<Spanned<String>>,
+    #[serde(default, deserialize_with = "typed::list")]
+    pub files: Vec<Spanned<String>>,
+    #[serde(default)]
+    pub ports: BTreeMap<String, Spanned<i64>>,
+    #[serde(default)]
+    pub settings: RawSettings,
+}
+
+/// An empty list of roles is not the same as none.
+fn roles<'de, D: serde::Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Vec<Spanned<String>>>, D::Error> {
+    typed::list(from).map(Some)
 }
 
 /// Turns byte positions into lines.

@@ -4,12 +4,11 @@ use super::Report;
 use crate::admin::state::{ClientFiles, StateFile};
 use flotilla_base::config::ConfigError;
 use flotilla_net::tls::TlsFiles;
-use flotilla_topology::check::Check;
 use flotilla_topology::ids::Role;
 use std::path::Path;
 
 pub(super) fn topology(text: &str) -> Report {
-    let (check, mut report) = (Check::of(text), Report::default());
+    let (check, mut report) = (crate::admin::topology::check(text), Report::default());
     report.problems = check.problems.iter().map(ToString::to_string).collect();
     let Some(plan) = check.plan else { return report };
     report.set("mode", plan.mode);

@@ -23,12 +23,8 @@ pub(super) fn clusters(
 ) -> Vec<At<Cluster>> {
     let known: Vec<&str> = datacenters.iter().map(|d| d.value.name.as_str()).collect();
     let mut seen = Seen::default();
-    let linked = raw.clusters.len() > 1;
-    let clusters: Vec<At<Cluster>> = raw
-        .clusters
-        .iter()
-        .map(|table| cluster(checker, &mut seen, &known, linked, table))
-        .collect();
+    let clusters: Vec<At<Cluster>> =
+        raw.clusters.iter().map(|table| cluster(checker, &mut seen, &known, raw, table)).collect();
     // A datacenter that only a broken cluster mentions is not left over.
     let mentioned = |name: &str| {
         raw.clusters.iter().flat_map(|c| &c.get_ref().datacenters).any(|d| d.get_ref() == name)
@@ -49,7 +45,7 @@ fn cluster(
     checker: &mut Checker<'_>,
     seen: &mut Seen,
     known: &[&str],
-    linked: bool,
+    raw: &RawFile,
     table: &Spanned<RawCluster>,
 ) -> At<Cluster> {
     let At { line, value } = checker.lines.locate(table);
@@ -62,12 +58,14 @@ fn cluster(
     let label = name.as_ref().map_or(UNNAMED.to_owned(), |name| format!("cluster {}", name.value));
     let id = id(checker, &mut seen.ids, &label, line, value.id.as_ref());
     let pd = addresses(checker, &mut seen.pd, "PD address", &value.pd);
-    if value.pd.is_empty() {
+    // With hosts, addresses that are left out are derived from them.
+    let needs_addresses = raw.hosts.is_empty();
+    if needs_addresses && value.pd.is_empty() {
         let message = format!("{label} has no PD");
         checker.problem(line, message, "add pd = [\"host:port\"]");
     }
     let syncers = addresses(checker, &mut seen.syncers, "syncer address", &value.syncers);
-    if linked && value.syncers.is_empty() {
+    if needs_addresses && raw.clusters.len() > 1 && value.syncers.is_empty() {
         let message = format!("{label} must be linked but has no syncer for its peers to reach");
         checker.problem(line, message, "add syncers = [\"host:port\"]");
     }

@@ -4,10 +4,13 @@
 //! draft, and checks that depend on them are skipped, so that one mistake is reported once.
 
 mod clusters;
+mod hosts;
 mod links;
 mod places;
+mod settings;
 pub(crate) mod wants;
 
+use super::deployment::Hosts;
 use super::problem::Problem;
 use super::raw::{self, At, Lines, RawFile};
 use super::{Mode, TopologyFile};
@@ -27,6 +30,8 @@ pub(crate) struct Draft {
     pub shape_known: bool,
     /// Whether the round trip times are right too: latencies can be told.
     pub times_known: bool,
+    /// The machines and what they run.
+    pub hosts: Hosts,
 }
 
 /// Reads and checks a file. `Err` is what ends the reading, the rest goes to `problems`.
@@ -40,7 +45,7 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
     let mut checker = Checker { lines, problems, aside: 0 };
     let regions = places::regions(&mut checker, raw);
     let datacenters = places::datacenters(&mut checker, raw, &regions);
-    let clusters = clusters::clusters(&mut checker, raw, &datacenters);
+    let mut clusters = clusters::clusters(&mut checker, raw, &datacenters);
     let (mode, mode_line) = mode(&mut checker, raw);
     let shape_known = checker.problems.len() == checker.aside;
 
@@ -49,6 +54,7 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
 
     let links = links::links(&mut checker, raw, &clusters);
     let (wants, want_lines) = wants::wants(&mut checker, raw, &regions, &datacenters);
+    let hosts = hosts::hosts(&mut checker, raw, &mut clusters, shape_known);
     let file = TopologyFile {
         mode,
         regions: regions.into_iter().map(|region| region.value).collect(),
@@ -58,7 +64,7 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
         clusters: clusters.into_iter().map(|cluster| cluster.value).collect(),
         links,
     };
-    Draft { file, mode_line, wants: want_lines, shape_known, times_known }
+    Draft { file, mode_line, wants: want_lines, shape_known, times_known, hosts }
 }
 
 fn mode(checker: &mut Checker<'_>, raw: &RawFile) -> (Option<Mode>, usize) {

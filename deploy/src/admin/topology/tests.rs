@@ -1,0 +1,269 @@
+use super::render::{RenderArgs, Report, render};
+use crate::admin::state::StateFile;
+use flotilla_net::tls::Tls;
+use flotilla_net::tls::issue::{Authority, Request};
+use flotilla_node::config::{Config, password_from_file};
+use flotilla_topology::Topology;
+use flotilla_topology::ids::ClusterId;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+const TWO_REGIONS: &str = include_str!("../../../examples/two-regions.toml");
+const STRETCHED: &str = include_str!("../../../examples/stretched.toml");
+
+/// A directory with `topology.toml`, which is rendered into `site`.
+struct Folder(tempfile::TempDir);
+
+impl Folder {
+    fn with(topology: &str) -> Folder {
+        let folder = Folder(tempfile::tempdir().unwrap());
+        folder.write("topology.toml", topology);
+        folder
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join("site").join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn json(&self, name: &str) -> Value {
+        serde_json::from_str(&self.read(name)).unwrap()
+    }
+
+    fn try_render(&self, flags: &str) -> Result<Report, String> {
+        let dir = self.0.path().display();
+        let words = format!("{dir}/topology.toml --out {dir}/site {flags}");
+        let args: RenderArgs = crate::parsed(words.trim_end()).unwrap();
+        let lines = |all: Vec<_>| all.iter().map(|it| format!("{it}\n")).collect::<String>();
+        render(&args).map_err(|error| format!("{error:#}"))?.map_err(lines)
+    }
+
+    fn render(&self, flags: &str) -> Report {
+        self.try_render(flags).unwrap()
+    }
+
+    /// The content of every rendered file.
+    fn all(&self) -> BTreeMap<PathBuf, String> {
+        fn walk(dir: &Path) -> Vec<PathBuf> {
+            let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+            paths.flat_map(|path| if path.is_dir() { walk(&path) } else { vec![path] }).collect()
+        }
+        let read = |path: PathBuf| (path.clone(), fs::read_to_string(path).unwrap());
+        walk(&self.path("")).into_iter().map(read).collect()
+    }
+
+    /// The CA bundle and the certificate of one node.
+    fn credentials(&self) -> (String, String) {
+        (self.read("hosts/paris-1/ca.pem"), self.read("hosts/paris-1/node.pem"))
+    }
+}
+
+fn trusts((bundle, _): &(String, String), (_, pem): &(String, String)) -> bool {
+    Tls::from_pem(bundle, pem, pem).is_ok()
+}
+
+#[test]
+fn two_regions_get_files_that_their_servers_and_tools_accept() {
+    let folder = Folder::with(TWO_REGIONS);
+    assert!(folder.render("").changed);
+    let node = Config::load(&folder.path("hosts/virginia-3/node.toml")).unwrap();
+    assert_eq!((node.cluster, node.replica_port), (ClusterId(2), Some(6381)));
+    assert_eq!(node.pd, ["10.0.2.11:7400"]);
+    assert_eq!(node.advertised().resp, "10.0.2.13:6379");
+    let pd = flotilla_pd::Config::load(&folder.path("hosts/paris-1/pd.toml")).unwrap();
+    assert_eq!((pd.bootstrap.nodes, pd.bootstrap.colocated, pd.bootstrap.databases), (3, true, 16));
+    let topology = Topology::parse(&folder.read("hosts/paris-1/topology.toml")).unwrap();
+    assert_eq!(topology.peers_of(ClusterId(1))[0].syncers, ["10.0.2.12:7601"]);
+
+    let state = StateFile::load(&folder.path("clusters.json")).unwrap();
+    let pem = fs::read_to_string(&state.clusters[1].client.as_ref().unwrap().key).unwrap();
+    let tls = Tls::from_pem(&folder.credentials().0, &pem, &pem).unwrap();
+    assert_eq!(tls.identity().to_string(), "flotilla://2/client/operator");
+    let targets = folder.json("prometheus-targets.json");
+    assert_eq!(targets.as_array().unwrap().len(), 10);
+    assert_eq!(targets[0]["targets"], json!(["10.0.1.11:7401"]));
+    assert_eq!(targets[0]["labels"]["cluster"], "paris");
+
+    let ca_key = folder.read("authority/ca.key");
+    let keys: Vec<_> = folder.all().into_iter().filter(|it| it.1.contains("PRIVATE KEY")).collect();
+    assert_eq!(keys.len(), 10 + 2 + 1);
+    for (path, text) in keys {
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600, "{path:?}");
+        assert_eq!(text.contains(&ca_key), path.ends_with("authority/ca.key"), "{path:?}");
+    }
+}
+
+#[test]
+fn a_stretched_cluster_gets_its_round_trip_time_and_all_its_pds() {
+    let folder = Folder::with(STRETCHED);
+    folder.render("");
+    let node = Config::load(&folder.path("hosts/amsterdam-1/node.toml")).unwrap();
+    assert_eq!((node.raft.rtt_ms, node.threads, node.limits.connections_max), (9.0, Some(2), 5000));
+    assert_eq!(node.pd, ["10.0.1.11:7400", "10.0.2.11:7400"]);
+    assert_eq!([node.advertised().resp, node.listen.resp], ["10.0.3.11:6390", "0.0.0.0:6390"]);
+    let pd = flotilla_pd::Config::load(&folder.path("hosts/frankfurt-1/pd.toml")).unwrap();
+    assert_eq!((pd.bootstrap.colocated, pd.bootstrap.partitions), (false, 8));
+    assert!(folder.read("hosts/paris-1/pd.conf").contains("ReadWritePaths=/srv/flotilla/pd\n"));
+    assert!(!folder.path("hosts/amsterdam-1/node.conf").exists());
+}
+
+#[test]
+fn a_second_run_and_a_dry_run_change_nothing() {
+    let folder = Folder::with(TWO_REGIONS);
+    let planned = folder.render("--dry-run");
+    assert!(planned.changed && !folder.path("").exists());
+    assert_eq!(folder.render("").written, planned.written);
+    let before = folder.all();
+    assert!(!folder.render("").changed);
+    assert!(folder.render("--dry-run --renew").changed);
+    assert!(folder.render("--dry-run --replace-ca add").changed);
+    assert_eq!(folder.all(), before);
+}
+
+#[test]
+fn only_the_files_that_an_edit_concerns_are_changed() {
+    let folder = Folder::with(TWO_REGIONS);
+    folder.render("");
+    folder.write("site/notes.txt", "mine");
+    let host = "[[host]]\nname = \"no\"\naddress = \"10.0.1.14\"\ndatacenter = \"paris\"\n";
+    folder.write("topology.toml", &format!("{TWO_REGIONS}{host}"));
+    let written = folder.render("").written;
+    let added = ["hosts/no/ca.pem", "hosts/no/node.pem", "hosts/no/node.toml"];
+    let lists = ["inventory.json", "prometheus-targets.json", "rendered.json"];
+    assert_eq!(written, [&added[..], &["hosts/paris-1/pd.toml"], &lists].concat());
+    folder.write("topology.toml", TWO_REGIONS);
+    assert_eq!(folder.render("").removed, added);
+    assert!(!folder.path("hosts/no").exists() && folder.path("notes.txt").exists());
+}
+
+#[test]
+fn a_certificate_is_issued_again_if_it_is_unusable_or_on_request() {
+    let folder = Folder::with(TWO_REGIONS);
+    folder.render("");
+    let name = "hosts/paris-3/node.pem";
+    let other_ca = Authority::create("other", 1).unwrap();
+    let foreign =
+        other_ca.issue(&Request::of("flotilla://1/node/paris-3".parse().unwrap())).unwrap();
+    let of_another_host = folder.read("hosts/paris-2/node.pem");
+    for unusable in [String::new(), of_another_host, foreign.cert_pem + &foreign.key_pem] {
+        fs::write(folder.path(name), &unusable).unwrap();
+        assert_eq!(folder.render("").written, [name]);
+        assert_ne!(folder.read(name), unusable);
+    }
+    let before = folder.credentials();
+    fs::set_permissions(folder.path(name), fs::Permissions::from_mode(0o644)).unwrap();
+    assert_eq!(folder.render("").written, [name]);
+    assert_eq!(folder.render("--renew").written.len(), 12);
+    let after = folder.credentials();
+    assert!(before.0 == after.0 && before.1 != after.1);
+    let changed = ["a", "a", "b"].map(|label| folder.render(&format!("--renew --once {label}")));
+    assert_eq!(changed.map(|report| report.changed), [true, false, true]);
+}
+
+#[test]
+fn processes_one_step_apart_trust_each_other_while_the_ca_is_replaced() {
+    let folder = Folder::with(TWO_REGIONS);
+    folder.render("");
+    let first = folder.credentials();
+    for step in ["add", "switch", "drop"] {
+        let (before, flags) = (folder.credentials(), format!("--replace-ca {step} --once a"));
+        assert!(folder.render(&flags).changed && !folder.render(&flags).changed, "{step}");
+        assert!(!folder.render("").changed, "{step}");
+        let after = folder.credentials();
+        assert!(
+            trusts(&before, &after) && trusts(&after, &before) && before.1 != after.1,
+            "{step}"
+        );
+    }
+    assert!(!trusts(&folder.credentials(), &first));
+    assert!(!folder.render("--replace-ca add --once a").changed);
+
+    folder.render("--replace-ca add");
+    assert!(folder.try_render("--replace-ca drop").unwrap_err().contains("switch first"));
+    let before = folder.credentials();
+    fs::rename(folder.path("authority"), folder.path("authority.previous")).unwrap();
+    assert!(folder.render("").changed, "an interrupted switch is completed");
+    assert!(trusts(&before, &folder.credentials()) && !folder.path("authority.next").exists());
+}
+
+#[test]
+fn passwords_and_settings_stay_text() {
+    let secret = "{{ 7 * 7 }} $(id) %n \"a\" 'b' \\ # [x] = é";
+    let settings = format!(
+        "[settings.node.client_tls]\ncert = {0}\nkey = {0}\n",
+        toml::Value::String(format!("/{secret}\n[listen]"))
+    );
+    let text = TWO_REGIONS.replace("# password_file", "files = [\"extra.key\"]\npassword_file");
+    let folder = Folder::with(&(text + &settings));
+    let missing = folder.try_render("").unwrap_err();
+    assert!(missing.contains("password.txt") && missing.lines().count() == 2, "{missing}");
+    folder.write("password.txt", secret);
+    folder.write("extra.key", "extra");
+    folder.render("");
+    assert_eq!(password_from_file(&folder.path("hosts/paris-1/password")).unwrap(), secret);
+    assert_eq!(folder.read("hosts/virginia-2/extra.key"), "extra");
+    let node = Config::load(&folder.path("hosts/paris-1/node.toml")).unwrap();
+    assert_eq!(node.requirepass_file.unwrap(), Path::new("/etc/flotilla/password"));
+    assert_eq!(node.client_tls.unwrap().cert, Path::new(&format!("/{secret}\n[listen]")));
+    assert!(!folder.read("inventory.json").contains("{{"));
+}
+
+#[test]
+fn settings_that_a_server_would_refuse_are_refused_before_anything_is_written() {
+    let two_pds = TWO_REGIONS.replacen("[\"node\"]", "[\"node\", \"pd\"]", 1);
+    let partitioned = "id = 2\nsettings.pd.bootstrap.partitions = 4";
+    for (text, cause) in [
+        (format!("{TWO_REGIONS}[settings.node]\nmemroy = 1"), "unknown field `memroy`"),
+        (format!("{TWO_REGIONS}settings.node.memory = 1"), "virginia-3: memory must be at least"),
+        (format!("{TWO_REGIONS}[settings.syncer]\nmemory = 1"), "syncer.toml of host paris-2"),
+        (two_pds, "paris-1 and paris-3 do not share one etcd"),
+        (TWO_REGIONS.replace("id = 2", partitioned), "would create different databases"),
+    ] {
+        let folder = Folder::with(&text);
+        let problems = folder.try_render("").unwrap_err();
+        assert!(problems.contains(cause), "{problems}");
+        assert!(!folder.path("").exists());
+    }
+}
+
+#[test]
+fn a_directory_that_was_not_left_by_rendering_is_refused() {
+    let folder = Folder::with(
+        "[[datacenter]]\nname = 'a'\n[[cluster]]\nid = 1\nname = 'a'\n\
+        datacenters = ['a']\nreplicas = 1\n[[host]]\nname = 'h'\naddress = 'h'\n\
+        datacenter = 'a'\nroles = ['node', 'pd']",
+    );
+    fs::create_dir(folder.path("")).unwrap();
+    folder.write("site/clusters.json", "mine");
+    assert!(folder.try_render("").unwrap_err().contains("was not written by"));
+    assert_eq!(folder.all().len(), 1);
+    fs::remove_file(folder.path("clusters.json")).unwrap();
+
+    folder.render("--renew --once first");
+    let manifest = folder.read("rendered.json");
+    let golden = r#"{"version":1,"source":"../topology.toml","renewal":"first","files":[
+        "client/ca.pem","client/cluster-1.pem","clusters.json","hosts/h/ca.pem","hosts/h/node.pem",
+        "hosts/h/node.toml","hosts/h/pd.pem","hosts/h/pd.toml","hosts/h/topology.toml",
+        "inventory.json","prometheus-targets.json"]}"#;
+    assert_eq!(manifest.replace([' ', '\n'], ""), golden.replace([' ', '\n'], ""));
+    for (from, to, cause) in [
+        ("\"version\": 1", "\"version\": 2", "version 2"),
+        ("clusters.json", "../topology.toml", "outside the directory"),
+    ] {
+        folder.write("site/rendered.json", &manifest.replace(from, to));
+        assert!(folder.try_render("").unwrap_err().contains(cause), "{cause}");
+    }
+    folder.write("site/rendered.json", &manifest);
+    fs::remove_dir_all(folder.path("authority")).unwrap();
+    assert!(folder.try_render("").unwrap_err().contains("put it back"));
+}
