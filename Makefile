@@ -148,7 +148,9 @@ lint: setup-test sources ## checks formatting, and runs shellcheck, ruff, ESLint
 	cargo fmt --all --check
 	shellcheck .ci/lint-scripts .ci/package .ci/quick .ci/released-binary .ci/setup-frameworks \
 		.ci/setup-helm .ci/setup-redis8 .ci/setup-valkey .ci/test-package
+	shellcheck .ci/lint-deploy .ci/setup-ansible .ci/setup-sshd deploy/tests/playbooks/boot.sh
 	.ci/lint-scripts
+	.ci/lint-deploy
 	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
 	cargo clippy $(PACKAGED) -- -D warnings
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps

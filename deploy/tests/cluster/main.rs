@@ -30,6 +30,7 @@ mod monitoring;
 mod notifications;
 mod oracle;
 mod parked;
+mod playbooks;
 mod pubsub;
 mod random_members;
 mod read_leases;

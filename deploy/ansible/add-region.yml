@@ -1,0 +1,18 @@
+---
+# Add the datacenter, its round-trip times, its cluster and its hosts to the topology file first.
+# This starts the cluster, links it, and creates the other clusters' synced namespaces in it.
+#
+#   ansible-playbook -i site/inventory.json add-region.yml
+
+- name: Deploy and link
+  ansible.builtin.import_playbook: deploy.yml
+  vars: { flotilla_adding_region: true }
+
+- name: Copy the data
+  hosts: flotilla
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Wait
+      ansible.builtin.import_role: { name: flotilla, tasks_from: links }
+      when: not ansible_check_mode

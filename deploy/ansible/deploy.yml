@@ -1,0 +1,77 @@
+---
+# Makes the hosts match the topology file: installs what is missing, starts what is stopped, and
+# restarts, one at a time, the processes whose files have changed.
+#
+#   ansible-playbook -i site/inventory.json deploy.yml
+
+- name: Render the topology file
+  hosts: localhost,flotilla
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Render
+      ansible.builtin.import_role: { name: flotilla, tasks_from: render }
+
+- name: Install and start
+  hosts: flotilla
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tasks:
+    - name: Install
+      ansible.builtin.import_role: { name: flotilla, tasks_from: install }
+
+- name: Restart outdated PDs
+  hosts: flotilla
+  gather_facts: false
+  become: true
+  serial: 1
+  any_errors_fatal: true
+  tasks:
+    - name: Restart
+      ansible.builtin.include_role: { name: flotilla, tasks_from: restart }
+      vars: { flotilla_role: pd }
+      when: "'pd' in flotilla_plan.restart"
+
+- name: Give all clusters the same synced namespaces
+  hosts: flotilla
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Share
+      ansible.builtin.import_role: { name: flotilla, tasks_from: namespaces }
+      when: flotilla_adding_region and not ansible_check_mode
+
+- name: Restart outdated nodes
+  hosts: flotilla
+  gather_facts: false
+  become: true
+  serial: 1
+  any_errors_fatal: true
+  tasks:
+    - name: Restart
+      ansible.builtin.include_role: { name: flotilla, tasks_from: restart }
+      vars: { flotilla_role: node }
+      when: "'node' in flotilla_plan.restart"
+
+- name: Restart outdated syncers
+  hosts: flotilla
+  gather_facts: false
+  become: true
+  serial: 1
+  any_errors_fatal: true
+  tasks:
+    - name: Restart
+      ansible.builtin.include_role: { name: flotilla, tasks_from: restart }
+      vars: { flotilla_role: syncer }
+      when: "'syncer' in flotilla_plan.restart"
+
+- name: Wait until everything is ready
+  hosts: flotilla
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  tasks:
+    - name: Wait
+      ansible.builtin.import_role: { name: flotilla, tasks_from: settle }
+      when: not ansible_check_mode

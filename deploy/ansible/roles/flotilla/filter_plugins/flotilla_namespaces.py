@@ -1,0 +1,57 @@
+"""Ansible filters: what a new cluster needs so that all clusters have the same synced namespaces.
+
+Both take the output of `flotilla status --json`.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ansible.errors import AnsibleFilterError
+
+
+def is_bootstrapped(status: Any) -> bool:
+    return not status["silent"] and all(it["map"]["namespaces"] for it in status["clusters"])
+
+
+def creation(namespace: Any, source: Any, target: Any) -> list[str]:
+    """The arguments that create a namespace of the map `source` in the cluster of `target`."""
+    options = namespace.get("options", {})
+    replicas = max(n for n in (1, 3, 5) if n <= min(namespace["replicas"], len(target["nodes"])))
+    homes = [it["name"] for it in source.get("homes", []) if it["namespace"] == namespace["id"]]
+    return [
+        *("namespace", "create", f"--cluster={target['name']}", "--synced"),
+        f"--partitions={namespace['partitions']}",
+        f"--replicas={replicas}",
+        f"--publish={options.get('publish', 'local')}",
+        *(["--colocated"] if options.get("colocated") else []),
+        *(f"--home={home}" for home in homes),
+        *("--", namespace["name"]),
+    ]
+
+
+def namespace_commands(status: Any, may_enable_sync: bool) -> list[list[str]]:
+    """The arguments of each `flotilla` command to run."""
+    maps = [cluster["map"] for cluster in status["clusters"]]
+    synced = {it["name"]: (it, map_) for map_ in maps for it in map_["namespaces"] if it["synced"]}
+    commands = []
+    for target in maps:
+        there = {it["name"]: it["synced"] for it in target["namespaces"]}
+        commands += [creation(*synced[name], target) for name in synced if name not in there]
+        unsynced = [name for name in synced if name in there and not there[name]]
+        if unsynced and not may_enable_sync:
+            raise AnsibleFilterError(
+                f"cluster {target['name']} does not sync {', '.join(unsynced)}, and turning that "
+                "on cannot be undone: run again with -e flotilla_enable_sync=true"
+            )
+        if unsynced:
+            commands.append(["namespace", "sync", f"--cluster={target['name']}", "--", *unsynced])
+    return commands
+
+
+class FilterModule:
+    def filters(self) -> dict[str, Any]:
+        return {
+            "flotilla_is_bootstrapped": is_bootstrapped,
+            "flotilla_namespace_commands": namespace_commands,
+        }

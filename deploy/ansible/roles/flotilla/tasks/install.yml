@@ -1,0 +1,61 @@
+---
+- name: Compare the host with its rendered files
+  flotilla_compare:
+    rendered: "{{ flotilla_site }}/hosts/{{ inventory_hostname }}"
+    units: "{{ role_path }}/../../../systemd"
+    binary: "{{ flotilla_host_binary }}"
+    roles: "{{ flotilla_processes | list }}"
+    upgrading: "{{ flotilla_upgrading }}"
+    removing: "{{ flotilla_removing }}"
+  register: flotilla_plan
+
+- name: Create the group
+  ansible.builtin.group: { name: flotilla, system: true }
+  when: flotilla_plan.create_user
+
+- name: Create the user
+  ansible.builtin.user:
+    name: flotilla
+    group: flotilla
+    system: true
+    home: /var/lib/flotilla
+    create_home: false
+    shell: /usr/sbin/nologin
+  when: flotilla_plan.create_user
+
+- name: Create directories
+  ansible.builtin.file:
+    path: "{{ item.path }}"
+    state: directory
+    owner: "{{ item.owner }}"
+    group: "{{ item.owner }}"
+    mode: "{{ item.mode }}"
+  loop: "{{ flotilla_plan.directories }}"
+  loop_control: { label: "{{ item.path }}" }
+
+- name: Copy files
+  ansible.builtin.copy:
+    src: "{{ item.source }}"
+    dest: "{{ item.path }}"
+    owner: "{{ item.owner }}"
+    group: "{{ item.owner }}"
+    mode: "{{ item.mode }}"
+    decrypt: false
+  diff: false # The files hold keys and passwords.
+  loop: "{{ flotilla_plan.copies }}"
+  loop_control: { label: "{{ item.path }}" }
+
+- name: Check the configuration of processes that will start or restart
+  ansible.builtin.command:
+    argv: [/usr/local/bin/flotilla, config, check, "/etc/flotilla/{{ item }}.toml"]
+  changed_when: false
+  loop: "{{ flotilla_plan.start | union(flotilla_plan.restart) }}"
+
+- name: Start processes, and enable them at boot
+  ansible.builtin.systemd:
+    name: flotilla-{{ item }}
+    daemon_reload: true
+    enabled: true
+    state: started
+  loop: "{{ flotilla_plan.start }}"
+  when: not ansible_check_mode

@@ -1,0 +1,15 @@
+---
+- name: Ask PD
+  ansible.builtin.import_tasks: ok-to-stop.yml
+
+- name: Restart the {{ flotilla_role }}
+  ansible.builtin.systemd:
+    name: flotilla-{{ flotilla_role }}
+    daemon_reload: true
+    state: restarted
+
+- name: Wait for /ready
+  flotilla_wait:
+    processes: "{{ {flotilla_role: flotilla_processes[flotilla_role]} }}"
+    links: "{{ flotilla_wait_healthy }}"
+    timeout: "{{ flotilla_timeout }}"

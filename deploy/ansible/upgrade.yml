@@ -1,0 +1,9 @@
+---
+# Install the new release on this machine first, or name it with -e flotilla_binary=PATH. This
+# copies it to all hosts and restarts one process at a time: PDs, then nodes, then syncers.
+#
+#   ansible-playbook -i site/inventory.json upgrade.yml
+
+- name: Deploy another binary
+  ansible.builtin.import_playbook: deploy.yml
+  vars: { flotilla_upgrading: true }

@@ -1,0 +1,356 @@
+"""Runs the playbooks over SSH against hosts with systemd in namespaces of its own. Needs root.
+
+    run.py BINARY PHASE...
+
+The first phase is `deploy` or `stretched`. The other phases continue from `deploy`, in the order
+given. Each runs its playbooks twice, and the second run must change nothing.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import time
+import tomllib
+from pathlib import Path
+
+from load import Client, Refused, Writer, missing
+from machines import CONTROL_ADDRESS, REPOSITORY, Network, isolate, run, wait_for
+
+PLAYBOOKS = "/usr/share/flotilla/ansible"
+ROLES = ("pd", "node", "syncer")
+TOKYO = """
+[[datacenter]]
+name = "tokyo"
+[[rtt]]
+between = ["tokyo", "paris"]
+rtt = "220ms"
+[[rtt]]
+between = ["tokyo", "virginia"]
+rtt = "150ms"
+[[cluster]]
+id = 3
+name = "tokyo"
+datacenters = ["tokyo"]
+replicas = 1
+[[host]]
+name = "tokyo-1"
+address = "10.0.3.11"
+datacenter = "tokyo"
+roles = ["node", "pd", "syncer"]
+"""
+# YAML would read this name as a boolean.
+SPARE = '\n[[host]]\nname = "no"\naddress = "10.0.1.14"\ndatacenter = "paris"\n'
+# Jinja, a shell, systemd and TOML would each change this text if they interpreted it.
+TRICKY = "{{ 7 * 7 }} $HOME `id` %n \"a\" 'b' \\ é"
+
+
+class Scenario:
+    def __init__(self, binary: str) -> None:
+        self.network = Network()
+        self.hosts = self.network.hosts
+        self.site = "site"
+        self.writers: list[Writer] = []
+        self.home = self.network.control.path("/home/ops")
+        dist = self.network.work / "dist"
+        uncompressed = {**os.environ, "DPKG_DEB_COMPRESSOR_TYPE": "none", "GZIP": "-1"}
+        run(REPOSITORY / ".ci/package", binary, dist, env=uncompressed)
+        shutil.copy(next(dist.glob("*.deb")), self.home)
+        shutil.rmtree(dist)
+
+    def shell(self, line: str, *arguments: str, fails: bool = False) -> str:
+        began = time.monotonic()
+        done = self.network.shell(line, *arguments)
+        print(f"{time.monotonic() - began:6.1f} s  {shlex.join(arguments) or line}")
+        assert (done.returncode != 0) == fails, f"exit code {done.returncode}\n{done.stdout}"
+        return done.stdout
+
+    def flotilla(self, *words: str) -> str:
+        return self.shell('"$@"', "flotilla", *words, f"--state={self.site}/clusters.json")
+
+    def play(self, playbook: str, *flags: str, fails: bool = False, **variables: object) -> str:
+        variables.setdefault("flotilla_timeout", 90)
+        argv = ["ansible-playbook", "-i", f"{self.site}/inventory.json", f"{PLAYBOOKS}/{playbook}"]
+        return self.shell('"$@"', *argv, *flags, "-e", json.dumps(variables), fails=fails)
+
+    def play_again(self, playbook: str, **variables: object) -> None:
+        before = self.processes(), self.certificates()
+        output = self.play(playbook, **variables)
+        assert changes(output) == 0, output
+        assert (self.processes(), self.certificates()) == before
+
+    def play_twice(self, playbook: str, **variables: object) -> str:
+        output = self.play(playbook, **variables)
+        assert changes(output) > 0, output
+        self.play_again(playbook, **variables)
+        return output
+
+    def edit(self, change) -> None:
+        file = self.home / "topology.toml"
+        file.write_text(change(file.read_text()))
+
+    def boot_hosts(self, topology: str) -> None:
+        hosts = tomllib.loads(topology)["host"]
+        self.network.add_hosts({host["name"]: host["address"] for host in hosts})
+
+    def client(self, host: str, port: int = 6379) -> Client:
+        return Client(self.network.addresses[host], port)
+
+    def processes(self) -> dict[tuple[str, str], int]:
+        """The process id of each running server, by host and role."""
+        units = [f"flotilla-{role}" for role in ROLES]
+        return {
+            (name, role): int(pid)
+            for name, host in self.hosts.items()
+            for role, pid in zip(ROLES, host.run("systemctl", "show", "-PMainPID", *units).split())
+            if pid != "0"
+        }
+
+    def restarted_since(self, before: dict[tuple[str, str], int]) -> set[tuple[str, str]]:
+        return {process for process, pid in self.processes().items() if before.get(process) != pid}
+
+    def certificates(self) -> dict[tuple[str, str], str]:
+        return {
+            (name, file.stem): file.read_text()
+            for name, host in self.hosts.items()
+            for file in host.path("/etc/flotilla").glob("*.pem")
+        }
+
+    def start_writing(self, cluster: str) -> None:
+        nodes = [it for name, it in self.network.addresses.items() if name.startswith(cluster)]
+        self.writers.append(Writer(cluster, nodes))
+
+    def check_writes(self) -> None:
+        """Stops the load. Every cluster must have every write that any of them acknowledged."""
+        if not self.writers:
+            return
+        wait_for("every writer has written", lambda: all(it.acknowledged for it in self.writers))
+        for writer in self.writers:
+            writer.stop()
+        self.flotilla("verify", "--timeout=60s")
+        for writer in self.writers:
+            count, errors = len(writer.acknowledged), len(writer.errors)
+            assert count > errors, writer.errors[:10]
+            for reader in self.writers:
+                lost = missing(Client(reader.addresses[0]), writer.acknowledged)
+                assert not lost, f"{reader.name} lacks {len(lost)} keys, first {lost[0]}"
+            print(
+                f"{writer.name}: {count} writes acknowledged, 0 lost, {errors} failed attempts, "
+                f"longest pause {writer.longest_gap:.1f} s"
+            )
+        self.writers = []
+
+    def deploy(self) -> None:
+        """The commands of the manual, as they are written there."""
+        page = (REPOSITORY / "docs/deployment.md").read_text()
+        commands = re.search(r"```sh\n(.*?)\n```", page, re.DOTALL)[1].splitlines()
+        assert len(commands) <= 5, commands
+        self.boot_hosts((REPOSITORY / "deploy/examples/two-regions.toml").read_text())
+        outputs = [self.shell(command) for command in commands]
+        assert len(re.findall(r"link to \w+: live", outputs[-1])) == 2, outputs[-1]
+        assert len(self.processes()) == 10
+        for (name, _), pid in self.processes().items():
+            status = self.hosts[name].path(f"/proc/{pid}/status").read_text()
+            assert "Seccomp:\t2" in status and "NoNewPrivs:\t1" in status, status
+            assert "Uid:\t0" not in status, status
+        key = (self.home / "site/authority/ca.key").read_text()
+        for file in (
+            it for host in self.hosts.values() for it in host.path("/etc/flotilla").iterdir()
+        ):
+            assert key not in file.read_text() and file.stat().st_mode & 0o77 == 0, file
+        self.start_writing("paris")
+        self.start_writing("virginia")
+        self.play_again("deploy.yml")
+
+    def region(self) -> None:
+        for cluster in ("paris", "virginia"):
+            self.flotilla(
+                "namespace", "create", "jobs", "--synced", "--colocated", "--cluster", cluster
+            )
+        client = self.client("paris-1")
+        wait_for("the namespace exists", lambda: succeeds(client, "SELECT", "jobs"))
+        client.call("SET", "job", "queued")
+        self.boot_hosts(TOKYO)
+        self.edit(lambda text: text + TOKYO)
+        before = self.processes()
+        self.play_twice("add-region.yml")
+        restarted = self.restarted_since(before) & before.keys()
+        assert restarted == {("paris-1", "pd"), ("virginia-1", "pd")}, restarted
+        client = self.client("tokyo-1")
+        assert (client.call("SELECT", "jobs"), client.call("GET", "job")) == ("OK", "queued")
+        self.start_writing("tokyo")
+
+    def upgrade(self) -> None:
+        """The new release is the same program with some bytes appended."""
+        before = self.processes()
+        self.shell("echo next release | sudo tee -a /usr/bin/flotilla")
+        assert "run upgrade.yml" in self.play("deploy.yml", fails=True)
+        assert self.processes() == before
+        output = self.play_twice("upgrade.yml", flotilla_allow_downtime="tokyo")
+        order = re.findall(r"TASK \[flotilla : Restart the (\w+)\]", output)
+        assert order == sorted((role for _, role in before), key=ROLES.index), order
+        asked = re.findall(r"Wait for ok-to-stop\].*\nok: ", output)
+        assert len(asked) == sum(name != "tokyo-1" for name, _ in before), output
+        for (name, _), pid in self.processes().items():
+            assert self.hosts[name].run("tail", "-c13", f"/proc/{pid}/exe") == "next release"
+
+    def rotate(self, playbook: str = "rotate-certificates.yml") -> None:
+        processes, before = self.processes(), self.certificates()
+        self.play_twice(playbook, flotilla_rotation="first")
+        assert self.processes() == processes, "no process is restarted"
+        after = self.certificates()
+        for file, text in before.items():
+            is_kept = file[1] == "ca" and playbook != "replace-ca.yml"
+            assert (text in after[file]) == is_kept, file
+
+    def authority(self) -> None:
+        self.rotate("replace-ca.yml")
+        # Open connections outlive their certificates, so only new ones show the new trust.
+        for host, role in (("paris-2", "syncer"), ("virginia-3", "node")):
+            self.hosts[host].run("systemctl", "restart", f"flotilla-{role}")
+        self.flotilla("status", "--wait", "--timeout=90s")
+
+    def nodes(self) -> None:
+        def replicas() -> int:
+            status = json.loads(self.flotilla("status", "--json"))["clusters"][0]
+            groups = status["map"]["groups"]
+            return sum(it["node"] == "no" for group in groups for it in group["replicas"])
+
+        self.boot_hosts(SPARE)
+        self.edit(lambda text: text + SPARE)
+        self.play_twice("add-node.yml")
+        assert replicas() > 0
+        self.edit(lambda text: text + "roles = []\n")
+        assert "run remove-node.yml" in self.play("deploy.yml", fails=True)
+        self.play_twice("remove-node.yml", flotilla_delete_data=True)
+        assert replicas() == 0 and ("no", "node") not in self.processes()
+        assert " no " not in self.flotilla("member", "list")
+        assert not self.hosts["no"].path("/var/lib/flotilla/node").exists()
+
+    def guards(self) -> None:
+        """Changes that would harm a running cluster are refused before a host is touched."""
+        before = self.processes(), self.certificates()
+        original = (self.home / "topology.toml").read_text()
+        self.edit(lambda text: text.replace("[deploy]", '[deploy]\ndir = "/srv/flotilla"'))
+        self.shell("flotilla topology render topology.toml --out other")
+        self.site = "other"
+        output = self.play("deploy.yml", fails=True)
+        assert "trusts another CA" in output and "would lose its data" in output, output
+        self.site = "site"
+        address = 'address = "10.0.2.13"'
+        self.edit(lambda _: original.replace(address, f"{address}\nsettings.node.threads = 1"))
+        self.shell("flotilla topology render topology.toml --out site")
+        assert changes(self.play("deploy.yml", "--check")) == 2, "one file and one restart"
+        assert (self.processes(), self.certificates()) == before
+
+        # A node that is needed for a majority is not restarted. The next run makes up for it.
+        self.check_writes()
+        self.hosts["virginia-2"].run("systemctl", "stop", "flotilla-node")
+        output = self.play("deploy.yml", "--limit=virginia-3", fails=True, flotilla_timeout=5)
+        assert "would stop serving" in output and not self.restarted_since(before[0]), output
+        self.play("deploy.yml")
+        assert self.restarted_since(before[0]) == {("virginia-2", "node"), ("virginia-3", "node")}
+
+    def backup(self) -> None:
+        keys = list(self.writers[0].acknowledged)
+        self.check_writes()
+        location = "back up $HOME"
+        self.play_twice("backup.yml", cluster="paris", location=location)
+        assert (self.home / location).is_dir()
+        options = ["--namespace=default", "--into=restored"]
+        self.play_twice(
+            "restore.yml", cluster="virginia", location=location, flotilla_options=options
+        )
+        client = self.client("virginia-1")
+        client.call("SELECT", "restored")
+        assert keys and not missing(client, keys)
+
+    def homes(self) -> None:
+        def writers() -> list[str]:
+            clusters = ("paris", "virginia")
+            return [it for it in clusters if succeeds(self.client(f"{it}-3"), "INCR", "writes")]
+
+        self.check_writes()
+        self.flotilla("namespace", "home", "default", "paris")
+        wait_for("paris is the home", lambda: writers() == ["paris"])
+        self.play_twice("switchover.yml", to="virginia")
+        assert writers() == ["virginia"]
+        virginia = [host for name, host in self.hosts.items() if name.startswith("virginia")]
+        for host in virginia:
+            host.run("ip", "link", "set", "eth0", "down")
+        lag = "flotilla lag --pd 10.0.1.11:7401"
+        wait_for("the link has stopped", lambda: "disconnected" in self.network.shell(lag).stdout)
+        output = self.play_twice("failover.yml", to="paris")
+        assert output.index("safe time of") < output.rindex("Run flotilla failover"), output
+        assert succeeds(self.client("paris-3"), "INCR", "writes")
+        for host in virginia:
+            host.run("ip", "link", "set", "eth0", "up")
+        self.play_twice("failback.yml")
+        assert writers() == ["virginia"]
+        self.flotilla("verify", "--timeout=60s")
+
+    def stretched(self) -> None:
+        """One command, from nothing: several PDs on etcd, a password and another data directory."""
+        text = (REPOSITORY / "deploy/examples/stretched.toml").read_text()
+        etcd = f"http://{CONTROL_ADDRESS}:2379"
+        text = re.sub("(?m)^endpoints = .*", f'endpoints = ["{etcd}"]', text)
+        text = text.replace("# password_file", "password_file").replace('"root"', '"admin"')
+        self.boot_hosts(text)
+        argv = ["etcd", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}"]
+        subprocess.Popen(argv, cwd=self.network.work, stderr=subprocess.DEVNULL)
+        self.shell("sudo dpkg -i flotilla_*.deb && touch topology.toml")
+        self.edit(lambda _: text)
+        (self.home / "password.txt").write_text(TRICKY)
+        self.site = "my {{ site }}"
+        assert TRICKY not in self.play("deploy.yml", "--diff", flotilla_topology="topology.toml")
+        self.play_again("deploy.yml")
+        writer, reader = self.client("paris-1"), self.client("amsterdam-1", 6390)
+        assert not succeeds(writer, "SET", "key", "value")
+        assert [it.call("AUTH", TRICKY) for it in (writer, reader)] == ["OK", "OK"]
+        assert (writer.call("SET", "key", "value"), reader.call("GET", "key")) == ("OK", "value")
+        assert self.hosts["paris-1"].path("/srv/flotilla/node/identity.json").exists()
+        assert self.flotilla("status").count("  pd ") == 2
+        self.edit(lambda text: text.replace('["node", "pd"]', '["node"]', 1))
+        self.play("remove-node.yml")
+        assert self.flotilla("status").count("  pd ") == 1
+
+    def show_logs(self) -> None:
+        for name, host in self.hosts.items():
+            log = host.run("journalctl", "--unit=flotilla-*", "--lines=12", "--output=cat")
+            print(f"--- {name}", *(line[:240] for line in log.splitlines()), sep="\n")
+
+
+def changes(output: str) -> int:
+    counts = re.findall(r" : ok=\d+ +changed=(\d+)", output)
+    assert counts, output
+    return sum(map(int, counts))
+
+
+def succeeds(client: Client, *words: str) -> bool:
+    try:
+        client.call(*words)
+    except Refused:
+        return False
+    return True
+
+
+def main() -> None:
+    binary, *phases = sys.argv[1:]
+    isolate()
+    scenario = Scenario(str(Path(binary).resolve()))
+    try:
+        for phase in phases:
+            began = time.monotonic()
+            getattr(scenario, phase)()
+            print(f"phase {phase} passed in {time.monotonic() - began:.0f} s")
+        scenario.check_writes()
+    except Exception:
+        scenario.show_logs()
+        raise
+
+
+if __name__ == "__main__":
+    main()
