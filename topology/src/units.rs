@@ -62,6 +62,14 @@ pub fn parse_size(text: &str) -> Result<u64, UnitError> {
     if factor > 1 && bytes < u64::MAX as f64 { Ok(bytes.round() as u64) } else { Err(bad()) }
 }
 
+/// Parses a size into whole MiB, which is also the unit of a bare number.
+pub fn parse_mebibytes(text: &str) -> Result<u64, UnitError> {
+    parse_number(text).or_else(|_| match parse_size(text)? {
+        bytes if bytes % (1 << 20) == 0 => Ok(bytes >> 20),
+        _ => Err(UnitError { text: text.into(), expected: "a whole number of MiB" }),
+    })
+}
+
 /// Parses a percentage from `0%` to `100%`, and returns its number.
 pub fn parse_percent(text: &str) -> Result<f64, UnitError> {
     const EXPECTED: &str = "a percentage between 0% and 100%";
@@ -122,6 +130,10 @@ mod tests {
             assert_eq!(parse_size(text), Ok(4 << 30), "{text}");
         }
         assert_eq!((parse_size("4g"), parse_size("1.5k")), (Ok(4_000_000_000), Ok(1500)));
+        assert_eq!(
+            ["512", "1.5GiB", "1k"].map(|it| parse_mebibytes(it).ok()),
+            [Some(512), Some(1536), None]
+        );
         for text in ["", "GiB", "-1", "1.5", "1,5GiB", "4GiBs", "4x", "50%", "99999999tb", "1e3"] {
             assert!(parse_size(text).is_err(), "{text}");
         }

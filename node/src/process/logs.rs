@@ -53,7 +53,7 @@ impl LogService {
         let stores = self.stores.clone();
         match (kind, peer.role) {
             (kinds::HOSTED, Role::Node) => {
-                reply.send(decode(&payload).and_then(|epoch| encode(&stores.hosted(peer, epoch))));
+                reply.send(decode(&payload).and_then(|known| encode(&stores.hosted(peer, known))));
             }
             (kinds::REPLICA_LOGS, Role::Client) => {
                 self.runtime.spawn(async move { reply.send(answer(stores.replica_logs())) });
@@ -103,9 +103,13 @@ fn answer(result: anyhow::Result<impl serde::Serialize>) -> Result<Bytes, RpcRef
 }
 
 impl Stores {
-    /// The peer's replicas in this node's map, if that is newer than `epoch`.
-    fn hosted(&self, peer: &Identity, epoch: Epoch) -> Option<HostedReplicas> {
-        let map = self.places.map().filter(|map| map.epoch > epoch)?;
+    /// The peer's replicas in this node's map, if that is newer than `epoch`. A map that has another
+    /// `directory` for the peer may be left from an earlier cluster, whose epochs mean nothing here.
+    fn hosted(&self, peer: &Identity, (epoch, directory): (Epoch, u64)) -> Option<HostedReplicas> {
+        let is_foreign = |known: &u64| *known != directory;
+        let map = self.places.map().filter(|map| {
+            map.epoch > epoch && !map.directories.get(&peer.name).is_some_and(is_foreign)
+        })?;
         let all = map.groups.iter().flat_map(|group| group.replicas.iter().chain(&group.former));
         let replicas = all.filter(|replica| replica.node == peer.name).map(|replica| replica.id);
         Some(HostedReplicas { epoch: map.epoch, replicas: replicas.collect() })

@@ -11,11 +11,13 @@ use super::durable::{GROUPS_PER_CHUNK, GroupRecord};
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
     ForcedRecovery, GroupRecovery, RecoveryPlan, RecoveryRequest, ReplicaInfo, ReplicaLog,
+    ReplicaStatus,
 };
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::placement::Host;
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A node that has been silent for less than this may only be restarting.
 pub(super) const LOST_AFTER_MS: u64 = 10_000;
@@ -182,6 +184,11 @@ impl State {
         group.tenure = None;
         group.forced = Some(ForcedRecovery { group: group.id, replica, barrier });
         self.live.forget_groups(|id| id == recovery.group);
+        // The last heartbeats of the expelled replicas have positions of the lost history.
+        let is_expelled = |it: &ReplicaStatus| it.group == recovery.group && it.replica != replica;
+        for node in self.live.nodes.values_mut().filter(|it| it.replicas.iter().any(is_expelled)) {
+            Arc::make_mut(&mut node.replicas).retain(|status| !is_expelled(status));
+        }
     }
 
     /// Withdraws the orders that have been carried out, in at most two records per step.

@@ -46,8 +46,7 @@ pub struct BenchArgs {
     program: Option<PathBuf>,
     /// Memory per cluster node, in MiB. At 1024 its log files are the same size as those of a
     /// standalone node, which uses a quarter of the machine's memory.
-    #[arg(long, value_name = "MIB", default_value_t = 1024,
-        value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
+    #[arg(long, value_name = "MIB", default_value_t = 1024, value_parser = node_memory)]
     memory: u64,
     /// Number of distinct keys.
     #[arg(long, default_value_t = 100_000,
@@ -105,6 +104,13 @@ fn replicas(text: &str) -> Result<u8, String> {
         "3" => Ok(3),
         "5" => Ok(5),
         _ => Err("the replica count must be 1, 3 or 5".to_owned()),
+    }
+}
+
+fn node_memory(text: &str) -> Result<u64, String> {
+    match flotilla_topology::units::parse_mebibytes(text).map_err(|error| error.to_string())? {
+        mebibytes @ 64..=1_048_576 => Ok(mebibytes),
+        _ => Err("it must be 64 MiB to 1 TiB".to_owned()),
     }
 }
 

@@ -16,7 +16,7 @@ use flotilla_chaos::scenario::{
     self, Accident, Collect, Cuts, Join, Large, Overrun, Report, Scenario, Settings,
 };
 use flotilla_topology::api::BacklogBudget;
-use flotilla_topology::units::{parse_duration, parse_rate};
+use flotilla_topology::units::{parse_duration, parse_mebibytes, parse_rate};
 use one::One;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -127,7 +127,7 @@ pub struct ChaosArgs {
     settle: Option<u64>,
     /// Log that each group retains for a lagging peer, in MiB. Default: 64 for random scenarios and
     /// overrun, otherwise PD's default.
-    #[arg(long, value_name = "MIB")]
+    #[arg(long, value_name = "MIB", value_parser = parse_mebibytes)]
     backlog_budget: Option<u64>,
     /// Maximum age of the log retained for a lagging peer, in seconds. Default: PD's default.
     #[arg(long, value_name = "SECONDS")]
@@ -147,16 +147,20 @@ pub struct ChaosArgs {
     #[arg(long)]
     syncers: Option<usize>,
     /// Limit on the resident memory of each process, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = Limits::default().memory_max / MIB)]
+    #[arg(long, value_name = "MIB", value_parser = parse_mebibytes,
+        default_value_t = Limits::default().memory_max / MIB)]
     memory_max: u64,
     /// Limit on the on-disk Raft logs of each process, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = Limits::default().log_max / MIB)]
+    #[arg(long, value_name = "MIB", value_parser = parse_mebibytes,
+        default_value_t = Limits::default().log_max / MIB)]
     log_max: u64,
     /// Limit on the size of each data directory, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = Limits::default().data_max / MIB)]
+    #[arg(long, value_name = "MIB", value_parser = parse_mebibytes,
+        default_value_t = Limits::default().data_max / MIB)]
     data_max: u64,
     /// Limit on the unacknowledged link backlog of each syncer, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = Limits::default().backlog_max / MIB)]
+    #[arg(long, value_name = "MIB", value_parser = parse_mebibytes,
+        default_value_t = Limits::default().backlog_max / MIB)]
     backlog_max: u64,
     /// Round-trip time between datacenters.
     #[arg(long, default_value = "20ms", value_parser = parse_duration)]

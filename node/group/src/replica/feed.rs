@@ -15,6 +15,7 @@ use flotilla_model::entry::RowOp;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::Rows;
 use flotilla_model::{Audience, Message, MessageKind};
+use flotilla_topology::api::ForcedRecovery;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -232,6 +233,11 @@ impl Group {
         };
         let applied = self.applied();
         let index = applied.log_id.index;
+        // After a forced recovery, a cursor beyond the log is from the lost history.
+        if cursor.index > Some(index) && ForcedRecovery::barrier_of(applied.log_id.term).0 > 0 {
+            let (gap, keys_lost) = (true, true);
+            return FeedRead::Page(FeedPage { index, gap, keys_lost, ..Default::default() });
+        }
         let mut page = feed.page(cursor.index.unwrap_or(index), index, keys, room);
         if !keys {
             return FeedRead::Page(page);

@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long other nodes may take to answer. It delays a start without PD.
-const ASK_DEADLINE: Duration = Duration::from_secs(1);
+/// How long other nodes may take to answer. A silent one delays a start without PD by this much.
+const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What the newest map of any other node places on this one.
 #[derive(Clone, Default)]
@@ -27,7 +27,8 @@ impl NewerMap {
     /// old membership, and without PD only another node can tell them so.
     pub(super) async fn ask(self, places: Arc<Places>) {
         let Some(map) = places.map().filter(|map| map.level >= FormatLevel::TWO) else { return };
-        let payload = Bytes::from(map.epoch.to_string());
+        let own = (map.epoch, map.directories.get(&places.node));
+        let Ok(payload) = serde_json::to_vec(&own).map(Bytes::from) else { return };
         let others = map.nodes.iter().filter(|node| node.name != places.node);
         let clients = others.filter_map(|node| places.client(Role::Node, &node.name));
         let asked = clients.map(|client| {
