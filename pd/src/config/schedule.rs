@@ -23,6 +23,15 @@ pub struct ScheduleConfig {
 }
 
 impl ScheduleConfig {
+    /// The values in effect, with defaults for those that are missing or invalid.
+    pub fn effective(&self) -> ScheduleConfig {
+        let ScheduleSettings { rebalance, replace_after_ms, moves_max } =
+            self.settings().unwrap_or_default();
+        let after = replace_after_ms.and_then(|ms| Ms::new(ms as f64));
+        let replace_after = Some(after.map_or("never".to_owned(), |after| after.to_string()));
+        ScheduleConfig { rebalance: Some(rebalance), replace_after, moves_max: Some(moves_max) }
+    }
+
     pub(super) fn settings(&self) -> Result<ScheduleSettings, Vec<String>> {
         let (mut settings, mut problems) = (ScheduleSettings::default(), Vec::new());
         settings.rebalance = self.rebalance.unwrap_or(settings.rebalance);

@@ -10,8 +10,8 @@
 use super::durable::{GROUPS_PER_CHUNK, GroupRecord};
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
-    ForcedRecovery, GroupRecovery, RecoveryPlan, RecoveryRequest, ReplicaInfo, ReplicaLog,
-    ReplicaStatus,
+    ForcedRecovery, GroupRecovery, Operation, OperationKind, OperationState, RecoveryPlan,
+    RecoveryRequest, ReplicaInfo, ReplicaLog, ReplicaStatus,
 };
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::placement::Host;
@@ -183,6 +183,13 @@ impl State {
         // The syncer's learner may have entries of the lost history.
         group.tenure = None;
         group.forced = Some(ForcedRecovery { group: group.id, replica, barrier });
+        let schedule = &mut durable.schedule;
+        schedule.moves.retain(|step| step.group != recovery.group);
+        schedule.transfers.remove(&recovery.group);
+        schedule.rules.pinned_leaders.remove(&recovery.group);
+        schedule.rules.issued_below = barrier;
+        let id = schedule.begin(&OperationKind::ForceRecover);
+        schedule.operation_mut(id).expect("it has begun").total += 1;
         self.live.forget_groups(|id| id == recovery.group);
         // The last heartbeats of the expelled replicas have positions of the lost history.
         let is_expelled = |it: &ReplicaStatus| it.group == recovery.group && it.replica != replica;
@@ -191,11 +198,28 @@ impl State {
         }
     }
 
-    /// Withdraws the orders that have been carried out, in at most two records per step.
+    /// Follows the orders in the map, and the operation that shows them.
     pub(super) fn finish_recoveries(&mut self) {
-        if self.map.recoveries.is_empty() {
+        let running = self.schedule().running(&OperationKind::ForceRecover);
+        if running.is_none() && self.map.recoveries.is_empty() {
             return;
         }
+        self.withdraw_orders();
+        let Some(id) = running else { return };
+        let left = self.durable.groups.values().filter(|group| group.forced.is_some()).count();
+        let done = |operation: &Operation| operation.total.saturating_sub(left as u64);
+        if self.schedule().operation(id).is_some_and(|operation| operation.done != done(operation))
+            && let Some(operation) = self.schedule_mut().operation_mut(id)
+        {
+            operation.done = done(operation);
+        }
+        if left == 0 {
+            self.schedule_mut().finish(id, OperationState::Done, "");
+        }
+    }
+
+    /// Withdraws the orders that have been carried out, in at most two records per step.
+    fn withdraw_orders(&mut self) {
         let leaders = self.leaders();
         let is_done = |group: &&GroupRecord| {
             let order = group.forced.zip(leaders.get(&group.id));

@@ -43,6 +43,8 @@ pub enum OperationKind {
         /// The node of that replica.
         node: String,
     },
+    /// Lets groups that have lost their majority continue from one survivor each.
+    ForceRecover,
     /// A kind of a later release.
     #[serde(other)]
     Unknown,
@@ -67,6 +69,7 @@ impl fmt::Display for OperationKind {
             Self::TransferLeader { group, node } => {
                 write!(out, "transfer leader of group {group} to {node}")
             }
+            Self::ForceRecover => write!(out, "force-recover groups"),
             Self::Unknown => write!(out, "unknown operation"),
         }
     }

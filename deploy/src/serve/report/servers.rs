@@ -128,6 +128,10 @@ pub fn pd(config: &flotilla_pd::Config) -> Report {
     report.size("backlog_budget_bytes", config.backlog_budget_bytes);
     report.set("backlog_budget_seconds", config.backlog_budget_seconds);
     report.set("fence_after_seconds", config.fence_after_seconds);
+    let schedule = config.schedule.effective();
+    report.set("schedule.rebalance", schedule.rebalance);
+    report.set("schedule.replace_after", schedule.replace_after);
+    report.set("schedule.moves_max", schedule.moves_max);
     let Some((etcd, access)) = config.store.etcd() else {
         return report.with(|report| report.set("store", "embedded"));
     };

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::state::force::LOST_AFTER_MS;
-use flotilla_topology::api::{NodeReport, RecoveryPlan, RecoveryRequest, ReplicaLog};
+use flotilla_topology::api::{
+    NodeReport, OperationKind, OperationState, RecoveryPlan, RecoveryRequest, ReplicaLog,
+};
 
 impl World {
     /// Time passes in which these nodes lead nothing and cannot reach the `unreachable` ones.
@@ -88,10 +90,17 @@ fn the_most_advanced_survivor_continues_and_the_order_outlasts_a_restart() {
         assert_eq!(world.group(order.group).replicas[0].id, order.replica);
         assert!(assigned.learner >= order.barrier, "the syncer starts again under a new id");
     }
+    let progress = |world: &World| {
+        let mut all = world.state.operations().iter();
+        all.find(|it| it.kind == OperationKind::ForceRecover)
+            .map(|it| (it.state, it.done, it.total))
+    };
+    assert_eq!(progress(&world), Some((OperationState::Running, 0, 8)));
     let mut replicas = world.statuses("n1");
     replicas.iter_mut().zip(&orders).for_each(|(status, order)| status.term = order.term() + 1);
     world.ask(PdRequest::NodeHeartbeat { name: "n1".into(), replicas, report: None });
     assert_eq!(world.state.map().recoveries, []);
+    assert_eq!(progress(&world), Some((OperationState::Done, 8, 8)));
     world.pass(SILENCE_MS + 500, &["n1", "n2"], &[]);
     assert_eq!(world.ask(PdRequest::RemoveNode { name: "n3".into() }), PdResponse::Done);
 }
