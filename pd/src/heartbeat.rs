@@ -8,7 +8,7 @@ use crate::state::Input;
 use flotilla_net::http::Health;
 use flotilla_net::tls::{Tls, certificate_seconds_left};
 use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
-use flotilla_topology::api::{PdCall, PdRequest, PdResponse};
+use flotilla_topology::api::{PdCall, PdRequest, PdResponse, Versioned};
 use flotilla_topology::ids::{Epoch, Role};
 use flotilla_topology::policy::FormatLevel;
 use futures::TryFutureExt;
@@ -93,7 +93,8 @@ impl Heartbeat {
             request: PdRequest::PdHeartbeat { name: me.name.clone() },
         };
         let failed = |error: &dyn std::fmt::Display| format!("the leading PD at {leader}: {error}");
-        let payload = serde_json::to_vec(&call).map_err(|error| failed(&error))?;
+        let payload =
+            serde_json::to_vec(&Versioned::current(&call)).map_err(|error| failed(&error))?;
         match client.call(Class::Control, kinds::PD_CALL, payload.into(), TIMEOUT).await {
             Ok(answer) => serde_json::from_slice(&answer).map_err(|error| failed(&error)),
             // A leader of release 0.1.0 does not know the request, but it is up.

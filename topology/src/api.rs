@@ -12,6 +12,7 @@ mod operations;
 mod recovery;
 mod safe_time;
 mod storage;
+mod usage;
 mod users;
 
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
@@ -29,6 +30,9 @@ pub use recovery::{
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
+pub use usage::{
+    DiskUsage, LagStages, Latency, LinkTraffic, MemberVersion, NodeUsage, VERSION, Versioned,
+};
 pub use users::{StoredUser, USER_TABLE_BYTES_MAX, UserChange, UserRules, UserTable};
 
 use crate::ids::{ClusterId, Epoch, GroupId, Incarnation, LogId, NamespaceId, ReplicaId};

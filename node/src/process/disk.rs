@@ -41,6 +41,14 @@ impl Disk {
         free_bytes(&self.dir).is_some_and(|free| self.is_scarce_with(free))
     }
 
+    /// The size and free space of the file system.
+    pub fn usage(&self) -> Option<flotilla_topology::api::DiskUsage> {
+        let stat = rustix::fs::statvfs(&self.dir).ok()?;
+        let [free_bytes, total_bytes] =
+            [stat.f_bavail, stat.f_blocks].map(|blocks| blocks.saturating_mul(stat.f_frsize));
+        Some(flotilla_topology::api::DiskUsage { free_bytes, total_bytes })
+    }
+
     fn is_scarce_with(&self, free: u64) -> bool {
         free < self.reserve.saturating_add(self.compaction)
     }

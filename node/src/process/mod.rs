@@ -208,7 +208,7 @@ impl Node {
             security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
         }
-        report::start(&config, &keeper, &router, &stop);
+        report::start(&config, &keeper, &router, server.activity(), &stop);
         upkeep::start(keeper.clone(), router, Disk::of(&config), stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,

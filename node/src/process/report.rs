@@ -19,13 +19,18 @@ mod replicas;
 mod safe_time;
 
 use crate::config::Config;
+use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
 use crate::router::{Places, Router};
+use crate::server::activity::Activity;
 use failures::Failures;
 use flotilla_engine::throttle::Writes;
 use flotilla_group::replica::Group;
+use flotilla_group::sync::conflict_counts;
 use flotilla_net::http::Health;
-use flotilla_topology::api::{ClusterMap, GroupInfo, GroupSafeTime, NodeReport, ReplicaInfo};
+use flotilla_topology::api::{
+    ClusterMap, GroupInfo, GroupSafeTime, NodeReport, NodeUsage, ReplicaInfo,
+};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use replicas::{ReplicaWatch, Sample};
@@ -49,6 +54,7 @@ struct Observed {
     users_unknown: bool,
     disk_full: bool,
     failures: Failures,
+    usage: Option<NodeUsage>,
     sampled: Option<Instant>,
     replicas: BTreeMap<(GroupId, ReplicaId), ReplicaWatch>,
     unreachable: BTreeSet<String>,
@@ -104,22 +110,27 @@ pub fn start(
     config: &Config,
     keeper: &Arc<GroupKeeper>,
     router: &Arc<Router>,
+    activity: Activity,
     stop: &CancellationToken,
 ) {
     let rtt = Duration::try_from_secs_f64(config.raft.rtt_ms / 1e3).unwrap_or_default();
     let until = || stop.clone();
     tokio::spawn(until().run_until_cancelled_owned(probes::run(keeper.clone(), rtt)));
     tokio::spawn(until().run_until_cancelled_owned(link_lag::run(keeper.clone())));
-    tokio::spawn(until().run_until_cancelled_owned(sample(keeper.clone(), router.clone())));
+    let sampling = sample(keeper.clone(), router.clone(), activity, Disk::of(config));
+    tokio::spawn(until().run_until_cancelled_owned(sampling));
 }
 
-async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>) {
+async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Activity, disk: Disk) {
     let mut reader = safe_time::SafeTimes::default();
     loop {
         {
             let safe_times = reader.read(&keeper.places);
+            let (disk, conflicts) = (disk.usage(), conflict_counts::totals());
+            let usage = NodeUsage { disk, conflicts, ..activity.sample(Instant::now()) };
             let mut observed = keeper.monitor.0.lock();
             observed.safe_times = safe_times;
+            observed.usage = Some(usage);
             observed.disk_full = router.is_disk_full();
             observed.failures.observe(router.failed_requests(), Instant::now());
         }
@@ -144,6 +155,7 @@ impl GroupKeeper {
             unreachable: observed.unreachable.iter().cloned().collect(),
             disk_full: observed.disk_full,
             throttled,
+            usage: observed.usage.clone().map(Box::new),
             failed_requests: observed.failures.recent(),
             lags: observed.lags.as_of(Instant::now()),
             safe_times: observed.safe_times.clone(),

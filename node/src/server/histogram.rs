@@ -24,6 +24,10 @@ fn end_of(bucket: usize) -> u64 {
 
 pub(super) struct Histogram([AtomicU64; BUCKETS]);
 
+/// The counts of a histogram at an earlier time.
+#[derive(Default)]
+pub(super) struct Counts(Vec<u64>);
+
 impl Histogram {
     pub(super) fn new() -> Histogram {
         Histogram([const { AtomicU64::new(0) }; BUCKETS])
@@ -35,6 +39,15 @@ impl Histogram {
 
     pub(super) fn reset(&self) {
         self.0.iter().for_each(|count| count.store(0, Relaxed));
+    }
+
+    /// Adds what `other` has recorded since it had the counts `seen`, and updates those.
+    pub(super) fn add_growth(&self, other: &Histogram, seen: &mut Counts) {
+        seen.0.resize(BUCKETS, 0);
+        for ((sum, count), before) in self.0.iter().zip(&other.0).zip(&mut seen.0) {
+            let count = count.load(Relaxed);
+            sum.fetch_add(count.saturating_sub(std::mem::replace(before, count)), Relaxed);
+        }
     }
 
     /// The current counts, or `None` if nothing was recorded.
@@ -86,6 +99,18 @@ mod tests {
         for micros in (0..5000).chain([65_535, 65_536, 1_000_000, MICROS_MAX]) {
             let end = end_of(bucket_of(micros));
             assert!(micros < end && end <= micros + micros / 8 + 1, "{micros}: {end}");
+        }
+    }
+
+    #[test]
+    fn growth_has_only_the_durations_since_the_last_sample() {
+        let (source, mut seen) = (Histogram::new(), Counts::default());
+        for micros in [5000, 100] {
+            source.record(micros);
+            let growth = Histogram::new();
+            growth.add_growth(&source, &mut seen);
+            let growth = growth.snapshot().unwrap();
+            assert_eq!((growth.total, growth.percentile(100.0)), (1, end_of(bucket_of(micros))));
         }
     }
 

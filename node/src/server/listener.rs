@@ -145,6 +145,11 @@ impl Server {
         self
     }
 
+    /// A sampler of the rate and latency of commands.
+    pub(crate) fn activity(&self) -> super::activity::Activity {
+        super::activity::Activity::new(self.shared.clone())
+    }
+
     /// Uses TLS on the ports that are opened afterwards.
     pub fn with_tls(mut self, tls: Option<ClientTls>) -> Server {
         self.tls = tls;

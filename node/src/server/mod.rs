@@ -21,6 +21,7 @@
 //! Data command semantics, group locations and redirections belong to the `Backend`.
 
 mod acl_log;
+pub(crate) mod activity;
 mod backend;
 mod batch;
 mod blocked;

@@ -248,6 +248,13 @@ impl Stats {
         rows.filter_map(|(spec, counts)| Some((spec.name, counts.latencies.snapshot()?))).collect()
     }
 
+    /// Each command that was called, with its number of calls and their durations.
+    pub(super) fn called(&self) -> impl Iterator<Item = (&Spec, u64, &histogram::Histogram)> {
+        let rows = TABLE.iter().zip(&self.commands);
+        let rows = rows.map(|(spec, it)| (spec, it.calls.load(Ordering::Relaxed), &it.latencies));
+        rows.filter(|(_, calls, _)| *calls > 0)
+    }
+
     /// Error replies by code.
     pub(super) fn errors(&self) -> BTreeMap<String, u64> {
         self.errors.lock().clone()

@@ -184,6 +184,8 @@ impl State {
             pd_term: self.durable.counters.life,
             store_lost: self.behind().is_some(),
             members,
+            versions: Vec::new(),
+            usage: self.usage(),
             leaderless: self.leaderless().into_iter().collect(),
             unready_replicas: self.unready_replicas(),
             schedule: self.schedule_status(),
@@ -191,6 +193,17 @@ impl State {
             safe_times: self.safe_times(),
             notices,
         }
+    }
+
+    /// The load that each live node has reported, with the lag of its slowest replica.
+    fn usage(&self) -> BTreeMap<String, flotilla_topology::api::NodeUsage> {
+        let nodes = self.live.reports.nodes.iter().filter_map(|(name, node)| {
+            let mut usage = self.report_of(name)?.usage.as_deref()?.clone();
+            let lag_ms = node.progress.values().map(|progress| progress.lag_ms).max();
+            usage.replica_lag_seconds = lag_ms.unwrap_or(0) as f64 / 1000.0;
+            Some((name.clone(), usage))
+        });
+        nodes.collect()
     }
 
     fn member_health(&self) -> Vec<MemberHealth> {

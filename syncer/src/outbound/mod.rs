@@ -7,6 +7,7 @@ pub(crate) mod shipper;
 mod slow_peer;
 mod status;
 mod stream;
+mod traffic;
 mod unsent;
 
 pub use merging::{Merger, Merges};
@@ -125,6 +126,7 @@ pub struct Outbound {
     reopen_at: Instant,
     reopen_pause: Duration,
     lag: Lag,
+    traffic: traffic::Traffic,
     /// Bytes and log entries that were learned, for their mean.
     learned: (usize, u64),
     acknowledged_at: Option<Instant>,
@@ -208,6 +210,7 @@ impl Outbound {
             reopen_at: now,
             reopen_pause: REOPEN_MIN,
             lag: Lag::default(),
+            traffic: traffic::Traffic::new(now),
             learned: (0, 0),
             acknowledged_at: None,
             status,
@@ -416,6 +419,7 @@ impl Outbound {
                 if group == route.group =>
             {
                 stage("commit_there", committed_ms.saturating_sub(received_ms));
+                self.traffic.acked(cursor.index, received_ms, committed_ms, offset_ms);
                 self.served();
                 self.acked(Event::Acked(cursor), committed_ms, offset_ms);
                 self.unsent.reached(self.shipper.cursor().index);
@@ -456,6 +460,7 @@ impl Outbound {
             self.wire = None; // no batch may get ahead of the full sync
         }
         self.away_since = None;
+        self.traffic.reopened();
         self.step(Event::LinkUp(cursor));
         self.tell_others();
         self.reopen_pause = REOPEN_MIN;

@@ -100,6 +100,7 @@ impl Outbound {
             parked_seconds_left: parked.map(|left| left.as_secs_f64()),
             lag_p50_seconds: self.lag.quantile(now, 0.5),
             lag_p99_seconds: self.lag.quantile(now, 0.99),
+            traffic: Some(self.traffic.measure(now, if merging { progress.bytes } else { 0 })),
             backlog_entries: backlog.entries,
             backlog_bytes: backlog.bytes as u64,
             cursor: self.shipper.cursor(),

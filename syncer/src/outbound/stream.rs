@@ -85,7 +85,7 @@ impl Outbound {
         }
     }
 
-    pub(super) fn send(&self, parcel: Parcel) {
+    pub(super) fn send(&mut self, parcel: Parcel) {
         let Some(wire) = &self.wire else { return };
         if parcel.born_ms > 0 {
             stage("learn", clock::wall_ms().saturating_sub(parcel.born_ms));
@@ -98,6 +98,10 @@ impl Outbound {
         metrics::counter!("flotilla_link_sent_raw_bytes_total", "peer" => peer())
             .increment(raw as u64);
         let Parcel { from, to, born_ms, effects } = parcel;
+        let (index, sent_ms) = (to.id.index, clock::wall_ms());
+        let sent =
+            super::traffic::Sent { index, effects: effects.len(), bytes: raw, born_ms, sent_ms };
+        self.traffic.sent(from.index, sent);
         wire.send(Message::Batch(Batch {
             origin: self.route.origin,
             group: self.route.group,
@@ -107,7 +111,7 @@ impl Outbound {
             closed: to.closed,
             fence: to.fence,
             vector: to.vector.to_vec(),
-            sent_ms: clock::wall_ms(),
+            sent_ms,
             born_ms,
             effects,
         }));

@@ -26,6 +26,9 @@ pub struct NodeReport {
     pub disk_full: bool,
     /// The node's store is throttling writes.
     pub throttled: bool,
+    /// Its load and disk space.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Box<super::NodeUsage>>,
     /// Recent client requests that ended with `-TRYAGAIN` or `-UNKNOWN`.
     pub failed_requests: u64,
     /// The lag of each peer in each synced group that the node leads. Unknown lags are left out.
@@ -61,6 +64,12 @@ pub struct ClusterHealth {
     pub store_lost: bool,
     /// All nodes, syncers and PDs.
     pub members: Vec<MemberHealth>,
+    /// The versions of the members that report one; release 0.1.0 does not.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<super::MemberVersion>,
+    /// The load of each live node that reports it, by name.
+    #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub usage: std::collections::BTreeMap<String, super::NodeUsage>,
     /// Groups without a leader. One whose leadership is being transferred is not among them.
     pub leaderless: Vec<GroupId>,
     /// Replicas that a quorum cannot rely on now: down, not started, stuck or behind.

@@ -139,6 +139,9 @@ pub struct LinkStatus {
     pub lag_p50_seconds: Option<f64>,
     /// 99th percentile of the same.
     pub lag_p99_seconds: Option<f64>,
+    /// Current throughput, and the delay by stage. `None` from a syncer of release 0.1.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<super::LinkTraffic>,
     /// Entries committed here and not yet acknowledged there.
     pub backlog_entries: u64,
     /// Their size in bytes, as far as it is known.
@@ -207,6 +210,7 @@ impl LinkStatus {
             peer_incarnation: None,
             lag_p50_seconds: None,
             lag_p99_seconds: None,
+            traffic: None,
             backlog_entries: 0,
             backlog_bytes: 0,
             cursor: LogId::default(),

@@ -209,6 +209,7 @@ pub(crate) fn join(
         if count > 0 {
             metrics::counter!("flotilla_merge_losers_total", "kind" => kind.name())
                 .increment(count);
+            super::conflict_counts::add(kind.name(), count);
         }
     }
     metrics::counter!("flotilla_merged_effects_total").increment(effects.len() as u64);

@@ -2,6 +2,7 @@
 //! clusters, incarnations, reconciliation after a fence, and the conflict log.
 
 pub(crate) mod batch;
+pub mod conflict_counts;
 pub mod conflict_log;
 pub mod cursor;
 pub mod enable;

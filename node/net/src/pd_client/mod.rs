@@ -221,7 +221,7 @@ impl Core {
             level: FormatLevel::CURRENT,
             request,
         };
-        let payload = serde_json::to_vec(&call)
+        let payload = serde_json::to_vec(&flotilla_topology::api::Versioned::current(&call))
             .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);
         let end = Instant::now() + deadline;

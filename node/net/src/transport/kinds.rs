@@ -90,3 +90,5 @@ pub const ARRIVAL: u16 = 136;
 pub const DELIVERY: u16 = 137;
 /// Ask a syncer for the marks of a peer.
 pub const PROBE_PEER: u16 = 138;
+/// Ask the leading PD of a cluster for the newest part of its dashboard history.
+pub const PD_HISTORY: u16 = 140;

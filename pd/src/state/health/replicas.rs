@@ -35,11 +35,20 @@ pub(super) struct Progress {
     lagging: bool,
     /// It met its last target promptly. This is stricter than `!lagging`, and has no hysteresis.
     prompt: bool,
+    /// How long it took to reach its last target, or has taken for this one; 0 if that was prompt.
+    pub(super) lag_ms: u64,
 }
 
 impl Progress {
     fn unproven(now_ms: u64) -> Progress {
-        Progress { applied: 0, moved_ms: now_ms, target: None, lagging: true, prompt: false }
+        Progress {
+            applied: 0,
+            moved_ms: now_ms,
+            target: None,
+            lagging: true,
+            prompt: false,
+            lag_ms: 0,
+        }
     }
 
     /// Takes a heartbeat. `highest` is the group's highest applied index, if it has a leader.
@@ -48,6 +57,13 @@ impl Progress {
         if applied != self.applied || behind.is_none() {
             (self.applied, self.moved_ms) = (applied, now_ms);
         }
+        self.lag_ms = match (behind, self.target) {
+            (Some(_), Some((index, since_ms))) if applied < index => {
+                self.lag_ms.max(now_ms - since_ms)
+            }
+            (Some(_), Some((_, since_ms))) if now_ms - since_ms > CAUGHT_UP_MS => now_ms - since_ms,
+            _ => 0,
+        };
         match (behind, self.target) {
             (None, _) if highest.is_none() => {}
             (None, _) => (self.target, self.lagging, self.prompt) = (None, false, true),
