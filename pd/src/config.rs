@@ -438,6 +438,12 @@ impl Config {
         Ok(others.map(|cluster| (cluster.id, cluster.pd)).collect())
     }
 
+    /// The `rpo` of the topology file, in seconds: the dashboard compares the lag with it.
+    pub(crate) fn rpo_seconds(&self) -> Result<Option<f64>, ConfigError> {
+        let Some(path) = &self.topology else { return Ok(None) };
+        Ok(read_topology(path)?.file.wants.rpo.map(|rpo| rpo.ms() / 1000.0))
+    }
+
     fn look_up(
         &self,
         path: &Path,

@@ -14,6 +14,10 @@ mod server;
 
 mod web;
 
+mod history;
+
+mod versions;
+
 mod driver;
 
 mod state;

@@ -3,6 +3,7 @@
 use crate::config::{Config, StoreConfig};
 use crate::driver::{Door, Driver, Fatal};
 use crate::heartbeat::Heartbeat;
+use crate::history::Recorder;
 use crate::server::{PdService, is_welcome};
 use crate::state::durable::{CHANGES_MAX, Durable};
 use crate::state::recover::recovered;
@@ -71,6 +72,7 @@ pub enum StartError {
 pub struct Pd {
     rpc: Server,
     http: Http,
+    recorder: Arc<Recorder>,
     /// Taken when it ended: a task can be awaited once.
     driver: Option<JoinHandle<Result<(), Fatal>>>,
     stop: CancellationToken,
@@ -106,17 +108,20 @@ impl Pd {
         let store = open_store(&config, me)?;
         let stop = CancellationToken::new();
         let (driver, door) = Driver::new(settings, store, stop.clone());
-        let service = Arc::new(PdService::new(config.cluster, door.clone(), stop.clone()));
+        let recorder = Recorder::start(&config, door.clone(), &tls, &stop)?;
+        let service = PdService::new(config.cluster, door.clone(), recorder.clone(), stop.clone());
+        let service = Arc::new(service);
         let cluster = config.cluster;
         let welcome = move |peer: &Identity| is_welcome(cluster, peer);
         let rpc = Server::serve(listener, &tls, welcome, service).map_err(listen)?;
         let shared = config.store != StoreConfig::Embedded;
         let heartbeat = Heartbeat::new(door.clone(), tls.clone(), shared);
-        let http = open_http(&config, &door, &tls, Arc::clone(&heartbeat)).await?;
+        let http = open_http(&config, &door, &tls, &recorder, Arc::clone(&heartbeat)).await?;
         tokio::spawn(stop.clone().run_until_cancelled_owned(heartbeat.run()));
         let mut pd = Pd {
             rpc,
             http,
+            recorder,
             driver: Some(tokio::spawn(driver.run())),
             _guard: stop.clone().drop_guard(),
             stop,
@@ -164,6 +169,7 @@ impl Pd {
         }
         self.rpc.shutdown().await;
         self.http.shutdown().await;
+        self.recorder.save().await;
     }
 
     async fn wait_to_lead(&mut self, door: &Door) -> Result<(), StartError> {
@@ -228,6 +234,7 @@ async fn open_http(
     config: &Config,
     door: &Door,
     tls: &Tls,
+    recorder: &Arc<Recorder>,
     heartbeat: Arc<Heartbeat>,
 ) -> Result<Http, StartError> {
     let web = Web::new(
@@ -235,6 +242,7 @@ async fn open_http(
         config.cluster,
         config.cluster_name.clone(),
         door.clone(),
+        recorder.clone(),
         &config.other_pds()?,
         tls,
     );

@@ -1,10 +1,12 @@
-//! PD's RPC port: a single RPC kind with JSON requests and responses, over mutual TLS.
+//! PD's RPC port: JSON requests and responses over mutual TLS. One RPC kind carries all calls, and
+//! another lets PDs copy each other's dashboard history.
 //!
 //! The peer's certificate determines what it may do: a node or syncer acts only for itself, and an
 //! operator's CLI for the whole cluster. Watches (long polls) are served here from the published
 //! view, so they put no load on the driver.
 
 use crate::driver::{Door, encode};
+use crate::history::Recorder;
 use crate::state::Input;
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
@@ -33,22 +35,35 @@ pub const BUSY: u16 = RpcRefused::FIRST_FREE;
 /// A request that is no request.
 pub const MALFORMED: u16 = RpcRefused::FIRST_FREE + 1;
 
+/// A request for history that is malformed, or that reached a PD which does not lead.
+const NO_HISTORY: u16 = RpcRefused::FIRST_FREE + 2;
+
 /// Authorizes RPC requests, serves watches, and passes everything else to the driver.
 pub(crate) struct PdService {
     cluster: ClusterId,
     door: Door,
+    recorder: Arc<Recorder>,
     room: Arc<Semaphore>,
     stop: CancellationToken,
 }
 
 impl PdService {
-    pub(crate) fn new(cluster: ClusterId, door: Door, stop: CancellationToken) -> PdService {
-        PdService { cluster, door, room: Arc::new(Semaphore::new(REQUESTS_MAX)), stop }
+    pub(crate) fn new(
+        cluster: ClusterId,
+        door: Door,
+        recorder: Arc<Recorder>,
+        stop: CancellationToken,
+    ) -> PdService {
+        PdService { cluster, door, recorder, room: Arc::new(Semaphore::new(REQUESTS_MAX)), stop }
     }
 }
 
 impl Service for PdService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
+        if kind == kinds::PD_HISTORY {
+            let answer = self.recorder.serve(&payload);
+            return reply.send(answer.map_err(|reason| RpcRefused::new(NO_HISTORY, reason)));
+        }
         if kind != kinds::PD_CALL {
             let message = format!("PD serves RPC kind {}, not {kind}", kinds::PD_CALL);
             return reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
@@ -80,6 +95,7 @@ impl Service for PdService {
             metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
             return reply.send(Ok(encode(&PdResponse::Refused { reason })));
         }
+        self.recorder.versions.note(peer, &request, &payload);
         let Ok(permit) = Arc::clone(&self.room).try_acquire_owned() else {
             return reply.send(Err(busy()));
         };
@@ -96,6 +112,7 @@ impl Service for PdService {
         }
         tokio::spawn(serve(
             door,
+            self.recorder.clone(),
             (process, certificate_seconds_left, level, request),
             reply,
             permit,
@@ -106,6 +123,7 @@ impl Service for PdService {
 
 async fn serve(
     door: Door,
+    recorder: Arc<Recorder>,
     (process, certificate_seconds_left, level, request): (u64, Option<i64>, FormatLevel, PdRequest),
     reply: ReplyTo,
     _permit: OwnedSemaphorePermit,
@@ -120,7 +138,10 @@ async fn serve(
         request => door
             .tell(Input::Request { process, certificate_seconds_left, level, request })
             .await
-            .map(|answer| {
+            .map(|mut answer| {
+                if let PdResponse::Status { status } = &mut answer {
+                    recorder.versions.add_to(status);
+                }
                 if let PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } = &answer {
                     metrics::counter!("flotilla_pd_refused_total", "method" => method).increment(1);
                     // A reason may quote the caller, whose line break would forge a log line.
@@ -187,12 +208,12 @@ async fn wait(door: &Door, is_so: impl Fn(&Door) -> bool, stop: CancellationToke
     }
 }
 
-/// Who is served at all: this cluster, and the PDs of others, whose pages show both directions of links.
+/// Who may connect: this cluster, and the PDs of others, whose dashboards show all clusters.
 pub(crate) fn is_welcome(cluster: ClusterId, peer: &Identity) -> bool {
     peer.cluster == cluster || peer.role == Role::Pd
 }
 
-/// The same for who is of another cluster.
+/// Whether a process of another cluster may make this request.
 fn authorize_other_cluster(peer: &Identity, request: &PdRequest) -> Result<(), String> {
     match request {
         PdRequest::Status if peer.role == Role::Pd => Ok(()),

@@ -376,6 +376,12 @@ impl Writer<'_> {
                 .map(|(name, _)| Datacenter { name: name.clone(), region: None })
                 .collect(),
             rtts: rtts.collect(),
+            // An objective for the dashboard to compare the lag with, and one that any link meets.
+            wants: file::Wants {
+                rpo: Ms::new(5000.0 + self.rtt.as_secs() as f64 * 1000.0)
+                    .filter(|_| self.layout.mode == "async" && known.len() > 1),
+                ..file::Wants::default()
+            },
             clusters: known.iter().map(|one| cluster(one)).collect(),
             ..TopologyFile::default()
         }

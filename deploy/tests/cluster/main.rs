@@ -10,6 +10,7 @@ mod clock_jump;
 mod configuration;
 mod conflicts;
 mod damage;
+mod dashboard;
 mod databases;
 mod demo_load;
 mod field_expiry;

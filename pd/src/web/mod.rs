@@ -1,13 +1,16 @@
-//! PD's HTTP port: the status page and the same data as JSON. Read-only.
+//! PD's HTTP port: the dashboard and the same data as JSON. Read-only.
 
+mod assets;
 mod overview;
-
 mod peers;
+mod stakes;
 
 use crate::driver::Door;
+use crate::history::{self, EVENTS_KEPT, Recorder, Row, Window};
 use axum::Router;
-use axum::extract::State;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::extract::rejection::QueryRejection;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use flotilla_net::http::Health;
@@ -17,37 +20,55 @@ use flotilla_topology::ids::ClusterId;
 use futures::future::join_all;
 use overview::{Overview, Source, overview};
 use peers::Peers;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
+use stakes::{Stake, stakes};
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
-/// The page asks nobody else for anything, and nobody may frame it.
-const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+/// Requests for history that are encoded at one time, each up to a few megabytes; more wait.
+const QUERIES_MAX: usize = 2;
+/// Events in an answer, unless the request says otherwise.
+const EVENTS_DEFAULT: usize = 100;
 
-const INDEX: &str = include_str!("../page/index.html");
-const SCRIPT: &str = include_str!("../page/app.js");
-const STYLE: &str = include_str!("../page/style.css");
-
-/// What the page gets.
+/// The answer of `/api/v1/overview`.
 #[derive(Serialize)]
 struct Shown {
-    /// Changes with the page: one that was opened before an upgrade loads itself anew.
-    page: String,
+    /// Changes with the page's files, so a page that was opened before an upgrade reloads itself.
+    page: &'static str,
+    /// PD's clock, so that ages do not depend on the browser's.
+    now_ms: u64,
+    rpo_seconds: Option<f64>,
+    stakes: Vec<Stake>,
+    /// The newest sample of each cluster's history, unless it is old.
+    current: BTreeMap<String, Row>,
     #[serde(flatten)]
     overview: Overview,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct HistoryQuery {
+    range: Option<u64>,
+    step: Option<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EventsQuery {
+    limit: Option<usize>,
 }
 
 /// What the handlers need.
 pub(crate) struct Web {
     /// Name of this PD.
     name: String,
-    /// Whose PD it is.
     cluster: ClusterId,
     cluster_name: String,
     door: Door,
+    recorder: Arc<Recorder>,
+    queries: Arc<Semaphore>,
     tls: Tls,
     peers: Peers,
 }
@@ -59,14 +80,16 @@ impl Web {
         cluster: ClusterId,
         cluster_name: String,
         door: Door,
+        recorder: Arc<Recorder>,
         others: &BTreeMap<ClusterId, Vec<String>>,
         tls: &Tls,
     ) -> Arc<Web> {
         let (peers, tls) = (Peers::new(others, tls), tls.clone());
-        Arc::new(Web { name, cluster, cluster_name, door, tls, peers })
+        let queries = Arc::new(Semaphore::new(QUERIES_MAX));
+        Arc::new(Web { name, cluster, cluster_name, door, recorder, queries, tls, peers })
     }
 
-    /// For a load balancer: a PD that follows is well, but only one that leads answers questions.
+    /// The answer of `/health`. A standby is healthy while it knows the leader.
     pub(crate) fn health(&self) -> Health {
         let leader = match self.door.not_leader() {
             PdResponse::NotLeader { leader } => leader,
@@ -84,20 +107,22 @@ impl Web {
     /// The routes besides `/health` and `/metrics`.
     pub(crate) fn router(self: Arc<Self>) -> Router {
         Router::new()
-            .route("/", get(|| asset("text/html; charset=utf-8", INDEX)))
-            .route("/app.js", get(|| asset("text/javascript", SCRIPT)))
-            .route("/style.css", get(|| asset("text/css", STYLE)))
-            .route("/icon.svg", get(|| asset("image/svg+xml", include_str!("../page/icon.svg"))))
             .route("/api/v1/status", get(status))
             .route("/api/v1/map", get(map))
             .route("/api/v1/overview", get(everything))
+            .route("/api/v1/history", get(points))
+            .route("/api/v1/events", get(events))
             .with_state(self)
+            .merge(assets::routes())
     }
 
-    /// `Err` says who leads instead.
+    /// `Err` says which PD leads instead.
     async fn status(&self) -> Result<ClusterStatus, String> {
         match self.door.ask(PdRequest::Status).await {
-            Some(PdResponse::Status { status }) => Ok(*status),
+            Some(PdResponse::Status { mut status }) => {
+                self.recorder.versions.add_to(&mut status);
+                Ok(*status)
+            }
             Some(PdResponse::NotLeader { leader: Some(leader) }) => {
                 Err(format!("the leader is at {leader}"))
             }
@@ -108,7 +133,7 @@ impl Web {
         }
     }
 
-    /// The same from whoever leads: a page that stays open must outlive a change of the lead.
+    /// The status from whichever PD leads, so that an open page survives a change of leader.
     async fn status_of_leader(&self) -> Result<ClusterStatus, String> {
         let told = self.status().await;
         match self.door.not_leader() {
@@ -133,18 +158,6 @@ impl Web {
     }
 }
 
-async fn asset(kind: &'static str, text: &'static str) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, kind),
-        (header::CACHE_CONTROL, "no-cache"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::REFERRER_POLICY, "no-referrer"),
-        (HeaderName::from_static("cross-origin-opener-policy"), "same-origin"),
-    ];
-    (headers, text).into_response()
-}
-
 async fn status(State(web): State<Arc<Web>>) -> Response {
     match web.status().await {
         Ok(status) => Json(status).into_response(),
@@ -160,10 +173,46 @@ async fn map(State(web): State<Arc<Web>>) -> Response {
 }
 
 async fn everything(State(web): State<Arc<Web>>) -> Response {
-    let mut page = DefaultHasher::new();
-    (INDEX, SCRIPT, STYLE).hash(&mut page);
-    let page = format!("{:016x}", page.finish());
-    Json(Shown { page, overview: web.overview().await }).into_response()
+    let (mut overview, rpo_seconds) = (web.overview().await, web.recorder.rpo_seconds);
+    overview.check_rpo(rpo_seconds);
+    let now_ms = flotilla_base::clock::wall_ms();
+    let stakes = stakes(&overview.clusters, rpo_seconds);
+    let current = web.recorder.history.current(now_ms / 1000);
+    let page = assets::FINGERPRINT.as_str();
+    Json(Shown { page, now_ms, rpo_seconds, stakes, current, overview }).into_response()
+}
+
+async fn points(
+    State(web): State<Arc<Web>>,
+    query: Result<Query<HistoryQuery>, QueryRejection>,
+) -> Response {
+    let query = query.map_err(|rejection| rejection.body_text());
+    let window = match query.and_then(|query| Window::new(query.range, query.step)) {
+        Ok(window) => window,
+        Err(error) => return bad_request(&error),
+    };
+    let permit = web.queries.clone().acquire_owned().await;
+    // Off the runtime's threads, which also serve heartbeats.
+    let encoded = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        Json(web.recorder.history.points(window, history::now())).into_response()
+    });
+    encoded.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
+}
+
+async fn events(
+    State(web): State<Arc<Web>>,
+    query: Result<Query<EventsQuery>, QueryRejection>,
+) -> Response {
+    match query.map(|query| query.limit.unwrap_or(EVENTS_DEFAULT)) {
+        Ok(limit @ 1..=EVENTS_KEPT) => Json(web.recorder.history.events(limit)).into_response(),
+        Ok(_) => bad_request(&format!("limit must be 1 to {EVENTS_KEPT}")),
+        Err(rejection) => bad_request(&rejection.body_text()),
+    }
+}
+
+fn bad_request(error: &str) -> Response {
+    (StatusCode::BAD_REQUEST, Json(json!({ "error": error }))).into_response()
 }
 
 fn unavailable(web: &Web, error: &str) -> Response {
@@ -171,7 +220,7 @@ fn unavailable(web: &Web, error: &str) -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
 }
 
-/// Names the cluster: who asks many PDs must know whose leader is missing.
+/// Names the cluster, for a caller that asks the PDs of several.
 fn refusal(cluster: ClusterId, name: &str, error: &str) -> serde_json::Value {
     json!({
         "error": format!("this PD of cluster `{name}` is not the leader: {error}"),
@@ -185,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_does_not_lead_says_whose_pd_it_is() {
+    fn a_standby_names_its_cluster_when_it_refuses() {
         let said = refusal(ClusterId(2), "west", "there is no leader at the moment");
         assert_eq!((&said["cluster"], &said["name"]), (&json!(2), &json!("west")));
         assert!(said["error"].as_str().is_some_and(|line| line.contains("no leader")), "{said}");

@@ -1,6 +1,7 @@
 //! Builds the status page's data: every cluster that this PD knows, the links between them in both
 //! directions, and a one-sentence health summary. No I/O.
 
+use crate::history::Link;
 use crate::state::summary;
 use flotilla_topology::api::{ClusterMap, ClusterStatus, LinkState, LinkStatus, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
@@ -18,6 +19,20 @@ pub struct Overview {
     pub clusters: Vec<ClusterView>,
     /// Links between any two of them.
     pub links: Vec<LinkView>,
+}
+
+impl Overview {
+    /// Turns a healthy verdict into a warning if a link lags by more than the RPO.
+    pub fn check_rpo(&mut self, rpo_seconds: Option<f64>) {
+        let worst = self.links.iter().max_by(|a, b| a.lag_seconds.total_cmp(&b.lag_seconds));
+        if let (Level::Ok, Some(link), Some(rpo)) = (self.verdict.level, worst, rpo_seconds)
+            && link.lag_seconds > rpo
+        {
+            let (lag, rpo) = (duration(link.lag_seconds), duration(rpo));
+            let sentence = format!("{}→{} lags by {lag}: the RPO is {rpo}.", link.from, link.to);
+            self.verdict = Verdict { level: Level::Warn, sentence };
+        }
+    }
 }
 
 /// Overall health.
@@ -66,6 +81,13 @@ pub struct ClusterView {
     pub silent: Vec<String>,
 }
 
+impl ClusterView {
+    /// Its status, unless its PD has stopped answering since.
+    pub fn current(&self) -> Option<&ClusterStatus> {
+        self.status.as_ref().filter(|_| self.error.is_none())
+    }
+}
+
 /// A link between two clusters, over all its groups. Numbers are of the sending side.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct LinkView {
@@ -73,7 +95,8 @@ pub struct LinkView {
     pub from: String,
     /// Name of the receiving cluster.
     pub to: String,
-    /// The worst of its groups; `None` when nobody tells.
+    /// The worst of its groups, with `live` and `catching-up` told apart by the lag; `None` when no
+    /// group reports.
     pub state: Option<LinkState>,
     /// What was seen last in the worst group, or why nobody tells.
     pub detail: String,
@@ -261,9 +284,10 @@ fn link_between(from: &ClusterView, to: &ClusterView) -> Option<LinkView> {
     view.lag_group = lag.group;
     match links.iter().max_by_key(|link| (link.state, link.backlog_entries)) {
         Some(worst) => {
-            view.state = Some(worst.state);
+            view.state = Link::of(status, peer).state();
             view.detail.clone_from(&worst.detail);
-            view.affected = links.iter().filter(|link| link.state == worst.state).count();
+            let as_bad = links.iter().filter(|link| link.state == worst.state).count();
+            view.affected = if view.state == Some(worst.state) { as_bad } else { links.len() };
         }
         None if view.groups_wanted == 0 => {
             view.detail = "no namespace is synced, so nothing is sent".to_owned();
@@ -313,7 +337,8 @@ fn verdict(clusters: &[ClusterView], links: &[LinkView]) -> Verdict {
         // What an operator wanted, or what mends itself, is no disaster.
         let mild = link.state.is_some_and(|state| state <= LinkState::Disconnected);
         let level = if mild { Level::Warn } else { Level::Bad };
-        return say(level, broken_sentence(link));
+        let unreachable = unreachable_sentence(clusters, links).filter(|_| mild);
+        return say(level, unreachable.unwrap_or_else(|| broken_sentence(link)));
     }
     if let Some(cluster) = clusters.iter().find(|cluster| !cluster.silent.is_empty()) {
         let who = cluster.silent.join(", ");
@@ -364,6 +389,21 @@ fn different_sentence(link: &LinkView) -> String {
         n => format!("{n} slots"),
     };
     format!("{} and {} differ in {slots}: each serves its own data.", link.from, link.to)
+}
+
+/// A cluster whose PD does not answer and to which every known link is down. From here a lost
+/// region and a partition look the same.
+fn unreachable_sentence(clusters: &[ClusterView], links: &[LinkView]) -> Option<String> {
+    let is_unreachable = |cluster: &&ClusterView| {
+        let states = links.iter().filter(|it| it.to == cluster.name).filter_map(|it| it.state);
+        let states: BTreeSet<LinkState> = states.collect();
+        cluster.asked && cluster.current().is_none() && states == [LinkState::Disconnected].into()
+    };
+    let lost = clusters.iter().filter(is_unreachable).map(|cluster| cluster.name.as_str());
+    let lost: Vec<&str> = lost.collect();
+    let here = &clusters.first()?.name;
+    (!lost.is_empty())
+        .then(|| format!("{here} cannot reach {}. Local writes continue.", lost.join(" or ")))
 }
 
 fn broken_sentence(link: &LinkView) -> String {

@@ -235,6 +235,7 @@ async fn who_hears_of_another_life_has_it_in_its_file() {
 /// A topology file with east and west.
 pub fn two_clusters(world: &World) -> std::path::PathBuf {
     let path = world.file("topology.toml");
+    let [east, west] = world.absent_pds();
     std::fs::write(
         &path,
         r#"
@@ -250,15 +251,17 @@ pub fn two_clusters(world: &World) -> std::path::PathBuf {
         id = 1
         name = "east"
         datacenters = ["east"]
-        pd = ["127.0.0.1:7510"]
+        pd = ["EAST_PD"]
         syncers = ["127.0.0.1:7610"]
         [[cluster]]
         id = 2
         name = "west"
         datacenters = ["west"]
-        pd = ["127.0.0.1:7520"]
+        pd = ["WEST_PD"]
         syncers = ["127.0.0.1:7620"]
-        "#,
+        "#
+        .replace("EAST_PD", &east)
+        .replace("WEST_PD", &west),
     )
     .unwrap();
     path

@@ -1,6 +1,6 @@
 //! Stateless PDs backed by a real etcd.
 
-use crate::page::json;
+use crate::page::{json, rates, record_rate};
 use crate::world::*;
 use flotilla_net::pd_client::PdError;
 use flotilla_pd::config::{EtcdConfig, StoreConfig};
@@ -104,6 +104,22 @@ async fn one_leads_and_the_other_takes_over() {
     let again = status(&world.admin(&[&third])).await.map;
     assert_eq!(lasting(&again), lasting(&after));
     third.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_survives_a_change_of_leader() {
+    let (world, etcd) = (World::new(), etcd());
+    let first = start(config(&world, &etcd, "pd-1")).await;
+    record_rate(&world, &first, &first, 100.0).await;
+    // A standby also copies what was recorded before it started.
+    let second = start(config(&world, &etcd, "pd-2")).await;
+    record_rate(&world, &first, &second, 200.0).await;
+    first.shutdown().await;
+    record_rate(&world, &second, &second, 300.0).await;
+    let mut seen = rates(&second, "range=300").await;
+    seen.dedup();
+    assert_eq!(seen, [100.0, 200.0, 300.0]);
+    second.shutdown().await;
 }
 
 /// What a PD feels that slept through the end of its lease while another one took over.

@@ -3,11 +3,13 @@
 use crate::embedded::two_clusters;
 use crate::world::*;
 use flotilla_pd::Pd;
-use flotilla_topology::api::{LinkState, LinkStatus, PdRequest};
+use flotilla_topology::api::{LinkState, LinkStatus, NodeReport, NodeUsage, PdRequest, VERSION};
 use flotilla_topology::ids::{ClusterId, Role};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+
+const POLL: std::time::Duration = std::time::Duration::from_millis(100);
 
 async fn get(pd: &Pd, path: &str) -> String {
     let mut tcp = TcpStream::connect(pd.http_addr()).await.unwrap();
@@ -37,9 +39,13 @@ async fn the_page_is_whole_and_asks_nobody_else() {
     let page = get(&pd, "/").await;
     let head = page.to_lowercase();
     assert!(head.contains("content-security-policy: default-src 'none'; script-src 'self'"));
-    for asset in ["/app.js", "/style.css", "/icon.svg"] {
-        assert!(page.contains(asset), "{asset} is not on the page");
-        let text = get(&pd, asset).await;
+    assert!(head.contains("require-trusted-types-for 'script'"));
+    assert!(get(&pd, "/vendor/uplot/LICENSE").await.contains("The MIT License"));
+    let files = std::fs::read_dir("src/page").unwrap();
+    let files = files.map(|file| format!("/{}", file.unwrap().file_name().display()));
+    let served = |path: &String| [".js", ".css", ".svg"].iter().any(|end| path.ends_with(end));
+    for asset in files.filter(served).chain(["/app.js".to_owned()]) {
+        let text = get(&pd, &asset).await;
         assert!(text.starts_with("HTTP/1.0 200"), "{asset}");
         let allowed = text.replace("http://www.w3.org/2000/svg", "");
         assert!(!allowed.contains("http://") && !allowed.contains("https://"), "{asset}");
@@ -64,9 +70,10 @@ async fn the_page_is_whole_and_asks_nobody_else() {
 /// The two clusters, with the true address of the PD of west after one where nobody is.
 fn topology_with(world: &World, west: &Pd) -> std::path::PathBuf {
     let text = std::fs::read_to_string(two_clusters(world)).unwrap();
-    let both = format!("\"127.0.0.1:7520\", \"{}\"", west.rpc_addr());
+    let absent = format!("{:?}", world.absent_pds()[1]);
+    let both = format!("{absent}, \"{}\"", west.rpc_addr());
     let path = world.file("topology-east.toml");
-    std::fs::write(&path, text.replace("\"127.0.0.1:7520\"", &both)).unwrap();
+    std::fs::write(&path, text.replace(&absent, &both)).unwrap();
     path
 }
 
@@ -137,12 +144,24 @@ async fn both_directions_of_a_link_are_shown() {
         "{sentence}"
     );
 
+    let copied = async {
+        loop {
+            let history = json(&east, "/api/v1/history?range=60").await;
+            let mut series = history["series"].as_array().unwrap().iter();
+            if series.any(|it| it["cluster"] == "west" && it["name"] == "backlog_entries") {
+                break;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    within("east has copied the history of west", copied).await;
+
     // Nobody listens where west's PD was told that east's does: it says so.
     let told = async {
         loop {
             let seen = json(&west, "/api/v1/overview").await;
             let error = seen["clusters"][1]["error"].as_str().unwrap_or_default();
-            if error.contains("its PD at 127.0.0.1:7510") {
+            if error.contains(&format!("its PD at {}", world.absent_pds()[0])) {
                 break;
             }
         }
@@ -150,4 +169,58 @@ async fn both_directions_of_a_link_are_shown() {
     within("west says whom it cannot reach", told).await;
     east.shutdown().await;
     west.shutdown().await;
+}
+
+/// Has node `n1` report a rate of commands until the history of `pd` shows it.
+pub async fn record_rate(world: &World, leader: &Pd, pd: &Pd, commands_per_second: f64) {
+    let n1 = world.client(&[leader], Role::Node, "n1");
+    register(&n1, "n1").await.unwrap();
+    let usage = Some(Box::new(NodeUsage { commands_per_second, ..NodeUsage::default() }));
+    let report = Some(NodeReport { usage, ..NodeReport::default() });
+    let heartbeat = PdRequest::NodeHeartbeat { name: "n1".into(), replicas: vec![], report };
+    let recorded = async {
+        while !rates(pd, "range=300").await.contains(&commands_per_second) {
+            n1.call(heartbeat.clone()).await.unwrap();
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    within("the rate is recorded", recorded).await;
+}
+
+/// The known values of `commands_per_second`.
+pub async fn rates(pd: &Pd, query: &str) -> Vec<f64> {
+    let history = json(pd, &format!("/api/v1/history?{query}")).await;
+    let series = history["series"].as_array().unwrap().iter();
+    let series = series.filter(|series| series["name"] == "commands_per_second");
+    series.flat_map(|it| it["values"].as_array().unwrap()).filter_map(Value::as_f64).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_history_survives_a_restart_and_bad_queries_are_explained() {
+    let world = World::new();
+    let pd = start(world.config("pd")).await;
+    record_rate(&world, &pd, &pd, 250.0).await;
+    let versions = json(&pd, "/api/v1/status").await["health"]["versions"].clone();
+    assert_eq!(versions[0], serde_json::json!({"role": "node", "name": "n1", "version": VERSION}));
+    pd.shutdown().await;
+
+    let pd = start(world.config("pd")).await;
+    for query in ["", "range=86400"] {
+        assert!(rates(&pd, query).await.contains(&250.0), "{query}");
+    }
+    let events = json(&pd, "/api/v1/events").await;
+    assert_eq!(events.as_array().unwrap().last().unwrap()["text"], "PD `pd` is now the leader.");
+    for (query, error) in [
+        ("history?range=0", "range must be 1 to 86400"),
+        ("history?range=86401", "range must be 1 to 86400"),
+        ("history?range=7200&step=1", "at most 3600"),
+        ("history?step=5", "step must be 1 or 60"),
+        ("history?range=soon", "range"),
+        ("history?since=1", "unknown field"),
+        ("events?limit=0", "limit must be 1 to 1000"),
+    ] {
+        let answer = get(&pd, &format!("/api/v1/{query}")).await;
+        assert!(answer.starts_with("HTTP/1.0 400") && answer.contains(error), "{answer}");
+    }
+    pd.shutdown().await;
 }

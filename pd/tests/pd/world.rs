@@ -26,12 +26,24 @@ pub const PATIENCE: Duration = Duration::from_secs(40);
 pub struct World {
     pub dir: TempDir,
     authority: Authority,
+    /// Ports that are reserved for this test and refuse connections.
+    closed: [tokio::net::TcpSocket; 2],
 }
 
 impl World {
     pub fn new() -> World {
         let authority = Authority::create("pd tests", 1).unwrap();
-        World { dir: tempfile::tempdir().unwrap(), authority }
+        let closed = [(); 2].map(|()| {
+            let socket = tokio::net::TcpSocket::new_v4().unwrap();
+            socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+            socket
+        });
+        World { dir: tempfile::tempdir().unwrap(), authority, closed }
+    }
+
+    /// Addresses for the PDs of east and west at which nothing listens.
+    pub fn absent_pds(&self) -> [String; 2] {
+        self.closed.each_ref().map(|socket| socket.local_addr().unwrap().to_string())
     }
 
     pub fn tls(&self, cluster: ClusterId, role: Role, name: &str) -> Tls {

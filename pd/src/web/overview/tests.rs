@@ -1,9 +1,10 @@
 //! The page's summary sentence in each situation.
 
 use super::*;
+use crate::web::stakes::{ClusterStake, Stake, stakes};
 use flotilla_topology::api::{
     ClusterHealth, ClusterMap, GroupInfo, GroupLag, LinkAudit, NamespaceInfo, NamespaceSpec,
-    NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus,
+    NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus, SafeTime,
 };
 use flotilla_topology::ids::{LogId, NamespaceId};
 use flotilla_topology::slot::SlotRange;
@@ -233,15 +234,15 @@ fn it_never_looks_better_than_what_pd_complains_of() {
 #[test]
 fn who_cannot_be_asked_is_no_reason_to_worry() {
     let unknown = || Source { asked: false, ..source(WEST, "west", None) };
-    let with = |state, waiting| {
-        let links = [1, 2].map(|group| link(group, WEST, state, 31.0, waiting));
+    let with = |state, lag_ms, waiting| {
+        let links = [1, 2].map(|group| link(group, WEST, state, lag_ms, waiting));
         let east = source(EAST, "east", Some(status(EAST, WEST, links.into())));
         overview("pd-1", vec![east, unknown()])
     };
-    let seen = with(LinkState::Live, 0);
+    let seen = with(LinkState::Live, 31.0, 0);
     says(&seen, Level::Ok, "All links from east live. Worst lag 31 ms east→west, group 1.");
     assert_eq!(seen.links.len(), 1);
-    let behind = with(LinkState::CatchingUp, 4);
+    let behind = with(LinkState::CatchingUp, 3100.0, 4);
     assert!(behind.verdict.sentence.starts_with("east→west is catching up, 8 entries behind."));
 }
 
@@ -305,4 +306,87 @@ fn without_a_synced_namespace_nothing_is_missed() {
     ];
     let seen = overview("pd-1", clusters);
     says(&seen, Level::Ok, "All 2 groups have a leader. No namespace is synced.");
+}
+
+#[test]
+fn the_lag_decides_between_live_and_catching_up_and_is_compared_with_the_rpo() {
+    let with = |state, lag_ms| both([1, 2].map(|it| link(it, WEST, state, lag_ms, 3)).into());
+    assert_eq!(with(LinkState::Live, 4000.0).links[0].state, Some(LinkState::CatchingUp));
+    let mut batching = with(LinkState::CatchingUp, 700.0);
+    batching.check_rpo(Some(1.0));
+    says(&batching, Level::Ok, "All links live. Worst lag 700 ms east→west, group 1.");
+    batching.check_rpo(Some(0.5));
+    says(&batching, Level::Warn, "east→west lags by 700 ms: the RPO is 500 ms.");
+}
+
+fn cluster_stakes(seen: &Overview, rpo_seconds: Option<f64>) -> Vec<ClusterStake> {
+    let of_cluster = |stake| match stake {
+        Stake::Cluster(stake) => stake,
+        other => panic!("{other:?}"),
+    };
+    stakes(&seen.clusters, rpo_seconds).into_iter().map(of_cluster).collect()
+}
+
+#[test]
+fn a_lost_region_is_named_with_the_safe_time_of_the_survivor() {
+    let links = [1, 2].map(|group| link(group, WEST, LinkState::Disconnected, 9000.0, 5));
+    let mut east = status(EAST, WEST, links.into());
+    let (received_ms, delivered_ms) = (Some(1_000), Some(2_000));
+    let time = SafeTime { peer: WEST, namespace: NamespaceId(1), received_ms, delivered_ms };
+    east.health.as_mut().unwrap().safe_times = vec![time];
+    // The last answer of a PD that has stopped answering says nothing of the present.
+    let stale = source(WEST, "west", Some(status(WEST, EAST, vec![])));
+    let west = Source { error: Some("timeout".into()), ..stale };
+    let seen = overview("pd-1", vec![source(EAST, "east", Some(east)), west]);
+    says(&seen, Level::Warn, "east cannot reach west. Local writes continue.");
+    let [east, west] = &cluster_stakes(&seen, Some(5.0))[..] else { panic!("two clusters") };
+    assert_eq!((east.level, east.lost_seconds), (Level::Warn, Some(9.0)));
+    assert_eq!((east.survivor.as_deref(), east.safe_time_ms), (Some("west"), delivered_ms));
+    assert_eq!((west.responds, west.lost_seconds), (false, None));
+    assert_eq!((west.survivor.as_deref(), west.safe_time_ms), (Some("east"), received_ms));
+}
+
+#[test]
+fn a_write_is_at_stake_only_if_no_peer_has_it_and_an_unknown_lag_is_not_zero() {
+    let with = |lags: [(u32, u8, Option<f64>); 4]| {
+        let mut east = status(EAST, WEST, vec![]);
+        let lag = |(group, peer, seconds)| GroupLag {
+            group: GroupId(group),
+            peer: ClusterId(peer),
+            seconds,
+        };
+        east.health.as_mut().unwrap().lags = lags.map(lag).into();
+        let seen = overview("pd-1", vec![source(EAST, "east", Some(east))]);
+        let stake = cluster_stakes(&seen, Some(5.0)).remove(0);
+        (stake.level, stake.lost_seconds)
+    };
+    let known = [(1, 2, Some(30.0)), (1, 3, Some(0.5)), (2, 2, Some(2.0)), (2, 3, None)];
+    assert_eq!(with(known), (Level::Ok, Some(2.0)));
+    let unknown = [(1, 2, Some(0.0)), (1, 3, Some(0.0)), (2, 2, None), (2, 3, None)];
+    assert_eq!(with(unknown), (Level::Warn, None));
+}
+
+#[test]
+fn a_stretched_cluster_shows_which_datacenters_it_can_lose() {
+    let with = |places: [(&str, bool); 3]| {
+        let mut east = status(EAST, WEST, vec![]);
+        let (node, mut replicas) = (east.map.nodes.remove(0), Vec::new());
+        for (id, (datacenter, alive)) in (1..).zip(places) {
+            let (name, datacenter) = (format!("n{id}"), datacenter.to_owned());
+            replicas.push(ReplicaInfo { id: ReplicaId(id), node: name.clone() });
+            east.map.nodes.push(NodeInfo { name, datacenter, alive, ..node.clone() });
+        }
+        east.map.groups.iter_mut().for_each(|group| group.replicas = replicas.clone());
+        let seen = overview("pd-1", vec![source(EAST, "east", Some(east))]);
+        let counts = |stake| match stake {
+            Stake::Datacenter(it) => (it.level, it.groups_without_quorum, it.groups_losing_writes),
+            other => panic!("{other:?}"),
+        };
+        stakes(&seen.clusters, None).into_iter().map(counts).collect::<Vec<_>>()
+    };
+    let (safe, last_majority) = ((Level::Ok, 0, 0), (Level::Warn, 2, 0));
+    assert_eq!(with([("a", true), ("b", true), ("c", true)]), [safe; 3]);
+    let one_down = with([("a", false), ("b", true), ("c", true)]);
+    assert_eq!(one_down, [(Level::Warn, 0, 0), last_majority, last_majority]);
+    assert_eq!(with([("a", true), ("a", true), ("b", true)]), [(Level::Warn, 2, 2), safe]);
 }

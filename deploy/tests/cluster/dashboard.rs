@@ -1,0 +1,40 @@
+//! The dashboard in Chromium, against a demo under load. The scripts are in `tests/dashboard`.
+//! `FLOTILLA_SCREENSHOTS` names a directory for a screenshot of each state.
+
+use crate::clients::libraries;
+use crate::harness::{Demo, FLOTILLA, alone, said};
+use std::process::{Command, Stdio};
+
+fn browse(script: &str, demo_args: &[&str]) {
+    let installed = libraries().join("playwright/node_modules");
+    assert!(installed.exists(), "{} is missing: run `make setup-test`", installed.display());
+    let _alone = alone();
+    let demo = Demo::start(&[&["--load"], demo_args].concat());
+    let output = Command::new("node")
+        .arg(format!("tests/dashboard/{script}"))
+        .envs([("FLOTILLA_BIN", FLOTILLA), ("FLOTILLA_STATE", demo.state.as_str())])
+        .env("NODE_PATH", installed)
+        .stdin(Stdio::null())
+        .output()
+        .expect("node starts");
+    assert!(output.status.success(), "{script}: {}", said(&output));
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    demo.stop();
+}
+
+#[test]
+fn the_dashboard_follows_a_cut_a_catch_up_and_the_loss_of_a_region() {
+    browse("outage.js", &[]);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_dashboard_shows_three_regions_also_on_a_phone_and_in_dark_mode() {
+    browse("three_regions.js", &["--datacenters", "east,west,north", "--nodes", "1"]);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_dashboard_shows_a_stretched_cluster_and_keeps_its_history_when_pd_is_killed() {
+    browse("stretched.js", &["--mode", "stretched", "--datacenters", "east,west,north"]);
+}

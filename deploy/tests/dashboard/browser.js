@@ -1,0 +1,135 @@
+// What the dashboard's tests share: Chromium, the demo's commands, and waiting for conditions.
+
+/* global document */
+
+const assert = require("node:assert/strict");
+const { execFile } = require("node:child_process");
+const fs = require("node:fs");
+const path = require("node:path");
+const { setTimeout: sleep } = require("node:timers/promises");
+const { promisify } = require("node:util");
+const { chromium } = require("playwright-core");
+
+const WAIT_MAX_MS = 60000;
+const FLAGS = [
+  "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
+  "--disable-component-update", "--disable-sync",
+];
+const PHONE = { viewport: { width: 375, height: 740 }, isMobile: true, hasTouch: true };
+
+const { FLOTILLA_BIN, FLOTILLA_STATE, FLOTILLA_SCREENSHOTS, FLOTILLA_CHROMIUM } = process.env;
+const { clusters } = JSON.parse(fs.readFileSync(FLOTILLA_STATE, "utf8"));
+const origin = `http://${clusters[0].pd[0].http}`;
+const run = promisify(execFile);
+
+const flotilla = (...words) => run(FLOTILLA_BIN, [...words, "--state", FLOTILLA_STATE]);
+const demo = (...words) => run(FLOTILLA_BIN, ["demo-ctl", "--state", FLOTILLA_STATE, ...words]);
+
+async function set(cluster, key, value) {
+  const [host, port] = clusters.find(({ name }) => name === cluster).nodes[0].resp.split(":");
+  const { stdout } = await run("redis-cli", ["-h", host, "-p", port, "SET", key, value]);
+  assert.equal(stdout.trim(), "OK");
+}
+
+/** Repeats `check` until it does not throw, and returns its result. */
+async function eventually(check) {
+  const deadline = Date.now() + WAIT_MAX_MS;
+  for (;;) {
+    try {
+      return await check();
+    } catch (error) {
+      if (Date.now() > deadline) throw error;
+    }
+    await sleep(200);
+  }
+}
+
+/** Waits until the text of an element matches, and returns the match. */
+function shows(locator, pattern) {
+  return eventually(async () => {
+    const text = (await locator.innerText()).replace(/\s+/g, " ");
+    assert.match(text, pattern);
+    return text.match(pattern);
+  });
+}
+
+const link = (page, from, to) => page.getByRole("article", { name: `${from} to ${to}` });
+const cluster = (page, name) => page.getByRole("article", { name: `Cluster ${name}` });
+const chart = (card, title) => card.getByRole("group", { name: title });
+
+/** The time and the first value that a chart's legend shows. An unknown value is null. */
+async function legend(figure) {
+  return figure.evaluate((element) => {
+    const value = element.querySelector("data").getAttribute("value");
+    const at = Date.parse(element.querySelector("time")?.dateTime);
+    return { at, value: value === null ? null : Number(value) };
+  });
+}
+
+/** Reads a chart with the keyboard, from its newest point back to the time `since`. */
+async function readChart(figure, since) {
+  const points = [];
+  await figure.press("End");
+  for (let point = await legend(figure); point.at >= since; point = await legend(figure)) {
+    assert.notEqual(point.at, points[0]?.at, "the chart starts too late");
+    points.unshift(point);
+    await figure.page().keyboard.press("ArrowLeft");
+  }
+  await figure.blur();
+  return points;
+}
+
+async function screenshot(page, name) {
+  if (!FLOTILLA_SCREENSHOTS) return;
+  await page.screenshot({ path: path.join(FLOTILLA_SCREENSHOTS, `${name}.png`), fullPage: true });
+}
+
+async function assertFitsWidth(page) {
+  const width = await page.evaluate(() => document.documentElement.scrollWidth);
+  assert.ok(width <= page.viewportSize().width, `the page is ${width} px wide`);
+}
+
+function findChromium() {
+  const candidates = process.env.PATH.split(path.delimiter).map((it) => path.join(it, "chromium"));
+  const found = FLOTILLA_CHROMIUM ?? candidates.find((file) => fs.existsSync(file));
+  assert.ok(found, "chromium is not on PATH: run `make setup-test`, or set FLOTILLA_CHROMIUM");
+  return found;
+}
+
+/**
+ * Runs `body` with a function that opens the dashboard. It fails if a page has a script error,
+ * breaks its security policy, or sends a request to anything but PD.
+ */
+async function test(body) {
+  const browser = await chromium.launch({ executablePath: findChromium(), args: FLAGS });
+  const errors = [];
+  const open = async (options = {}, prepare = async () => {}) => {
+    const viewport = { width: 1280, height: 900 };
+    const page = await browser.newPage({ viewport, timezoneId: "UTC", ...options });
+    page.on("pageerror", (error) => errors.push(error.stack));
+    page.on("console", (message) => {
+      const isError = message.type() === "error" && !message.text().includes("net::ERR_");
+      if (isError) errors.push(message.text());
+    });
+    page.on("request", (request) => {
+      if (!request.url().startsWith(`${origin}/`)) errors.push(`a request to ${request.url()}`);
+    });
+    await prepare(page);
+    await page.goto(`${origin}/?range=120`);
+    return page;
+  };
+  try {
+    await body(open);
+    assert.deepEqual(errors, []);
+  } catch (error) {
+    console.error(error, errors);
+    process.exitCode = 1;
+  } finally {
+    await browser.close();
+  }
+}
+
+module.exports = {
+  PHONE, assertFitsWidth, chart, cluster, clusters, demo, eventually, flotilla, legend, link,
+  origin, readChart, screenshot, set, shows, sleep, test,
+};

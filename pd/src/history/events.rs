@@ -1,0 +1,262 @@
+//! Finds events by comparing a cluster's consecutive statuses. No I/O.
+//!
+//! Each status is reduced to a [`Fact`] per subject, such as a member or a link. A change becomes
+//! an event once it has held for two samples, so a blip between two heartbeats is not listed.
+
+use super::links::Link;
+use crate::state::summary;
+use flotilla_topology::api::{ClusterHealth, ClusterStatus, LinkState, OperationState, Standing};
+use flotilla_topology::ids::{ClusterId, Role};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A new leader has heard from every live member after this many samples.
+const WARM_UP_SAMPLES: u32 = 4;
+
+/// Something that happened in a cluster. It names no keys or values.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Event {
+    /// When it was first seen, in seconds since 1970.
+    pub at: u64,
+    /// The time of the sample that it was recorded with.
+    pub recorded: u64,
+    pub level: Severity,
+    /// One sentence. Names are between backquotes.
+    pub text: String,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Severity {
+    /// A recovery.
+    Ok,
+    Warn,
+    Bad,
+    /// A change that is neither good nor bad.
+    #[serde(other)]
+    Info,
+}
+
+/// The condition of one subject.
+#[derive(Debug, Clone)]
+pub(super) struct Fact {
+    /// What is compared between samples.
+    state: String,
+    level: Severity,
+    /// The event when the subject gets into this state.
+    text: String,
+    /// The events when a subject that is fine appears, and when a subject disappears.
+    added: Option<String>,
+    removed: Option<String>,
+}
+
+impl Fact {
+    fn new(level: Severity, text: String) -> Fact {
+        Fact { state: text.clone(), level, text, added: None, removed: None }
+    }
+
+    /// For a text with details that may change while the state does not.
+    fn in_state(self, state: &str) -> Fact {
+        Fact { state: state.to_owned(), ..self }
+    }
+
+    fn is_trouble(&self) -> bool {
+        matches!(self.level, Severity::Warn | Severity::Bad)
+    }
+}
+
+pub(super) type Facts = BTreeMap<String, Fact>;
+
+/// Lives for one term of a leading PD.
+#[derive(Default)]
+pub(super) struct Watcher {
+    samples: u32,
+    settled: Facts,
+    /// Subjects that differed at the last sample: their state then, and its time.
+    pending: BTreeMap<String, (Option<String>, u64)>,
+}
+
+impl Watcher {
+    /// The events of the sample at time `now`. `pd` is the name of this PD.
+    pub fn observe(&mut self, pd: &str, mut facts: Facts, now: u64) -> Vec<Event> {
+        let event = |at, (level, text)| Event { at, recorded: now, level, text };
+        self.samples = self.samples.saturating_add(1);
+        if self.samples == 1 {
+            return vec![event(now, (Severity::Info, format!("PD `{pd}` is now the leader.")))];
+        }
+        if self.samples <= WARM_UP_SAMPLES {
+            // Trouble is left out, so that it is listed as new if it stays.
+            facts.retain(|_, fact| !fact.is_trouble());
+            self.settled = facts;
+            return Vec::new();
+        }
+        let (mut events, mut pending) = (Vec::new(), std::mem::take(&mut self.pending));
+        let subjects: BTreeSet<String> = facts.keys().chain(self.settled.keys()).cloned().collect();
+        for subject in subjects {
+            let fact = facts.remove(&subject);
+            let state = fact.as_ref().map(|fact| fact.state.clone());
+            if state.as_ref() == self.settled.get(&subject).map(|fact| &fact.state) {
+                continue;
+            }
+            let Some((_, since)) = pending.remove(&subject).filter(|(was, _)| *was == state) else {
+                self.pending.insert(subject, (state, now));
+                continue;
+            };
+            let before = self.settled.remove(&subject);
+            events.extend(change(before, fact.clone()).map(|change| event(since, change)));
+            self.settled.extend(fact.map(|fact| (subject, fact)));
+        }
+        events
+    }
+}
+
+fn change(before: Option<Fact>, after: Option<Fact>) -> Option<(Severity, String)> {
+    match (before, after) {
+        (None, Some(fact)) if !fact.is_trouble() => Some((Severity::Info, fact.added?)),
+        (_, Some(fact)) => Some((fact.level, fact.text)),
+        (before, None) => Some((Severity::Info, before?.removed?)),
+    }
+}
+
+/// The facts of a status. `unreachable` are the clusters whose PDs do not answer this one.
+pub(super) fn facts(
+    status: &ClusterStatus,
+    unreachable: &BTreeSet<ClusterId>,
+    rpo_seconds: Option<f64>,
+) -> Facts {
+    let mut facts = Facts::new();
+    map_facts(&mut facts, status);
+    if let Some(health) = &status.health {
+        member_facts(&mut facts, health);
+        operation_facts(&mut facts, health);
+    }
+    for peer in &status.map.peers {
+        let link = Link::of(status, peer);
+        peer_facts(&mut facts, &link, unreachable.contains(&peer.id));
+        link_facts(&mut facts, &link, rpo_seconds);
+    }
+    let problems = match status.problems.first() {
+        Some(first) => Fact::new(Severity::Warn, format!("First problem: {}.", summary(first))),
+        None => Fact::new(Severity::Ok, "No problems are left.".to_owned()),
+    };
+    let state = if status.problems.is_empty() { "none" } else { "some" };
+    facts.insert("problems".to_owned(), problems.in_state(state));
+    facts
+}
+
+fn map_facts(facts: &mut Facts, status: &ClusterStatus) {
+    let map = &status.map;
+    let level = format!("The format level is now {}.", map.level);
+    facts.insert("level".to_owned(), Fact::new(Severity::Info, level));
+    let incarnation = format!("The cluster is now at incarnation {}.", map.incarnation);
+    facts.insert("incarnation".to_owned(), Fact::new(Severity::Info, incarnation));
+    for namespace in &map.namespaces {
+        let name = &namespace.spec.name;
+        let not = if namespace.spec.synced { "" } else { "not " };
+        let fact = Fact {
+            added: Some(format!("Namespace `{name}` was created.")),
+            removed: Some(format!("Namespace `{name}` was dropped.")),
+            ..Fact::new(Severity::Info, format!("Namespace `{name}` is now {not}synced."))
+        };
+        facts.insert(format!("namespace {}", namespace.id), fact);
+    }
+}
+
+fn member_facts(facts: &mut Facts, health: &ClusterHealth) {
+    let title = |role, name: &str| match role {
+        Role::Node => format!("Node `{name}`"),
+        Role::Syncer => format!("Syncer `{name}`"),
+        _ => format!("PD `{name}`"),
+    };
+    for member in &health.members {
+        let title = title(member.role, &member.name);
+        let fact = match member.alive {
+            true => Fact::new(Severity::Ok, format!("{title} is up again.")),
+            false => Fact::new(Severity::Warn, format!("{title} is down.")),
+        };
+        let added = Some(format!("{title} has joined."));
+        let removed = Some(format!("{title} was removed."));
+        facts.insert(format!("member {title}"), Fact { added, removed, ..fact });
+    }
+    for member in &health.versions {
+        let title = title(member.role, &member.name);
+        let text = format!("{title} now runs version {}.", member.version);
+        facts.insert(format!("version {title}"), Fact::new(Severity::Info, text));
+    }
+    let leaders = match health.leaderless.as_slice() {
+        [] => Fact::new(Severity::Ok, "Every group has a leader again.".to_owned()),
+        [one] => Fact::new(Severity::Bad, format!("Group {one} has no leader.")).in_state("none"),
+        all => Fact::new(Severity::Bad, format!("{} groups have no leader.", all.len()))
+            .in_state("none"),
+    };
+    facts.insert("leaders".to_owned(), leaders);
+}
+
+fn operation_facts(facts: &mut Facts, health: &ClusterHealth) {
+    for operation in &health.schedule.operations {
+        let (level, what) = match operation.state {
+            OperationState::Running => (Severity::Info, "has started"),
+            OperationState::RollingBack => (Severity::Info, "is rolling back"),
+            OperationState::Done => (Severity::Ok, "is done"),
+            OperationState::Cancelled => (Severity::Info, "was cancelled"),
+            // Not trouble, or each new leader would list the old failures again.
+            OperationState::Failed => (Severity::Info, "has failed"),
+        };
+        let text = format!("Operation {} ({}) {what}.", operation.id, operation.kind);
+        let fact = Fact { added: Some(text.clone()), ..Fact::new(level, text) };
+        facts.insert(format!("operation {}", operation.id), fact);
+    }
+}
+
+fn peer_facts(facts: &mut Facts, link: &Link<'_>, is_unreachable: bool) {
+    let name = &link.peer.name;
+    let standing = match link.peer.standing {
+        Standing::Live => Fact::new(Severity::Ok, format!("Peer `{name}` is live again.")),
+        Standing::Fenced => Fact::new(Severity::Warn, format!("Peer `{name}` is fenced.")),
+        Standing::Returning => Fact::new(Severity::Info, format!("Peer `{name}` is returning.")),
+    };
+    let added = Some(format!("Peer `{name}` was added."));
+    let removed = Some(format!("Peer `{name}` was removed."));
+    facts.insert(format!("peer {name}"), Fact { added, removed, ..standing });
+    let pd = match is_unreachable {
+        true => Fact::new(Severity::Warn, format!("The PD of `{name}` is not responding.")),
+        false => Fact::new(Severity::Ok, format!("The PD of `{name}` responds again.")),
+    };
+    facts.insert(format!("peer pd {name}"), pd);
+}
+
+fn link_facts(facts: &mut Facts, link: &Link<'_>, rpo_seconds: Option<f64>) {
+    let name = &link.peer.name;
+    if let Some(state) = link.state() {
+        let (level, what) = match state {
+            LinkState::Live => (Severity::Ok, "is live"),
+            LinkState::CatchingUp => (Severity::Info, "is catching up"),
+            LinkState::Merging => (Severity::Info, "is running a full sync"),
+            LinkState::Paused => (Severity::Warn, "is paused"),
+            LinkState::Fenced => (Severity::Info, "is stopped by the fence"),
+            LinkState::Disconnected => (Severity::Warn, "is disconnected"),
+            LinkState::Stalled => (Severity::Bad, "is stalled"),
+            LinkState::Parked => (Severity::Bad, "is parked because of clock skew"),
+            LinkState::Refused => (Severity::Bad, "is refused by the receiver"),
+            LinkState::NeedsMerge => (Severity::Bad, "needs a full sync"),
+        };
+        let text = format!("The link to `{name}` {what}.");
+        let fact = Fact { added: Some(text.clone()), ..Fact::new(level, text) };
+        facts.insert(format!("link {name}"), fact);
+    }
+    let is_known = |rpo: &f64| link.lag.complete || link.lag.at_least > *rpo;
+    if let Some(rpo) = rpo_seconds.filter(is_known) {
+        let (level, what) = match link.lag.at_least > rpo {
+            true => (Severity::Warn, "exceeds"),
+            false => (Severity::Ok, "is back within"),
+        };
+        let text = format!("The lag to `{name}` {what} the RPO of {rpo} s.");
+        facts.insert(format!("rpo {name}"), Fact::new(level, text));
+    }
+    let mut audits = link.groups.iter().filter_map(|group| group.audit.as_ref());
+    let data = match audits.any(|audit| audit.different_slots > 0) {
+        true => Fact::new(Severity::Bad, format!("The data differs from that of `{name}`.")),
+        false => Fact::new(Severity::Ok, format!("No difference from `{name}` is reported now.")),
+    };
+    facts.insert(format!("data {name}"), data);
+}

@@ -1,0 +1,163 @@
+// The parts of PD's JSON that the page reads. The Rust types are in `topology/src/api`,
+// `pd/src/web` and `pd/src/history`.
+
+export type Level = "ok" | "warn" | "bad";
+
+export interface Overview {
+  page: string;
+  pd: string;
+  now_ms: number;
+  rpo_seconds: number | null;
+  verdict: { level: Level; sentence: string };
+  stakes: (ClusterStake | DatacenterStake)[];
+  current: Record<string, Record<string, number | undefined> | undefined>;
+  clusters: Cluster[];
+  links: Link[];
+}
+
+export interface ClusterStake {
+  kind: "cluster";
+  name: string;
+  level: Level;
+  responds: boolean;
+  replicated: boolean;
+  lost_seconds: number | null;
+  survivor: string | null;
+  safe_time_ms: number | null;
+  unsynced: string[];
+  homes: string[];
+}
+
+export interface DatacenterStake {
+  kind: "datacenter";
+  name: string;
+  cluster: string;
+  level: Level;
+  responds: boolean;
+  groups: number;
+  groups_without_quorum: number;
+  groups_losing_writes: number;
+}
+
+export interface Cluster {
+  id: number;
+  name: string;
+  here: boolean;
+  error: string | null;
+  status: Status | null;
+  leaders: Record<string, string | undefined>;
+  leaderless: number[];
+}
+
+export interface Link {
+  from: string;
+  to: string;
+  state: string | null;
+  detail: string;
+  groups: number;
+  groups_wanted: number;
+  affected: number;
+  current_lag_seconds: number | null;
+  lag_seconds: number;
+  lag_p50_seconds: number | null;
+  lag_p99_seconds: number | null;
+  backlog_entries: number;
+  backlog_bytes: number;
+  rtt_ms: number | null;
+  standing: string | null;
+  merge_done: number | null;
+  different_slots: number;
+  undecided_slots: number;
+  audit_age_seconds: number | null;
+}
+
+export interface Status {
+  map: {
+    epoch: number;
+    level?: number;
+    nodes: Member[];
+    syncers: Member[];
+    namespaces: { id: number; name: string; synced: boolean }[];
+    groups: Group[];
+    peers: { id: number; name: string }[];
+  };
+  links: GroupLink[];
+  problems: string[];
+  health?: Health | null;
+}
+
+export interface Member {
+  name: string;
+  datacenter: string;
+  alive: boolean;
+}
+
+export interface Group {
+  id: number;
+  namespace: number;
+  slots: { first: number; last: number };
+  replicas: { id: number; node: string }[];
+  learners: { syncer: string }[];
+  preferred_leader: string;
+}
+
+export interface GroupLink {
+  group: number;
+  peer: number;
+  state: string;
+  detail: string;
+  backlog_entries: number;
+}
+
+export interface Health {
+  members: { role: string; name: string; alive: boolean; leads: boolean }[];
+  versions?: { role: string; name: string; version: string }[];
+  usage?: Record<string, Usage | undefined>;
+  homes?: { namespace: string; name: string; state: string }[];
+  schedule?: { operations: Operation[]; paused: boolean };
+  safe_times?: { peer: number; received_ms?: number; delivered_ms?: number }[];
+  lags: { group: number; peer: number; seconds: number | null }[];
+  notices: string[];
+}
+
+export interface Usage {
+  commands_per_second: number;
+  disk?: { free_bytes: number; total_bytes: number };
+  replica_lag_seconds: number;
+}
+
+export interface Operation {
+  id: number;
+  kind: string;
+  node?: string;
+  namespace?: string;
+  group?: number;
+  state: string;
+  done: number;
+  total: number;
+  detail?: string;
+}
+
+export type Values = (number | null)[];
+
+export interface Series {
+  cluster: string;
+  name: string;
+  label?: string;
+  values: Values;
+}
+
+export interface Points {
+  start: number;
+  end: number;
+  step: number;
+  recorded_until: Record<string, number>;
+  series: Series[];
+}
+
+export interface ClusterEvent {
+  at: number;
+  cluster: string;
+  level: Level | "info";
+  text: string;
+}

@@ -1,0 +1,175 @@
+// A card for each cluster: its load, its operations, its homes and its members.
+
+import { chart } from "./chart.js";
+import { badge, fact, make, marked, quiet, table } from "./dom.js";
+import { bytes, count, names, number, perSecond, roughSeconds, seconds } from "./format.js";
+
+/** @import { Cluster, Operation, Overview, Status } from "./api.js" */
+/** @import { Frame } from "./history.js" */
+
+/** The version of a member that reports none. */
+const UNREPORTED = "not reported";
+
+/**
+ * @param {Cluster} cluster
+ * @param {Status} status
+ */
+function members({ leaders }, { map, health }) {
+  /** @type {(role: string, name: string) => string} */
+  const version = (role, name) =>
+    health?.versions?.find((it) => it.role === role && it.name === name)?.version ?? UNREPORTED;
+  const led = Object.values(leaders);
+  const nodes = map.nodes.map((node) => {
+    const hosted = map.groups.filter((group) => group.replicas.some((it) => it.node === node.name));
+    const duty = `leads ${led.filter((it) => it === node.name).length} of ${hosted.length}`;
+    return { ...node, role: "node", duty };
+  });
+  const syncers = map.syncers.map((syncer) => ({ ...syncer, role: "syncer", duty: "syncer" }));
+  const pds = (health?.members ?? []).filter((member) => member.role === "pd")
+    .map((pd) => ({ ...pd, datacenter: "", duty: pd.leads ? "PD leader" : "PD standby" }));
+  return [...nodes, ...syncers, ...pds].map((member) => ({
+    ...member,
+    version: version(member.role, member.name),
+    usage: member.role === "node" ? health?.usage?.[member.name] : undefined,
+  }));
+}
+
+/**
+ * @param {string} cluster
+ * @param {ReturnType<typeof members>} all
+ */
+function memberTable(cluster, all) {
+  const isStretched = new Set(all.map((it) => it.datacenter).filter(Boolean)).size > 1;
+  const titles = ["Member", "Role", "Version", "#Commands", "#Replica lag", "#Disk free"];
+  return table(`Members of ${cluster}`, titles, all.map(({ usage, ...member }) => [
+    [
+      badge(member.alive ? "ok" : "bad", member.alive ? member.name : `${member.name} is down`),
+      isStretched && quiet(` ${member.datacenter}`),
+    ],
+    quiet(member.duty),
+    quiet(member.version),
+    usage && perSecond(number)(usage.commands_per_second),
+    usage && roughSeconds(usage.replica_lag_seconds),
+    usage?.disk && bytes(usage.disk.free_bytes),
+  ]));
+}
+
+/** @param {Operation} operation */
+function operationRow({ id, kind, node, namespace, group, state, done, total, detail }) {
+  const subject = [namespace, group === undefined ? undefined : `of group ${group} to`, node];
+  const what = [kind.replaceAll("_", " "), ...subject].filter(Boolean).join(" ");
+  const label = `Operation ${id}: ${what}${state === "rolling_back" ? ", rolling back" : ""}`;
+  return make("li", {},
+    make("span", {}, label),
+    make("progress", { value: done, max: Math.max(total, 1), "aria-label": label }),
+    quiet(`${done} of ${count(total, "step")}`, detail && `: ${detail}`));
+}
+
+/** @param {Status} status */
+function activities({ health }) {
+  const { operations = [], paused = false } = health?.schedule ?? {};
+  const running = operations.filter(({ state }) => ["running", "rolling_back"].includes(state));
+  /** @type {Map<string, string[]>} */
+  const homes = new Map();
+  for (const { namespace, name, state } of health?.homes ?? []) {
+    const where = `home \`${name}\`, ${state} here`;
+    homes.set(where, [...(homes.get(where) ?? []), namespace]);
+  }
+  return make("ul", { class: "activities" },
+    ...running.map(operationRow),
+    running.length === 0 && make("li", {}, quiet("No operation is running.")),
+    paused && make("li", {}, badge("warn", "Automatic moves are paused")),
+    ...[...homes].map(([where, all]) =>
+      make("li", {}, make("span", {}, ...marked(`${names(all)}: ${where}`)))));
+}
+
+/**
+ * @param {Record<string, number | undefined>} current
+ * @param {ReturnType<typeof members>} all
+ * @param {Status | null} status
+ */
+function facts(current, all, status) {
+  const disks = all.flatMap(({ usage }) => usage?.disk ?? []);
+  const [fullest] = disks.sort((a, b) => a.free_bytes - b.free_bytes);
+  const share = fullest && fullest.free_bytes / Math.max(fullest.total_bytes, 1);
+  const versions = [...new Set(all.filter((it) => it.alive).map((it) => it.version))];
+  const latency = (/** @type {string} */ kind) => {
+    const [p50, p99] = [current[`${kind}_p50_seconds`], current[`${kind}_p99_seconds`]];
+    const none = current.commands_per_second !== undefined && `no ${kind}s`;
+    return /** @type {const} */ ([seconds(p99), p50 === undefined ? none : `p50 ${seconds(p50)}`]);
+  };
+  return make("dl", { class: "facts" },
+    fact("Commands", perSecond(number)(current.commands_per_second), status && "all nodes"),
+    fact("Write p99", ...latency("write")),
+    fact("Read p99", ...latency("read")),
+    fact("Replica lag", roughSeconds(current.replica_lag_seconds), status && "slowest replica"),
+    fact("Disk free", bytes(fullest?.free_bytes),
+      fullest && `${Math.round(share * 100)} %, fullest node`, share < 0.1),
+    fact("Version", versions.length > 1 ? "mixed" : (versions[0] ?? "–"),
+      status && `format level ${status.map.level ?? 1}`, versions.length > 1));
+}
+
+/**
+ * @param {string} name
+ * @param {Frame} frame
+ */
+function charts(name, frame) {
+  const common = { frame, subject: name };
+  /** @type {(label: string, series: string, color?: string) => import("./chart.js").Line} */
+  const line = (label, series, color = "one") =>
+    ({ label, color, values: frame.values(name, series) });
+  return make("div", { class: "charts" },
+    chart({
+      ...common, title: "Commands", format: perSecond(number),
+      lines: [line("All nodes", "commands_per_second")],
+    }),
+    chart({
+      ...common, title: "Latency p99", format: seconds, least: 0.004, empty: "No commands",
+      lines: [line("Write", "write_p99_seconds"), line("Read", "read_p99_seconds", "two")],
+    }),
+    chart({
+      ...common, title: "Replica lag", format: roughSeconds,
+      lines: [line("Slowest replica", "replica_lag_seconds")],
+    }),
+    chart({
+      ...common, title: "Disk free", format: bytes,
+      lines: [line("Fullest node", "disk_free_bytes")],
+    }));
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {Overview} overview
+ * @param {Frame} frame
+ */
+function card(cluster, overview, frame) {
+  // The last status of a PD that has stopped answering would pass for the present.
+  const status = cluster.error ? null : cluster.status;
+  const all = status ? members(cluster, status) : [];
+  let [state, detail] = [badge("unknown", "unknown"), cluster.error ?? ""];
+  if (status) {
+    const { problems, map } = status;
+    const led = map.groups.length - cluster.leaderless.length;
+    state = problems.length === 0 ? badge("ok", "healthy")
+      : badge(cluster.leaderless.length ? "bad" : "warn", count(problems.length, "problem"));
+    detail = `${led} of ${count(map.groups.length, "group")} with a leader, `
+      + `${count(map.namespaces.length, "namespace")}.`;
+  }
+  return make("article", { class: "card cluster", "aria-label": `Cluster ${cluster.name}` },
+    make("header", {},
+      make("h3", {}, cluster.name, cluster.here && overview.links.length > 0 && quiet(" (here)")),
+      state),
+    make("p", { class: "detail" }, detail),
+    facts((status && overview.current[cluster.name]) ?? {}, all, status),
+    charts(cluster.name, frame),
+    status && memberTable(cluster.name, all),
+    status && activities(status));
+}
+
+/**
+ * @param {Overview} overview
+ * @param {Frame} frame
+ */
+export function clusterCards(overview, frame) {
+  return overview.clusters.map((cluster) => card(cluster, overview, frame));
+}

@@ -1,0 +1,189 @@
+// A card for each direction of each link.
+
+import { chart } from "./chart.js";
+import { badge, fact, make, marked } from "./dom.js";
+import {
+  UNKNOWN, bytes, count, moment, number, perSecond, roughSeconds, seconds,
+} from "./format.js";
+
+/** @import { Cluster, Link, Overview } from "./api.js" */
+/** @import { Frame } from "./history.js" */
+
+/** @type {Record<string, [level: string, word: string] | undefined>} */
+const STATES = {
+  live: ["ok", "live"],
+  "catching-up": ["warn", "catching up"],
+  merging: ["warn", "full sync"],
+  paused: ["warn", "paused"],
+  fenced: ["warn", "fenced"],
+  disconnected: ["warn", "disconnected"],
+  stalled: ["bad", "stalled"],
+  parked: ["bad", "parked"],
+  refused: ["bad", "refused"],
+  "needs-merge": ["bad", "needs a full sync"],
+  idle: ["info", "nothing to send"],
+  unknown: ["unknown", "unknown"],
+};
+const MOVING = ["live", "catching-up", "merging"];
+/** The time until the backlog limit is highlighted below this. */
+const LIMIT_NEAR_SECONDS = 3600;
+
+/** @param {string} state */
+export function stateBadge(state, suffix = "") {
+  const [level, word] = STATES[state] ?? ["unknown", state];
+  return badge(level, word + suffix);
+}
+
+/**
+ * The earliest safe time of all namespaces that `cluster` reports for `peer`; 0 if it is unknown.
+ * @param {Cluster | undefined} cluster
+ * @param {Cluster | undefined} peer
+ * @param {"received_ms" | "delivered_ms"} direction
+ */
+function reportedSafeTime(cluster, peer, direction) {
+  const times = (cluster?.status?.health?.safe_times ?? []).filter((it) => it.peer === peer?.id);
+  return times.length ? Math.min(...times.map((time) => time[direction] ?? 0)) : 0;
+}
+
+/**
+ * @param {Link} link
+ * @param {string} state
+ * @param {Overview} overview
+ */
+function facts(link, state, overview) {
+  const [from, to] = [link.from, link.to].map((it) => overview.clusters.find((c) => c.name === it));
+  const safe = Math.max(
+    reportedSafeTime(to, from, "received_ms"), reportedSafeTime(from, to, "delivered_ms"));
+  const isKnown = state !== "unknown";
+  const current = (/** @type {string} */ name) =>
+    (isKnown ? overview.current[link.from]?.[`${name}@${link.to}`] : undefined);
+  const [eta, limit] = [current("catch_up_seconds"), current("backlog_limit_seconds")];
+  const hasBound = !from?.error && link.lag_seconds > 0;
+  const atLeast = hasBound ? `≥ ${seconds(link.lag_seconds)}` : "unknown";
+  const lag = from?.error ? null : link.current_lag_seconds;
+  const isLate = !from?.error && link.lag_seconds > (overview.rpo_seconds ?? Infinity);
+  let pace = MOVING.includes(state) ? "not gaining yet" : "not moving";
+  if (eta !== undefined) pace = "at the current pace";
+  if (link.merge_done !== null) pace = `full sync ${Math.round(link.merge_done * 100)} % done`;
+  if (state === "live") pace = "up to date";
+  return make("dl", { class: "facts" },
+    fact("Lag", lag === null ? atLeast : seconds(lag), isLate ? "beyond the RPO"
+      : isKnown && link.lag_p99_seconds !== null && `1 min p99 ${seconds(link.lag_p99_seconds)}`,
+    isLate),
+    fact("Safe time", safe ? moment(safe / 1000) : "unknown",
+      safe > 0 && `${roughSeconds((overview.now_ms - safe) / 1000)} ago`),
+    fact("Throughput", perSecond(number)(current("writes_per_second")),
+      isKnown && `writes, ${perSecond(bytes)(current("bytes_per_second"))}`),
+    fact("Backlog", isKnown ? number(link.backlog_entries) : UNKNOWN,
+      isKnown && `entries, ${bytes(link.backlog_bytes)}`),
+    fact("Caught up in", roughSeconds(eta), isKnown && pace),
+    fact("Backlog limit in", roughSeconds(limit),
+      isKnown && (limit === undefined ? "not in sight" : "then a full sync"),
+      limit !== undefined && limit < LIMIT_NEAR_SECONDS));
+}
+
+/**
+ * @param {Link} link
+ * @param {Overview} overview
+ * @param {Frame} frame
+ */
+function charts(link, overview, frame) {
+  const common = { frame, subject: `${link.from} to ${link.to}` };
+  const values = (/** @type {string} */ name) => frame.values(link.from, name, link.to);
+  /** @type {(label: string, value: number | null, color: string) => import("./chart.js").Line[]} */
+  const reference = (label, value, color) => (value === null ? [] : [
+    { label, color, isReference: true, values: frame.times.map(() => value) },
+  ]);
+  // The sender knows the round trip, and so does the receiver if the sender does not answer.
+  const reverse = overview.links.find((it) => it.from === link.to && it.to === link.from);
+  const rtt = link.rtt_ms ?? reverse?.rtt_ms ?? null;
+  const lag = chart({
+    ...common, title: "Lag (log scale)", style: "lag", format: seconds,
+    lines: [
+      { label: "Lag", color: "one", values: values("lag_seconds") },
+      ...reference("Half round trip", rtt === null ? null : rtt / 2000, "quiet"),
+      ...reference("RPO", overview.rpo_seconds, "warn"),
+    ],
+  });
+  const more = [
+    chart({
+      ...common, title: "Lag by stage", style: "stack", format: seconds, least: 0.004,
+      empty: "Nothing delivered",
+      lines: [
+        { label: "Local", color: "one", values: values("stage_local_seconds") },
+        { label: "Network", color: "two", values: values("stage_network_seconds") },
+        { label: "Remote", color: "three", values: values("stage_remote_seconds") },
+      ],
+    }),
+    chart({
+      ...common, title: "Throughput", format: perSecond(number),
+      lines: [
+        { label: "Writes", color: "one", values: values("writes_per_second") },
+        {
+          label: "Data", color: "one", values: values("bytes_per_second"),
+          legendOnly: perSecond(bytes),
+        },
+      ],
+    }),
+    chart({
+      ...common, title: "Backlog", format: number,
+      lines: [
+        { label: "Entries", color: "one", values: values("backlog_entries") },
+        { label: "Size", color: "one", values: values("backlog_bytes"), legendOnly: bytes },
+      ],
+    }),
+    chart({
+      ...common, title: "Age of the safe time", format: seconds, least: 2,
+      lines: [{
+        label: `At ${link.to}`, color: "one",
+        values: frame.values(link.to, "safe_time_age_seconds", link.from),
+      }],
+    }),
+  ];
+  return [lag, make("details", { open: overview.links.length <= 2 },
+    make("summary", {}, "Stages, throughput, backlog and safe time"),
+    make("div", { class: "charts" }, ...more))];
+}
+
+/** @param {Link} link */
+function comparison({ different_slots: different, undecided_slots: undecided, ...link }) {
+  if (different > 0) return badge("bad", `The data differs in ${count(different, "slot")}`);
+  if (link.audit_age_seconds === null) return "The data has not been compared yet.";
+  const rest = undecided ? `, ${count(undecided, "slot")} undecided` : "";
+  return `Data compared ${roughSeconds(link.audit_age_seconds)} ago: no difference${rest}.`;
+}
+
+/**
+ * @param {Link} link
+ * @param {Overview} overview
+ * @param {Frame} frame
+ */
+function card(link, overview, frame) {
+  const isStale = overview.clusters.some((it) => it.name === link.from && it.error !== null);
+  const isIdle = link.standing !== null && link.groups_wanted === 0;
+  const state = isStale ? "unknown" : (link.state ?? (isIdle ? "idle" : "unknown"));
+  const isPartly = !isStale && link.state !== null && link.affected < link.groups_wanted;
+  const detail = isStale ? `The PD of ${link.from} does not answer.` : link.detail;
+  const note = MOVING.includes(state) ? comparison(link) : detail;
+  return make("article", { class: "card link", "aria-label": `${link.from} to ${link.to}` },
+    make("header", {},
+      make("h3", {}, `${link.from} → ${link.to}`),
+      link.standing === "returning" && badge("info", `${link.to} is returning`),
+      stateBadge(state, isPartly ? ` in ${link.affected} of ${link.groups_wanted} groups` : "")),
+    make("p", { class: "detail" }, ...(typeof note === "string" ? marked(note) : [note])),
+    ...(state === "idle" ? [] : [facts(link, state, overview), ...charts(link, overview, frame)]));
+}
+
+/**
+ * Both directions of a link are neighbours, and the links of this cluster come first.
+ * @param {Overview} overview
+ * @param {Frame} frame
+ */
+export function linkCards(overview, frame) {
+  const rank = (/** @type {Link} */ { from, to }) => {
+    const [a, b] = [from, to].map((name) => overview.clusters.findIndex((it) => it.name === name));
+    return (Math.min(a, b) * overview.clusters.length + Math.max(a, b)) * 2 + Number(a > b);
+  };
+  const links = [...overview.links].sort((a, b) => rank(a) - rank(b));
+  return links.map((link) => card(link, overview, frame));
+}

@@ -1,0 +1,85 @@
+// The cards that say what the loss of each region would cost now.
+
+import { make, marked } from "./dom.js";
+import { count, moment, names, roughSeconds, seconds } from "./format.js";
+
+/** @import { ClusterStake, DatacenterStake, Overview } from "./api.js" */
+
+/** @typedef {{ title: string, answer: string, lines: (string | false)[] }} Card */
+
+/**
+ * @param {ClusterStake} stake
+ * @param {Overview} overview
+ * @returns {Card}
+ */
+function clusterCard(stake, { now_ms: now, rpo_seconds: rpo }) {
+  const { name, survivor, safe_time_ms: safe, lost_seconds: lost, homes = [], unsynced } = stake;
+  const safeTime = safe === null ? "" : moment(safe / 1000);
+  const age = safe === null ? "" : `${roughSeconds((now - safe) / 1000)} ago`;
+  const failover = `\`flotilla failover --to ${survivor ?? "CLUSTER"}\``;
+  const homeLine = homes.length > 0 && `Home of ${names(homes)}: no writes until ${failover}.`;
+  if (!stake.responds) {
+    return {
+      title: `${name} does not answer. If it is lost`,
+      answer: safe === null ? "The loss is unknown" : `Writes after ${safeTime} at stake`,
+      lines: [
+        safe === null
+          ? "No other cluster reports a safe time for it."
+          : `Safe time: ${survivor} has everything that it acknowledged until then, ${age}.`,
+        homeLine,
+      ],
+    };
+  }
+  const title = `If ${name} is lost now`;
+  if (!stake.replicated) {
+    return { title, answer: "All its data at stake", lines: ["No other cluster receives it."] };
+  }
+  let answer = `${seconds(lost)} of writes at stake`;
+  if (lost === null) answer = "The loss is unknown";
+  if (lost === 0) answer = `No ${unsynced.length ? "synced " : ""}writes at stake`;
+  const objective = rpo !== null && lost !== null
+    && `${lost > rpo ? "Beyond" : "Within"} the RPO of ${seconds(rpo)}.`;
+  return {
+    title,
+    answer,
+    lines: [
+      objective,
+      safe !== null && `Safe time: ${survivor} has everything up to ${safeTime}, ${age}.`,
+      unsynced.length > 0 && `Not synced, and so lost entirely: ${names(unsynced)}.`,
+      homeLine,
+    ],
+  };
+}
+
+/**
+ * @param {DatacenterStake} stake
+ * @param {Overview} overview
+ * @returns {Card}
+ */
+function datacenterCard(stake, { clusters }) {
+  const { groups, groups_without_quorum: stopped, groups_losing_writes: losing } = stake;
+  const name = clusters.length > 1 ? `${stake.name} (${stake.cluster})` : stake.name;
+  const share = (/** @type {number} */ part) => `${part} of ${count(groups, "group")}`;
+  return {
+    title: stake.responds ? `If ${name} is lost now` : `${name} is down`,
+    answer: stopped ? `Writes stop in ${share(stopped)}` : "No writes at stake",
+    lines: [
+      stopped === 0 && "Every group keeps a majority elsewhere, and keeps serving.",
+      losing > 0 && `It holds the majority of ${share(losing)}, which may lose writes.`,
+      stopped > losing && "Too few replicas are up elsewhere. Start the nodes that are down.",
+    ],
+  };
+}
+
+/** @param {Overview} overview */
+export function stakeCards(overview) {
+  return overview.stakes.map((stake) => {
+    const { title, answer, lines } = stake.kind === "cluster"
+      ? clusterCard(stake, overview)
+      : datacenterCard(stake, overview);
+    return make("article", { class: "card stake", "data-level": stake.level },
+      make("h3", {}, title),
+      make("p", { class: "answer" }, answer),
+      ...lines.map((line) => line && make("p", {}, ...marked(line))));
+  });
+}

@@ -1,0 +1,143 @@
+//! What would be lost if a cluster or a datacenter were lost now. No I/O.
+
+use super::overview::{ClusterView, Level};
+use flotilla_topology::api::{ClusterStatus, GroupInfo, LinkLag, NodeInfo};
+use flotilla_topology::ids::GroupId;
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The consequences of one loss.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum Stake {
+    /// The loss of a whole cluster.
+    Cluster(ClusterStake),
+    /// The loss of one datacenter of a stretched cluster.
+    Datacenter(DatacenterStake),
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct ClusterStake {
+    pub name: String,
+    pub level: Level,
+    /// Whether its PD answers. If not, only the safe time and the homes are known.
+    pub responds: bool,
+    /// Whether a peer that is not fenced receives any of its data.
+    pub replicated: bool,
+    /// The age of its oldest acknowledged write that no peer has; `None` if that is unknown.
+    pub lost_seconds: Option<f64>,
+    /// The peer with the latest safe time.
+    pub survivor: Option<String>,
+    /// That peer has every write that this cluster acknowledged before this time.
+    pub safe_time_ms: Option<u64>,
+    /// Namespaces that are not synced, and so exist only there.
+    pub unsynced: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct DatacenterStake {
+    pub name: String,
+    pub cluster: String,
+    pub level: Level,
+    /// Whether any of its nodes is up.
+    pub responds: bool,
+    /// The groups of the cluster.
+    pub groups: usize,
+    /// Groups whose live replicas elsewhere are no majority, so they would stop.
+    pub groups_without_quorum: usize,
+    /// Groups with a majority there, so some acknowledged writes may be nowhere else.
+    pub groups_losing_writes: usize,
+}
+
+/// A stake for each datacenter of a stretched cluster, and for each cluster unless it is the only
+/// one and stretched.
+pub fn stakes(clusters: &[ClusterView], rpo_seconds: Option<f64>) -> Vec<Stake> {
+    let mut stakes = Vec::new();
+    for cluster in clusters {
+        let datacenters = cluster.current().map(datacenter_stakes).unwrap_or_default();
+        let is_known = cluster.current().is_some() || !cluster.here;
+        if is_known && (clusters.len() > 1 || datacenters.is_empty()) {
+            stakes.push(Stake::Cluster(cluster_stake(cluster, clusters, rpo_seconds)));
+        }
+        stakes.extend(datacenters.into_iter().map(Stake::Datacenter));
+    }
+    stakes
+}
+
+fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> ClusterStake {
+    let own = lost.current();
+    let others = || all.iter().filter(|other| other.id != lost.id);
+    // Both ends of a link know a safe time, and either may be the one that does not answer.
+    let safe_times = others().filter_map(|other| {
+        let received = other.current().and_then(|status| status.received_from(lost.id, None));
+        let delivered = own.and_then(|status| status.delivered_to(other.id, None));
+        Some((other.current().is_some(), received.max(delivered)?, &other.name))
+    });
+    let safest = safe_times.max();
+    let namespaces = own.iter().flat_map(|status| &status.map.namespaces);
+    let (synced, unsynced): (Vec<_>, Vec<_>) = namespaces.partition(|it| it.spec.synced);
+    let has_peer = |status: &ClusterStatus| status.map.peers.iter().any(|peer| peer.counts());
+    let replicated = own.is_none_or(|status| has_peer(status) && !synced.is_empty());
+    let exposure = own.filter(|_| replicated).map(exposure);
+    let is_within_rpo = |lag: LinkLag| lag.complete && rpo.is_none_or(|rpo| lag.at_least <= rpo);
+    ClusterStake {
+        name: lost.name.clone(),
+        level: if exposure.is_some_and(is_within_rpo) { Level::Ok } else { Level::Warn },
+        responds: own.is_some(),
+        replicated,
+        lost_seconds: exposure.and_then(LinkLag::seconds),
+        survivor: safest.map(|(_, _, name)| name.clone()),
+        safe_time_ms: safest.map(|(_, ms, _)| ms),
+        unsynced: unsynced.iter().map(|it| it.spec.name.clone()).collect(),
+    }
+}
+
+/// After a fence the survivors exchange what they have, so a write survives if any peer has it:
+/// each group counts with its best peer, and the cluster with its worst group.
+fn exposure(status: &ClusterStatus) -> LinkLag {
+    let Some(health) = &status.health else { return LinkLag::default() };
+    let mut best = BTreeMap::<GroupId, _>::new();
+    for lag in &health.lags {
+        let known = best.entry(lag.group).or_insert(*lag);
+        known.seconds = known.seconds.into_iter().chain(lag.seconds).reduce(f64::min);
+    }
+    LinkLag::of(best.into_values())
+}
+
+/// Empty unless the cluster's nodes are in several datacenters.
+fn datacenter_stakes(status: &ClusterStatus) -> Vec<DatacenterStake> {
+    let map = &status.map;
+    let datacenters: BTreeSet<&String> = map.nodes.iter().map(|node| &node.datacenter).collect();
+    if datacenters.len() < 2 {
+        return Vec::new();
+    }
+    let nodes: BTreeMap<&String, &NodeInfo> = map.nodes.iter().map(|it| (&it.name, it)).collect();
+    let has_majority = |group: &GroupInfo, counts: &dyn Fn(&NodeInfo) -> bool| {
+        let hosts = group.replicas.iter().filter_map(|replica| nodes.get(&replica.node));
+        hosts.filter(|node| counts(node)).count() * 2 > group.replicas.len()
+    };
+    let stake = |name: &String| {
+        let is_there = |node: &NodeInfo| node.datacenter == *name;
+        let survives = |node: &NodeInfo| node.alive && !is_there(node);
+        let stopped = map.groups.iter().filter(|group| !has_majority(group, &survives)).count();
+        let responds = map.nodes.iter().any(|node| node.alive && is_there(node));
+        DatacenterStake {
+            name: name.clone(),
+            cluster: map.name.clone(),
+            level: match (responds, stopped) {
+                (true, 0) => Level::Ok,
+                (false, 1..) => Level::Bad,
+                _ => Level::Warn,
+            },
+            responds,
+            groups: map.groups.len(),
+            groups_without_quorum: stopped,
+            groups_losing_writes: map
+                .groups
+                .iter()
+                .filter(|it| has_majority(it, &is_there))
+                .count(),
+        }
+    };
+    datacenters.into_iter().map(stake).collect()
+}
