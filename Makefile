@@ -144,7 +144,7 @@ profile: setup ## records the PGO profile; commit .ci/rustc-*.profdata.gz
 fmt: ## formats the code
 	cargo fmt --all
 
-lint: setup-test sources ## checks formatting, and runs shellcheck, ruff, ESLint, clippy and rustdoc
+lint: setup-test sources ## checks formatting, and runs the linters, the type checkers and rustdoc
 	cargo fmt --all --check
 	shellcheck .ci/lint-scripts .ci/package .ci/quick .ci/released-binary .ci/setup-frameworks \
 		.ci/setup-helm .ci/setup-redis8 .ci/setup-valkey .ci/test-package

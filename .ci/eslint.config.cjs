@@ -8,10 +8,6 @@ const globals = Object.fromEntries(names.map((name) => [name, "readonly"]));
 module.exports = [
   configs.recommended,
   { languageOptions: { sourceType: "commonjs", globals } },
-  // tsc knows the browser's globals, and reports undefined names.
-  {
-    files: ["pd/src/page/*.js"],
-    languageOptions: { sourceType: "module" },
-    rules: { "no-undef": "off" },
-  },
+  // tsc knows the browser's globals, and reports unknown names there.
+  { files: ["pd/src/page/*.js"], languageOptions: { sourceType: "module" }, rules: { "no-undef": "off" } },
 ];
