@@ -309,6 +309,12 @@ impl NodeService {
         }))
     }
 
+    fn backup(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let call = flotilla_group::messages::backup::Call::decode(payload);
+        let (call, places) = (call.map_err(|e| bad_payload(&e))?, self.places.clone());
+        Ok(Box::pin(async move { Ok(places.serve_backup(call).await.encode()) }))
+    }
+
     fn census(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let group = census::decode_request(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;
@@ -403,6 +409,7 @@ impl Service for NodeService {
                 peer.role == Role::Syncer
             }
             kinds::KEY_COUNTS => peer.role == Role::Node,
+            kinds::BACKUP => peer.role == Role::Client,
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
             kinds::MARK => matches!(peer.role, Role::Node | Role::Syncer),
             kinds::ARRIVAL => peer.role == Role::Node,
@@ -453,6 +460,7 @@ impl Service for NodeService {
             kinds::KEY_COUNTS => self.key_counts(&payload),
             DIGEST => self.digest(&payload),
             CENSUS => self.census(&payload),
+            kinds::BACKUP => self.backup(&payload),
             MERGE_STEP => self.merge_step(&payload),
             FULL_STATE => self.full_state(&payload),
             _ => Err(RpcRefused::new(

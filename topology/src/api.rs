@@ -4,6 +4,7 @@
 //! The [`ClusterMap`] is the single versioned state that nodes, syncers and tools share. Everything
 //! in it is desired state: nodes and group leaders converge to it on their own, idempotently.
 
+mod archives;
 mod calls;
 mod health;
 mod levels;
@@ -15,6 +16,7 @@ mod storage;
 mod usage;
 mod users;
 
+pub use archives::ArchiveStatus;
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
 pub use health::{ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport};
 pub use links::{

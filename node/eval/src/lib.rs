@@ -40,6 +40,7 @@ pub use commands::keys::dump::rdb::{
     RdbGroup, RdbItem, RdbPending, RdbReader, RdbSource, RdbStreamEnd, seal_payload,
 };
 pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
+pub use commands::keys::load;
 pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;
 pub use commands::shared::blocking::Awaited;

@@ -1,6 +1,7 @@
 //! The storage node process: opens the data directory, joins the cluster, hosts the groups that the
 //! map assigns to it, serves clients and other processes, and shuts down gracefully.
 
+mod archives;
 mod backlog;
 mod disk;
 mod drain;
@@ -156,6 +157,7 @@ impl Node {
             threads.workers(),
             Pace::new(config.raft.catch_up_bytes_per_second),
         );
+        places.backups.attach(&engine, &logs, standalone);
         let raft = RaftGroups::default();
         let router = Router::new(places.clone(), &config);
         let server = Server::with_users(router.clone(), server_config(&config), users.clone())?;

@@ -146,6 +146,7 @@ impl GroupKeeper {
     /// The report for the next heartbeat.
     pub fn report(&self) -> NodeReport {
         let throttled = self.engine.throttle().wait(Writes::Led, Instant::now()).is_some();
+        let groups = self.places.groups();
         let observed = self.monitor.sampled(&self.places);
         NodeReport {
             stopping: observed.stopping,
@@ -159,6 +160,8 @@ impl GroupKeeper {
             failed_requests: observed.failures.recent(),
             lags: observed.lags.as_of(Instant::now()),
             safe_times: observed.safe_times.clone(),
+            archives: super::archives::statuses(&groups),
+            restoring: super::archives::restoring(&groups),
         }
     }
 

@@ -9,6 +9,7 @@
 //! [`LOGS_BYTES_MIN`] while disk space is low, is each group limited to an equal share; groups
 //! below their share are unaffected.
 
+use crate::process::archives;
 use crate::process::backlog::Backlog;
 use crate::process::disk::{Disk, MassDeletes};
 use crate::process::group_metrics::GroupMetrics;
@@ -70,7 +71,10 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             group_metrics.sample(&keeper, &groups, now);
             groups.iter().for_each(|group| group.trim_feed(now));
             keeper.places.hub.trim(now);
-            let sharers = groups.iter().filter(|group| group.synced().is_on()).count() as u64;
+            keeper.places.backups.trim(now);
+            archives::set_gauges(&groups);
+            let retains = |it: &&Arc<Group>| it.synced().is_on() || it.applied().backup.archived;
+            let sharers = groups.iter().filter(retains).count() as u64;
             let budget = keeper.places.map().map(|map| map.backlog).unwrap_or_default();
             metrics::gauge!("flotilla_backlog_budget_bytes").set(budget.bytes as f64);
             let logs_bytes = keeper.logs.disk_bytes() as u64;
@@ -90,7 +94,8 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
                 let old = in_the_way.contains(&group.context.group);
                 let sole_voter = shrink && has_one_voter(&group);
                 let pressure = Pressure { budget, share, old, shrink, sole_voter };
-                let upto = purge_upto(&keeper, &group, pressure, backlog, &mut kept);
+                let archived = archives::retained_after(&group, backlog, scarce);
+                let upto = purge_upto(&keeper, (&group, archived), pressure, backlog, &mut kept);
                 // Nothing is flushed for a purge that waits for somebody.
                 let upto = upto.filter(|_| !group.raft.purge_waits());
                 purges.extend(upto.map(|upto| (group, upto)));
@@ -259,7 +264,7 @@ impl Pressure {
 /// Up to which index a group's log is to be purged, if that is worth it; what is kept for others goes to `kept`.
 fn purge_upto(
     keeper: &GroupKeeper,
-    group: &Group,
+    (group, archived): (&Group, u64),
     pressure: Pressure,
     backlog: &Backlog,
     kept: &mut Kept,
@@ -292,7 +297,7 @@ fn purge_upto(
         }
     }
     // Entries may be large: what is kept for replicas has the same budget as what is kept for peers.
-    let lacked = lacked.max(beyond);
+    let lacked = lacked.min(archived).max(beyond);
     kept.add(lacked.max(purged), applied.bytes, backlog);
     let upto = lacked.min(spared.max(beyond));
     let bytes = |index| backlog.bytes_behind(index, applied.bytes);

@@ -39,6 +39,9 @@ impl Router {
             Id::Move => either(self.move_to_database(client, map, args).await),
             Id::Migrate => either(self.migrate(session, map, args).await),
             Id::Scan => self.scan(session, map, command, limits).await,
+            Id::Flotilla if super::backup::is_backup(command) => {
+                self.places.backup_command(command).await
+            }
             Id::DbSize => self.db_size(session, map, command, limits).await,
             Id::Flotilla => self.conflicts(session, map, command, limits).await,
             Id::Function => self.function(session, map, command, limits).await,

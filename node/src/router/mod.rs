@@ -16,6 +16,7 @@
 //! * A transaction executes in a single group, or is rejected with an error that gives the remedy.
 //! * A blocking command is re-executed as often as needed; see `wait`.
 
+mod backup;
 mod barrier;
 mod count;
 mod events;

@@ -1,5 +1,6 @@
 //! Routing state: the partition map, the local groups, and connections to the other nodes.
 
+use crate::router::backup::Backups;
 use crate::router::count::KeyCounts;
 use crate::router::marks::WaitLimits;
 use crate::router::policies::Policies;
@@ -58,6 +59,7 @@ pub struct Places {
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
     clients_memory: OnceLock<Arc<Budget>>,
     pub(super) key_counts: Arc<KeyCounts>,
+    pub(crate) backups: Backups,
     pub(crate) replica_ports: ReplicaPorts,
     pub(super) wait_limits: WaitLimits,
 }
@@ -92,6 +94,7 @@ impl Places {
             clients: Mutex::default(),
             clients_memory: OnceLock::new(),
             key_counts: Arc::default(),
+            backups: Backups::default(),
             replica_ports: ReplicaPorts::default(),
             wait_limits: WaitLimits::default(),
         })

@@ -4,6 +4,7 @@
 //! Submodules: replica lag (`replicas`), replication lag of links (`lag`), safe times
 //! (`safe_time`), and standby PDs (`pds`).
 
+mod archives;
 mod lag;
 mod pds;
 mod replicas;
@@ -179,6 +180,7 @@ impl State {
             ));
         }
         self.schedule_notices(&mut notices);
+        self.archive_notices(&mut notices);
         self.level_notices(&mut notices);
         ClusterHealth {
             pd_term: self.durable.counters.life,
@@ -189,6 +191,7 @@ impl State {
             leaderless: self.leaderless().into_iter().collect(),
             unready_replicas: self.unready_replicas(),
             schedule: self.schedule_status(),
+            archives: self.archives(),
             lags: self.group_lags(),
             safe_times: self.safe_times(),
             notices,

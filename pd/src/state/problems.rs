@@ -32,6 +32,7 @@ impl State {
         self.storage_problems(&mut lines);
         self.leader_problems(&mut lines);
         self.node_problems(&mut lines);
+        self.archive_problems(&mut lines);
         self.replacement_problems(&mut lines);
         self.replica_problems(&mut lines);
         self.failure_problems(&mut lines);

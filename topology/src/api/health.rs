@@ -31,6 +31,12 @@ pub struct NodeReport {
     pub usage: Option<Box<super::NodeUsage>>,
     /// Recent client requests that ended with `-TRYAGAIN` or `-UNKNOWN`.
     pub failed_requests: u64,
+    /// The archives of the groups that the node leads.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub archives: Vec<super::ArchiveStatus>,
+    /// Groups that the node leads, and into which a restore is loading.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restoring: Vec<GroupId>,
     /// The lag of each peer in each synced group that the node leads. Unknown lags are left out.
     pub lags: Vec<LogLag>,
     /// The safe times of each synced group that has a replica on the node.
@@ -77,6 +83,9 @@ pub struct ClusterHealth {
     /// PD's operations, such as drains, with their progress.
     #[serde(skip_serializing_if = "super::ScheduleStatus::is_default")]
     pub schedule: super::ScheduleStatus,
+    /// The continuous archives that follow this cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub archives: Vec<super::ArchiveStatus>,
     /// The lag of every peer in every synced group.
     pub lags: Vec<GroupLag>,
     /// The safe times of every peer in every synced namespace.

@@ -1,5 +1,6 @@
 //! Fuzz targets for the node's formats. A module with private decoders lists its own targets.
 
+mod backup;
 mod feed;
 mod history;
 mod marks;
@@ -33,6 +34,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(history::targets());
     all.extend(marks::targets());
     all.extend(feed::targets());
+    all.extend(backup::targets());
     all.extend(scripts::targets());
     all.extend(flotilla_raft::fuzz::targets());
     all.push(flotilla_base::cgroup::fuzz_target());

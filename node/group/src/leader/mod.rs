@@ -9,6 +9,7 @@
 //!   commands.
 //! * Each call is given the time as a [`LeaderClock`].
 
+pub(crate) mod backup;
 pub mod blocking;
 mod history;
 pub mod maintenance;
@@ -175,6 +176,8 @@ pub struct Leader {
     sandbox: Option<(Box<Sandbox>, Instant)>,
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
     marks: ScanMarks,
+    /// A restore is loading, so client commands are refused.
+    loading: bool,
 }
 
 impl Leader {
@@ -191,6 +194,7 @@ impl Leader {
             history: Default::default(),
             sandbox: None,
             marks: ScanMarks::default(),
+            loading: false,
         }
     }
 
@@ -201,7 +205,16 @@ impl Leader {
 
     /// Evaluates work. An error means that rows could not be read half way through: what the
     /// overlay holds of it may not be proposed, the run must end.
-    pub fn evaluate(&mut self, rows: &dyn Rows, clock: LeaderClock, work: Work) -> io::Result<()> {
+    pub fn evaluate(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        mut work: Work,
+    ) -> io::Result<()> {
+        if self.loading {
+            let Some(admitted) = self.admit_while_loading(work) else { return Ok(()) };
+            work = admitted;
+        }
         self.work(rows, clock, work)?;
         self.rouse(rows, clock, false)
     }

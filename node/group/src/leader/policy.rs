@@ -4,6 +4,7 @@
 //! not applied, and so is retried: executing it would put level-2 data into a version-1 entry.
 
 use super::{Leader, LeaderClock, Work};
+use crate::messages::backup::Progress;
 use crate::messages::transaction::Ask;
 use crate::proposer::JobId;
 use flotilla_eval::admission::has_level_for;
@@ -29,6 +30,8 @@ impl Leader {
     /// Caches the group's settings. Call it before a new leader evaluates anything.
     pub fn load_settings(&mut self, rows: &dyn Rows) -> io::Result<()> {
         self.policy.events = notify::read_setting(&View::new(rows, &mut self.run.overlay))?;
+        let progress = Progress::read(&View::new(rows, &mut self.run.overlay))?;
+        self.loading = progress.is_some_and(|progress| progress.loading);
         self.set_policy(self.policy);
         Ok(())
     }

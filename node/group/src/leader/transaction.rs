@@ -159,6 +159,7 @@ impl Leader {
                 evaluated
             }
             Ask::WriteAndWatch(command) => self.write_and_watch(rows, clock, command, job),
+            Ask::Backup(step) => self.backup_step(rows, clock, step, job),
             Ask::Watch(keys) => self.watch(rows, clock, keys, job),
             Ask::Transact(transaction) => self.transact(rows, clock, transaction, job),
         }

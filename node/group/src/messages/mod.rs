@@ -1,5 +1,6 @@
 //! Requests to a group and its answers, with their wire encodings.
 
+pub mod backup;
 mod events;
 pub mod exec;
 pub mod feed;

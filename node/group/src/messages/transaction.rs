@@ -4,6 +4,7 @@
 //! A transaction is one entry in its group's log, and so is atomic. The caller must ensure that all
 //! its keys belong to that group.
 
+use super::backup::Step;
 use super::events;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
@@ -80,6 +81,8 @@ pub enum Ask {
     Events(Option<KeyspaceEvents>),
     /// Another request, whose keyspace events get the name of this step. Needs format level 2.
     Transfer(TransferStep, Box<Ask>),
+    /// A step of an archive or a restore, from the leader's own node. Needs format level 2.
+    Backup(Box<Step>),
 }
 
 impl Ask {
@@ -259,6 +262,10 @@ impl AskRequest {
         match ask {
             Ask::Transfer(..) => unreachable!("its steps were encoded above"),
             Ask::Events(setting) => events::put_events(&mut out, *setting),
+            Ask::Backup(step) => {
+                out.put_u8(Step::ASK_TAG);
+                step.put(&mut out);
+            }
             Ask::Watch(keys) => {
                 out.put_u8(WATCH);
                 out.put_varint(keys.len() as u64);

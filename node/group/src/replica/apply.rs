@@ -9,10 +9,12 @@
 //!   after it.
 //! * An entry that cannot be decoded stops the replica, which would otherwise diverge silently.
 
+use crate::replica::backup::BackupFlags;
 use crate::replica::feed::Feed;
 use bytes::Bytes;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rocks::{Engine, EngineError};
+use flotilla_engine::rows::TabletRows;
 use flotilla_engine::snapshot::{RowStream, TabletSink};
 use flotilla_engine::tablet::TabletId;
 use flotilla_engine::throttle::Writes;
@@ -49,6 +51,8 @@ pub struct AppliedState {
     pub bytes: u64,
     /// The highest format level among the entries that it has applied since the last snapshot.
     pub level: FormatLevel,
+    /// Whether the group is archived, or being restored.
+    pub backup: BackupFlags,
 }
 
 /// The state machine of a replica with data.
@@ -89,7 +93,9 @@ impl Machine {
             )));
         }
         let since = since(engine, meta.tablet)?;
-        let (published, watch) = watch::channel(state_of(&meta, since, 0));
+        let backup = BackupFlags::read(&TabletRows::new(engine, meta.tablet))?;
+        let (published, watch) =
+            watch::channel(AppliedState { backup, ..state_of(&meta, since, 0) });
         let engine = engine.clone();
         let feed = Arc::new(Feed::after(meta.applied.index));
         Ok((Machine { engine, group, home, meta, since, bytes: 0, published, feed }, watch))
@@ -136,6 +142,7 @@ fn state_of(meta: &GroupMeta, since: Option<Stamp>, bytes: u64) -> AppliedState 
         since,
         bytes,
         level: FormatLevel::ONE,
+        backup: BackupFlags::default(),
     }
 }
 
@@ -146,7 +153,7 @@ impl StateMachine for Machine {
 
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>> {
         let mut all = Vec::new();
-        let mut level = self.published.borrow().level;
+        let AppliedState { mut level, mut backup, .. } = *self.published.borrow();
         let mut outcomes = Vec::with_capacity(entries.len());
         let (term, mut has_events) = (self.meta.fence.term, false);
         for committed in entries {
@@ -162,13 +169,18 @@ impl StateMachine for Machine {
                 tracing::info!(group = %self.group, stamp = %since, "sync is enabled");
                 self.since = Some(since);
             }
+            backup.follow(&ops)?;
             has_events |= self.feed.record(self.meta.applied.index, &mut ops);
             all.extend(ops);
             outcomes.push(outcome);
         }
+        if backup.loading {
+            // Before the rows, so that a read that has seen one of them sees this too.
+            self.published.send_modify(|state| state.backup.loading = true);
+        }
         self.write(all)?;
         let state = state_of(&self.meta, self.since, self.bytes);
-        self.published.send_replace(AppliedState { level, ..state });
+        self.published.send_replace(AppliedState { level, backup, ..state });
         // In a new term readers must move on to the new leader.
         if has_events || self.meta.fence.term != term {
             self.feed.wake_readers();
@@ -230,7 +242,9 @@ impl StateMachine for Machine {
             .ok_or_else(|| io::Error::other("the installed snapshot has no meta row"))?;
         self.since = since(&self.engine, self.meta.tablet)?;
         self.feed.restart_after(self.meta.applied.index);
-        self.published.send_replace(state_of(&self.meta, self.since, self.bytes));
+        let backup = BackupFlags::read(&TabletRows::new(&self.engine, self.meta.tablet))?;
+        let state = state_of(&self.meta, self.since, self.bytes);
+        self.published.send_replace(AppliedState { backup, ..state });
         // Not sooner: who reads there and finds nothing sees then that it looked at the wrong place.
         self.engine.drop_tablet(old)?;
         tracing::info!(group = %self.group, at = %applied.log_id, "installed a snapshot");

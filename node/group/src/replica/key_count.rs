@@ -13,6 +13,9 @@ impl Group {
     /// One step of [`flotilla_eval::count_keys`]. Keys that expire by `wall_ms` are left out.
     pub fn count_keys(&self, from: &Bytes, wall_ms: u64) -> io::Result<(KeyTally, Option<Bytes>)> {
         let applied = self.applied();
+        if applied.backup.loading {
+            return Ok((KeyTally::default(), None));
+        }
         let now_ms = wall_ms.max(applied.clock.ms());
         read_consistently(&self.engine, applied.tablet, |rows| {
             let synced = self.context.synced_in(rows)?;

@@ -20,6 +20,8 @@ mod ring;
 
 mod feed;
 
+mod backup;
+
 mod apply;
 
 mod barrier;
@@ -35,6 +37,7 @@ mod churn_tests;
 mod stall;
 
 pub use apply::{AppliedState, Machine};
+pub use backup::BackupFlags;
 pub use feed::{Feed, PAGES_BYTES_MAX};
 pub use read::ReadError;
 pub use stall::WORKING_WAIT_MAX;

@@ -95,7 +95,11 @@ impl Group {
             let applied = self.applied();
             let clock_ms = clock_ms.max(applied.clock.ms());
             let replies = self.evaluate_reads(commands, applied, clock_ms);
-            if self.applied().tablet == applied.tablet {
+            let after = self.applied();
+            if applied.backup.loading || after.backup.loading {
+                return Ok(vec![crate::leader::backup::loading(); commands.len()]);
+            }
+            if after.tablet == applied.tablet {
                 return replies;
             }
             // Another state was installed, and the rows that were read may be gone.

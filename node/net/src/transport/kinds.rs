@@ -73,6 +73,9 @@ pub const REPLICATED: u16 = 65;
 /// Ask a node for its replica port.
 pub const REPLICA_PORT: u16 = 66;
 
+/// A request of `flotilla backup` or `flotilla restore`.
+pub const BACKUP: u16 = 120;
+
 /// A request to a placement driver.
 pub const PD_CALL: u16 = 100;
 

@@ -233,6 +233,15 @@ impl Selector {
         if let Some((key, _)) = keys.find(|(key, access)| !self.allows_key(key, *access)) {
             return Err(Denied::Key(key.clone()));
         }
+        let is_own = |name: &[u8]| {
+            command.spec.id == Id::Flotilla && command.args[1].eq_ignore_ascii_case(name)
+        };
+        let on_all = |write: bool| {
+            self.keys.iter().any(|it| it.glob == "*" && if write { it.write } else { it.read })
+        };
+        if (is_own(b"backup") && !on_all(false)) || (is_own(b"restore") && !on_all(true)) {
+            return Err(Denied::Key(Bytes::from_static(b"*")));
+        }
         if self.keys.iter().any(|pattern| pattern.read && pattern.glob == "*") {
             return Ok(());
         }

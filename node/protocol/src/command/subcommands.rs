@@ -195,8 +195,10 @@ subcommands! {
     Function "function|stats" 2 KILLS, "The numbers of libraries and functions.";
 
     Flotilla "flotilla|after" 4 Flags::NOSCRIPT, "token timeout: waits until this cluster has the writes of a token.";
+    Flotilla "flotilla|backup" -3 ADMIN, "A request of `flotilla backup` to a standalone node. Needs the right to read all keys.";
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;
+    Flotilla "flotilla|restore" -3 ADMIN.and(Flags::WRITE), "A request of `flotilla restore` to a standalone node. Needs the right to write all keys.";
     Flotilla "flotilla|token" 2 Flags::NOSCRIPT, "A token for the connection's writes so far, for AFTER in another cluster.";
 
     Cluster "cluster|count-failure-reports" 3 TOPOLOGY, "1 if the placement driver considers the node dead, else 0.";

@@ -8,6 +8,7 @@ pub(crate) mod element_scan;
 pub(crate) mod expire;
 mod expiring_hash;
 pub(crate) mod flush;
+pub mod load;
 mod ordered_scan;
 pub(crate) mod page;
 pub(crate) mod rename;

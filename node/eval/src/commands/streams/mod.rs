@@ -11,6 +11,7 @@ mod group;
 pub(crate) mod id;
 pub(crate) mod image;
 mod info;
+pub(crate) mod load;
 mod manage;
 mod pending;
 mod progress;

@@ -47,12 +47,12 @@ impl StoredLibrary {
     }
 
     /// All libraries, ordered by name.
-    pub(super) fn read_all(view: &View<'_>) -> io::Result<Vec<StoredLibrary>> {
+    pub(in crate::leader) fn read_all(view: &View<'_>) -> io::Result<Vec<StoredLibrary>> {
         let rows = view.scan(row_key(LIBRARY_ROW, b"")..row_key(FUNCTION_ROW, b""), false);
         rows.map(|row| StoredLibrary::decode(&row?.1).map_err(corrupt)).collect()
     }
 
-    pub(super) fn write(&self, view: &mut View<'_>) {
+    pub(in crate::leader) fn write(&self, view: &mut View<'_>) {
         let (library, digest) = (&self.library.name, Digest::of(&self.code));
         view.put(row_key(LIBRARY_ROW, library.as_bytes()), self.encode(), Parts::NONE);
         for function in &self.library.functions {
@@ -61,7 +61,7 @@ impl StoredLibrary {
         }
     }
 
-    pub(super) fn delete(&self, view: &mut View<'_>) {
+    pub(in crate::leader) fn delete(&self, view: &mut View<'_>) {
         view.delete(row_key(LIBRARY_ROW, self.library.name.as_bytes()));
         for function in &self.library.functions {
             view.delete(function_key(function.name.as_bytes()));

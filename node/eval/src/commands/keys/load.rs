@@ -1,0 +1,119 @@
+//! Writes the keys of a restore into an unsynced group. A large key arrives in several pieces, so
+//! no limit on the size of a command applies.
+
+use crate::commands::lists;
+use crate::commands::streams::load as stream;
+use crate::txn::Txn;
+use crate::txn::field_expiry::FieldExpiry;
+use bytes::Bytes;
+use flotilla_model::{Type, keys};
+use flotilla_topology::slot::Slot;
+use std::io;
+
+/// An element of a collection, or the value of a string.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Item {
+    /// The element's name in its row. Empty in a string and in a list.
+    pub name: Bytes,
+    /// The element's visible value.
+    pub value: Bytes,
+    /// When a hash field expires, in milliseconds since 1970; 0 for never.
+    pub expires_ms: u64,
+}
+
+/// A key, or some consecutive elements of one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Piece {
+    /// The key's name.
+    pub key: Bytes,
+    /// The key's type.
+    pub ty: Type,
+    /// The number of items in the key's earlier pieces.
+    pub offset: u64,
+    /// The items, in the order of their rows.
+    pub items: Vec<Item>,
+    /// In the key's last piece: when the key expires, or 0 for never. An earlier expiry could
+    /// delete the first pieces, and the later ones would then stay for ever.
+    pub end: Option<u64>,
+}
+
+/// Why a piece cannot be written to this group, if it cannot.
+pub fn refusal(txn: &Txn<'_>, piece: &Piece) -> Option<&'static str> {
+    if !txn.context.slots.contains(Slot::of(&piece.key)) {
+        return Some("it belongs to another group");
+    }
+    if piece.key.len() > txn.policy().key_bytes_max {
+        return Some("its name is longer than limits.key_bytes_max");
+    }
+    let is_valid = |item: &Item| match piece.ty {
+        Type::Hash => true,
+        _ if item.expires_ms != 0 => false,
+        Type::String => piece.items.len() == 1 && piece.end.is_some(),
+        Type::List => true,
+        Type::Set => item.value.is_empty(),
+        Type::SortedSet => {
+            <[u8; 8]>::try_from(&item.value[..]).is_ok_and(|it| !f64::from_be_bytes(it).is_nan())
+        }
+        Type::Stream => stream::is_valid(&item.name, &item.value),
+    };
+    let is_time = |ms: u64| i64::try_from(ms).is_ok();
+    let all_valid = piece.items.iter().all(|item| is_valid(item) && is_time(item.expires_ms));
+    let fits = piece.offset < 1 << 62 && piece.end.is_none_or(is_time);
+    (piece.items.is_empty() || !all_valid || !fits).then_some("its contents are not valid")
+}
+
+/// Writes a piece that [`refusal`] accepts. Keys and fields that have expired are left out.
+pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
+    let now_ms = txn.context.now_ms;
+    let has_expired = |ms: u64| (1..=now_ms).contains(&ms);
+    let mut key = txn.load(&piece.key)?;
+    if piece.end.is_some_and(has_expired) {
+        if key.ty.is_some() {
+            txn.delete(key);
+        }
+        return Ok(());
+    }
+    if key.ty.is_none() && piece.items.iter().all(|item| has_expired(item.expires_ms)) {
+        return Ok(());
+    }
+    if key.ty.is_some_and(|ty| ty != piece.ty) {
+        txn.overwrite(&mut key);
+    }
+    txn.claim(&mut key, piece.ty);
+    match piece.ty {
+        Type::String => txn.write_string(&mut key, piece.items[0].value.clone()),
+        Type::Stream => {
+            let elements = piece.items.iter().map(|item| (&item.name, &item.value));
+            key = stream::write(txn, key, elements)?;
+        }
+        ty => {
+            for (index, item) in (piece.offset as i64..).zip(&piece.items) {
+                let expiry = match item.expires_ms {
+                    0 => FieldExpiry::Never,
+                    ms if has_expired(ms) => continue,
+                    ms => FieldExpiry::At(ms),
+                };
+                let name = match ty {
+                    Type::List => lists::position_of_index(index, txn.own_stamp()),
+                    _ => item.name.clone(),
+                };
+                txn.set_field_with(&mut key, &name, item.value.clone(), expiry)?;
+            }
+        }
+    }
+    if let Some(end) = piece.end.filter(|end| *end != 0) {
+        txn.set_expiry(&mut key, end);
+    }
+    txn.save(key);
+    Ok(())
+}
+
+/// Whether an unsynced group stores any key.
+pub fn has_keys(txn: &Txn<'_>) -> io::Result<bool> {
+    Ok(txn.view.scan(keys::of_kind(keys::HEAD), false).next().transpose()?.is_some())
+}
+
+/// Deletes all keys of an unsynced group.
+pub fn discard(txn: &mut Txn<'_>) -> io::Result<()> {
+    txn.clear()
+}

@@ -1,0 +1,52 @@
+//! Writes the elements of a restored stream.
+
+use super::rows::{self, Consumer, Fields, Group, Mark, Owned, Pending, Value};
+use super::stream::Stream;
+use crate::txn::{Key, Txn, corrupt};
+use bytes::Bytes;
+use std::io;
+
+/// The length of an entry's name: its kind and its ID.
+const ENTRY_NAME_BYTES: usize = 17;
+
+/// Whether commands can read an element with this name and value.
+pub(crate) fn is_valid(name: &[u8], value: &Bytes) -> bool {
+    let has_id = name.len() >= ENTRY_NAME_BYTES;
+    match name.first().copied() {
+        Some(Mark::KIND) => Mark::decode(value).is_ok(),
+        Some(Group::KIND) => Group::decode(value).is_ok(),
+        Some(Consumer::KIND) => Consumer::decode(value).is_ok(),
+        Some(Pending::KIND) => has_id && Pending::decode(value).is_ok(),
+        Some(Owned::KIND) => has_id && Owned::decode(value).is_ok(),
+        Some(Fields::KIND) => name.len() == ENTRY_NAME_BYTES && Fields::decode(value).is_ok(),
+        _ => false,
+    }
+}
+
+/// Adds valid elements to a stream, and returns its key for the caller to save. The marks of all
+/// clusters become one mark of this cluster, which may be linked with others later.
+pub(crate) fn write<'e>(
+    txn: &mut Txn<'_>,
+    key: Key,
+    elements: impl Iterator<Item = (&'e Bytes, &'e Bytes)>,
+) -> io::Result<Key> {
+    let mut stream = Stream { key };
+    let mut mark = stream.marks(txn)?.own;
+    for (name, value) in elements {
+        if name.starts_with(rows::MARKS) {
+            mark = mark.and(Mark::decode(value).map_err(corrupt)?);
+            continue;
+        }
+        txn.set_field(&mut stream.key, name, value.clone())?;
+        // A synced stream can have entries that no mark counts: see `Stream::marks`.
+        if name.starts_with(rows::ENTRIES) {
+            mark.last_id = mark.last_id.max(rows::id_in(name).map_err(corrupt)?);
+        }
+    }
+    let length = stream.length(txn)?;
+    if length > 0 {
+        mark.entries_added = mark.entries_added.max(length as i64);
+    }
+    stream.put_mark(txn, mark)?;
+    Ok(stream.key)
+}

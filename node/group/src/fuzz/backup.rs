@@ -1,0 +1,53 @@
+//! Fuzz targets for the requests and rows of backups.
+
+use crate::messages::backup::{Answer, Call, Definitions, Hold, Position, Progress, Step};
+use flotilla_base::fuzz::Target;
+use flotilla_eval::load::{Item, Piece};
+use flotilla_model::Type;
+use flotilla_raft::log::{Record, RecordKind};
+use flotilla_topology::ids::{GroupId, LogId};
+
+pub(super) fn targets() -> Vec<Target> {
+    let (session, group, after) = (7, GroupId(3), LogId { term: 2, index: 900 });
+    let hold = Hold { archive: 5, label: "s3://b/p".into(), index: 300, ..Hold::default() };
+    let progress = Progress { source: 1, batches: 200, loading: true, ..Progress::default() };
+    let items = vec![Item { name: "f".into(), value: "v".into(), expires_ms: 1 << 40 }];
+    let pieces = vec![Piece { key: "k".into(), ty: Type::Hash, offset: 4, items, end: Some(0) }];
+    let definitions = Definitions { libraries: vec!["code".into()], events: 3, database: 1 };
+    let steps = [
+        Step::Hold(hold.clone()),
+        Step::Release { archive: 5, dry_run: true },
+        Step::Inspect,
+        Step::Begin(progress),
+        Step::Load { attempt: 1, batch: 2, checksum: 3, pieces },
+        Step::Commit { attempt: 1, batches: 2, definitions },
+        Step::Abort { attempt: 1 },
+    ];
+    let mut calls = vec![
+        Call::Map,
+        Call::Open { session, group },
+        Call::Rows { session, group, from: "row".into() },
+        Call::Renew { session },
+        Call::Close { session, group },
+        Call::Log { archive: 5, group, after, offset: 1 << 22, any_replica: true },
+    ];
+    calls.extend(steps.map(|step| Call::Step { group, step }));
+    let records = vec![Record { id: after, kind: RecordKind::Normal, payload: "entry".into() }];
+    let answers = vec![
+        Answer::Done,
+        Answer::Map("{}".into()),
+        Answer::At(Position { log_id: after, ..Position::default() }),
+        Answer::Rows { rows: vec![("k".into(), "v".into())], next: Some("l".into()) },
+        Answer::Log { records, partial: true, complete_ms: 1 << 40 },
+        Answer::State { progress: Some(progress), has_keys: true },
+        Answer::Gone,
+        Answer::Retry { leader: Some("n1".into()) },
+        Answer::Refused("it is synced".into()),
+    ];
+    vec![
+        Target::new("backup-call", calls, Call::decode, Call::encode),
+        Target::new("backup-answer", answers, Answer::decode, Answer::encode),
+        Target::new("backup-holds", vec![vec![hold]], Hold::decode_all, |it| Hold::encode_all(it)),
+        Target::new("restore-progress", vec![progress], Progress::decode, Progress::encode),
+    ]
+}

@@ -1,0 +1,200 @@
+//! How a leader evaluates the steps of archives and restores.
+//!
+//! Invariants:
+//! * From `Begin` to `Commit` or `Abort` the group is unsynced and executes no client command.
+//! * Each batch is written once and in order: its rows and the count of batches share an entry.
+//! * A step that is refused has written nothing.
+
+use super::script::libraries::StoredLibrary;
+use super::{Leader, LeaderClock, Work};
+use crate::messages::backup::{Answer, Definitions, HOLDS_MAX, Hold, Progress, Step};
+use crate::messages::exec::Outcome;
+use crate::messages::transaction::Ask;
+use crate::proposer::JobId;
+use bytes::Bytes;
+use flotilla_eval::load::{self, Piece};
+use flotilla_eval::{EvalContext, Txn, notify};
+use flotilla_model::Parts;
+use flotilla_model::view::{Rows, View};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::policy::{DiskRoom, KeyspaceEvents};
+use std::io;
+
+/// Bytes of a key that an error quotes.
+const QUOTED_BYTES_MAX: usize = 64;
+
+/// The reply to every command while a restore is loading.
+pub(crate) fn loading() -> Reply {
+    Reply::error("LOADING a backup is being restored into this namespace")
+}
+
+fn refused(reason: impl Into<String>) -> io::Result<Answer> {
+    Ok(Answer::Refused(reason.into()))
+}
+
+impl Leader {
+    /// Answers the work that a group refuses during a restore, and returns any other.
+    #[cold]
+    pub(super) fn admit_while_loading(&self, work: Work) -> Option<Work> {
+        match work {
+            Work::Ask { ask: Ask::Backup(_) | Ask::Events(None), .. } => return Some(work),
+            Work::Exec { commands, answer } => {
+                let _ = answer.send(vec![Outcome::Done(loading()); commands.len()]);
+            }
+            Work::Ask { answer, .. } => drop(answer.send(vec![Outcome::Done(loading())])),
+            // The node asks again, so sync starts once the restore has ended.
+            Work::SwitchOn { .. } => work.refuse(None, self.run.term),
+            _ => return Some(work),
+        }
+        None
+    }
+
+    /// Evaluates a step. The reply is an encoded [`Answer`].
+    pub(super) fn backup_step(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        step: &Step,
+        job: JobId,
+    ) -> io::Result<()> {
+        let at = self.next_context(rows, clock, true)?;
+        let answer = match step {
+            Step::Hold(hold) => self.hold(rows, hold.archive, Some(hold))?,
+            Step::Release { archive, dry_run } => {
+                let holds = Hold::read(&View::new(rows, &mut self.run.overlay))?;
+                match holds.iter().any(|hold| hold.archive == *archive) {
+                    false => Answer::Gone,
+                    true if *dry_run => Answer::Done,
+                    true => self.hold(rows, *archive, None)?,
+                }
+            }
+            step => self.restore(rows, at, step)?,
+        };
+        let wrote = !self.run.overlay.entry_is_empty();
+        self.run.record(job, 0, Reply::Bulk(answer.encode()));
+        self.run.add(job, 0, wrote.then_some(at.stamp), false);
+        Ok(())
+    }
+
+    /// Replaces or removes the hold of an archive.
+    fn hold(&mut self, rows: &dyn Rows, archive: u64, new: Option<&Hold>) -> io::Result<Answer> {
+        let mut view = View::new(rows, &mut self.run.overlay);
+        let mut holds = Hold::read(&view)?;
+        // Moving a hold never creates it: its presence shows that this is the group that was read.
+        if new.is_some_and(|new| new.index > 0) && holds.iter().all(|it| it.archive != archive) {
+            return Ok(Answer::Gone);
+        }
+        holds.retain(|hold| hold.archive != archive);
+        holds.extend(new.cloned());
+        let row = Bytes::from_static(&Hold::ROW);
+        match holds.len() {
+            0 => view.delete(row),
+            1..=HOLDS_MAX => view.put(row, Hold::encode_all(&holds), Parts::NONE),
+            _ => {
+                return refused(format!(
+                    "at most {HOLDS_MAX} archives may follow a namespace: end one with `flotilla \
+                     backup --release ID`"
+                ));
+            }
+        }
+        Ok(Answer::Done)
+    }
+
+    fn restore(&mut self, rows: &dyn Rows, at: EvalContext, step: &Step) -> io::Result<Answer> {
+        let before = Progress::read(&View::new(rows, &mut self.run.overlay))?;
+        let own = |attempt: &u64| before.filter(|it| it.attempt == *attempt);
+        let after = match step {
+            Step::Begin(new) if own(&new.attempt).is_none() => {
+                if before.is_some_and(|it| it.loading) {
+                    return refused("another restore is in progress there");
+                } else if at.synced.is_on() {
+                    return refused("it is synced");
+                } else if load::has_keys(&self.txn(rows, at))? {
+                    return refused("it is not empty");
+                }
+                Some(Progress { batches: 0, checksum: 0, loading: true, ..*new })
+            }
+            Step::Load { attempt, batch, checksum, pieces } => match own(attempt) {
+                Some(known) if *batch <= known.batches => before,
+                Some(known) if known.loading && *batch == known.batches + 1 => {
+                    if let Some(reason) = self.load(rows, at, pieces)? {
+                        return refused(reason);
+                    }
+                    Some(Progress { batches: *batch, checksum: *checksum, ..known })
+                }
+                Some(_) => return refused("a batch arrived out of order"),
+                None => return refused("the restore was rolled back"),
+            },
+            Step::Commit { attempt, batches, definitions } => match own(attempt) {
+                Some(known) if known.batches != *batches => {
+                    return refused("it has another number of batches than were sent");
+                }
+                Some(known) if known.loading => {
+                    if !self.define(rows, at, definitions)? {
+                        return refused("a function library is not valid");
+                    }
+                    Some(Progress { loading: false, ..known })
+                }
+                Some(_) => before,
+                None => return refused("the restore was rolled back"),
+            },
+            Step::Abort { attempt } if own(attempt).is_some_and(|it| it.loading) => {
+                load::discard(&mut self.txn(rows, at))?;
+                None
+            }
+            _ => before,
+        };
+        if after != before {
+            let mut view = View::new(rows, &mut self.run.overlay);
+            let row = Bytes::from_static(&Progress::ROW);
+            match after {
+                Some(progress) => view.put(row, progress.encode(), Parts::NONE),
+                None => view.delete(row),
+            }
+            self.load_settings(rows)?;
+        }
+        let has_keys = matches!(step, Step::Inspect) && load::has_keys(&self.txn(rows, at))?;
+        Ok(Answer::State { progress: after, has_keys })
+    }
+
+    fn txn<'a>(&'a mut self, rows: &'a dyn Rows, at: EvalContext) -> Txn<'a> {
+        Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy)
+    }
+
+    /// Writes a batch, or returns why it is refused.
+    fn load(
+        &mut self,
+        rows: &dyn Rows,
+        at: EvalContext,
+        pieces: &[Piece],
+    ) -> io::Result<Option<String>> {
+        if self.policy.disk != DiskRoom::Enough {
+            return Ok(Some("the disk is nearly full (limits.disk_reserve)".to_owned()));
+        }
+        let mut txn = self.txn(rows, at);
+        for piece in pieces {
+            if let Some(reason) = load::refusal(&txn, piece) {
+                let name = piece.key[..piece.key.len().min(QUOTED_BYTES_MAX)].escape_ascii();
+                return Ok(Some(format!("the key \"{name}\" cannot be loaded: {reason}")));
+            }
+        }
+        pieces.iter().try_for_each(|piece| load::write(&mut txn, piece))?;
+        Ok(None)
+    }
+
+    /// Replaces the group's libraries and settings. Returns false if a library is not valid.
+    fn define(&mut self, rows: &dyn Rows, at: EvalContext, new: &Definitions) -> io::Result<bool> {
+        let libraries: Result<Vec<_>, _> =
+            new.libraries.iter().map(StoredLibrary::decode).collect();
+        let Ok(libraries) = libraries else { return Ok(false) };
+        let mut view = View::new(rows, &mut self.run.overlay);
+        StoredLibrary::read_all(&view)?.iter().for_each(|old| old.delete(&mut view));
+        libraries.iter().for_each(|library| library.write(&mut view));
+        let events = KeyspaceEvents { flags: new.events, database: new.database, transfer: None };
+        notify::write_setting(&mut self.txn(rows, at), events)?;
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests;

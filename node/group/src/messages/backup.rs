@@ -1,0 +1,255 @@
+//! The requests of `flotilla backup` and `flotilla restore` to a node, and their answers: RPC kind
+//! 120, and on a standalone node the payload of `FLOTILLA BACKUP` and `FLOTILLA RESTORE`.
+//!
+//! Every request may be repeated, so a caller retries whatever has an unknown outcome.
+
+mod state;
+mod step;
+
+pub use state::{HOLDS_MAX, Hold, LABEL_BYTES_MAX, Progress};
+pub use step::{Definitions, Step};
+
+use super::exec::decode_name;
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_model::entry::Fence;
+use flotilla_model::keys;
+use flotilla_model::view::Row;
+use flotilla_raft::log::{Record, RecordKind};
+use flotilla_topology::ids::{GroupId, LogId};
+
+const VERSION: u8 = 1;
+/// The longest reason of a refusal.
+const REASON_BYTES_MAX: usize = 4096;
+
+/// The row kind of function libraries and settings.
+pub const DEFINITIONS: u8 = 0x71;
+/// The row kinds that a backup holds, in order. Indexes are derived again by a restore, and the
+/// state of links belongs to the cluster.
+pub const SAVED_KINDS: [u8; 4] = [keys::HEAD, keys::ELEMENT, keys::SYNCED, DEFINITIONS];
+
+/// A place in a group's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Position {
+    /// The last entry before it.
+    pub log_id: LogId,
+    /// The sequence guard after that entry.
+    pub guard: Fence,
+    /// Every write that was acknowledged before this time is before the position.
+    pub time_ms: u64,
+}
+
+impl Position {
+    pub fn put(&self, out: &mut Encoder) {
+        out.put_log_id(self.log_id);
+        self.guard.encode(out);
+        out.put_varint(self.time_ms);
+    }
+
+    pub fn take(input: &mut Decoder<'_>) -> Result<Position, DecodeError> {
+        let (log_id, guard) = (input.log_id()?, Fence::decode(input)?);
+        Ok(Position { log_id, guard, time_ms: input.varint()? })
+    }
+}
+
+/// A request to a node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Call {
+    /// Asks for the node's cluster map.
+    Map,
+    /// Has the leader take a snapshot of a group, and keep it for the session.
+    Open { session: u64, group: GroupId },
+    /// Reads a snapshot's rows from this row key on.
+    Rows { session: u64, group: GroupId, from: Bytes },
+    /// Keeps the session's snapshots on this node for another while.
+    Renew { session: u64 },
+    /// Releases a snapshot.
+    Close { session: u64, group: GroupId },
+    /// Reads the applied entries that follow `after`, skipping `offset` bytes of the first one's
+    /// payload. Only the leader answers, unless `any_replica` is set.
+    Log { archive: u64, group: GroupId, after: LogId, offset: u64, any_replica: bool },
+    /// Has the leader evaluate a step.
+    Step { group: GroupId, step: Step },
+}
+
+/// A node's answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Answer {
+    /// There is nothing to report.
+    Done,
+    /// The map as JSON.
+    Map(Bytes),
+    /// Where a snapshot was taken, or where the log stood after a [`Step::Hold`].
+    At(Position),
+    /// Rows in order, and where the next ones start.
+    Rows { rows: Vec<Row>, next: Option<Bytes> },
+    /// Entries in order. If `partial`, there is one, whose payload continues. `complete_ms` is the
+    /// time of a [`Position`] after them, if they are the leader's last ones, and otherwise 0.
+    Log { records: Vec<Record>, partial: bool, complete_ms: u64 },
+    /// The state of a group after a step.
+    State { progress: Option<Progress>, has_keys: bool },
+    /// The snapshot was released, or this replica's log does not continue from that position.
+    Gone,
+    /// Try again, at this node if one is named.
+    Retry { leader: Option<String> },
+    /// Repeating the request will not help.
+    Refused(String),
+}
+
+impl Call {
+    /// Whether it is part of a restore, which needs other rights than a backup.
+    pub fn restores(&self) -> bool {
+        matches!(self, Call::Step { step, .. } if step.restores())
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(VERSION);
+        let mut start = |tag, id: u64, group: GroupId| {
+            out.put_u8(tag);
+            out.put_u64(id);
+            out.put_group(group);
+        };
+        match self {
+            Call::Map => start(0, 0, GroupId(0)),
+            Call::Open { session, group } => start(1, *session, *group),
+            Call::Rows { session, group, from } => {
+                start(2, *session, *group);
+                out.put_bytes(from);
+            }
+            Call::Renew { session } => start(3, *session, GroupId(0)),
+            Call::Close { session, group } => start(4, *session, *group),
+            Call::Log { archive, group, after, offset, any_replica } => {
+                start(5, *archive, *group);
+                out.put_log_id(*after);
+                out.put_varint(*offset);
+                out.put_bool(*any_replica);
+            }
+            Call::Step { group, step } => {
+                start(6, 0, *group);
+                step.put(&mut out);
+            }
+        }
+        out.into_bytes()
+    }
+
+    pub fn decode(payload: &Bytes) -> Result<Call, DecodeError> {
+        let mut input = Decoder::shared(payload);
+        input.version(VERSION)?;
+        let unknown = input.error("a backup request (0 to 6)");
+        let (tag, session, group) = (input.u8()?, input.u64()?, input.group()?);
+        let call = match tag {
+            0 => Call::Map,
+            1 => Call::Open { session, group },
+            2 => Call::Rows { session, group, from: input.bytes(usize::MAX)? },
+            3 => Call::Renew { session },
+            4 => Call::Close { session, group },
+            5 => {
+                let (after, offset) = (input.log_id()?, input.varint()?);
+                Call::Log { archive: session, group, after, offset, any_replica: input.bool()? }
+            }
+            6 => Call::Step { group, step: Step::take(&mut input)? },
+            _ => return Err(unknown),
+        };
+        input.finish()?;
+        Ok(call)
+    }
+}
+
+/// Appends a list of rows.
+pub fn put_rows(out: &mut Encoder, rows: &[Row]) {
+    out.put_varint(rows.len() as u64);
+    for (key, value) in rows {
+        out.put_bytes(key);
+        out.put_bytes(value);
+    }
+}
+
+/// Reads what [`put_rows`] wrote.
+pub fn take_rows(input: &mut Decoder<'_>) -> Result<Vec<Row>, DecodeError> {
+    let count = input.count(usize::MAX, 2)?;
+    (0..count).map(|_| Ok((input.bytes(usize::MAX)?, input.bytes(usize::MAX)?))).collect()
+}
+
+fn take_record(input: &mut Decoder<'_>) -> Result<Record, DecodeError> {
+    let (id, unknown) = (input.log_id()?, input.error("an entry kind (0 to 2)"));
+    let kind = RecordKind::from_byte(input.u8()?).ok_or(unknown)?;
+    Ok(Record { id, kind, payload: input.bytes(usize::MAX)? })
+}
+
+impl Answer {
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(VERSION);
+        match self {
+            Answer::Done => out.put_u8(0),
+            Answer::Map(json) => {
+                out.put_u8(1);
+                out.put_bytes(json);
+            }
+            Answer::At(position) => {
+                out.put_u8(2);
+                position.put(&mut out);
+            }
+            Answer::Rows { rows, next } => {
+                out.put_u8(3);
+                put_rows(&mut out, rows);
+                out.put_option(next.as_ref(), |out, next| out.put_bytes(next));
+            }
+            Answer::Log { records, partial, complete_ms } => {
+                out.put_u8(4);
+                out.put_varint(records.len() as u64);
+                for Record { id, kind, payload } in records {
+                    out.put_log_id(*id);
+                    out.put_u8(kind.to_byte());
+                    out.put_bytes(payload);
+                }
+                out.put_bool(*partial);
+                out.put_varint(*complete_ms);
+            }
+            Answer::State { progress, has_keys } => {
+                out.put_u8(5);
+                out.put_option(progress.as_ref(), |out, progress| progress.put(out));
+                out.put_bool(*has_keys);
+            }
+            Answer::Gone => out.put_u8(6),
+            Answer::Retry { leader } => {
+                out.put_u8(7);
+                out.put_option(leader.as_ref(), |out, name| out.put_text(name));
+            }
+            Answer::Refused(reason) => {
+                out.put_u8(8);
+                out.put_text(&reason[..reason.floor_char_boundary(REASON_BYTES_MAX)]);
+            }
+        }
+        out.into_bytes()
+    }
+
+    pub fn decode(payload: &Bytes) -> Result<Answer, DecodeError> {
+        let mut input = Decoder::shared(payload);
+        input.version(VERSION)?;
+        let unknown = input.error("an answer to a backup request (0 to 8)");
+        let answer = match input.u8()? {
+            0 => Answer::Done,
+            1 => Answer::Map(input.bytes(usize::MAX)?),
+            2 => Answer::At(Position::take(&mut input)?),
+            3 => {
+                let rows = take_rows(&mut input)?;
+                Answer::Rows { rows, next: input.option(|input| input.bytes(usize::MAX))? }
+            }
+            4 => {
+                let count = input.count(usize::MAX, 4)?;
+                let records = (0..count).map(|_| take_record(&mut input));
+                let records = records.collect::<Result<_, _>>()?;
+                Answer::Log { records, partial: input.bool()?, complete_ms: input.varint()? }
+            }
+            5 => Answer::State { progress: input.option(Progress::take)?, has_keys: input.bool()? },
+            6 => Answer::Gone,
+            7 => Answer::Retry { leader: decode_name(&mut input)? },
+            8 => Answer::Refused(input.text(REASON_BYTES_MAX)?.to_owned()),
+            _ => return Err(unknown),
+        };
+        input.finish()?;
+        Ok(answer)
+    }
+}

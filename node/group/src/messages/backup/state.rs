@@ -1,0 +1,177 @@
+//! The two rows that archives and restores keep in a group. Both need format level 2.
+//!
+//! | row | value |
+//! |---|---|
+//! | 0x73 | version, and a list of [`Hold`]s; there is no row without one |
+//! | 0x74 | version, and the [`Progress`] of the latest restore |
+
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_model::view::Rows;
+use std::io;
+
+const VERSION: u8 = 1;
+/// Archives that may follow one group.
+pub const HOLDS_MAX: usize = 4;
+/// The longest label of an archive.
+pub const LABEL_BYTES_MAX: usize = 256;
+
+/// How far an archive has stored a group's log. Every replica retains the rest, within the backlog
+/// budget.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Hold {
+    /// The archive's random id.
+    pub archive: u64,
+    /// Its location, for people.
+    pub label: String,
+    /// The last entry that it has stored.
+    pub index: u64,
+    /// It has every write that was acknowledged before this time.
+    pub complete_ms: u64,
+    /// The lag from which it is reported as a problem.
+    pub lag_max_ms: u64,
+    /// The gaps that it has recorded, in all groups.
+    pub gaps: u64,
+    /// It has no base yet from which this group's current log continues.
+    pub needs_base: bool,
+}
+
+impl Hold {
+    /// The key of the row.
+    pub const ROW: [u8; 1] = [0x73];
+
+    pub(super) fn put(&self, out: &mut Encoder) {
+        out.put_u64(self.archive);
+        out.put_text(&self.label);
+        for number in [self.index, self.complete_ms, self.lag_max_ms, self.gaps] {
+            out.put_varint(number);
+        }
+        out.put_bool(self.needs_base);
+    }
+
+    pub(super) fn take(input: &mut Decoder<'_>) -> Result<Hold, DecodeError> {
+        Ok(Hold {
+            archive: input.u64()?,
+            label: input.text(LABEL_BYTES_MAX)?.to_owned(),
+            index: input.varint()?,
+            complete_ms: input.varint()?,
+            lag_max_ms: input.varint()?,
+            gaps: input.varint()?,
+            needs_base: input.bool()?,
+        })
+    }
+
+    /// The value of the row.
+    pub fn encode_all(holds: &[Hold]) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(VERSION);
+        out.put_varint(holds.len() as u64);
+        holds.iter().for_each(|hold| hold.put(&mut out));
+        out.into_bytes()
+    }
+
+    pub fn decode_all(value: &Bytes) -> Result<Vec<Hold>, DecodeError> {
+        let mut input = Decoder::new(value);
+        input.version(VERSION)?;
+        let count = input.count(HOLDS_MAX, 1)?;
+        let holds = (0..count).map(|_| Hold::take(&mut input)).collect::<Result<_, _>>()?;
+        input.finish()?;
+        Ok(holds)
+    }
+
+    /// The holds of a group.
+    pub fn read(rows: &dyn Rows) -> io::Result<Vec<Hold>> {
+        let holds = rows.get(&Hold::ROW)?.map(|value| Hold::decode_all(&value));
+        Ok(holds.transpose().map_err(io::Error::other)?.unwrap_or_default())
+    }
+}
+
+/// How far a restore has come in a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Progress {
+    /// Identifies the backup or archive, and the namespace in it.
+    pub source: u64,
+    /// The time that is restored.
+    pub at_ms: u64,
+    /// A random number, the same in all groups and in all runs that resume this restore.
+    pub attempt: u64,
+    /// The batches that have been loaded.
+    pub batches: u64,
+    /// A running checksum of them, by which a resumed restore knows that it has the same ones.
+    pub checksum: u32,
+    /// The group refuses clients.
+    pub loading: bool,
+}
+
+impl Progress {
+    /// The key of the row.
+    pub const ROW: [u8; 1] = [0x74];
+
+    pub(super) fn put(&self, out: &mut Encoder) {
+        out.put_u64(self.source);
+        out.put_varint(self.at_ms);
+        out.put_u64(self.attempt);
+        out.put_varint(self.batches);
+        out.put_u32(self.checksum);
+        out.put_bool(self.loading);
+    }
+
+    pub(super) fn take(input: &mut Decoder<'_>) -> Result<Progress, DecodeError> {
+        Ok(Progress {
+            source: input.u64()?,
+            at_ms: input.varint()?,
+            attempt: input.u64()?,
+            batches: input.varint()?,
+            checksum: input.u32()?,
+            loading: input.bool()?,
+        })
+    }
+
+    /// The value of the row.
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(VERSION);
+        self.put(&mut out);
+        out.into_bytes()
+    }
+
+    pub fn decode(value: &Bytes) -> Result<Progress, DecodeError> {
+        let mut input = Decoder::new(value);
+        input.version(VERSION)?;
+        let progress = Progress::take(&mut input)?;
+        input.finish()?;
+        Ok(progress)
+    }
+
+    /// The progress of a group's latest restore.
+    pub fn read(rows: &dyn Rows) -> io::Result<Option<Progress>> {
+        let progress = rows.get(&Progress::ROW)?.map(|value| Progress::decode(&value));
+        progress.transpose().map_err(io::Error::other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_has_these_bytes() {
+        let hold = Hold {
+            archive: 9,
+            label: "d".into(),
+            index: 2,
+            complete_ms: 3,
+            lag_max_ms: 4,
+            gaps: 5,
+            needs_base: true,
+        };
+        let bytes = Hold::encode_all(std::slice::from_ref(&hold));
+        assert_eq!(bytes, b"\x01\x01\0\0\0\0\0\0\0\x09\x01d\x02\x03\x04\x05\x01"[..]);
+        assert_eq!(Hold::decode_all(&bytes), Ok(vec![hold]));
+        let progress =
+            Progress { source: 1, at_ms: 2, attempt: 3, batches: 4, checksum: 5, loading: true };
+        let bytes = b"\x01\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x03\x04\0\0\0\x05\x01";
+        assert_eq!(progress.encode(), bytes[..]);
+        assert_eq!(Progress::decode(&progress.encode()), Ok(progress));
+    }
+}

@@ -1,0 +1,50 @@
+//! What a replica's applied state says about archives and restores.
+
+use crate::messages::backup::{Hold, Progress};
+use bytes::Bytes;
+use flotilla_model::entry::RowOp;
+use flotilla_model::view::Rows;
+use std::io;
+
+/// A summary of the rows 0x73 and 0x74, so that neither is read while the feature is unused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct BackupFlags {
+    /// An archive holds the group's log.
+    pub archived: bool,
+    /// A restore is loading, so reads are refused.
+    pub loading: bool,
+}
+
+impl BackupFlags {
+    pub(super) fn read(rows: &dyn Rows) -> io::Result<BackupFlags> {
+        let loading = Progress::read(rows)?.is_some_and(|progress| progress.loading);
+        Ok(BackupFlags { archived: rows.get(&Hold::ROW)?.is_some(), loading })
+    }
+
+    /// Follows the operations of an entry. Its rows are sorted, so only the last ones matter.
+    #[inline]
+    pub(super) fn follow(&mut self, ops: &[RowOp]) -> io::Result<()> {
+        for op in ops.iter().rev() {
+            match op {
+                RowOp::Message(_) => {}
+                RowOp::Put { key, value, .. } if key.first() >= Hold::ROW.first() => {
+                    self.set(key, Some(value))?;
+                }
+                RowOp::Delete { key } if key.first() >= Hold::ROW.first() => self.set(key, None)?,
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn set(&mut self, row: &[u8], value: Option<&Bytes>) -> io::Result<()> {
+        if row == Hold::ROW {
+            self.archived = value.is_some();
+        } else if row == Progress::ROW {
+            let progress = value.map(Progress::decode).transpose().map_err(io::Error::other)?;
+            self.loading = progress.is_some_and(|progress| progress.loading);
+        }
+        Ok(())
+    }
+}

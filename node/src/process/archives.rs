@@ -1,0 +1,72 @@
+//! What archives mean for a node: the log that it retains for them, and their state in its report
+//! and metrics. All of it comes from replicated rows, so it survives restarts and leader changes.
+
+use crate::process::backlog::Backlog;
+use flotilla_base::clock;
+use flotilla_group::messages::backup::Hold;
+use flotilla_group::replica::Group;
+use flotilla_topology::api::{ArchiveStatus, BacklogBudget};
+use flotilla_topology::ids::GroupId;
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// What a group retains for archives while the disk is short of space: writes matter more.
+const SCARCE: BacklogBudget = BacklogBudget { bytes: 32 << 20, age_seconds: u64::MAX };
+
+fn holds(group: &Group) -> io::Result<Vec<Hold>> {
+    if group.applied().backup.archived { Hold::read(&group.rows()) } else { Ok(Vec::new()) }
+}
+
+/// The last entry that all archives of a group have stored; `None` if it has no archive.
+pub(super) fn floor(group: &Group) -> io::Result<Option<u64>> {
+    Ok(holds(group)?.iter().map(|hold| hold.index).min())
+}
+
+/// The log is retained for archives after this index, unless that exceeds the backlog budget.
+pub(super) fn retained_after(group: &Group, backlog: &Backlog, scarce: bool) -> u64 {
+    match floor(group) {
+        Ok(None) => u64::MAX,
+        Ok(Some(floor)) if scarce => {
+            floor.max(backlog.beyond(Instant::now(), group.applied().bytes, SCARCE))
+        }
+        Ok(Some(floor)) => floor,
+        Err(error) => {
+            tracing::error!(group = %group.context.group, %error, "cannot read the archives' holds");
+            0
+        }
+    }
+}
+
+/// The archives of the groups that this node leads.
+pub(super) fn statuses(groups: &[Arc<Group>]) -> Vec<ArchiveStatus> {
+    let led = groups.iter().filter(|group| group.leads());
+    // `retained_after` logs a failed read.
+    let holds = led.flat_map(|group| holds(group).unwrap_or_default());
+    ArchiveStatus::combine(holds.map(|hold| ArchiveStatus {
+        id: format!("{:016x}", hold.archive),
+        location: hold.label,
+        lag_seconds: clock::wall_ms().saturating_sub(hold.complete_ms) as f64 / 1e3,
+        lag_max_seconds: hold.lag_max_ms as f64 / 1e3,
+        gaps: hold.gaps,
+        needs_base: hold.needs_base,
+    }))
+}
+
+/// The groups that this node leads and into which a restore is loading.
+pub(super) fn restoring(groups: &[Arc<Group>]) -> Vec<GroupId> {
+    let loading = groups.iter().filter(|group| group.applied().backup.loading && group.leads());
+    loading.map(|group| group.context.group).collect()
+}
+
+pub(super) fn set_gauges(groups: &[Arc<Group>]) {
+    let all = statuses(groups);
+    let lag = all.iter().map(|archive| archive.lag_seconds).fold(0.0, f64::max);
+    let gaps: u64 = all.iter().map(|archive| archive.gaps).sum();
+    let without_base = all.iter().filter(|archive| archive.needs_base).count();
+    metrics::gauge!("flotilla_archives").set(all.len() as f64);
+    metrics::gauge!("flotilla_archive_lag_seconds").set(lag);
+    metrics::gauge!("flotilla_archive_gaps").set(gaps as f64);
+    metrics::gauge!("flotilla_archives_without_base").set(without_base as f64);
+    metrics::gauge!("flotilla_groups_restoring").set(restoring(groups).len() as f64);
+}

@@ -1,0 +1,254 @@
+//! Serves `flotilla backup` and `flotilla restore`: snapshots, log entries and steps.
+//!
+//! The caller finds each group's leader itself and pulls at its own pace, so nothing is forwarded
+//! or queued here. A cluster member serves these requests on its RPC port, to operators'
+//! certificates only. A standalone node has no such port, and serves them as Redis commands.
+
+use crate::router::Places;
+use bytes::Bytes;
+use flotilla_engine::rocks::Engine;
+use flotilla_engine::rows::FrozenRows;
+use flotilla_group::messages::backup::{Answer, Call, Hold, Position, Progress, SAVED_KINDS, Step};
+use flotilla_group::messages::exec::Outcome;
+use flotilla_group::messages::transaction::Ask;
+use flotilla_group::replica::Group;
+use flotilla_model::keys;
+use flotilla_model::view::Rows;
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_raft::log::{Log, LogStore};
+use flotilla_topology::ids::{GroupId, LogId};
+use flotilla_topology::policy::FormatLevel;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+/// Snapshots that a node keeps: two backups of the largest cluster.
+const SNAPSHOTS_MAX: usize = 4096;
+/// A snapshot pins deleted data on disk, so one that is not renewed for so long is released.
+const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
+/// An answer is full with so many bytes of rows or entries.
+const ANSWER_BYTES: usize = 1 << 20;
+/// A larger entry is sent in parts of this size, which fit a reply to a Redis client.
+const ENTRY_PART_BYTES: usize = 8 << 20;
+
+/// The node's stores, and the snapshots that backups are reading.
+#[derive(Default)]
+pub(crate) struct Backups {
+    stores: OnceLock<Stores>,
+    snapshots: Mutex<BTreeMap<(u64, GroupId), (Arc<FrozenRows>, Instant)>>,
+}
+
+struct Stores {
+    engine: Weak<Engine>,
+    logs: Weak<LogStore>,
+    standalone: bool,
+}
+
+impl Backups {
+    /// Starts serving from these stores.
+    pub(crate) fn attach(&self, engine: &Arc<Engine>, logs: &Arc<LogStore>, standalone: bool) {
+        let (engine, logs) = (Arc::downgrade(engine), Arc::downgrade(logs));
+        self.stores.get_or_init(|| Stores { engine, logs, standalone });
+    }
+
+    /// Releases the snapshots of backups that have stopped.
+    pub(crate) fn trim(&self, now: Instant) {
+        self.snapshots.lock().retain(|_, (_, used)| now < *used + SNAPSHOT_IDLE_MAX);
+    }
+
+    fn store<T>(&self, pick: impl Fn(&Stores) -> &Weak<T>) -> io::Result<Arc<T>> {
+        let store = self.stores.get().and_then(|stores| pick(stores).upgrade());
+        store.ok_or_else(|| io::Error::other("the node is not running"))
+    }
+
+    async fn open(&self, session: u64, group: &Group) -> io::Result<Answer> {
+        let barrier = match group.barrier().await {
+            Ok(barrier) => barrier,
+            Err(leader) => return Ok(Answer::Retry { leader }),
+        };
+        let (engine, id) = (self.store(|stores| &stores.engine)?, group.context.group);
+        let (rows, meta) = blocking(move || FrozenRows::of_group(&engine, id)).await?;
+        if Progress::read(&rows)?.is_some_and(|progress| progress.loading) {
+            return Ok(Answer::Refused("a restore into it has not finished".to_owned()));
+        }
+        let mut snapshots = self.snapshots.lock();
+        if snapshots.len() >= SNAPSHOTS_MAX {
+            return Ok(Answer::Refused("too many backups are running".to_owned()));
+        }
+        snapshots.insert((session, id), (Arc::new(rows), Instant::now()));
+        let time_ms = barrier.clock_ms.max(meta.clock.ms());
+        Ok(Answer::At(Position { log_id: meta.applied, guard: meta.fence, time_ms }))
+    }
+
+    async fn rows(&self, snapshot: (u64, GroupId), from: Bytes) -> io::Result<Answer> {
+        let rows = self.snapshots.lock().get(&snapshot).map(|(rows, _)| rows.clone());
+        let Some(rows) = rows else { return Ok(Answer::Gone) };
+        blocking(move || read_rows(rows.as_ref(), &from)).await
+    }
+
+    fn renew(&self, session: u64) {
+        let (now, mut snapshots) = (Instant::now(), self.snapshots.lock());
+        let of_session = snapshots.range_mut((session, GroupId(0))..=(session, GroupId(u32::MAX)));
+        of_session.for_each(|(_, (_, used))| *used = now);
+    }
+
+    async fn log(
+        &self,
+        (archive, group): (u64, &Group),
+        (after, offset): (LogId, u64),
+        any_replica: bool,
+    ) -> io::Result<Answer> {
+        let complete_ms = match group.barrier().await {
+            Ok(barrier) => barrier.clock_ms,
+            Err(_) if any_replica => 0,
+            Err(leader) => return Ok(Answer::Retry { leader }),
+        };
+        let applied = group.applied().log_id.index;
+        // Without the hold this is another group with the same number, or the archive was released.
+        let is_held = Hold::read(&group.rows())?.iter().any(|hold| hold.archive == archive);
+        let log = self.store(|stores| &stores.logs)?.group(group.context.group);
+        let log = log.map_err(io::Error::other)?;
+        if !is_held || after.index > applied || !contains(&log, after).await? {
+            return Ok(Answer::Gone);
+        }
+        let mut records = Vec::new();
+        if after.index < applied {
+            records = log.read(after.index + 1, applied + 1, ANSWER_BYTES).await?;
+            if records.first().is_none_or(|first| first.id.index != after.index + 1) {
+                return Ok(Answer::Gone);
+            }
+        }
+        let mut partial = false;
+        match records.iter().position(|record| record.payload.len() > ENTRY_PART_BYTES) {
+            Some(0) => {
+                records.truncate(1);
+                let payload = &mut records[0].payload;
+                let from = usize::try_from(offset).unwrap_or(usize::MAX).min(payload.len());
+                partial = payload.len() - from > ENTRY_PART_BYTES;
+                *payload = payload.slice(from..payload.len().min(from + ENTRY_PART_BYTES));
+            }
+            Some(large) => records.truncate(large),
+            None => {}
+        }
+        let is_all = !partial && after.index + records.len() as u64 == applied;
+        Ok(Answer::Log { records, partial, complete_ms: if is_all { complete_ms } else { 0 } })
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}
+
+/// Whether a log has this entry, or starts right after it. A group that has lost entries gives
+/// their indexes to others, in a later term.
+async fn contains(log: &impl Log, entry: LogId) -> io::Result<bool> {
+    let found = log.read(entry.index, entry.index + 1, 1).await?;
+    Ok(found.first().map_or_else(|| log.state().purged == entry, |record| record.id == entry))
+}
+
+fn read_rows(snapshot: &dyn Rows, from: &Bytes) -> io::Result<Answer> {
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for range in SAVED_KINDS.map(keys::of_kind).into_iter().filter(|range| range.end > *from) {
+        for row in snapshot.scan(range.start.max(from.clone())..range.end, false) {
+            let (key, value) = row?;
+            if bytes >= ANSWER_BYTES {
+                return Ok(Answer::Rows { rows, next: Some(key) });
+            }
+            bytes += key.len() + value.len();
+            rows.push((key, value));
+        }
+    }
+    Ok(Answer::Rows { rows, next: None })
+}
+
+async fn step(group: &Group, step: Step) -> io::Result<Answer> {
+    if group.policy.get().level < FormatLevel::TWO {
+        let reason = "archives and restores need format level 2: upgrade every member first";
+        return Ok(Answer::Refused(reason.to_owned()));
+    }
+    let holds = matches!(step, Step::Hold(_));
+    let answer = match group.ask(Ask::Backup(Box::new(step))).await {
+        Outcome::Done(Reply::Bulk(answer)) => Answer::decode(&answer).map_err(io::Error::other)?,
+        Outcome::Done(Reply::Error(line)) => Answer::Refused(String::from_utf8_lossy(&line).into()),
+        Outcome::NotApplied { leader } => Answer::Retry { leader },
+        Outcome::Done(_) | Outcome::Unknown => Answer::Retry { leader: None },
+    };
+    if !holds || answer != Answer::Done {
+        return Ok(answer);
+    }
+    let applied = group.applied();
+    let time_ms = applied.clock.ms();
+    Ok(Answer::At(Position { log_id: applied.log_id, guard: applied.fence, time_ms }))
+}
+
+impl Places {
+    /// Answers a request of an operator who may make it.
+    pub(crate) async fn serve_backup(&self, call: Call) -> Answer {
+        let answer = self.try_backup(call).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read this node's data for a backup");
+            Some(Answer::Refused(format!("node {} cannot read its data: {error}", self.node)))
+        });
+        answer.unwrap_or(Answer::Retry { leader: None })
+    }
+
+    /// `None` if the map or the group is not here.
+    async fn try_backup(&self, call: Call) -> io::Result<Option<Answer>> {
+        let backups = &self.backups;
+        Ok(Some(match call {
+            Call::Map => {
+                let Some(map) = self.map() else { return Ok(None) };
+                Answer::Map(serde_json::to_vec(&*map)?.into())
+            }
+            Call::Open { session, group } => {
+                let Some(group) = self.group(group) else { return Ok(None) };
+                backups.open(session, &group).await?
+            }
+            Call::Rows { session, group, from } => backups.rows((session, group), from).await?,
+            Call::Renew { session } => {
+                backups.renew(session);
+                Answer::Done
+            }
+            Call::Close { session, group } => {
+                backups.snapshots.lock().remove(&(session, group));
+                Answer::Done
+            }
+            Call::Log { archive, group, after, offset, any_replica } => {
+                let Some(group) = self.group(group) else { return Ok(None) };
+                backups.log((archive, &*group), (after, offset), any_replica).await?
+            }
+            Call::Step { group, step: asked } => {
+                let Some(group) = self.group(group) else { return Ok(None) };
+                step(&group, asked).await?
+            }
+        }))
+    }
+
+    /// Executes `FLOTILLA BACKUP` or `FLOTILLA RESTORE`, whose arguments together are one request.
+    pub(super) async fn backup_command(&self, command: &Command) -> Reply {
+        if !self.backups.stores.get().is_some_and(|stores| stores.standalone) {
+            return Reply::error(
+                "ERR this node is a member of a cluster, which is backed up and restored with an \
+                 operator's certificate: pass --state or --pd-rpc instead of --node",
+            );
+        }
+        let restores = command.args[1].eq_ignore_ascii_case(b"restore");
+        match Call::decode(&command.args.get(2..).unwrap_or_default().concat().into()) {
+            Ok(call) if call.restores() == restores || call == Call::Map => {
+                Reply::Bulk(self.serve_backup(call).await.encode())
+            }
+            Ok(_) => Reply::error("ERR this request belongs to the other of BACKUP and RESTORE"),
+            Err(error) => Reply::error(format!("ERR this is no request of `flotilla`: {error}")),
+        }
+    }
+}
+
+/// Whether a `FLOTILLA` command is for [`Places::backup_command`].
+pub(super) fn is_backup(command: &Command) -> bool {
+    let is = |name: &str| command.args[1].eq_ignore_ascii_case(name.as_bytes());
+    is("backup") || is("restore")
+}

@@ -1,0 +1,85 @@
+//! Archives and unfinished restores in the status. Groups store both, and their leaders report them.
+
+use crate::state::State;
+use flotilla_topology::api::{ArchiveStatus, NodeReport};
+use std::collections::BTreeSet;
+
+impl State {
+    fn node_reports(&self) -> impl Iterator<Item = &NodeReport> {
+        self.live.shown.nodes.iter().filter_map(|name| self.report_of(name))
+    }
+
+    pub(super) fn archives(&self) -> Vec<ArchiveStatus> {
+        ArchiveStatus::combine(self.node_reports().flat_map(|report| report.archives.clone()))
+    }
+
+    pub(super) fn archive_notices(&self, lines: &mut Vec<String>) {
+        lines.extend(self.archives().iter().filter(|it| problem(it).is_none()).map(notice));
+    }
+
+    pub(in crate::state) fn archive_problems(&self, lines: &mut Vec<String>) {
+        lines.extend(self.archives().iter().filter_map(problem));
+        let groups = self.node_reports().flat_map(|report| &report.restoring);
+        let groups = groups.filter_map(|id| self.durable.groups.get(id));
+        let namespaces = groups.filter_map(|group| self.durable.namespaces.get(&group.namespace));
+        for name in namespaces.map(|it| &it.info.spec.name).collect::<BTreeSet<_>>() {
+            lines.push(format!(
+                "namespace `{name}` answers LOADING because a restore into it has not finished: if \
+                 `flotilla restore` has stopped, repeat it, or undo it with `flotilla restore \
+                 --rollback`"
+            ));
+        }
+    }
+}
+
+fn named(archive: &ArchiveStatus) -> String {
+    format!("archive {} at {:?}", archive.id, archive.location)
+}
+
+fn notice(archive: &ArchiveStatus) -> String {
+    let state = match archive.needs_base {
+        true => "is taking a base".to_owned(),
+        false => format!("is at most {:.0} s behind", archive.lag_seconds.ceil()),
+    };
+    format!("{} {state}; gaps: {}", named(archive), archive.gaps)
+}
+
+fn problem(archive: &ArchiveStatus) -> Option<String> {
+    if archive.lag_seconds > archive.lag_max_seconds {
+        return Some(format!(
+            "{} is {:.0} s behind: check its `flotilla backup --follow`, or end it with `flotilla \
+             backup --release {}`",
+            named(archive),
+            archive.lag_seconds,
+            archive.id
+        ));
+    }
+    (archive.needs_base && archive.gaps > 0).then(|| {
+        format!(
+            "{} has a gap: later writes can be restored once its new base is complete",
+            named(archive)
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_archive_is_a_problem_while_it_is_late_or_lacks_a_base_after_a_gap() {
+        let archive = |lag_seconds, gaps, needs_base| ArchiveStatus {
+            id: "0a".into(),
+            location: "/b\n".into(),
+            lag_seconds,
+            lag_max_seconds: 120.0,
+            gaps,
+            needs_base,
+        };
+        assert_eq!(problem(&archive(9.0, 0, true)), None);
+        assert_eq!(problem(&archive(9.0, 1, false)), None);
+        assert!(problem(&archive(9.0, 1, true)).unwrap().contains("has a gap"));
+        let both = ArchiveStatus::combine([archive(1.0, 0, false), archive(121.0, 0, false)]);
+        assert!(problem(&both[0]).unwrap().contains(r#""/b\n" is 121 s behind"#));
+    }
+}

@@ -1,0 +1,41 @@
+//! The state of continuous archives, as group leaders record it.
+
+use serde::{Deserialize, Serialize};
+
+/// An archive, summed up over some groups that it follows.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ArchiveStatus {
+    /// Its id, in hexadecimal.
+    pub id: String,
+    /// Where it is stored, as its writer names it.
+    pub location: String,
+    /// It has every write that is older than this. Its writer reports every few seconds, so the
+    /// true lag is lower by up to that long.
+    pub lag_seconds: f64,
+    /// The lag from which it is a problem.
+    pub lag_max_seconds: f64,
+    /// The gaps that it has recorded.
+    pub gaps: u64,
+    /// Its newest entries cannot be restored until a base is complete.
+    pub needs_base: bool,
+}
+
+impl ArchiveStatus {
+    /// One status for each archive, with the worst values of its groups.
+    pub fn combine(parts: impl IntoIterator<Item = ArchiveStatus>) -> Vec<ArchiveStatus> {
+        let mut all: Vec<ArchiveStatus> = Vec::new();
+        for part in parts {
+            match all.iter_mut().find(|known| known.id == part.id) {
+                Some(known) => {
+                    known.lag_seconds = known.lag_seconds.max(part.lag_seconds);
+                    known.gaps = known.gaps.max(part.gaps);
+                    known.needs_base |= part.needs_base;
+                }
+                None => all.push(part),
+            }
+        }
+        all.sort_by(|a, b| a.id.cmp(&b.id));
+        all
+    }
+}
