@@ -74,6 +74,7 @@ test-extra: test-slow package ## slow checks: test-slow, and the demo runs from 
 
 test-slow: setup-test sources ## the slow end-to-end tests; T=name selects some (one of them needs root)
 	@./.ci/setup-redis8
+	@./.ci/setup-seaweedfs
 	@./.ci/setup-valkey
 	@./.ci/setup-helm
 	cargo test $(CARGO_FLAGS) --test cluster -- --ignored $(T)
@@ -147,7 +148,7 @@ fmt: ## formats the code
 lint: setup-test sources ## checks formatting, and runs the linters, the type checkers and rustdoc
 	cargo fmt --all --check
 	shellcheck .ci/lint-scripts .ci/package .ci/quick .ci/released-binary .ci/setup-frameworks \
-		.ci/setup-helm .ci/setup-redis8 .ci/setup-valkey .ci/test-package
+		.ci/setup-helm .ci/setup-redis8 .ci/setup-seaweedfs .ci/setup-valkey .ci/test-package
 	shellcheck .ci/lint-deploy .ci/setup-ansible .ci/setup-sshd deploy/tests/playbooks/boot.sh
 	.ci/lint-scripts
 	.ci/lint-deploy

@@ -1,5 +1,6 @@
 //! The subcommands that inspect and change running clusters, and prepare new ones.
 
+pub mod backup;
 pub mod census;
 pub mod cert;
 pub mod config;
@@ -15,6 +16,7 @@ pub mod namespace;
 pub mod namespace_logs;
 pub mod nodes;
 pub mod operations;
+pub mod restore;
 pub mod safe_time;
 pub mod state;
 pub mod status;

@@ -4,6 +4,7 @@ mod help;
 mod lenient;
 
 use crate::admin::operations;
+use crate::admin::{backup, restore};
 use crate::admin::{census, cert, lag, link, member, namespace, status, topology, user, verify};
 #[cfg(feature = "lab")]
 use crate::lab::{bench, chaos, fuzz, simulate};
@@ -57,6 +58,10 @@ pub enum Command {
     Operations(operations::OperationsArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
+    /// Take a backup, write a continuous archive, or verify either.
+    Backup(Box<backup::BackupArgs>),
+    /// Restore a backup, or an archive up to a time.
+    Restore(Box<restore::RestoreArgs>),
     /// Check that clusters hold the same data.
     Verify(verify::VerifyArgs),
     /// Count live rows and rows that await garbage collection.
@@ -119,6 +124,7 @@ impl Command {
     pub fn kind(&self) -> Kind {
         match self {
             Command::Node(_) | Command::Pd(_) | Command::Syncer(_) => Kind::Server,
+            Command::Backup(args) if args.follow => Kind::Server,
             _ => Kind::Command,
         }
     }
@@ -135,6 +141,8 @@ impl Command {
             Command::Namespace(args) => namespace::run(args),
             Command::Operations(args) => operations::run(args),
             Command::User(args) => user::run(args),
+            Command::Backup(args) => backup::run(*args),
+            Command::Restore(args) => restore::run(*args),
             Command::Verify(args) => verify::run(args),
             Command::Census(args) => census::run(args),
             Command::Import(args) => crate::admin::import::run(&args),

@@ -3,6 +3,7 @@
 
 mod admin_tools;
 mod audit;
+mod backup;
 mod blocking;
 mod chaos;
 mod clients;

@@ -59,6 +59,10 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         (&["import", "--from", &missing, "--to", &nobody], 2),
         (&["import", "--from", &missing, "--to", &format!("redis://{nobody}")], 1),
         (&["import", "--cutover", "--dir", &missing], 1),
+        (&["backup", "--out", &missing], 2),
+        (&["backup", "--out", &missing, "--node", &nobody], 3),
+        (&["backup", "--verify", &missing], 2),
+        (&["restore", "--from", "gs://bucket", "--node", &nobody], 2),
         (&["link"], 2),
         (&["link", "list", "--pd", &nobody], 3),
         (&["link", "list"], 2),
@@ -100,7 +104,7 @@ fn help_lists_each_subcommand_under_its_heading() {
     let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
-        Operating status lag link member namespace operations user verify census cert config topology completions man \
+        Operating status lag link member namespace operations user backup restore verify census cert config topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }

@@ -1,1 +1,47 @@
 //! Backups, continuous archives and restores of Flotilla's namespaces.
+//!
+//! All of it runs in the operator's process, which pulls from the nodes and pushes to them:
+//!
+//! ```text
+//! backup   snapshots of all groups -> base (manifest and row files)
+//! archive  bases, and the groups' logs -> segments and a catalog
+//! restore  base + segments -> scratch store -> visible keys -> the target's leaders
+//! ```
+//!
+//! `docs/backup.md` has the guarantees, and `docs/storage.md` the formats. The modules are listed
+//! from the bottom up.
+
+mod error;
+
+mod time;
+
+mod progress;
+
+pub mod store;
+
+mod file;
+
+pub mod cluster;
+
+pub mod manifest;
+
+pub mod base;
+
+pub mod archive;
+
+pub mod point;
+
+pub mod inspect;
+
+pub mod replay;
+
+pub mod visible;
+
+pub mod restore;
+
+#[cfg(feature = "lab")]
+pub mod fuzz;
+
+pub use error::{Error, Result};
+pub use progress::{Phase, Report};
+pub use time::{format_time, parse_time};

@@ -34,11 +34,14 @@ const ANSWER_BYTES: usize = 1 << 20;
 /// A larger entry is sent in parts of this size, which fit a reply to a Redis client.
 const ENTRY_PART_BYTES: usize = 8 << 20;
 
+/// The rows of a snapshot, and when it was last renewed.
+type Snapshot = (Arc<FrozenRows>, Instant);
+
 /// The node's stores, and the snapshots that backups are reading.
 #[derive(Default)]
 pub(crate) struct Backups {
     stores: OnceLock<Stores>,
-    snapshots: Mutex<BTreeMap<(u64, GroupId), (Arc<FrozenRows>, Instant)>>,
+    snapshots: Mutex<BTreeMap<(u64, GroupId), Snapshot>>,
 }
 
 struct Stores {

@@ -1,0 +1,303 @@
+//! `flotilla backup`: takes a backup, writes a continuous archive, or inspects either.
+
+pub mod access;
+
+use crate::exit::Exit;
+use crate::serve::{self, Stop};
+use access::{Bars, Connection, S3Args, exit};
+use clap::{ArgGroup, Args};
+use flotilla_backup::archive::{self, Options};
+use flotilla_backup::cluster::{self, Cluster};
+use flotilla_backup::inspect::{self, Summary};
+use flotilla_backup::manifest::Manifest;
+use flotilla_backup::point::Source;
+use flotilla_backup::store::Store;
+use flotilla_backup::{Error, base};
+use flotilla_topology::database::join_names;
+use humantime::parse_duration;
+use serde_json::json;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// The shortest `--interval`. Each round asks every group and writes the catalog.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// Arguments of `flotilla backup`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("what").required(true).multiple(true)))]
+pub struct BackupArgs {
+    /// Where to write: a directory, or s3://BUCKET/PREFIX. Each backup needs a location of its own.
+    #[arg(long, value_name = "DIR", group = "what", value_parser = access::location)]
+    out: Option<String>,
+    /// Back up only this namespace; repeat for several. Default: all.
+    #[arg(long, value_name = "NAME", requires = "out", value_parser = access::namespace)]
+    namespace: Vec<String>,
+    /// Read every file and check it: of the backup that --out writes, or of the one at DIR.
+    #[arg(long, value_name = "DIR", num_args = 0..=1, group = "what",
+        value_parser = access::location)]
+    verify: Option<Option<String>>,
+    /// Show what the backup or archive at DIR holds, and which times can be restored.
+    #[arg(long, value_name = "DIR", group = "what", conflicts_with_all = ["out", "verify"],
+        value_parser = access::location)]
+    list: Option<String>,
+    /// Keep running, and write a continuous archive from which any time can be restored.
+    #[arg(long, requires = "out", conflicts_with = "verify")]
+    pub follow: bool,
+    /// How often an archive stores new writes.
+    #[arg(long, default_value = "1s", value_parser = parse_duration, requires = "follow")]
+    interval: Duration,
+    /// How often an archive takes a new base. A restore replays the log since the last one.
+    #[arg(long, default_value = "24h", value_parser = parse_duration, requires = "follow")]
+    base_every: Duration,
+    /// Delete what is needed only to restore times older than this. Default: delete nothing.
+    #[arg(long, value_parser = parse_duration, requires = "follow")]
+    keep: Option<Duration>,
+    /// The lag of an archive from which `flotilla status` reports a problem.
+    #[arg(long, default_value = "2m", value_parser = parse_duration, requires = "follow")]
+    max_lag: Duration,
+    /// Stop retaining logs for the archive with this id, after its writer has stopped for good.
+    #[arg(long, value_name = "ID", group = "what", value_parser = archive_id,
+        conflicts_with_all = ["out", "verify", "list"])]
+    release: Option<u64>,
+    /// Print as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    s3: S3Args,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+fn archive_id(text: &str) -> Result<u64, String> {
+    let hint =
+        "expected an archive's id, as `flotilla status` and `flotilla backup --list` show it";
+    u64::from_str_radix(text, 16).map_err(|_| hint.to_owned())
+}
+
+/// Runs `flotilla backup`.
+pub fn run(args: BackupArgs) -> anyhow::Result<ExitCode> {
+    serve::block_on(async {
+        match (&args.out, args.verify.as_ref(), &args.list, args.release) {
+            (Some(_), Some(Some(_)), ..) => Err(Exit::usage("with --out, --verify takes no DIR")),
+            (Some(out), ..) if args.follow => follow(&args, out).await,
+            (Some(out), ..) => access::interruptible(back_up(&args, out), "").await,
+            (None, Some(Some(location)), ..) | (None, None, Some(location), _) => {
+                show(&args, &args.s3.open(location, false)?, false).await
+            }
+            (None, None, None, Some(archive)) => release(&args, archive).await,
+            _ => Err(Exit::usage("pass --verify DIR, or --out DIR --verify")),
+        }
+    })?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Backs up these namespaces, or all, to `store`. Returns the manifest, and false if the location
+/// held that backup already.
+pub async fn take(
+    cluster: &Cluster,
+    store: &Store,
+    namespaces: &[String],
+) -> anyhow::Result<(Manifest, bool)> {
+    if let Some(manifest) = existing(cluster, store, namespaces).await? {
+        return Ok((manifest, false));
+    }
+    let (map, bars) = (cluster.map(), Bars::default());
+    let chosen = cluster::select(&map, namespaces).map_err(exit)?;
+    let report = |phase, done, total| bars.update(phase, done, total);
+    let taken = base::take(cluster, (&map, &chosen), (store, rand::random()), &report).await;
+    Ok((taken.map_err(exit)?, true))
+}
+
+/// The backup that an earlier run of the same command has written. Anything else is refused.
+async fn existing(
+    cluster: &Cluster,
+    store: &Store,
+    namespaces: &[String],
+) -> anyhow::Result<Option<Manifest>> {
+    let map = cluster.map();
+    let chosen = cluster::select(&map, namespaces).map_err(exit)?;
+    let holds = match Source::find(store).await.map_err(exit)? {
+        None => return Ok(None),
+        Some(Source::Archive(_)) => "an archive, which --follow continues",
+        Some(Source::Backup(it)) if (it.cluster, &it.cluster_name) != (map.cluster, &map.name) => {
+            "a backup of another cluster"
+        }
+        Some(Source::Backup(manifest)) => {
+            if chosen.iter().all(|wanted| manifest.namespaces.iter().any(|it| it.id == wanted.id)) {
+                return Ok(Some(manifest));
+            }
+            "a backup of other namespaces"
+        }
+    };
+    anyhow::bail!("{} holds {holds}: choose another location", store.location())
+}
+
+async fn back_up(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
+    let cluster = args.connection.open(false).await?;
+    if args.connection.dry_run() {
+        return dry_run(args, &cluster, out).await;
+    }
+    cluster::select(&cluster.map(), &args.namespace).map_err(exit)?;
+    let store = args.s3.open(out, true)?;
+    let (_, changed) = take(&cluster, &store, &args.namespace).await?;
+    if !changed {
+        eprintln!("warning: no new backup was taken, because {out} holds one already");
+    }
+    show(args, &store, changed).await
+}
+
+async fn dry_run(args: &BackupArgs, cluster: &Cluster, out: &str) -> anyhow::Result<()> {
+    let map = cluster.map();
+    let chosen = cluster::select(&map, &args.namespace).map_err(exit)?;
+    let mut changed = true;
+    if out.contains("://") || std::path::Path::new(out).exists() {
+        let store = args.s3.open(out, false)?;
+        changed = args.follow || existing(cluster, &store, &args.namespace).await?.is_none();
+    }
+    let names: Vec<&str> = chosen.iter().map(|it| it.spec.name.as_str()).collect();
+    if args.json {
+        let plan =
+            json!({ "changed": changed, "dry_run": true, "location": out, "namespaces": names });
+        println!("{plan:#}");
+    } else if changed {
+        println!("would write namespaces {} of `{}` to {out}", join_names(names), map.name);
+        println!("dry run: nothing was done");
+    } else {
+        println!("{out} holds this backup already: nothing changes");
+    }
+    Ok(())
+}
+
+async fn follow(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
+    if args.interval < INTERVAL_MIN || args.interval > args.max_lag / 2 {
+        return Err(Exit::usage(
+            "--interval must be at least 100ms, and at most half of --max-lag",
+        ));
+    }
+    let mut stop = Stop::listen()?;
+    let cluster = args.connection.open(false).await?;
+    if args.connection.dry_run() {
+        return dry_run(args, &cluster, out).await;
+    }
+    cluster::select(&cluster.map(), &args.namespace).map_err(exit)?;
+    let store = args.s3.open(out, true)?;
+    let options = Options {
+        namespaces: args.namespace.clone(),
+        interval: args.interval,
+        base_every: args.base_every,
+        keep: args.keep,
+        lag_max: args.max_lag,
+    };
+    tracing::info!(cluster = cluster.map().name, location = store.location(), "archiving");
+    let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
+    let signals = async {
+        stop.asked().await;
+        drop(stopping);
+        stop.asked().await;
+    };
+    tokio::select! {
+        ended = archive::follow(&cluster, &store, &options, async { drop(stopped.await) }) => {
+            ended.map_err(exit)?;
+        }
+        () = signals => return Err(access::interrupted("")),
+    }
+    show(args, &store, true).await
+}
+
+async fn release(args: &BackupArgs, archive: u64) -> anyhow::Result<()> {
+    let cluster = args.connection.open(false).await?;
+    let dry_run = args.connection.dry_run();
+    let groups = archive::release(&cluster, archive, dry_run).await.map_err(exit)?;
+    if args.json {
+        println!("{:#}", json!({ "changed": groups > 0, "dry_run": dry_run, "groups": groups }));
+    } else if groups == 0 {
+        println!("no group retains its log for archive {archive:016x}: nothing changes");
+    } else {
+        let line = format!("{groups} groups stop retaining their logs for archive {archive:016x}");
+        crate::admin::link::print_plan(&[line], !dry_run);
+    }
+    Ok(())
+}
+
+/// Prints what a location holds, after verifying it if that was asked for.
+async fn show(args: &BackupArgs, store: &Store, changed: bool) -> anyhow::Result<()> {
+    let inspected = async {
+        let source = Source::read(store).await?;
+        let (bars, mut verified) = (Bars::default(), None);
+        if args.verify.is_some() {
+            let report = |phase, done, total| bars.update(phase, done, total);
+            verified = Some(inspect::verify(store, &source, &report).await?);
+        }
+        Ok::<_, Error>((inspect::describe(store, &source).await?, verified))
+    };
+    let (summary, verified) = inspected.await.map_err(exit)?;
+    if args.json {
+        let mut all = serde_json::to_value(&summary)?;
+        (all["changed"], all["location"]) = (changed.into(), store.location().into());
+        all["verified"] = verified.is_some().into();
+        println!("{all:#}");
+        return Ok(());
+    }
+    lines(&summary, store.location()).iter().for_each(|line| println!("{line}"));
+    if let Some(files) = verified {
+        println!("verified: all {files} files are intact");
+    }
+    Ok(())
+}
+
+fn lines(summary: &Summary, location: &str) -> Vec<String> {
+    let Summary { kind, id, cluster, .. } = summary;
+    let mut lines = vec![format!("{kind} {id} of {cluster:?} at {location}")];
+    for base in &summary.bases {
+        let times = match &base.restorable_until {
+            Some(until) => format!("restorable from {} to {until}", base.last_snapshot),
+            None => format!("snapshots from {} to {}", base.first_snapshot, base.last_snapshot),
+        };
+        let names = join_names(base.namespaces.iter().map(String::as_str));
+        lines.push(format!(
+            "  {times}: namespaces {}; {} rows in {} files, {} bytes",
+            names.escape_debug(),
+            base.rows,
+            base.files,
+            base.bytes
+        ));
+    }
+    if summary.bases.is_empty() {
+        lines.push("  no base is complete, so nothing can be restored yet".to_owned());
+    }
+    for gap in &summary.gaps {
+        let (namespace, group) = (gap.namespace.escape_debug(), gap.group);
+        lines.push(format!("  gap in group {group} of `{namespace}`: {} to {}", gap.from, gap.to));
+    }
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::parses;
+
+    #[test]
+    fn it_must_be_clear_what_to_do() {
+        for good in [
+            "--out d --state s.json --cluster east --namespace a --namespace 0 --verify --json",
+            "--out s3://b/p --node h:1 --user u --password-file f --follow --keep 7d",
+            "--verify d",
+            "--list d --json",
+            "--release 00ff --pd-rpc h:1 --ca a --cert b --key c --dry-run",
+        ] {
+            assert!(parses::<BackupArgs>(good), "{good}");
+        }
+        for bad in [
+            "--state s.json",
+            "--out d --keep 1h",
+            "--out d --follow --verify",
+            "--out d --node h:1 --state s.json",
+            "--out d --user u",
+            "--release xyz",
+            "--list d --out e",
+        ] {
+            assert!(!parses::<BackupArgs>(bad), "{bad}");
+        }
+    }
+}

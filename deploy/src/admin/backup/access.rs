@@ -1,0 +1,141 @@
+//! What `flotilla backup` and `flotilla restore` share: how they reach a cluster or a standalone
+//! node and a location, and how they report progress and errors.
+
+use crate::admin::link::Operator;
+use crate::admin::state::ClientFiles;
+use crate::exit::{self, Exit};
+use crate::progress::Progress;
+use crate::serve::Stop;
+use clap::Args;
+use flotilla_backup::cluster::{Cluster, Login, NodeTls};
+use flotilla_backup::store::{Access, Store};
+use flotilla_backup::{Error, Phase};
+use flotilla_net::tls::{Tls, TlsFiles};
+use flotilla_topology::database::DEFAULT_NAMESPACE;
+use std::cell::RefCell;
+use std::path::PathBuf;
+
+/// How to reach a cluster, or a standalone node.
+#[derive(Debug, Args)]
+pub struct Connection {
+    #[command(flatten)]
+    operator: Operator,
+    /// Plain Redis port (`host:port`) of a standalone node, instead of a cluster.
+    #[arg(long, value_name = "ADDR", conflicts_with_all = ["state", "cluster", "pd_rpc"])]
+    node: Option<String>,
+    /// The user to log in as at --node. Default: `default`.
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    user: Option<String>,
+    /// A file with one line: the password for --node.
+    #[arg(long, value_name = "FILE", requires = "node")]
+    password_file: Option<PathBuf>,
+    /// Use TLS towards --node, and trust the authorities in this file.
+    #[arg(long, value_name = "FILE", requires = "node")]
+    tls_ca: Option<PathBuf>,
+    /// Client certificate for --node.
+    #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
+    tls_cert: Option<PathBuf>,
+    /// Private key for --tls-cert.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+}
+
+impl Connection {
+    pub fn dry_run(&self) -> bool {
+        self.operator.dry_run
+    }
+
+    /// Connects, for a restore or for a backup.
+    pub async fn open(&self, restores: bool) -> anyhow::Result<Cluster> {
+        let Some(address) = self.node.clone() else {
+            let (pds, files, _) = self.operator.find(None)?;
+            return connect(pds, files).await;
+        };
+        let mut user = None;
+        if let Some(file) = &self.password_file {
+            let text = std::fs::read_to_string(file)
+                .map_err(|error| Exit::usage(format!("cannot read {}: {error}", file.display())))?;
+            let name = self.user.clone().unwrap_or_else(|| "default".to_owned());
+            user = Some((name, text.trim_end_matches(['\r', '\n']).to_owned()));
+        }
+        let client = self.tls_cert.clone().zip(self.tls_key.clone());
+        let tls = self.tls_ca.clone().map(|ca| NodeTls { ca, client });
+        Cluster::standalone(Login { address, user, tls, restores }).await.map_err(exit)
+    }
+}
+
+/// Connects to a cluster through the RPC ports of its PDs.
+pub async fn connect(pds: Vec<String>, files: ClientFiles) -> anyhow::Result<Cluster> {
+    let ClientFiles { ca, cert, key } = files;
+    let tls = Tls::load(&TlsFiles { ca, cert, key }).map_err(Exit::usage)?;
+    Cluster::connect(pds, tls).await.map_err(exit)
+}
+
+/// How to reach S3, besides the `AWS_*` variables.
+#[derive(Debug, Args)]
+pub struct S3Args {
+    /// Without keys in the environment, get S3 credentials from the role of this machine or pod.
+    #[arg(long)]
+    s3_role: bool,
+}
+
+impl S3Args {
+    /// Opens a location, and creates its directory if asked to.
+    pub fn open(&self, location: &str, create: bool) -> anyhow::Result<Store> {
+        Store::open(location, Access { create, cloud_role: self.s3_role }).map_err(exit)
+    }
+}
+
+/// Reads a location, and expands a `~` that the shell has left.
+pub fn location(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(flotilla_base::config::expand_home(text.into()).display().to_string())
+}
+
+/// Reads a namespace's name. As in `SELECT`, 0 is `default`.
+pub fn namespace(name: &str) -> Result<String, std::convert::Infallible> {
+    Ok(if name == "0" { DEFAULT_NAMESPACE } else { name }.to_owned())
+}
+
+/// An error with its exit code.
+pub fn exit(error: Error) -> anyhow::Error {
+    let code = match error {
+        Error::Usage(_) => exit::USAGE,
+        Error::Unreachable(_) => exit::CANNOT_CONNECT,
+        Error::Refused(_) | Error::Damaged { .. } | Error::Storage(_) => exit::FAILED,
+    };
+    Exit::error(code, error.to_string())
+}
+
+pub fn interrupted(advice: &str) -> anyhow::Error {
+    Exit::error(exit::INTERRUPTED, format!("interrupted{advice}"))
+}
+
+/// Runs work until a signal arrives. Dropping it then deletes its scratch files.
+pub async fn interruptible(
+    work: impl Future<Output = anyhow::Result<()>>,
+    advice: &str,
+) -> anyhow::Result<()> {
+    let mut stop = Stop::listen()?;
+    tokio::select! {
+        done = work => done,
+        _ = stop.asked() => Err(interrupted(advice)),
+    }
+}
+
+/// One progress bar for each phase.
+#[derive(Default)]
+pub struct Bars(RefCell<Option<(Phase, Progress)>>);
+
+impl Bars {
+    pub fn update(&self, phase: Phase, done: u64, total: Option<u64>) {
+        let mut shown = self.0.borrow_mut();
+        shown.take_if(|(known, _)| *known != phase);
+        let (label, unit) = match phase {
+            Phase::Copying => ("copying", "rows"),
+            Phase::Reading => ("checking", "files"),
+            Phase::Loading => ("loading", "keys"),
+        };
+        let (_, bar) = shown.get_or_insert_with(|| (phase, Progress::start(label, unit)));
+        bar.update(done, total, "");
+    }
+}

@@ -1,0 +1,154 @@
+//! `flotilla backup` and `flotilla restore`, with real processes.
+
+mod archive;
+mod bad_input;
+mod data;
+mod s3;
+
+use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, said};
+use data::{Writers, contents, fill, send};
+use serde_json::Value as Json;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+use std::time::Instant;
+use tempfile::TempDir;
+
+/// A standalone node in a directory of its own.
+struct Node {
+    process: Process,
+    address: String,
+    dir: TempDir,
+}
+
+impl Node {
+    fn start(options: &[&str]) -> Node {
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
+        let data = path(&dir, "data");
+        let args = [&["node", "--standalone", "--dir", &data, "--port", &port], options].concat();
+        let process = Process::start(&args, &dir.path().join("log"));
+        Node { process, address: format!("127.0.0.1:{port}"), dir }
+    }
+
+    fn ready() -> Node {
+        let node = Node::start(&[]);
+        node.database("0").becomes(&["DBSIZE"], "0");
+        node
+    }
+
+    fn database(&self, name: &str) -> Redis {
+        select(Redis::new(&self.address), name)
+    }
+
+    fn tool(&self, words: &[&str]) -> Output {
+        flotilla(&[words, &["--node", &self.address, "--json"]].concat())
+    }
+}
+
+fn select(mut redis: Redis, namespace: &str) -> Redis {
+    redis.becomes(&["SELECT", namespace], "OK");
+    eventually("the namespace serves", || redis.try_call(&["DBSIZE"]));
+    redis
+}
+
+fn path(dir: &TempDir, name: &str) -> String {
+    dir.path().join(name).display().to_string()
+}
+
+/// What a command that must succeed prints.
+#[track_caller]
+fn json(output: Output) -> Json {
+    assert!(output.status.success(), "{}", said(&output));
+    serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)))
+}
+
+#[track_caller]
+fn refused(output: Output, why: &str) {
+    let text = said(&output);
+    assert!(matches!(output.status.code(), Some(1 | 2)) && text.contains(why), "{why}: {text}");
+}
+
+/// The files under a directory, in order.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let mut all: Vec<_> =
+        entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
+    all.sort();
+    all
+}
+
+#[test]
+fn a_backup_under_load_restores_into_a_cluster_with_another_partition_count() {
+    let _alone = alone();
+    let dir = tempfile::tempdir().unwrap();
+    let out = path(&dir, "a backup");
+    let source = Demo::start(&["--nodes", "1", "--rtt", "2ms"]);
+    let at_east = |words: &[&str]| source.tool(&[words, &["--cluster", "east"]].concat());
+    let create = ["namespace", "create", "jobs", "--colocated", "--replicas", "1"];
+    assert!(at_east(&create).status.success());
+    let (mut east, mut west) = (source.redis("east", 0), source.redis("west", 0));
+    let mut jobs = select(source.redis("east", 0), "jobs");
+    eventually("both clusters have streams", || east.try_call(&["XADD", "s", "1-1", "f", "v"]));
+    fill(&mut east, data::elements(), false);
+    fill(&mut jobs, 10, true);
+    // Values that exist only as the merge of two clusters' rows.
+    for line in ["INCRBY shared 5", "HINCRBY totals n 2", "RPUSH both x", "XADD s * f v"] {
+        send(&mut east, line);
+        eventually(line, || west.try_call(&line.split(' ').collect::<Vec<_>>()));
+    }
+    source.verify_equal();
+    let expected = [contents(&mut east), contents(&mut jobs)];
+
+    let writers = Writers::start(|| source.redis("east", 0));
+    let (before, began) = (writers.wait_for_more(), Instant::now());
+    let taken = json(at_east(&["backup", "--out", &out, "--verify", "--json"]));
+    println!("backup and verification took {:.1?}: {}", began.elapsed(), taken["bases"][0]);
+    let after = writers.stop();
+    assert!(taken["changed"] == true && taken["verified"] == true, "{taken}");
+    assert_eq!(json(at_east(&["backup", "--out", &out, "--json"]))["changed"], false);
+    refused(at_east(&["restore", "--from", &out, "--namespace", "default"]), "it is synced");
+    only_an_operators_certificate_is_served(&source, &out);
+    source.stop();
+
+    let target = Demo::start(&["--datacenters", "north", "--partitions", "3"]);
+    let restore =
+        |more: &[&str]| target.tool(&[&["restore", "--from", &out, "--json"], more].concat());
+    assert_eq!(json(restore(&["--dry-run"]))["namespaces"][1]["action"], "create");
+    assert!(!target.does(&["namespace", "list"]).contains("jobs"));
+    let began = Instant::now();
+    let restored = json(restore(&[]));
+    println!("the restore took {:.1?}: {}", began.elapsed(), restored["namespaces"]);
+    assert_eq!(json(restore(&[]))["changed"], false);
+    let mut restored = [target.redis("north", 1), select(target.redis("north", 2), "jobs")];
+    for (index, written) in Writers::check(&mut restored[0]).into_iter().enumerate() {
+        assert!(
+            (before[index]..=after[index]).contains(&written),
+            "{before:?} {written} {after:?}"
+        );
+    }
+    for (redis, expected) in restored.iter_mut().zip(expected) {
+        let mut found = contents(redis);
+        found.retain(|key, _| !key.starts_with("{writer"));
+        data::assert_same(&found, &expected);
+    }
+    assert_eq!(send(&mut restored[0], "INCR shared"), "11");
+    assert_eq!(send(&mut restored[1], "FCALL answer 0"), "42");
+    target.stop();
+}
+
+fn only_an_operators_certificate_is_served(demo: &Demo, backup: &str) {
+    let (east, dir) = (demo.cluster("east"), tempfile::tempdir().unwrap());
+    let (node, out) = (&east["nodes"][0], path(&dir, "backup"));
+    let config = std::fs::read_to_string(demo.config(node["name"].as_str().unwrap())).unwrap();
+    let config: toml::Table = config.parse().unwrap();
+    let mut as_node = vec!["--pd-rpc", east["pd"][0]["rpc"].as_str().unwrap()];
+    for (option, key) in [("--ca", "ca"), ("--cert", "cert"), ("--key", "key")] {
+        as_node.extend([option, config["tls"][key].as_str().unwrap()]);
+    }
+    let by_redis_port = ["--node", node["resp"].as_str().unwrap()];
+    for words in
+        [&["backup", "--out", &out][..], &["restore", "--from", backup, "--namespace", "jobs"]]
+    {
+        refused(flotilla(&[words, &as_node].concat()), "may not");
+        refused(flotilla(&[words, &by_redis_port].concat()), "operator's certificate");
+    }
+}

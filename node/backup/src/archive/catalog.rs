@@ -1,0 +1,283 @@
+//! The catalog of an archive, and its changes. No I/O, apart from reading the file.
+
+use super::segment::Part;
+use crate::error::Result;
+use crate::file;
+use crate::manifest::{MANIFEST, Manifest};
+use crate::store::Store;
+use flotilla_group::messages::backup::Position;
+use flotilla_model::entry::Fence;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::{ClusterId, GroupId, LogId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+pub(crate) const CATALOG: &str = "archive.json";
+/// Gaps that the catalog lists. Older ones are only counted.
+const GAPS_MAX: usize = 256;
+
+/// What an archive holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    /// The version of this format.
+    pub format: u8,
+    /// A random number, under which groups hold their logs.
+    pub id: u64,
+    /// A random number of the process that started last. Any other stops writing.
+    pub writer: u64,
+    /// The id of the cluster that is archived.
+    pub cluster: ClusterId,
+    /// Its name.
+    pub cluster_name: String,
+    /// The number of the newest segment; 0 before the first.
+    pub last_segment: u64,
+    /// The id of the newest chain.
+    pub last_chain: u64,
+    /// The chains that are open or follow a base, by id.
+    pub chains: Vec<Chain>,
+    /// The bases, the oldest first.
+    pub bases: Vec<Base>,
+    /// The latest gaps, the oldest first.
+    pub gaps: Vec<Gap>,
+    /// The number of all gaps.
+    pub gaps_total: u64,
+}
+
+/// An unbroken part of one group's log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Chain {
+    /// Never used again in this archive.
+    pub id: u64,
+    /// The group.
+    pub group: GroupId,
+    /// The name of its namespace.
+    pub namespace: String,
+    /// When it started.
+    pub start_ms: u64,
+    /// Its last entry.
+    pub last: LogId,
+    /// The term and the next number of the sequence guard after that entry.
+    pub guard: (u64, u64),
+    /// It has every write that was acknowledged before this time.
+    pub complete_ms: u64,
+    /// Whether it continues.
+    pub state: ChainState,
+}
+
+/// Whether a chain continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ChainState {
+    /// It does.
+    Open,
+    /// No replica had the next entry any more.
+    Broken,
+    /// Its namespace was dropped, or is no longer archived.
+    Dropped,
+}
+
+/// A base, and the chains that continue it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Base {
+    /// The id in its manifest.
+    pub id: u64,
+    /// The time of its last snapshot.
+    pub time_ms: u64,
+    /// No earlier segment has entries that it lacks.
+    pub first_segment: u64,
+    /// The ids of the chains of its groups.
+    pub chains: BTreeSet<u64>,
+}
+
+/// Writes to a group that the log of the archive lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// The group.
+    pub group: GroupId,
+    /// The name of its namespace.
+    pub namespace: String,
+    /// From when on writes may be missing.
+    pub from_ms: u64,
+    /// When the gap was found.
+    pub to_ms: u64,
+}
+
+impl Chain {
+    pub(crate) fn end(&self) -> Position {
+        let guard = Fence { term: self.guard.0, next_seq: self.guard.1 };
+        Position { log_id: self.last, guard, time_ms: self.complete_ms }
+    }
+
+    fn move_to(&mut self, Position { log_id, guard, time_ms }: Position) {
+        (self.last, self.guard) = (log_id, (guard.term, guard.next_seq));
+        self.complete_ms = self.complete_ms.max(time_ms);
+    }
+}
+
+impl Base {
+    /// The folder of the base with this id.
+    pub fn folder(store: &Store, id: u64) -> Store {
+        store.folder(&format!("bases/{id:016x}"))
+    }
+
+    /// Reads its manifest.
+    pub async fn manifest(&self, store: &Store) -> Result<Manifest> {
+        let folder = Base::folder(store, self.id);
+        match Manifest::find(&folder).await? {
+            Some(manifest) if manifest.id == self.id => Ok(manifest),
+            Some(_) => Err(folder.damaged(MANIFEST, "it belongs to another backup")),
+            None => Err(folder.damaged(MANIFEST, "it is missing")),
+        }
+    }
+}
+
+impl Catalog {
+    pub(crate) fn new(id: u64, map: &ClusterMap) -> Catalog {
+        Catalog {
+            format: file::VERSION,
+            id,
+            writer: 0,
+            cluster: map.cluster,
+            cluster_name: map.name.clone(),
+            last_segment: 0,
+            last_chain: 0,
+            chains: Vec::new(),
+            bases: Vec::new(),
+            gaps: Vec::new(),
+            gaps_total: 0,
+        }
+    }
+
+    /// The catalog at a location, if there is one.
+    pub async fn find(store: &Store) -> Result<Option<Catalog>> {
+        let file = store.find(CATALOG).await?;
+        file.map(|file| file::from_json(&file).map_err(|why| store.damaged(CATALOG, why)))
+            .transpose()
+    }
+
+    /// The chains that continue a base.
+    pub fn chains_of<'c>(&'c self, base: &'c Base) -> impl Iterator<Item = &'c Chain> + Clone {
+        self.chains.iter().filter(|chain| base.chains.contains(&chain.id))
+    }
+
+    pub(crate) fn open_chains(&self) -> impl Iterator<Item = &Chain> {
+        self.chains.iter().filter(|chain| chain.state == ChainState::Open)
+    }
+
+    fn chain(&mut self, id: u64) -> Option<&mut Chain> {
+        let index = self.chains.binary_search_by_key(&id, |chain| chain.id).ok()?;
+        self.chains.get_mut(index)
+    }
+
+    pub(crate) fn start_chain(&mut self, group: GroupId, namespace: &str, at: Position) {
+        self.last_chain += 1;
+        self.chains.push(Chain {
+            id: self.last_chain,
+            group,
+            namespace: namespace.to_owned(),
+            start_ms: at.time_ms,
+            last: at.log_id,
+            guard: (at.guard.term, at.guard.next_seq),
+            complete_ms: at.time_ms,
+            state: ChainState::Open,
+        });
+    }
+
+    /// Ends a chain. A broken one leaves a gap until `now_ms`.
+    pub(crate) fn end_chain(&mut self, id: u64, state: ChainState, now_ms: u64) {
+        let Some(chain) = self.chain(id) else { return };
+        chain.state = state;
+        let (group, namespace, from_ms) = (chain.group, chain.namespace.clone(), chain.complete_ms);
+        if state == ChainState::Broken {
+            self.gaps_total += 1;
+            self.gaps.push(Gap { group, namespace, from_ms, to_ms: now_ms });
+            self.gaps.drain(..self.gaps.len().saturating_sub(GAPS_MAX));
+        }
+    }
+
+    /// Moves chains to the ends of these parts, whose entries are stored.
+    pub(crate) fn advance(&mut self, parts: &[Part]) {
+        for part in parts {
+            if let Some(chain) = self.chain(part.chain) {
+                chain.move_to(part.end);
+            }
+        }
+    }
+
+    /// The time up to which all open chains are complete.
+    pub(crate) fn complete_ms(&self) -> u64 {
+        self.open_chains().map(|chain| chain.complete_ms).min().unwrap_or(0)
+    }
+
+    /// Whether the newest base is continued by a chain.
+    pub(crate) fn has_base_for(&self, chain: &Chain) -> bool {
+        self.bases.last().is_some_and(|base| base.chains.contains(&chain.id))
+    }
+
+    /// Whether a base that has been copied can be listed; `None` if it never can.
+    pub(crate) fn reaches(&self, base: &Base) -> Option<bool> {
+        let mut short = self.chains_of(base).filter(|chain| chain.complete_ms < base.time_ms);
+        if short.clone().any(|chain| chain.state == ChainState::Broken) {
+            return None;
+        }
+        Some(!short.any(|chain| chain.state == ChainState::Open))
+    }
+
+    /// Forgets the bases that no time from `from_ms` on needs, and the chains that follow no base.
+    /// Call it only while no base is being taken.
+    pub(crate) fn prune(&mut self, from_ms: u64) {
+        let needed = self.bases.iter().rposition(|base| base.time_ms <= from_ms).unwrap_or(0);
+        self.bases.drain(..needed);
+        let used: BTreeSet<u64> = self.bases.iter().flat_map(|it| &it.chains).copied().collect();
+        self.chains.retain(|chain| chain.state == ChainState::Open || used.contains(&chain.id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_1: &str = r#"{
+  "format": 1, "id": 7, "writer": 8, "cluster": 1, "cluster_name": "east", "last_segment": 3,
+  "last_chain": 1, "gaps": [], "gaps_total": 0,
+  "chains": [{"id": 1, "group": 4, "namespace": "default", "start_ms": 90,
+    "last": {"term": 2, "index": 9}, "guard": [2, 5], "complete_ms": 150, "state": "open"}],
+  "bases": [{"id": 5, "time_ms": 100, "first_segment": 1, "chains": [1]}]
+}"#;
+
+    fn catalog() -> Catalog {
+        file::from_json(&flotilla_base::checked_json::add(VERSION_1.as_bytes())).unwrap()
+    }
+
+    #[test]
+    fn a_base_waits_for_its_chains_and_is_useless_if_one_breaks_before_its_time() {
+        let mut catalog = catalog();
+        let base = |time_ms| Base { id: 6, time_ms, first_segment: 4, chains: [1].into() };
+        assert_eq!(
+            (catalog.reaches(&base(150)), catalog.reaches(&base(151))),
+            (Some(true), Some(false))
+        );
+        catalog.end_chain(1, ChainState::Broken, 200);
+        assert_eq!((catalog.reaches(&base(150)), catalog.reaches(&base(151))), (Some(true), None));
+        assert_eq!(
+            (catalog.gaps[0].from_ms, catalog.gaps[0].to_ms, catalog.gaps_total),
+            (150, 200, 1)
+        );
+    }
+
+    #[test]
+    fn pruning_keeps_the_base_that_the_oldest_wanted_time_needs() {
+        let mut catalog = catalog();
+        catalog.end_chain(1, ChainState::Broken, 200);
+        catalog.start_chain(
+            GroupId(4),
+            "default",
+            Position { time_ms: 200, ..Position::default() },
+        );
+        catalog.bases.push(Base { id: 6, time_ms: 210, first_segment: 4, chains: [2].into() });
+        for (from_ms, left) in [(0, 2), (209, 2), (210, 1), (u64::MAX, 1)] {
+            catalog.prune(from_ms);
+            assert_eq!((catalog.bases.len(), catalog.chains.len()), (left, left), "{from_ms}");
+        }
+    }
+}

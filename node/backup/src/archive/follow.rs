@@ -1,0 +1,447 @@
+//! The process that writes an archive: it polls all groups in rounds, and takes bases meanwhile.
+
+use super::catalog::{Base, CATALOG, Catalog, ChainState};
+use super::poll::{GROUP_TIMEOUT, Polled, poll};
+use super::segment::{Part, Segment};
+use crate::cluster::{self, Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::error::{Error, Result, blocking};
+use crate::manifest::Manifest;
+use crate::store::Store;
+use crate::time::format_time;
+use crate::{base, file};
+use flotilla_base::clock::wall_ms;
+use flotilla_group::messages::backup::{Answer, Hold, LABEL_BYTES_MAX, Step};
+use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::ids::GroupId;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+
+/// A segment is closed at this many bytes of entries.
+const SEGMENT_BYTES: usize = 16 << 20;
+/// Groups that are polled at the same time, each with up to 4 MiB.
+const POLLS_AT_ONCE: usize = 16;
+/// How often the holds are moved. Each is a log entry.
+const HOLD_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the map is fetched, to find new and dropped namespaces.
+const MAP_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a base that failed.
+const BASE_RETRY_PAUSE: Duration = Duration::from_secs(10);
+/// A failure that persists is logged this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The settings of an archive's writer.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The namespaces to archive. Empty for all, including future ones.
+    pub namespaces: Vec<String>,
+    /// The time between two rounds.
+    pub interval: Duration,
+    /// The time between two bases.
+    pub base_every: Duration,
+    /// For how long a time stays restorable. `None` deletes nothing.
+    pub keep: Option<Duration>,
+    /// The lag from which the cluster's status reports a problem.
+    pub lag_max: Duration,
+}
+
+/// Writes the archive at `store` until `stop`, and once more then. Failures of the cluster and the
+/// store are logged and retried. The groups keep holding their logs afterwards.
+pub async fn follow(
+    cluster: &Cluster,
+    store: &Store,
+    options: &Options,
+    stop: impl Future<Output = ()>,
+) -> Result<Catalog> {
+    let ((tasks, queued), (taken, bases)) = (mpsc::channel(1), mpsc::channel(1));
+    let mut writer = Writer {
+        cluster,
+        store,
+        options,
+        catalog: take_over(store, &cluster.map()).await?,
+        tasks,
+        bases,
+        base: BaseState::Idle { not_before: Instant::now() },
+        holds_moved: None,
+        warned: None,
+    };
+    let watch_map = async {
+        loop {
+            tokio::time::sleep(MAP_INTERVAL).await;
+            cluster.refresh().await;
+        }
+    };
+    tokio::select! {
+        ended = writer.run(stop) => ended?,
+        () = run_tasks(cluster, store, queued, taken) => {}
+        () = watch_map => {}
+    }
+    Ok(writer.catalog)
+}
+
+/// Removes an archive's holds from all groups. Returns how many groups had one.
+pub async fn release(cluster: &Cluster, archive: u64, dry_run: bool) -> Result<usize> {
+    let map = cluster.map();
+    let steps = map
+        .groups
+        .iter()
+        .map(|it| cluster.step(it.id, Step::Release { archive, dry_run }, LEADER_TIMEOUT));
+    let answers: Vec<Answer> =
+        stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).try_collect().await?;
+    Ok(answers.iter().filter(|answer| **answer == Answer::Done).count())
+}
+
+/// Reads or creates the catalog, and makes this process its writer.
+async fn take_over(store: &Store, map: &ClusterMap) -> Result<Catalog> {
+    let location = store.location();
+    if Manifest::find(store).await?.is_some() {
+        return Err(Error::Refused(format!("{location} holds a backup: choose another location")));
+    }
+    let mut catalog = match Catalog::find(store).await? {
+        Some(catalog) if (catalog.cluster, &catalog.cluster_name) != (map.cluster, &map.name) => {
+            let name = catalog.cluster_name;
+            return Err(Error::Refused(format!("{location} is the archive of cluster {name:?}")));
+        }
+        Some(catalog) => catalog,
+        None => Catalog::new(rand::random(), map),
+    };
+    catalog.writer = rand::random();
+    adopt_segments(store, &mut catalog).await?;
+    store.write(CATALOG, file::to_json(&catalog)).await?;
+    Ok(catalog)
+}
+
+/// Lists the segments that were stored by a round that then failed.
+async fn adopt_segments(store: &Store, catalog: &mut Catalog) -> Result<()> {
+    while let Some(segment) = Segment::find(store, catalog.id, catalog.last_segment + 1).await? {
+        catalog.advance(&segment.parts);
+        catalog.last_segment = segment.number;
+    }
+    Ok(())
+}
+
+fn archived<'m>(map: &'m ClusterMap, names: &[String]) -> Vec<&'m NamespaceInfo> {
+    map.namespaces.iter().filter(|it| names.is_empty() || names.contains(&it.spec.name)).collect()
+}
+
+/// A base to take.
+struct Job {
+    base: Base,
+    map: Arc<ClusterMap>,
+    namespaces: Vec<String>,
+}
+
+enum BaseState {
+    Idle {
+        not_before: Instant,
+    },
+    Copying,
+    /// It waits until its chains have reached its time.
+    Copied(Base),
+}
+
+/// Work for the task beside the rounds, which must not wait for it.
+enum Task {
+    Take(Job),
+    /// Deletes the bases and segments that this catalog does not list.
+    Sweep(Box<Catalog>),
+}
+
+async fn run_tasks(
+    cluster: &Cluster,
+    store: &Store,
+    mut tasks: mpsc::Receiver<Task>,
+    taken: mpsc::Sender<Result<Base>>,
+) {
+    while let Some(task) = tasks.recv().await {
+        match task {
+            Task::Sweep(catalog) => {
+                if let Err(error) = sweep(store, &catalog).await {
+                    tracing::warn!(%error, "cannot delete old files of the archive");
+                }
+            }
+            Task::Take(Job { base, map, namespaces }) => {
+                let (folder, namespaces) =
+                    (Base::folder(store, base.id), archived(&map, &namespaces));
+                let copied =
+                    base::take(cluster, (&map, &namespaces), (&folder, base.id), &|_, _, _| {});
+                let base = copied.await.map(|it| Base { time_ms: it.times_ms().1, ..base });
+                let _ = taken.send(base).await; // the writer has ended
+            }
+        }
+    }
+}
+
+async fn sweep(store: &Store, catalog: &Catalog) -> Result<()> {
+    let is_unlisted = |name: &str| {
+        let id = name.split_once('/').and_then(|(id, _)| u64::from_str_radix(id, 16).ok());
+        id.is_some_and(|id| catalog.bases.iter().all(|base| base.id != id))
+    };
+    store.sweep("bases", is_unlisted).await?;
+    let first = catalog.bases.first().map_or(0, |base| base.first_segment);
+    let number = |name: &str| name.strip_suffix(".log")?.parse::<u64>().ok();
+    store.sweep("log", |name| number(name).is_some_and(|number| number < first)).await
+}
+
+struct Writer<'a> {
+    cluster: &'a Cluster,
+    store: &'a Store,
+    options: &'a Options,
+    catalog: Catalog,
+    tasks: mpsc::Sender<Task>,
+    bases: mpsc::Receiver<Result<Base>>,
+    base: BaseState,
+    /// When the holds were last moved; `None` if they are to be moved in the next round.
+    holds_moved: Option<Instant>,
+    warned: Option<Instant>,
+}
+
+impl Writer<'_> {
+    async fn run(&mut self, stop: impl Future<Output = ()>) -> Result<()> {
+        let mut stop = std::pin::pin!(stop);
+        let mut failed = false;
+        loop {
+            let began = tokio::time::Instant::now();
+            let round = self.round(failed).await;
+            failed = round.is_err();
+            let pause = match round {
+                Ok(true) => Duration::ZERO,
+                Ok(false) => self.options.interval,
+                Err(error @ (Error::Refused(_) | Error::Damaged { .. })) => return Err(error),
+                Err(error) => {
+                    self.warn(&error);
+                    self.options.interval
+                }
+            };
+            tokio::select! {
+                biased;
+                () = &mut stop => break,
+                () = tokio::time::sleep_until(began + pause) => {}
+            }
+        }
+        self.holds_moved = None;
+        self.round(failed).await.map(drop)
+    }
+
+    fn warn(&mut self, error: &Error) {
+        if self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            self.warned = Some(Instant::now());
+            tracing::warn!(%error, "the archive is falling behind; retrying");
+        }
+    }
+
+    /// Returns whether a group has more entries at once.
+    async fn round(&mut self, after_failure: bool) -> Result<bool> {
+        if after_failure {
+            adopt_segments(self.store, &mut self.catalog).await?;
+        }
+        let map = self.cluster.map();
+        let (started, is_whole) = self.follow_map(&map).await?;
+        // A segment may name only chains that the stored catalog has.
+        if started || after_failure {
+            self.save().await?;
+        }
+        if is_whole {
+            self.start_base(&map);
+        }
+        let more = self.poll_all().await?;
+        let settled = self.settle_base();
+        self.save().await?;
+        if settled {
+            // If the queue is full, the next sweep deletes these files too.
+            let _ = self.tasks.try_send(Task::Sweep(Box::new(self.catalog.clone())));
+        }
+        self.move_holds().await;
+        Ok(more)
+    }
+
+    async fn save(&self) -> Result<()> {
+        let stored = Catalog::find(self.store).await?;
+        if stored.is_none_or(|stored| stored.writer != self.catalog.writer) {
+            let location = self.store.location();
+            return Err(Error::Refused(format!(
+                "another process has taken over or deleted the archive {location}"
+            )));
+        }
+        self.store.write(CATALOG, file::to_json(&self.catalog)).await
+    }
+
+    fn hold(&self, index: u64, complete_ms: u64, needs_base: bool) -> Step {
+        let location = self.store.location();
+        Step::Hold(Hold {
+            archive: self.catalog.id,
+            label: location[..location.floor_char_boundary(LABEL_BYTES_MAX)].to_owned(),
+            index,
+            complete_ms,
+            lag_max_ms: u64::try_from(self.options.lag_max.as_millis()).unwrap_or(u64::MAX),
+            gaps: self.catalog.gaps_total,
+            needs_base,
+        })
+    }
+
+    /// Gives each archived group an open chain, and ends the others. Returns whether a chain was
+    /// started, and whether every group has one.
+    async fn follow_map(&mut self, map: &ClusterMap) -> Result<(bool, bool)> {
+        let mut wanted = BTreeMap::new();
+        for namespace in archived(map, &self.options.namespaces) {
+            let groups = cluster::groups_of(map, namespace);
+            wanted.extend(groups.iter().map(|group| (group.id, namespace.spec.name.as_str())));
+        }
+        let (cluster, archive) = (self.cluster, self.catalog.id);
+        for chain in self.catalog.open_chains().cloned().collect::<Vec<_>>() {
+            if wanted.get(&chain.group) == Some(&chain.namespace.as_str()) {
+                wanted.remove(&chain.group);
+                continue;
+            }
+            // If this fails, the status reports the hold as late.
+            let _ = cluster
+                .step(chain.group, Step::Release { archive, dry_run: false }, GROUP_TIMEOUT)
+                .await;
+            self.catalog.end_chain(chain.id, ChainState::Dropped, wall_ms());
+        }
+        let hold = self.hold(0, wall_ms(), true);
+        let starts = wanted.into_iter().map(|(group, name)| {
+            let step = cluster.step(group, hold.clone(), GROUP_TIMEOUT);
+            async move { (group, name, step.await) }
+        });
+        let answers: Vec<_> = stream::iter(starts).buffered(GROUPS_AT_ONCE).collect().await;
+        let (mut started, mut is_whole) = (false, true);
+        for (group, name, answer) in answers {
+            match answer {
+                Ok(Answer::At(position)) => {
+                    self.catalog.start_chain(group, name, position);
+                    started = true;
+                }
+                Ok(_) => return Err(unexpected()),
+                // A new archive that the cluster refuses will not work later either.
+                Err(error @ Error::Refused(_)) if self.catalog.last_chain == 0 => {
+                    return Err(error);
+                }
+                Err(error) => {
+                    self.warn(&error);
+                    is_whole = false;
+                }
+            }
+        }
+        Ok((started, is_whole))
+    }
+
+    /// Starts a base if one is due. Every archived group of `map` has an open chain.
+    fn start_base(&mut self, map: &Arc<ClusterMap>) {
+        let BaseState::Idle { not_before } = self.base else { return };
+        let catalog = &self.catalog;
+        let age = |base: &Base| Duration::from_millis(wall_ms().saturating_sub(base.time_ms));
+        let is_due = catalog.bases.last().is_none_or(|base| age(base) >= self.options.base_every)
+            || catalog.open_chains().any(|chain| !catalog.has_base_for(chain));
+        let chains: BTreeSet<u64> = catalog.open_chains().map(|chain| chain.id).collect();
+        if !is_due || chains.is_empty() || Instant::now() < not_before {
+            return;
+        }
+        let first_segment = catalog.last_segment + 1;
+        let base = Base { id: rand::random(), time_ms: 0, first_segment, chains };
+        let job = Job { base, map: map.clone(), namespaces: self.options.namespaces.clone() };
+        if self.tasks.try_send(Task::Take(job)).is_ok() {
+            self.base = BaseState::Copying;
+        }
+    }
+
+    /// Lists or drops the base that has been copied. Returns whether it did either.
+    fn settle_base(&mut self) -> bool {
+        let mut not_before = Instant::now();
+        match self.bases.try_recv() {
+            Ok(Ok(base)) => self.base = BaseState::Copied(base),
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "a base failed; retrying");
+                self.base = BaseState::Idle { not_before: not_before + BASE_RETRY_PAUSE };
+                return true;
+            }
+            Err(_) => {}
+        }
+        let BaseState::Copied(base) = &self.base else { return false };
+        match self.catalog.reaches(base) {
+            Some(false) => return false,
+            Some(true) => {
+                tracing::info!(time = format_time(base.time_ms), "a base is complete");
+                self.catalog.bases.push(base.clone());
+                self.holds_moved = None;
+            }
+            None => not_before += BASE_RETRY_PAUSE,
+        }
+        let keep_ms = self.options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok());
+        self.catalog.prune(wall_ms().saturating_sub(keep_ms.unwrap_or(u64::MAX)));
+        self.base = BaseState::Idle { not_before };
+        true
+    }
+
+    async fn poll_all(&mut self) -> Result<bool> {
+        let (cluster, archive) = (self.cluster, self.catalog.id);
+        let chains: Vec<_> = self.catalog.open_chains().cloned().collect();
+        let polls =
+            chains.iter().map(|chain| async move { (chain, poll(cluster, archive, chain).await) });
+        let mut polls = stream::iter(polls).buffer_unordered(POLLS_AT_ONCE);
+        let (mut parts, mut pending_bytes, mut any_more) = (Vec::new(), 0, false);
+        while let Some((chain, polled)) = polls.next().await {
+            match polled {
+                Ok(Polled::Part { part, bytes, more }) => {
+                    parts.push(part);
+                    (pending_bytes, any_more) = (pending_bytes + bytes, any_more || more);
+                }
+                Ok(Polled::Gap) => {
+                    tracing::error!(
+                        group = %chain.group, namespace = chain.namespace,
+                        since = format_time(chain.complete_ms),
+                        "no replica has the next log entry: recording a gap, and taking a new base"
+                    );
+                    self.catalog.end_chain(chain.id, ChainState::Broken, wall_ms());
+                    any_more = true;
+                }
+                Err(error) => self.warn(&error),
+            }
+            if pending_bytes >= SEGMENT_BYTES {
+                self.store_parts(std::mem::take(&mut parts)).await?;
+                pending_bytes = 0;
+            }
+        }
+        self.store_parts(parts).await?;
+        Ok(any_more)
+    }
+
+    /// Writes the parts that have entries as the next segment, and moves their chains.
+    async fn store_parts(&mut self, mut parts: Vec<Part>) -> Result<()> {
+        let mut catalog = self.catalog.clone();
+        catalog.advance(&parts);
+        parts.retain(|part| !part.entries.is_empty());
+        if !parts.is_empty() {
+            catalog.last_segment += 1;
+            let (archive, number) = (catalog.id, catalog.last_segment);
+            let segment = Segment { archive, number, complete_ms: catalog.complete_ms(), parts };
+            let file = blocking(move || segment.encode()).await;
+            if !self.store.create(&Segment::name(number), file).await? {
+                // It is an earlier write that seemed to fail, or that of a process which this one
+                // has replaced. Either continues the same chains, so the next round adopts it.
+                return Err(Error::Storage(format!("segment {number} exists already")));
+            }
+        }
+        self.catalog = catalog;
+        Ok(())
+    }
+
+    /// Lets the groups purge what the stored catalog lists, and reports the lag to them.
+    async fn move_holds(&mut self) {
+        let interval = HOLD_INTERVAL.min(self.options.lag_max / 4);
+        if self.holds_moved.is_some_and(|at| at.elapsed() < interval) {
+            return;
+        }
+        let hold = |it: &super::Chain| -> (GroupId, Step) {
+            (it.group, self.hold(it.last.index, it.complete_ms, !self.catalog.has_base_for(it)))
+        };
+        let holds: Vec<_> = self.catalog.open_chains().map(hold).collect();
+        let steps =
+            holds.into_iter().map(|(group, step)| self.cluster.step(group, step, GROUP_TIMEOUT));
+        // A hold that is not moved only retains more of the log, until the next time.
+        stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).count().await;
+        self.holds_moved = Some(Instant::now());
+    }
+}

@@ -1,0 +1,22 @@
+//! Continuous archives: bases, and the log entries that follow them.
+//!
+//! ```text
+//! archive.json          the catalog, replaced after every round
+//! bases/ID/             a base, which is a backup by itself
+//! log/NUMBER.log        a segment with new entries of all groups
+//! ```
+//!
+//! Invariants:
+//! * A file is durable before the catalog lists it, and listed before a group's hold passes it.
+//! * A chain is an unbroken part of one group's log. A gap ends it, and another chain starts.
+//! * A base is listed only once its chains reach its time, so every time from then to the end of
+//!   those chains can be restored.
+
+mod catalog;
+mod follow;
+mod poll;
+mod segment;
+
+pub use catalog::{Base, Catalog, Chain, ChainState, Gap};
+pub use follow::{Options, follow, release};
+pub use segment::{Part, Segment};

@@ -1,0 +1,238 @@
+//! The cluster or standalone node that is backed up or restored: its map, and requests to the
+//! leaders of its groups.
+
+mod standalone;
+
+#[cfg(feature = "lab")]
+pub(crate) use standalone::read_reply;
+pub use standalone::{Login, NodeTls};
+
+use crate::error::{Error, Result};
+use bytes::Bytes;
+use flotilla_group::messages::backup::{Answer, Call, Step};
+use flotilla_net::pd_client::{PdClient, PdError};
+use flotilla_net::tls::Tls;
+use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
+use flotilla_topology::api::{
+    ClusterMap, GroupInfo, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
+};
+use flotilla_topology::ids::{GroupId, Role};
+use flotilla_topology::policy::NamespaceOptions;
+use parking_lot::Mutex;
+use standalone::Standalone;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a group may be without a leader before a backup or a restore gives up.
+pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Groups that are sent small requests at the same time.
+pub(crate) const GROUPS_AT_ONCE: usize = 32;
+/// How long a node may take to answer. A leader gives up on a write before that.
+const CALL_TIMEOUT: Duration = Duration::from_secs(90);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A request that still fails after so many attempts has the map fetched again.
+const ATTEMPTS_PER_MAP: usize = 10;
+/// How long such a request waits for the map: groups serve without PD.
+const MAP_TIMEOUT: Duration = Duration::from_secs(2);
+
+enum Route {
+    Members { pd: PdClient, tls: Tls, clients: Mutex<BTreeMap<String, Client>> },
+    Standalone(Standalone),
+}
+
+/// A connection to a cluster or to a standalone node.
+pub struct Cluster {
+    route: Route,
+    map: Mutex<Arc<ClusterMap>>,
+    /// The node that last answered for each group.
+    leaders: Mutex<BTreeMap<GroupId, String>>,
+}
+
+fn from_pd(error: PdError) -> Error {
+    match error {
+        PdError::Refused(reason) => Error::Refused(reason),
+        error @ PdError::Unavailable(_) => Error::Unreachable(error.to_string()),
+    }
+}
+
+pub(crate) fn unexpected() -> Error {
+    Error::Refused("unexpected answer: check that the servers run this version".to_owned())
+}
+
+fn decode(answer: &Bytes) -> Result<Answer> {
+    match Answer::decode(answer).map_err(|_| unexpected())? {
+        Answer::Refused(reason) => Err(Error::Refused(reason)),
+        answer => Ok(answer),
+    }
+}
+
+impl Route {
+    async fn fetch_map(&self) -> Result<ClusterMap> {
+        match self {
+            Route::Members { pd, .. } => match pd.call(PdRequest::Status).await.map_err(from_pd)? {
+                PdResponse::Status { status } => Ok(status.map),
+                _ => Err(unexpected()),
+            },
+            Route::Standalone(node) => match decode(&node.call(&Call::Map).await?)? {
+                Answer::Map(json) => serde_json::from_slice(&json).map_err(|_| unexpected()),
+                Answer::Retry { .. } => Err(Error::Unreachable("the node is starting".to_owned())),
+                _ => Err(unexpected()),
+            },
+        }
+    }
+}
+
+impl Cluster {
+    /// Connects through the RPC ports of a cluster's PDs, with an operator's certificate.
+    pub async fn connect(pds: Vec<String>, tls: Tls) -> Result<Cluster> {
+        let pd = PdClient::new(pds, tls.clone());
+        Cluster::over(Route::Members { pd, tls, clients: Mutex::default() }).await
+    }
+
+    /// Connects to the plain Redis port of a standalone node.
+    pub async fn standalone(login: Login) -> Result<Cluster> {
+        Cluster::over(Route::Standalone(Standalone::new(login)?)).await
+    }
+
+    async fn over(route: Route) -> Result<Cluster> {
+        let map = Mutex::new(Arc::new(route.fetch_map().await?));
+        Ok(Cluster { route, map, leaders: Mutex::default() })
+    }
+
+    /// The map as it was last fetched.
+    pub fn map(&self) -> Arc<ClusterMap> {
+        self.map.lock().clone()
+    }
+
+    /// Fetches the map again, and keeps the old one if that fails.
+    pub(crate) async fn refresh(&self) {
+        if let Ok(Ok(map)) = tokio::time::timeout(MAP_TIMEOUT, self.route.fetch_map()).await {
+            *self.map.lock() = Arc::new(map);
+        }
+    }
+
+    pub(crate) fn is_standalone(&self) -> bool {
+        matches!(self.route, Route::Standalone(_))
+    }
+
+    /// Creates a namespace, and fetches the map that has it.
+    pub(crate) async fn create(
+        &self,
+        spec: NamespaceSpec,
+        options: NamespaceOptions,
+    ) -> Result<()> {
+        let Route::Members { pd, .. } = &self.route else { return Err(unexpected()) };
+        pd.call(PdRequest::CreateNamespaceWithOptions { spec, options }).await.map_err(from_pd)?;
+        let map = self.route.fetch_map().await?;
+        *self.map.lock() = Arc::new(map);
+        Ok(())
+    }
+
+    /// Sends a request to one node, once.
+    pub(crate) async fn call(&self, node: &str, call: &Call) -> Result<Answer> {
+        let (tls, clients) = match &self.route {
+            Route::Standalone(standalone) => return decode(&standalone.call(call).await?),
+            Route::Members { tls, clients, .. } => (tls, clients),
+        };
+        let map = self.map();
+        let Some(info) = map.nodes.iter().find(|info| info.name == node) else {
+            return Err(Error::Unreachable(format!("node {node} is not in the map")));
+        };
+        let client = {
+            let mut clients = clients.lock();
+            clients.retain(|name, client| name != node || client.addr() == info.addresses.rpc);
+            let expect = Expect { cluster: map.cluster, role: Role::Node, name: Some(node.into()) };
+            let connect = || Client::new(info.addresses.rpc.clone(), tls, expect);
+            clients.entry(node.to_owned()).or_insert_with(connect).clone()
+        };
+        match client.call(Class::Bulk, kinds::BACKUP, call.encode(), CALL_TIMEOUT).await {
+            Ok(answer) => decode(&answer),
+            Err(RpcError::Refused(no)) => {
+                Err(Error::Refused(format!("node {node}: {}", no.message)))
+            }
+            Err(error) => Err(Error::Unreachable(format!("node {node}: {error}"))),
+        }
+    }
+
+    /// The nodes with replicas of a group, its leader first.
+    pub(crate) fn replicas(&self, group: GroupId) -> Vec<String> {
+        let map = self.map();
+        let Some(info) = map.groups.iter().find(|info| info.id == group) else { return Vec::new() };
+        let replicas = info.replicas.iter().chain(&info.former);
+        let mut nodes: Vec<String> = replicas.map(|replica| replica.node.clone()).collect();
+        nodes.sort_by_key(|node| info.leader.as_ref().is_none_or(|leader| leader.node != *node));
+        nodes
+    }
+
+    /// Sends a request to a group's leader until that answers. Returns its name too.
+    pub(crate) async fn at_leader(
+        &self,
+        group: GroupId,
+        call: &Call,
+        timeout: Duration,
+    ) -> Result<(Answer, String)> {
+        let deadline = Instant::now() + timeout;
+        let mut hint = self.leaders.lock().remove(&group);
+        let (mut attempts, mut turn) = (0, 0);
+        loop {
+            let replicas = self.replicas(group);
+            if replicas.is_empty() {
+                return Err(Error::Refused(format!("group {group} was dropped")));
+            }
+            let node = hint.take().unwrap_or_else(|| {
+                turn += 1;
+                replicas[(turn - 1) % replicas.len()].clone()
+            });
+            let why = match self.call(&node, call).await {
+                Ok(Answer::Retry { leader }) => {
+                    hint = leader;
+                    "it has no leader that takes the request".to_owned()
+                }
+                Ok(answer) => {
+                    self.leaders.lock().insert(group, node.clone());
+                    return Ok((answer, node));
+                }
+                Err(Error::Unreachable(why)) => why,
+                Err(error) => return Err(error),
+            };
+            attempts += 1;
+            // Every replica gets its turn, however long a silent one has taken.
+            if attempts > replicas.len() && Instant::now() >= deadline {
+                return Err(Error::Unreachable(format!("group {group} does not answer: {why}")));
+            }
+            if attempts % ATTEMPTS_PER_MAP == 0 {
+                self.refresh().await;
+            } else if attempts > 1 || hint.is_none() {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    /// Has a group's leader evaluate a step.
+    pub(crate) async fn step(
+        &self,
+        group: GroupId,
+        step: Step,
+        timeout: Duration,
+    ) -> Result<Answer> {
+        Ok(self.at_leader(group, &Call::Step { group, step }, timeout).await?.0)
+    }
+}
+
+/// The groups of a namespace, in the order of their slots.
+pub(crate) fn groups_of<'m>(map: &'m ClusterMap, namespace: &NamespaceInfo) -> Vec<&'m GroupInfo> {
+    let mut groups: Vec<_> = map.groups.iter().filter(|it| it.namespace == namespace.id).collect();
+    groups.sort_by_key(|group| group.slots.first);
+    groups
+}
+
+/// The namespaces with these names, or all if there is no name.
+pub fn select<'m>(map: &'m ClusterMap, names: &[String]) -> Result<Vec<&'m NamespaceInfo>> {
+    let exists = |name: &&String| map.namespaces.iter().any(|it| it.spec.name == **name);
+    if let Some(name) = names.iter().find(|name| !exists(name)) {
+        return Err(Error::Usage(format!("`{}` has no namespace `{name}`", map.name)));
+    }
+    let wanted = |it: &&NamespaceInfo| names.is_empty() || names.contains(&it.spec.name);
+    Ok(map.namespaces.iter().filter(wanted).collect())
+}

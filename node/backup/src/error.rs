@@ -1,0 +1,53 @@
+//! Why a backup or a restore failed.
+
+/// The result of this crate's operations.
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// Why an operation failed, by what the operator does next.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The arguments or the environment are wrong.
+    #[error("{0}")]
+    Usage(String),
+    /// The cluster did not answer in time. The command can be repeated.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The state of the cluster or of the location does not allow it.
+    #[error("{0}")]
+    Refused(String),
+    /// A file of a backup is missing, truncated or altered.
+    #[error("{file} is damaged: {reason}")]
+    Damaged {
+        /// Its path or URL.
+        file: String,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// A file cannot be read or written.
+    #[error("{0}")]
+    Storage(String),
+}
+
+impl Error {
+    /// The same error, with more text before and after it.
+    pub(crate) fn within(self, before: &str, after: &str) -> Error {
+        let text = |line: String| format!("{before}{line}{after}");
+        match self {
+            Error::Usage(line) => Error::Usage(text(line)),
+            Error::Unreachable(line) => Error::Unreachable(text(line)),
+            Error::Refused(line) => Error::Refused(text(line)),
+            Error::Storage(line) => Error::Storage(text(line)),
+            damaged @ Error::Damaged { .. } => damaged,
+        }
+    }
+}
+
+/// Runs work that computes or waits for the disk, without holding up other transfers.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
+        Ok(value) => value,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops this future next.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,78 @@
+//! Fuzz targets for the files of backups, and for a standalone node's replies.
+
+use crate::archive::{Catalog, Part, Segment};
+use crate::manifest::{self, Manifest, Namespace, RowFile, Snapshot};
+use crate::{cluster, file};
+use bytes::Bytes;
+use flotilla_base::checked_json;
+use flotilla_base::codec::DecodeError;
+use flotilla_base::fuzz::Target;
+use flotilla_group::messages::backup::Position;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
+use flotilla_topology::slot::SlotRange;
+use futures::FutureExt;
+use serde::Serialize;
+
+const REFUSED: DecodeError = DecodeError { expected: "a valid file or reply", offset: 0 };
+
+/// All formats of this crate.
+pub fn targets() -> Vec<Target> {
+    let rows = vec![("key".into(), "value".into())];
+    let parts = vec![Part { chain: 1, end: Position::default(), entries: Vec::new() }];
+    let segment = Segment { archive: 1, number: 300, complete_ms: 1 << 40, parts };
+    let mut catalog = Catalog::new(1, &ClusterMap::new(ClusterId(1), "east"));
+    catalog.start_chain(GroupId(1), "default", Position::default());
+    let reply = |bytes: &Bytes| {
+        let read = cluster::read_reply(&mut &bytes[..]).now_or_never();
+        read.and_then(|read| read.ok()?.ok()).ok_or(REFUSED)
+    };
+    let bulk =
+        |body: &Bytes| [format!("${}\r\n", body.len()).as_bytes(), body, b"\r\n"].concat().into();
+    vec![
+        Target::new("backup-rows", vec![rows], manifest::decode_rows, |it| {
+            manifest::encode_rows(it)
+        })
+        .sealed(),
+        Target::new("backup-segment", vec![segment], Segment::decode_body, Segment::encode_body),
+        json("backup-manifest", sample_manifest(), Manifest::decode),
+        json("backup-catalog", catalog, file::from_json),
+        Target::new("backup-reply", vec![Bytes::from("answer")], reply, bulk),
+    ]
+}
+
+/// Mutates the JSON, and gives it a valid checksum.
+fn json<T: Serialize + PartialEq + 'static>(
+    name: &'static str,
+    sample: T,
+    decode: fn(&[u8]) -> Result<T, String>,
+) -> Target {
+    let read = move |json: &Bytes| {
+        let file = json.starts_with(b"{\n").then(|| checked_json::add(json));
+        file.and_then(|file| decode(&file).ok()).ok_or(REFUSED)
+    };
+    let write = |value: &T| serde_json::to_vec_pretty(value).expect("all keys are strings").into();
+    Target::new(name, vec![sample], read, write)
+}
+
+fn sample_manifest() -> Manifest {
+    let files = vec![RowFile { name: "rows/a.rows".into(), bytes: 30, sha256: "00".into() }];
+    let (group, slots, position) = (GroupId(1), SlotRange::ALL, Default::default());
+    let namespace = Namespace {
+        id: NamespaceId(1),
+        name: "default".into(),
+        replicas: 3,
+        synced: false,
+        colocated: true,
+        publish: Default::default(),
+        groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
+    };
+    Manifest {
+        format: file::VERSION,
+        id: 7,
+        cluster: ClusterId(1),
+        cluster_name: "east".into(),
+        incarnation: Incarnation(1),
+        namespaces: vec![namespace],
+    }
+}

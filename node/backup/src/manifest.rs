@@ -1,0 +1,189 @@
+//! The files of a base: `manifest.json`, and the row files that it lists.
+//!
+//! The manifest is written last, so a base without one is incomplete and is never read.
+
+use crate::error::{Result, blocking};
+use crate::file::{self, Kind};
+use crate::store::Store;
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_group::messages::backup::{put_rows, take_rows};
+use flotilla_model::view::Row;
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, NamespaceId};
+use flotilla_topology::policy::PublishScope;
+use flotilla_topology::slot::{SLOT_COUNT, SlotRange};
+use serde::{Deserialize, Serialize};
+
+pub(crate) const MANIFEST: &str = "manifest.json";
+
+/// Describes a base.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Manifest {
+    /// The version of this format.
+    pub format: u8,
+    /// A random number.
+    pub id: u64,
+    /// The id of the cluster that was backed up.
+    pub cluster: ClusterId,
+    /// Its name.
+    pub cluster_name: String,
+    /// Its incarnation then.
+    pub incarnation: Incarnation,
+    /// The namespaces that were backed up.
+    pub namespaces: Vec<Namespace>,
+}
+
+/// A namespace in a base.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Namespace {
+    /// Its id in its cluster.
+    pub id: NamespaceId,
+    /// Its name.
+    pub name: String,
+    /// The replicas of each group.
+    pub replicas: u8,
+    /// Whether it was synced.
+    pub synced: bool,
+    /// Whether it was colocated.
+    pub colocated: bool,
+    /// Where its messages were delivered.
+    pub publish: PublishScope,
+    /// Its groups, in the order of their slots.
+    pub groups: Vec<Snapshot>,
+}
+
+/// The rows of a group at one position of its log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Snapshot {
+    /// The group.
+    pub group: GroupId,
+    /// Its slots.
+    pub slots: SlotRange,
+    /// The last entry that the rows reflect.
+    pub position: LogId,
+    /// When it was taken, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The number of rows.
+    pub rows: u64,
+    /// The files with the rows, in order.
+    pub files: Vec<RowFile>,
+}
+
+/// A file with rows.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowFile {
+    /// Its path from the manifest's folder.
+    pub name: String,
+    /// Its size.
+    pub bytes: u64,
+    /// Its SHA-256, in hexadecimal.
+    pub sha256: String,
+}
+
+impl Manifest {
+    /// The manifest at a location, if there is one.
+    pub async fn find(store: &Store) -> Result<Option<Manifest>> {
+        let file = store.find(MANIFEST).await?;
+        file.map(|file| Manifest::decode(&file).map_err(|why| store.damaged(MANIFEST, why)))
+            .transpose()
+    }
+
+    pub(crate) fn decode(file: &[u8]) -> std::result::Result<Manifest, String> {
+        let manifest: Manifest = file::from_json(file)?;
+        for Namespace { name, groups, .. } in &manifest.namespaces {
+            let follow = |next, it: &Snapshot| {
+                let SlotRange { first, last } = it.slots;
+                (first.0 == next && first <= last).then_some(last.0.saturating_add(1))
+            };
+            if groups.iter().try_fold(0, follow) != Some(SLOT_COUNT) {
+                return Err(format!("the groups of namespace {name:?} do not cover its slots"));
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// The snapshots of all groups.
+    pub fn snapshots(&self) -> impl Iterator<Item = &Snapshot> {
+        self.namespaces.iter().flat_map(|namespace| &namespace.groups)
+    }
+
+    /// All row files.
+    pub fn files(&self) -> impl Iterator<Item = &RowFile> {
+        self.snapshots().flat_map(|snapshot| &snapshot.files)
+    }
+
+    /// The times of its first and its last snapshot.
+    pub fn times_ms(&self) -> (u64, u64) {
+        let times = || self.snapshots().map(|snapshot| snapshot.time_ms);
+        (times().min().unwrap_or(0), times().max().unwrap_or(0))
+    }
+}
+
+pub(crate) fn encode_rows(rows: &[Row]) -> Bytes {
+    let mut body = Encoder::new();
+    put_rows(&mut body, rows);
+    file::pack(Kind::Rows, body.as_slice())
+}
+
+pub(crate) fn decode_rows(file: &Bytes) -> std::result::Result<Vec<Row>, DecodeError> {
+    let body = file::unpack(Kind::Rows, file)?;
+    let mut input = Decoder::shared(&body);
+    let rows = take_rows(&mut input)?;
+    input.finish()?;
+    Ok(rows)
+}
+
+impl RowFile {
+    pub(crate) async fn write(store: &Store, name: String, rows: Vec<Row>) -> Result<RowFile> {
+        let encode = move || {
+            let file = encode_rows(&rows);
+            (file::sha256(&file), file)
+        };
+        let (sha256, file) = blocking(encode).await;
+        let bytes = file.len() as u64;
+        store.write(&name, file).await?;
+        Ok(RowFile { name, bytes, sha256 })
+    }
+
+    /// Reads the file, and checks it against the manifest.
+    pub async fn read(&self, store: &Store) -> Result<Vec<Row>> {
+        let (file, listed) = (store.read(&self.name).await?, self.clone());
+        let decode = move || {
+            if file.len() as u64 != listed.bytes {
+                return Err(format!("it has {} bytes instead of {}", file.len(), listed.bytes));
+            } else if file::sha256(&file) != listed.sha256 {
+                return Err("its SHA-256 differs from the one in the manifest".to_owned());
+            }
+            decode_rows(&file).map_err(|error| error.to_string())
+        };
+        blocking(decode).await.map_err(|why| store.damaged(&self.name, why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_1: &str = r#"{
+  "format": 1, "id": 7, "cluster": 1, "cluster_name": "east", "incarnation": 1,
+  "namespaces": [{
+    "id": 1, "name": "default", "replicas": 3, "synced": false, "colocated": true,
+    "publish": "local",
+    "groups": [{
+      "group": 1, "slots": {"first": 0, "last": 16383}, "position": {"term": 2, "index": 9},
+      "time_ms": 5, "rows": 1, "files": [{"name": "rows/a.rows", "bytes": 30, "sha256": "00"}]
+    }]
+  }]
+}"#;
+
+    #[test]
+    fn version_1_is_read_and_must_cover_all_slots() {
+        let read =
+            |json: &str| Manifest::decode(&flotilla_base::checked_json::add(json.as_bytes()));
+        let manifest = read(VERSION_1).unwrap();
+        assert_eq!(Manifest::decode(&file::to_json(&manifest)), Ok(manifest));
+        assert!(read(&VERSION_1.replace("16383", "16382")).unwrap_err().contains("cover"));
+        let rows = encode_rows(&[("k".into(), "vv".into())]);
+        assert_eq!(file::unpack(Kind::Rows, &rows).unwrap(), b"\x01\x01k\x02vv"[..]);
+    }
+}

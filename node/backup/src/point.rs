@@ -1,0 +1,239 @@
+//! Chooses what a restore reads: a base, its namespaces, and the log up to a time.
+
+use crate::archive::{Base, Catalog, Chain, ChainState};
+use crate::error::{Error, Result};
+use crate::manifest::{Manifest, Namespace};
+use crate::store::Store;
+use crate::time::format_time;
+use flotilla_topology::ids::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+/// What a location holds.
+#[derive(Debug, Clone)]
+pub enum Source {
+    /// One base.
+    Backup(Manifest),
+    /// Bases and a log.
+    Archive(Catalog),
+}
+
+/// A state that can be restored.
+#[derive(Debug, Clone)]
+pub struct Point {
+    /// The id of the backup or the archive.
+    pub id: u64,
+    /// The time of the state.
+    pub at_ms: u64,
+    /// The namespaces, as the base has them.
+    pub namespaces: Vec<Namespace>,
+    /// The folder of the base.
+    pub base: Store,
+    /// What follows the base, in an archive.
+    pub log: Option<Log>,
+    /// What the operator may expect in this state and will not find, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// The segments that follow a base.
+#[derive(Debug, Clone)]
+pub struct Log {
+    /// The archive.
+    pub store: Store,
+    /// The numbers of the segments.
+    pub segments: RangeInclusive<u64>,
+    /// The group of each chain, by the chain's id.
+    pub chains: BTreeMap<u64, GroupId>,
+}
+
+impl Source {
+    /// What a location holds, if anything.
+    pub async fn find(store: &Store) -> Result<Option<Source>> {
+        if let Some(catalog) = Catalog::find(store).await? {
+            return Ok(Some(Source::Archive(catalog)));
+        }
+        Ok(Manifest::find(store).await?.map(Source::Backup))
+    }
+
+    /// What a location must hold.
+    pub async fn read(store: &Store) -> Result<Source> {
+        Source::find(store).await?.ok_or_else(|| {
+            Error::Refused(format!(
+                "{} has neither manifest.json nor archive.json: it holds no complete backup",
+                store.location()
+            ))
+        })
+    }
+
+    /// The state of the namespaces with these names, or of all, at a time or as late as possible.
+    pub async fn point(
+        &self,
+        store: &Store,
+        names: &[String],
+        at_ms: Option<u64>,
+    ) -> Result<Point> {
+        match self {
+            Source::Backup(manifest) => of_backup(manifest, store, names, at_ms),
+            Source::Archive(catalog) => {
+                let Choice { base, chains, at_ms, warnings } = choose(catalog, names, at_ms)?;
+                let chosen: BTreeSet<&str> = chains.iter().map(|it| &*it.namespace).collect();
+                let mut namespaces = base.manifest(store).await?.namespaces;
+                namespaces.retain(|namespace| chosen.contains(&*namespace.name));
+                let log = Log {
+                    store: store.clone(),
+                    segments: base.first_segment..=catalog.last_segment,
+                    chains: chains.iter().map(|chain| (chain.id, chain.group)).collect(),
+                };
+                let (id, base) = (catalog.id, Base::folder(store, base.id));
+                Ok(Point { id, at_ms, namespaces, base, log: Some(log), warnings })
+            }
+        }
+    }
+}
+
+fn of_backup(
+    manifest: &Manifest,
+    store: &Store,
+    names: &[String],
+    at: Option<u64>,
+) -> Result<Point> {
+    let at_ms = manifest.times_ms().1;
+    if at.is_some_and(|at| at != at_ms) {
+        return Err(Error::Usage(format!(
+            "{} is a single backup, taken at {}: --at needs an archive (flotilla backup --follow)",
+            store.location(),
+            format_time(at_ms)
+        )));
+    }
+    let mut namespaces = manifest.namespaces.clone();
+    if let Some(name) = names.iter().find(|name| namespaces.iter().all(|it| it.name != **name)) {
+        return Err(Error::Usage(format!("the backup has no namespace `{name}`")));
+    }
+    namespaces.retain(|namespace| names.is_empty() || names.contains(&namespace.name));
+    let (id, base) = (manifest.id, store.clone());
+    Ok(Point { id, at_ms, namespaces, base, log: None, warnings: Vec::new() })
+}
+
+#[derive(Debug)]
+struct Choice<'c> {
+    base: &'c Base,
+    chains: Vec<&'c Chain>,
+    at_ms: u64,
+    warnings: Vec<String>,
+}
+
+fn choose<'c>(catalog: &'c Catalog, names: &[String], at: Option<u64>) -> Result<Choice<'c>> {
+    let has = |base: &Base, name: &String| catalog.chains_of(base).any(|it| it.namespace == *name);
+    let mut usable = catalog.bases.iter().filter(|base| names.iter().all(|name| has(base, name)));
+    let Some(base) = usable.clone().rfind(|base| at.is_none_or(|at| base.time_ms <= at)) else {
+        return Err(Error::Refused(match usable.next() {
+            Some(first) => format!("the archive starts at {}", format_time(first.time_ms)),
+            None if catalog.bases.is_empty() => "the archive has no complete base yet".to_owned(),
+            None => format!("no base of the archive has `{}`", names.join("` and `")),
+        }));
+    };
+    let (mut chains, mut warnings) = (Vec::new(), BTreeSet::new());
+    let is_gone =
+        |it: &Chain| it.state == ChainState::Dropped && at.is_none_or(|at| it.complete_ms < at);
+    let gone: BTreeSet<_> =
+        catalog.chains_of(base).filter(|it| is_gone(it)).map(|it| &it.namespace).collect();
+    for chain in catalog.chains_of(base) {
+        let name = &chain.namespace;
+        if names.contains(name) || (names.is_empty() && !gone.contains(name)) {
+            chains.push(chain);
+        } else if names.is_empty() {
+            warnings.insert(format!(
+                "namespace `{name}` is left out because the archive of it ended earlier: restore \
+                 its last state with --namespace {name}"
+            ));
+        }
+    }
+    let first = chains.iter().map(|chain| chain.complete_ms).min().unwrap_or(0);
+    let until_ms = first.max(base.time_ms);
+    let at_ms = at.unwrap_or(until_ms);
+    let breaks = |it: &&Chain| it.state == ChainState::Broken && it.complete_ms <= at_ms;
+    let until = format_time(until_ms);
+    match (chains.iter().any(breaks), at_ms > until_ms) {
+        (true, true) => {
+            let next = usable.find(|next| next.time_ms > at_ms).map(|it| format_time(it.time_ms));
+            let next = next.unwrap_or_else(|| "its next base".to_owned());
+            return Err(Error::Refused(format!("the archive has a gap from {until} to {next}")));
+        }
+        (false, true) => return Err(Error::Refused(format!("the archive ends at {until}"))),
+        (true, false) if at.is_none() => {
+            warnings.insert(format!("the archive has a gap after {until}, and no later base yet"));
+        }
+        _ => {}
+    }
+    let is_new = |it: &&Chain| names.is_empty() && it.start_ms <= at_ms && it.complete_ms >= at_ms;
+    for Chain { namespace, .. } in catalog.chains.iter().filter(is_new) {
+        if chains.iter().all(|chain| chain.namespace != *namespace) {
+            warnings.insert(format!("namespace `{namespace}` is left out: it had no base yet"));
+        }
+    }
+    Ok(Choice { base, chains, at_ms, warnings: warnings.into_iter().collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_group::messages::backup::Position;
+    use flotilla_topology::api::ClusterMap;
+    use flotilla_topology::ids::ClusterId;
+
+    /// `a` has a gap from 200 to 300 and ends at 500; `b` is dropped at 400; `c` starts at 450.
+    fn catalog() -> Catalog {
+        let mut catalog = Catalog::new(1, &ClusterMap::new(ClusterId(1), "east"));
+        for (group, name, start_ms, complete_ms, state) in [
+            (1, "a", 90, 200, ChainState::Broken),
+            (2, "b", 90, 400, ChainState::Dropped),
+            (1, "a", 290, 500, ChainState::Open),
+            (3, "c", 450, 500, ChainState::Open),
+        ] {
+            catalog.start_chain(
+                GroupId(group),
+                name,
+                Position { time_ms: start_ms, ..Default::default() },
+            );
+            let chain = catalog.chains.last_mut().unwrap();
+            (chain.complete_ms, chain.state) = (complete_ms, state);
+        }
+        let base = |id, time_ms, chains: [u64; 2]| Base {
+            id,
+            time_ms,
+            first_segment: 1,
+            chains: chains.into(),
+        };
+        catalog.bases = vec![base(1, 100, [1, 2]), base(2, 300, [2, 3])];
+        catalog
+    }
+
+    fn chosen(names: &[&str], at: Option<u64>) -> String {
+        let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+        match choose(&catalog(), &names, at) {
+            Ok(Choice { base, chains, at_ms, warnings }) => {
+                let chains: Vec<u64> = chains.iter().map(|chain| chain.id).collect();
+                format!("base {} {chains:?} at {at_ms}, {} warnings", base.id, warnings.len())
+            }
+            Err(error) => error.to_string().replace("1970-01-01T00:00:00.", ""),
+        }
+    }
+
+    #[test]
+    fn only_times_that_a_base_and_its_chains_cover_are_restored() {
+        for (names, at, expected) in [
+            (&[][..], Some(99), "the archive starts at 100Z"),
+            (&[], Some(200), "base 1 [1, 2] at 200, 0 warnings"),
+            (&[], Some(201), "the archive has a gap from 200Z to 300Z"),
+            (&["b"], Some(201), "base 1 [2] at 201, 0 warnings"),
+            (&[], Some(400), "base 2 [2, 3] at 400, 0 warnings"),
+            (&[], Some(401), "base 2 [3] at 401, 1 warnings"),
+            (&[], None, "base 2 [3] at 500, 2 warnings"),
+            (&[], Some(501), "the archive ends at 500Z"),
+            (&["b"], None, "base 2 [2] at 400, 0 warnings"),
+            (&["c"], None, "no base of the archive has `c`"),
+        ] {
+            assert_eq!(chosen(names, at), expected, "{names:?} {at:?}");
+        }
+    }
+}

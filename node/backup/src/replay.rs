@@ -1,0 +1,170 @@
+//! Rebuilds the rows of groups from a base and log segments, in a scratch RocksDB.
+//!
+//! [`Replay::to`] does all of it. A reader that follows an archive can instead load the base, and
+//! then look at [`Replay::rows`] before and after each entry that it applies.
+
+use crate::archive::Segment;
+use crate::error::{Error, Result, blocking};
+use crate::inspect::READS_AT_ONCE;
+use crate::point::{Log, Point};
+use crate::progress::{Phase, Report};
+use bytes::Bytes;
+use flotilla_model::entry::RowOp;
+use flotilla_model::view::{RowIter, Rows};
+use flotilla_topology::ids::GroupId;
+use futures::{StreamExt, stream};
+use rocksdb::{
+    DB, DBCompressionType, IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions,
+};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use tempfile::TempDir;
+
+/// The rows of some groups. The files are deleted with the last clone.
+#[derive(Clone)]
+pub struct Replay(Arc<Scratch>);
+
+struct Scratch {
+    db: DB,
+    /// After `db`, which must be closed first.
+    dir: TempDir,
+}
+
+/// The rows of one group of a [`Replay`].
+pub struct GroupRows<'r> {
+    db: &'r DB,
+    group: GroupId,
+}
+
+fn stored(group: GroupId, row: &[u8]) -> Vec<u8> {
+    [&group.0.to_be_bytes()[..], row].concat()
+}
+
+impl Replay {
+    /// An empty one, in a new private directory under `parent`.
+    pub fn new(parent: &Path) -> Result<Replay> {
+        let failed = |error: &dyn std::fmt::Display| {
+            Error::Storage(format!("cannot use {} for scratch files: {error}", parent.display()))
+        };
+        let mut builder = tempfile::Builder::new();
+        builder
+            .prefix("flotilla-restore-")
+            .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+        let dir = builder.tempdir_in(parent).map_err(|error| failed(&error))?;
+        let mut options = Options::default();
+        options.create_if_missing(true);
+        options.set_compression_type(DBCompressionType::Lz4);
+        let db = DB::open(&options, dir.path()).map_err(|error| failed(&error))?;
+        Ok(Replay(Arc::new(Scratch { db, dir })))
+    }
+
+    /// The rows of a point. Every file that they depend on has been checked when this returns.
+    pub async fn to(point: &Point, scratch: &Path, report: Report<'_>) -> Result<Replay> {
+        let replay = Replay::new(scratch)?;
+        let files = replay.load_base(point, report).await?;
+        if let Some(log) = &point.log {
+            let report = |phase, done, _| report(phase, files + done, None);
+            replay.apply_log(point, log, &report).await?;
+        }
+        Ok(replay)
+    }
+
+    /// Loads the base of a point. Returns the number of its files.
+    pub async fn load_base(&self, point: &Point, report: Report<'_>) -> Result<u64> {
+        let snapshots = point.namespaces.iter().flat_map(|namespace| &namespace.groups);
+        let files: Vec<_> =
+            snapshots.flat_map(|it| it.files.iter().map(move |file| (it.group, file))).collect();
+        let (mut done, total) = (0, files.len() as u64);
+        let reads = files
+            .into_iter()
+            .map(|(group, file)| async move { (group, file.read(&point.base).await) });
+        let mut reads = stream::iter(reads).buffered(READS_AT_ONCE);
+        while let Some((group, rows)) = reads.next().await {
+            let ops = rows?.into_iter().map(|(key, value)| RowOp::Put { key, value, parts: 0 });
+            let replay = self.clone();
+            blocking(move || replay.apply(group, ops)).await?;
+            done += 1;
+            report(Phase::Reading, done, Some(total));
+        }
+        Ok(total)
+    }
+
+    async fn apply_log(&self, point: &Point, log: &Log, report: Report<'_>) -> Result<()> {
+        let snapshots = point.namespaces.iter().flat_map(|namespace| &namespace.groups);
+        let mut applied: BTreeMap<_, _> =
+            snapshots.map(|it| (it.group, it.position.index)).collect();
+        let reads = log.segments.clone().map(|number| Segment::read(&log.store, point.id, number));
+        let mut reads = stream::iter(reads).buffered(READS_AT_ONCE).enumerate();
+        while let Some((count, segment)) = reads.next().await {
+            let Segment { complete_ms, parts, .. } = segment?;
+            for part in parts {
+                let Some(&group) = log.chains.get(&part.chain) else { continue };
+                let Some(applied) = applied.get_mut(&group) else { continue };
+                let mut ops = Vec::new();
+                for (index, entry) in part.entries {
+                    if entry.header.clock.ms() > point.at_ms {
+                        // The rest depends on this entry, so none of it may be applied.
+                        *applied = u64::MAX;
+                    } else if index > *applied {
+                        *applied = index;
+                        ops.extend(entry.ops);
+                    }
+                }
+                let replay = self.clone();
+                blocking(move || replay.apply(group, ops)).await?;
+            }
+            report(Phase::Reading, count as u64 + 1, None);
+            if complete_ms > point.at_ms {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies operations to the rows of a group, in order. Blocks on the disk.
+    pub fn apply(&self, group: GroupId, ops: impl IntoIterator<Item = RowOp>) -> Result<()> {
+        let mut batch = WriteBatch::default();
+        for op in ops {
+            match op {
+                RowOp::Put { key, value, .. } => batch.put(stored(group, &key), value),
+                RowOp::Delete { key } => batch.delete(stored(group, &key)),
+                RowOp::DeleteRange { from, to } if from < to => {
+                    batch.delete_range(stored(group, &from), stored(group, &to));
+                }
+                RowOp::DeleteRange { .. } | RowOp::Message(_) => {}
+            }
+        }
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        self.0.db.write_opt(batch, &options).map_err(|error| self.failed(&error))
+    }
+
+    pub(crate) fn failed(&self, error: &dyn std::fmt::Display) -> Error {
+        Error::Storage(format!("scratch store {}: {error}", self.0.dir.path().display()))
+    }
+
+    /// The rows of a group. Reading them blocks on the disk.
+    pub fn rows(&self, group: GroupId) -> GroupRows<'_> {
+        GroupRows { db: &self.0.db, group }
+    }
+}
+
+impl Rows for GroupRows<'_> {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        Ok(self.db.get(stored(self.group, key)).map_err(io::Error::other)?.map(Bytes::from))
+    }
+
+    fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
+        let mut options = ReadOptions::default();
+        options.set_iterate_lower_bound(stored(self.group, &range.start));
+        options.set_iterate_upper_bound(stored(self.group, &range.end));
+        let mode = if reverse { IteratorMode::End } else { IteratorMode::Start };
+        Box::new(self.db.iterator_opt(mode, options).map(|row| {
+            let (key, value) = row.map_err(io::Error::other)?;
+            Ok((Bytes::from(key).slice(size_of::<u32>()..), Bytes::from(value)))
+        }))
+    }
+}

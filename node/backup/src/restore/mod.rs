@@ -1,0 +1,374 @@
+//! Restores a backup, or an archive up to a time, into empty unsynced namespaces.
+//!
+//! The order is what keeps a failure harmless: check the targets, read and check every file, lock
+//! all groups of all targets, load, and unlock. The state of an unfinished restore is in the groups
+//! themselves, so any machine can resume it or roll it back.
+
+mod load;
+mod plan;
+
+pub use plan::Action;
+
+use crate::cluster::{self, Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::error::{Error, Result};
+use crate::manifest::Namespace;
+use crate::point::{Point, Source};
+use crate::progress::Report;
+use crate::replay::Replay;
+use crate::store::Store;
+use crate::time::format_time;
+use crate::visible;
+use flotilla_group::messages::backup::{Answer, Progress, Step};
+use flotilla_model::keys;
+use flotilla_model::view::Rows;
+use flotilla_topology::api::{NamespaceInfo, NamespaceSpec};
+use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number};
+use flotilla_topology::ids::GroupId;
+use flotilla_topology::policy::NamespaceOptions;
+use futures::{StreamExt, TryStreamExt, stream};
+use plan::GroupState;
+use serde::Serialize;
+use std::path::PathBuf;
+
+const UNFINISHED: &str =
+    "; repeat the command to resume, or undo it with `flotilla restore --rollback`";
+
+/// What to restore.
+#[derive(Debug, Clone, Default)]
+pub struct Request {
+    /// The namespaces of the backup. Empty for all.
+    pub namespaces: Vec<String>,
+    /// Another name for the one namespace that is restored.
+    pub into: Option<String>,
+    /// The time to restore from an archive. `None` for the latest.
+    pub at_ms: Option<u64>,
+    /// The partitions of a namespace that has to be created. `None` for those of the backup.
+    pub partitions: Option<u32>,
+    /// The directory under which the rows are rebuilt.
+    pub scratch: PathBuf,
+    /// Check everything and change nothing.
+    pub dry_run: bool,
+}
+
+/// What a restore has done, or would do.
+#[derive(Debug, Clone, Serialize)]
+pub struct Restored {
+    /// The time of the restored state, in RFC 3339.
+    pub at: String,
+    /// One for each namespace of the backup that was chosen.
+    pub namespaces: Vec<RestoredNamespace>,
+    /// What the operator should know, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// What a restore has done with one namespace.
+#[derive(Debug, Clone, Serialize)]
+pub struct RestoredNamespace {
+    /// Its name in the backup.
+    pub from: String,
+    /// Its name in the target.
+    pub into: String,
+    /// What was done.
+    pub action: Action,
+    /// The keys that were sent, including those that have expired since. 0 in a dry run.
+    pub keys: u64,
+}
+
+/// A namespace of the backup, and where it goes.
+struct Target {
+    source: Namespace,
+    name: String,
+    action: Action,
+    /// Why the target cannot be used. That matters only if the source has data.
+    obstacle: Option<String>,
+    /// What its groups are locked with.
+    progress: Progress,
+    /// Its groups and their states, in the order of their slots.
+    groups: Vec<GroupState>,
+}
+
+async fn each_group<T>(
+    steps: impl Iterator<Item = impl Future<Output = Result<T>>>,
+) -> Result<Vec<T>> {
+    stream::iter(steps).buffered(GROUPS_AT_ONCE).try_collect().await
+}
+
+async fn step(cluster: &Cluster, group: GroupId, step: Step) -> Result<(Option<Progress>, bool)> {
+    match cluster.step(group, step, LEADER_TIMEOUT).await? {
+        Answer::State { progress, has_keys } => Ok((progress, has_keys)),
+        _ => Err(unexpected()),
+    }
+}
+
+async fn inspect(cluster: &Cluster, namespace: &NamespaceInfo) -> Result<Vec<GroupState>> {
+    let map = cluster.map();
+    each_group(cluster::groups_of(&map, namespace).into_iter().map(|info| async move {
+        let (progress, has_keys) = step(cluster, info.id, Step::Inspect).await?;
+        Ok(GroupState { group: info.id, slots: info.slots, progress, has_keys })
+    }))
+    .await
+}
+
+fn in_target(name: &str, error: Error, after: &str) -> Error {
+    error.within(&format!("cannot restore into namespace `{name}`: "), after)
+}
+
+/// Finds the target of each namespace of a point, and its state.
+async fn targets(cluster: &Cluster, point: &Point, into: Option<&String>) -> Result<Vec<Target>> {
+    let (map, mut targets) = (cluster.map(), Vec::new());
+    for source in &point.namespaces {
+        let name = into.unwrap_or(&source.name).clone();
+        let (id, attempt) = (point.id ^ u64::from(source.id.0), rand::random());
+        let progress = Progress { source: id, at_ms: point.at_ms, attempt, ..Progress::default() };
+        let (mut groups, mut obstacle) = (Vec::new(), None);
+        match map.namespaces.iter().find(|known| known.spec.name == name) {
+            Some(known) if known.spec.synced => {
+                obstacle = Some(format!(
+                    "it is synced, and other clusters would merge the restored keys with their \
+                     own. Restore --into a new namespace, or drop this one first (flotilla \
+                     namespace drop {name}); then enable sync"
+                ));
+            }
+            Some(known) => {
+                groups = inspect(cluster, known).await.map_err(|it| in_target(&name, it, ""))?;
+            }
+            None if cluster.is_standalone() => {
+                obstacle = Some(
+                    "a standalone node has only the databases 0 to 15: choose one with \
+                     --namespace NAME --into NUMBER"
+                        .to_owned(),
+                );
+            }
+            None => {}
+        }
+        let (source, action) = (source.clone(), Action::Create);
+        targets.push(Target { source, name, action, obstacle, progress, groups });
+    }
+    Ok(targets)
+}
+
+/// Decides what to do with each target, or refuses.
+fn decide(mut targets: Vec<Target>) -> Result<Vec<Target>> {
+    for target in targets.iter_mut().filter(|target| !target.groups.is_empty()) {
+        let decided = plan::decide(target.progress, &target.groups);
+        (target.action, target.progress) = decided.map_err(|it| in_target(&target.name, it, ""))?;
+    }
+    Ok(targets)
+}
+
+/// The point to restore and its targets. Without a time, an archive's latest one moves on, so the
+/// time of an earlier run of the same command is used again.
+async fn choose(
+    cluster: &Cluster,
+    store: &Store,
+    request: &Request,
+) -> Result<(Point, Vec<Target>)> {
+    let (source, into) = (Source::read(store).await?, request.into.as_ref());
+    let mut point = source.point(store, &request.namespaces, request.at_ms).await?;
+    let mut names = request.namespaces.clone();
+    if into.is_some() && point.namespaces.len() > 1 {
+        if !names.is_empty() || point.namespaces.iter().all(|it| it.name != DEFAULT_NAMESPACE) {
+            return Err(Error::Usage(
+                "--into takes one namespace: choose it with --namespace".into(),
+            ));
+        }
+        names = vec![DEFAULT_NAMESPACE.to_owned()];
+        point = source.point(store, &names, request.at_ms).await?;
+        point.warnings.push("only `default` is restored: --namespace chooses another".to_owned());
+    }
+    let found = targets(cluster, &point, into).await?;
+    let earlier = found.iter().flat_map(|target| {
+        let all = target.groups.iter().filter_map(|group| group.progress);
+        all.filter(move |it| {
+            it.source == target.progress.source && it.at_ms != target.progress.at_ms
+        })
+    });
+    let earlier = earlier.max_by_key(|progress| (progress.loading, progress.at_ms));
+    if let Some(earlier) = earlier.filter(|_| request.at_ms.is_none())
+        && let Ok(point) = source.point(store, &names, Some(earlier.at_ms)).await
+        && let Ok(again) = decide(targets(cluster, &point, into).await?)
+    {
+        let used = || again.iter().filter(|target| !target.groups.is_empty());
+        let has_keys = used().flat_map(|target| &target.groups).any(|group| group.has_keys);
+        if earlier.loading || (has_keys && used().all(|it| it.action == Action::AlreadyRestored)) {
+            return Ok((point, again));
+        }
+    }
+    Ok((point, decide(found)?))
+}
+
+/// Restores what `store` holds, or resumes doing so.
+pub async fn restore(
+    cluster: &Cluster,
+    store: &Store,
+    request: &Request,
+    report: Report<'_>,
+) -> Result<Restored> {
+    let (point, mut targets) = choose(cluster, store, request).await?;
+    let mut counts = vec![0; targets.len()];
+    let has_rows = |target: &Target| target.source.groups.iter().any(|it| it.rows > 0);
+    let is_named = |target: &Target| database_number(&target.source.name).is_none_or(|it| it == 0);
+    // Before the long part, where the manifest is enough to know it.
+    targets.iter().filter(|it| has_rows(it) && is_named(it)).try_for_each(refuse_obstacle)?;
+    if targets.iter().any(|target| target.action.loads()) {
+        let replay = Replay::to(&point, &request.scratch, report).await?;
+        for target in targets.iter_mut().filter(|target| target.groups.is_empty()) {
+            let is_numbered = database_number(&target.name).is_some_and(|number| number > 0);
+            if has_data(&replay, &target.source).map_err(|error| replay.failed(&error))? {
+                refuse_obstacle(target)?;
+            } else if is_numbered || target.obstacle.is_some() {
+                target.action = Action::SkipEmpty;
+            }
+        }
+        if !request.dry_run {
+            for target in targets.iter_mut().filter(|target| target.action == Action::Create) {
+                create(cluster, target, request)
+                    .await
+                    .map_err(|it| in_target(&target.name, it, ""))?;
+            }
+            counts = load_all(cluster, &mut targets, &replay, report).await?;
+        }
+    }
+    let mut warnings = point.warnings;
+    warnings.extend(targets.iter().filter(|it| it.action.loads()).flat_map(differences));
+    let done =
+        targets.into_iter().zip(counts).map(|(Target { source, name, action, .. }, keys)| {
+            RestoredNamespace { from: source.name, into: name, action, keys }
+        });
+    Ok(Restored { at: format_time(point.at_ms), namespaces: done.collect(), warnings })
+}
+
+fn refuse_obstacle(target: &Target) -> Result<()> {
+    let refusal = |why: &String| Err(in_target(&target.name, Error::Refused(why.clone()), ""));
+    target.obstacle.as_ref().map_or(Ok(()), refusal)
+}
+
+/// How a restored namespace behaves differently from its source.
+fn differences(Target { source, name, groups, .. }: &Target) -> Vec<String> {
+    let unsynced = format!("`{name}` is not synced: `flotilla namespace sync {name}` enables that");
+    let split =
+        format!("`{name}` has several partitions, so keys that are used together need a hash tag");
+    let lines = [(source.synced, unsynced), (source.colocated && groups.len() > 1, split)];
+    lines.into_iter().filter(|(holds, _)| *holds).map(|(_, line)| line).collect()
+}
+
+/// Whether a namespace has key rows or functions.
+fn has_data(replay: &Replay, source: &Namespace) -> std::io::Result<bool> {
+    for snapshot in &source.groups {
+        let rows = replay.rows(snapshot.group);
+        let first = rows.scan(keys::of_kind(keys::HEAD), false).next().transpose()?;
+        if first.is_some() || !visible::definitions(&rows)?.libraries.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+async fn create(cluster: &Cluster, target: &mut Target, request: &Request) -> Result<()> {
+    let source = &target.source;
+    let partitions = request.partitions.unwrap_or(source.groups.len() as u32);
+    // The target may have fewer nodes than the source had.
+    let replicas = cluster.map().namespaces.first().map_or(source.replicas, |it| it.spec.replicas);
+    let spec = NamespaceSpec { name: target.name.clone(), partitions, replicas, synced: false };
+    let mut options = NamespaceOptions::default();
+    (options.colocated, options.publish) = (source.colocated && partitions == 1, source.publish);
+    cluster.create(spec, options).await?;
+    let map = cluster.map();
+    let created = cluster::select(&map, std::slice::from_ref(&target.name))?;
+    target.groups = inspect(cluster, created[0]).await?;
+    Ok(())
+}
+
+/// Locks, loads and unlocks the targets. Returns the number of keys of each.
+async fn load_all(
+    cluster: &Cluster,
+    targets: &mut [Target],
+    replay: &Replay,
+    report: Report<'_>,
+) -> Result<Vec<u64>> {
+    if let Err(error) = lock(cluster, targets).await {
+        // A client has written meanwhile, for instance. Nothing of this run is worth keeping.
+        let new = targets.iter().filter(|it| it.action.loads() && it.action != Action::Resume);
+        let groups = new
+            .flat_map(|it| it.groups.iter().map(move |group| (group.group, it.progress.attempt)));
+        let undone = each_group(
+            groups.map(|(group, attempt)| step(cluster, group, Step::Abort { attempt })),
+        );
+        let is_clean = undone.await.is_ok() && targets.iter().all(|it| it.action != Action::Resume);
+        return Err(error.within("", if is_clean { "" } else { UNFINISHED }));
+    }
+    let (mut counts, mut commits) = (Vec::new(), Vec::new());
+    for target in targets.iter() {
+        if !target.action.loads() {
+            counts.push(0);
+            continue;
+        }
+        let before: u64 = counts.iter().sum();
+        let report = |phase, keys, total| report(phase, before + keys, total);
+        let loaded = load::load(cluster, target, replay, &report).await;
+        let (keys, batches) = loaded.map_err(|it| in_target(&target.name, it, UNFINISHED))?;
+        // Every group of a namespace has all its definitions.
+        let definitions = visible::definitions(&replay.rows(target.source.groups[0].group));
+        let mut definitions =
+            definitions.map_err(|it| replay.failed(&it).within("", UNFINISHED))?;
+        definitions.database = database_number(&target.name).map_or(0, u32::from);
+        let attempt = target.progress.attempt;
+        for (state, batches) in target.groups.iter().zip(batches) {
+            let definitions = definitions.clone();
+            commits.push((target, state.group, Step::Commit { attempt, batches, definitions }));
+        }
+        counts.push(keys);
+    }
+    each_group(commits.into_iter().map(|(target, group, commit)| async move {
+        step(cluster, group, commit).await.map_err(|it| in_target(&target.name, it, UNFINISHED))
+    }))
+    .await?;
+    Ok(counts)
+}
+
+async fn lock(cluster: &Cluster, targets: &mut [Target]) -> Result<()> {
+    for Target { name, progress, groups, .. } in targets.iter_mut().filter(|it| it.action.loads()) {
+        let begin = Step::Begin(*progress);
+        // All steps end before a failure is undone, so that none locks a group afterwards.
+        let steps = groups.iter().map(|state| step(cluster, state.group, begin.clone()));
+        let begun: Vec<_> = stream::iter(steps).buffered(GROUPS_AT_ONCE).collect().await;
+        for (state, begun) in groups.iter_mut().zip(begun) {
+            state.progress = begun.map_err(|error| in_target(name, error, ""))?.0;
+        }
+    }
+    Ok(())
+}
+
+/// A namespace whose unfinished restore was rolled back.
+#[derive(Debug, Clone, Serialize)]
+pub struct RolledBack {
+    /// Its name.
+    pub namespace: String,
+    /// Its groups that had finished already. They keep their keys.
+    pub finished_groups: usize,
+}
+
+/// Deletes what unfinished restores have loaded into the namespaces with these names, or into any.
+pub async fn roll_back(
+    cluster: &Cluster,
+    names: &[String],
+    dry_run: bool,
+) -> Result<Vec<RolledBack>> {
+    let (map, mut done) = (cluster.map(), Vec::new());
+    for namespace in cluster::select(&map, names)?.into_iter().filter(|it| !it.spec.synced) {
+        let states = inspect(cluster, namespace).await?;
+        let known = || states.iter().filter_map(|state| Some((state.group, state.progress?)));
+        let Some((_, first)) = known().find(|(_, progress)| progress.loading) else { continue };
+        let loading = known().filter(|(_, progress)| progress.loading && !dry_run);
+        each_group(
+            loading.map(|(group, it)| step(cluster, group, Step::Abort { attempt: it.attempt })),
+        )
+        .await?;
+        let finished = known().filter(|(_, it)| !it.loading && it.attempt == first.attempt);
+        done.push(RolledBack {
+            namespace: namespace.spec.name.clone(),
+            finished_groups: finished.count(),
+        });
+    }
+    Ok(done)
+}
