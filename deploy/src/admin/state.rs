@@ -129,10 +129,11 @@ impl StateFile {
     /// Reads the file and resolves certificate paths relative to it.
     pub fn load(path: &Path) -> anyhow::Result<StateFile> {
         let shown = path.display();
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            Exit::usage(format!("cannot read the state file {shown}: {error}; is the demo ready?"))
+        let text = flotilla_base::config::read_text(path).map_err(|error| {
+            let cause = std::error::Error::source(&error).unwrap_or(&error);
+            Exit::usage(format!("cannot read the state file {shown}: {cause}; is the demo ready?"))
         })?;
-        let mut state: StateFile = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        let mut state: StateFile = serde_json::from_str(&text)
             .map_err(|error| Exit::usage(format!("{shown} is not a state file: {error}")))?;
         let beside = path.parent().unwrap_or(Path::new(""));
         for files in state.clusters.iter_mut().filter_map(|cluster| cluster.client.as_mut()) {

@@ -105,7 +105,7 @@ pub(crate) struct RawDeploy {
     pub certificate_days: Option<Spanned<i64>>,
     #[serde(default, deserialize_with = "typed::list")]
     pub files: Vec<Spanned<String>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::integers")]
     pub ports: BTreeMap<String, Spanned<i64>>,
 }
 
@@ -138,7 +138,7 @@ pub(crate) struct RawHost {
     pub dir: Option<Spanned<String>>,
     #[serde(default, deserialize_with = "typed::list")]
     pub files: Vec<Spanned<String>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "typed::integers")]
     pub ports: BTreeMap<String, Spanned<i64>>,
     #[serde(default)]
     pub settings: RawSettings,
@@ -148,7 +148,9 @@ pub(crate) struct RawHost {
 fn roles<'de, D: serde::Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Vec<Spanned<String>>>, D::Error> {
-    typed::list(from).map(Some)
+    let mut roles = typed::list(from)?;
+    roles.iter_mut().for_each(|role| role.get_mut().make_ascii_lowercase());
+    Ok(Some(roles))
 }
 
 /// Turns byte positions into lines.

@@ -3,6 +3,7 @@
 use crate::lenient;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use std::collections::BTreeMap;
 use std::fmt;
 use toml::{Spanned, Value};
 
@@ -10,12 +11,23 @@ use toml::{Spanned, Value};
 pub(super) fn integer<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<Option<Spanned<i64>>, D::Error> {
-    let value = Spanned::<Value>::deserialize(from)?;
+    as_integer(&Spanned::deserialize(from)?).map(Some)
+}
+
+/// A table of [`integer`]s.
+pub(super) fn integers<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, Spanned<i64>>, D::Error> {
+    let table = BTreeMap::<String, Spanned<Value>>::deserialize(from)?;
+    table.into_iter().map(|(key, value)| Ok((key, as_integer(&value)?))).collect()
+}
+
+fn as_integer<E: Error>(value: &Spanned<Value>) -> Result<Spanned<i64>, E> {
     let number = match value.get_ref() {
         Value::Integer(number) => *number,
-        other => lenient::number(other.clone()).map_err(|e| D::Error::custom(e.message()))?,
+        other => lenient::number(other.clone()).map_err(|error| E::custom(error.message()))?,
     };
-    Ok(Some(Spanned::new(value.span(), number)))
+    Ok(Spanned::new(value.span(), number))
 }
 
 /// A string, or a number as text, so that validation can explain a missing unit.
