@@ -10,7 +10,10 @@ use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
+/// How long an interrupted restore waits for the thread that then deletes the scratch files.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 const ADVICE: &str =
     ": repeat the command to resume, or undo it with `flotilla restore --rollback`";
 
@@ -52,13 +55,15 @@ pub struct RestoreArgs {
 
 /// Runs `flotilla restore`.
 pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
-    serve::block_on(async {
+    let runtime = serve::runtime(None)?;
+    let done = runtime.block_on(async {
         match args.from.as_ref().filter(|_| !args.rollback) {
             Some(from) => access::interruptible(load(&args, from), ADVICE).await,
             None => roll_back(&args).await,
         }
-    })?;
-    Ok(ExitCode::SUCCESS)
+    });
+    runtime.shutdown_timeout(CLEANUP_TIMEOUT);
+    done.map(|()| ExitCode::SUCCESS)
 }
 
 async fn load(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {

@@ -116,6 +116,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::testing::seeded())]
+
         #[test]
         fn any_body_comes_back(body: Vec<u8>) {
             prop_assert_eq!(unpack(Kind::Rows, &pack(Kind::Rows, &body)).unwrap(), body);

@@ -42,6 +42,9 @@ pub mod restore;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 
+#[cfg(test)]
+mod testing;
+
 pub use error::{Error, Result};
 pub use progress::{Phase, Report};
 pub use time::{format_time, parse_time};

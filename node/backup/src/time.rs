@@ -37,6 +37,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::testing::seeded())]
+
         #[test]
         fn a_printed_time_can_be_typed(ms in 0u64..1 << 47, garbage: String) {
             prop_assert_eq!(parse_time(&format_time(ms)), Ok(ms));

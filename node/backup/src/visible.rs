@@ -79,6 +79,7 @@ pub fn definitions(rows: &dyn Rows) -> io::Result<Definitions> {
 mod tests {
     use super::*;
     use crate::replay::Replay;
+    use crate::testing::seeded;
     use flotilla_group::messages::backup::{Progress, Step};
     use flotilla_group::messages::transaction::Ask;
     use flotilla_group::testing::{GROUP, Solo};
@@ -146,7 +147,8 @@ mod tests {
     ];
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
+        // Each case opens a RocksDB.
+        #![proptest_config(ProptestConfig { cases: seeded().cases / 4, ..seeded() })]
 
         #[test]
         fn a_restored_key_reads_as_its_source(

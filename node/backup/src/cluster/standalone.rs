@@ -192,6 +192,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(crate::testing::seeded())]
+
         #[test]
         fn only_a_whole_reply_is_read(body: Vec<u8>) {
             let reply = [format!("${}\r\n", body.len()).as_bytes(), &body, b"\r\n"].concat();
