@@ -251,6 +251,7 @@ impl NodeService {
                 return Ok(SeedAnswer::Refused { reason }.encode());
             }
             let floors = group.link_floors().map_err(|e| unreadable(&e))?;
+            let synced = group.shippable().map_err(|e| unreadable(&e))?;
             let seed = enable::seed(floors, group.raft.status().purged, synced);
             Ok(SeedAnswer::Done(seed).encode())
         }))
@@ -405,6 +406,8 @@ impl Service for NodeService {
             | ASK
             | WAIT
             | APPLIED => peer.role == Role::Node,
+            // `flotilla failback` reads the writes that it is about to discard.
+            FULL_STATE if peer.role == Role::Client => true,
             REMOTE_BATCH | CURSORS | LINK_FLOOR | LINK_SEED | MERGE_STEP | FULL_STATE => {
                 peer.role == Role::Syncer
             }

@@ -251,6 +251,9 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
         | PdRequest::ConfigureNamespace { .. }
         | PdRequest::DropNamespace { .. }
         | PdRequest::SyncNamespace { .. }
+        | PdRequest::CreateHomeNamespace { .. }
+        | PdRequest::SetHome { .. }
+        | PdRequest::DiscardCutOff { .. }
         | PdRequest::ReplaceNode { .. }
         | PdRequest::Schedule { .. }
         | PdRequest::RemoveNode { .. }
@@ -300,6 +303,9 @@ fn method(request: &PdRequest) -> &'static str {
         PdRequest::ConfigureNamespace { .. } => "configure_namespace",
         PdRequest::DropNamespace { .. } => "drop_namespace",
         PdRequest::SyncNamespace { .. } => "sync_namespace",
+        PdRequest::CreateHomeNamespace { .. } => "create_home_namespace",
+        PdRequest::SetHome { .. } => "set_home",
+        PdRequest::DiscardCutOff { .. } => "discard_cut_off",
         PdRequest::ReplaceNode { .. } => "replace_node",
         PdRequest::Schedule { .. } => "schedule",
         PdRequest::RemoveNode { .. } => "remove_node",

@@ -7,6 +7,7 @@
 mod archives;
 mod calls;
 mod health;
+mod homes;
 mod levels;
 mod links;
 mod operations;
@@ -19,6 +20,9 @@ mod users;
 pub use archives::ArchiveStatus;
 pub use calls::{Assignment, PdCall, PdRequest, PdResponse};
 pub use health::{ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport};
+pub use homes::{
+    CutOff, Discard, GroupHome, HOME_PROBLEM_PREFIX, Home, HomeState, HomeStatus, NamespaceHome,
+};
 pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
 };
@@ -209,6 +213,9 @@ pub struct ClusterMap {
     pub syncers: Vec<SyncerInfo>,
     /// All namespaces.
     pub namespaces: Vec<NamespaceInfo>,
+    /// The namespaces in which only one cluster accepts writes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub homes: Vec<NamespaceHome>,
     /// All groups, by id.
     pub groups: Vec<GroupInfo>,
     /// Clusters on the other end of links.
@@ -266,6 +273,7 @@ impl ClusterMap {
             nodes: Vec::new(),
             syncers: Vec::new(),
             namespaces: Vec::new(),
+            homes: Vec::new(),
             groups: Vec::new(),
             peers: Vec::new(),
             mesh_version: 0,

@@ -137,6 +137,10 @@ pub struct Policy {
     /// The keyspace notifications to publish. A group stores this setting in its rows, so only
     /// the policy of its leader has it.
     pub events: KeyspaceEvents,
+    /// Only one cluster accepts writes. Like `events`, this is in the policy of a leader only.
+    pub has_home: bool,
+    /// The namespace is being refilled after a failback, so its data is incomplete.
+    pub loading: bool,
 }
 
 impl Policy {
@@ -150,6 +154,8 @@ impl Policy {
         disk: DiskRoom::Enough,
         scripts: true,
         events: KeyspaceEvents { flags: 0, database: 0, transfer: None },
+        has_home: false,
+        loading: false,
     };
 }
 
@@ -176,7 +182,8 @@ impl SharedPolicy {
         let NamespaceOptions { colocated, publish } = policy.options;
         let (level, shipped, disk) = (policy.level.0, policy.shipped_level.0, policy.disk as u8);
         let scripts = u8::from(policy.scripts);
-        let packed = [level, shipped, u8::from(colocated), publish as u8, disk, scripts, 0, 0];
+        let (colocated, loading) = (u8::from(colocated), u8::from(policy.loading));
+        let packed = [level, shipped, colocated, publish as u8, disk, scripts, loading, 0];
         self.key_bytes_max.store(policy.key_bytes_max, Ordering::Relaxed);
         self.value_bytes_max.store(policy.value_bytes_max, Ordering::Relaxed);
         self.packed.store(u64::from_le_bytes(packed), Ordering::Release);
@@ -186,7 +193,7 @@ impl SharedPolicy {
     #[inline]
     pub fn get(&self) -> Policy {
         let packed = self.packed.load(Ordering::Acquire);
-        let [level, shipped, colocated, publish, disk, scripts, ..] = packed.to_le_bytes();
+        let [level, shipped, colocated, publish, disk, scripts, loading, _] = packed.to_le_bytes();
         let publish = if publish == 0 { PublishScope::Local } else { PublishScope::Mesh };
         Policy {
             level: FormatLevel(level),
@@ -201,6 +208,8 @@ impl SharedPolicy {
             },
             scripts: scripts != 0,
             events: KeyspaceEvents::default(),
+            has_home: false,
+            loading: loading != 0,
         }
     }
 }
@@ -228,6 +237,7 @@ mod tests {
                 key_bytes_max: 7,
                 value_bytes_max: 9,
                 scripts: false,
+                loading: true,
                 disk,
                 ..Policy::UNRESTRICTED
             };

@@ -89,6 +89,14 @@ pub enum Flaw {
     GivenEarly,
     /// A returning cluster keeps what only it has to itself.
     NoReissue,
+    /// A new home accepts writes without waiting for the other clusters.
+    HomeOpensEarly,
+    /// Any statement of a peer confirms a new home, even one of an earlier assignment.
+    HomeAnyEpoch,
+    /// After a failover the new home opens before it has what other survivors had of the old one.
+    HomeUnreconciled,
+    /// A cluster that was cut off by a failover rejoins with its writes.
+    HomeKeepsCutOff,
     /// What a cluster that went on has heard of a fenced one is not told with its state.
     LevelUntold,
     /// A batch that is parked counts as arrived.

@@ -10,6 +10,9 @@ use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
 #[inline]
 pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
     let spec = command.spec;
+    if policy.loading {
+        return Err(Reply::error("LOADING this namespace is being copied from another cluster"));
+    }
     if spec.flags.has(Flags::LEVEL_2) {
         require_level_2(policy, spec.name, spec.flags.has(Flags::SHIPS_LEVEL_2))?;
         if spec.family == Family::Scripting {
@@ -39,6 +42,11 @@ pub fn admit(policy: &Policy, command: &Command) -> Result<(), Reply> {
             arg.len()
         ))),
     }
+}
+
+/// The reply to a write in a namespace whose home is another cluster.
+pub fn read_only(home: &str) -> Reply {
+    Reply::error(format!("READONLY the home of this namespace is cluster `{home}`: write there"))
 }
 
 /// Refuses scripts and functions on a node where they are turned off.

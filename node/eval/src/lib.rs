@@ -45,6 +45,7 @@ pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;
 pub use commands::shared::blocking::Awaited;
 pub use commands::streams::wait::{StreamTail, StreamWait};
+pub use commands::streams::{stream_entry_fields, stream_entry_id};
 pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, type_of_key};
 pub use commands::{command, too_large};
 pub use gc::expire::expire_due;

@@ -40,7 +40,7 @@ pub enum Effect {
 
 const KIND_HEAD: u8 = 1;
 const KIND_ELEMENT: u8 = 2;
-// Kind 3 is a `ShippedMessage`.
+// Kind 3 is a `ShippedMessage`, and kind 4 a home statement (`sync::home` in the group crate).
 
 /// The effect of a row write in an entry of `origin`, or none if it was local upkeep. Parts or
 /// row kinds that this release cannot ship are an error: skipping them would lose the write.

@@ -254,6 +254,7 @@ impl GroupKeeper {
         let (raft, workers) = ((raft, completions), &self.places.workers);
         let context = (context, self.places.policy(map, info.namespace));
         let group = Group::start_under(context, engine, replica.id, raft, applied, clocks, workers);
+        group.set_home(map.home_of(info.namespace));
         if let Some(namespace) = map.namespaces.iter().find(|known| known.id == info.namespace) {
             let space = self.places.hub.space(crate::server::space_of(namespace));
             group.attach_feed(feed, space.clone(), space.readers.clone());

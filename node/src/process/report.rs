@@ -147,6 +147,8 @@ impl GroupKeeper {
     pub fn report(&self) -> NodeReport {
         let throttled = self.engine.throttle().wait(Writes::Led, Instant::now()).is_some();
         let groups = self.places.groups();
+        // A group whose rows cannot be read is reported as damaged elsewhere.
+        let homes = groups.iter().filter_map(|group| group.home_report().ok()?).collect();
         let observed = self.monitor.sampled(&self.places);
         NodeReport {
             stopping: observed.stopping,
@@ -157,6 +159,7 @@ impl GroupKeeper {
             disk_full: observed.disk_full,
             throttled,
             usage: observed.usage.clone().map(Box::new),
+            homes,
             failed_requests: observed.failures.recent(),
             lags: observed.lags.as_of(Instant::now()),
             safe_times: observed.safe_times.clone(),

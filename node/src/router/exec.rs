@@ -319,6 +319,7 @@ pub(super) fn try_again() -> Reply {
     Reply::error(
         "TRYAGAIN not applied: no leader accepted it within 5 seconds; a majority of this group's \
          replicas may be down, its leader's clock runs ahead (see flotilla_clock_ahead_seconds), \
-         or writes arrive faster than its store can absorb them (see flotilla_storage_pressure)",
+         writes arrive faster than its store can absorb them (see flotilla_storage_pressure), or \
+         the namespace's new home is not open yet (see flotilla status)",
     )
 }

@@ -31,6 +31,9 @@ impl Router {
         let (client, args) = (session, &command.args[..]);
         // No single node could be named in a MOVED, so the cluster port forwards these too.
         let session = SessionView { door: Door::Plain, ..session };
+        if let Err(refusal) = super::homes::check_steps(map, session, command) {
+            return refusal;
+        }
         match command.spec.id {
             Id::FlushDb | Id::FlushAll => {
                 either(self.flush(session, map, command, limits.deadline()).await)

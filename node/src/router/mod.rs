@@ -24,6 +24,7 @@ mod exec;
 mod failures;
 mod feed;
 mod flush;
+mod homes;
 mod keyspace;
 mod leaders;
 mod leases;

@@ -38,6 +38,7 @@ fn of_namespace(mut policy: Policy, map: &ClusterMap, namespace: NamespaceId) ->
     let peers = map.lowest_peer_level().filter(|_| is_synced);
     policy.shipped_level = peers.map_or(policy.level, |peers| peers.min(policy.level));
     policy.options = of_map.options;
+    policy.loading = of_map.loading;
     policy
 }
 
@@ -83,11 +84,13 @@ impl Places {
             node.level = node.level.max(map.level);
             node.shipped_level =
                 map.lowest_peer_level().map_or(node.level, |it| it.min(node.level));
+            node.loading = map.homes.iter().any(|home| home.is_loading(map.incarnation));
             let mut derived = BTreeMap::new();
             for info in &map.groups {
                 let Some(group) = self.group(info.id) else { continue };
                 let derive = || of_namespace(*node, &map, info.namespace);
                 group.policy.set(*derived.entry(info.namespace).or_insert_with(derive));
+                group.set_home(map.home_of(info.namespace));
             }
         }
         self.policies.common.set(*node);
@@ -99,6 +102,7 @@ impl Places {
         let Some(map) = self.map() else { return };
         if let Some(info) = map.groups.iter().find(|info| info.id == group.context.group) {
             group.policy.set(of_namespace(*node, &map, info.namespace));
+            group.set_home(map.home_of(info.namespace));
         }
     }
 }

@@ -48,7 +48,9 @@ impl State {
             matches!(request, PdRequest::ChangeUsers { .. } | PdRequest::ResetUsers);
         let creates = matches!(
             request,
-            PdRequest::CreateNamespace { .. } | PdRequest::CreateNamespaceWithOptions { .. }
+            PdRequest::CreateNamespace { .. }
+                | PdRequest::CreateNamespaceWithOptions { .. }
+                | PdRequest::CreateHomeNamespace { .. }
         );
         (changes_users || creates) && self.listens()
     }

@@ -206,6 +206,9 @@ pub struct NamespaceRecord {
     pub info: NamespaceInfo,
     /// Its groups are this one and the following ones, as many as it has partitions.
     pub first_group: GroupId,
+    /// Its home, as in the map.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<flotilla_topology::api::NamespaceHome>,
 }
 
 /// A group.

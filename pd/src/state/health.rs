@@ -188,6 +188,7 @@ impl State {
             members,
             versions: Vec::new(),
             usage: self.usage(),
+            homes: self.home_statuses(),
             leaderless: self.leaderless().into_iter().collect(),
             unready_replicas: self.unready_replicas(),
             schedule: self.schedule_status(),

@@ -111,6 +111,8 @@ pub(super) struct Live {
     pub cuts: Cuts,
     /// The scheduler's timers.
     pub rounds: super::schedule::operations::Rounds,
+    /// Since when each home namespace has been opening or closing.
+    pub homes_moving: BTreeMap<flotilla_topology::ids::NamespaceId, u64>,
     /// Groups whose syncers do not follow them yet.
     pub waits: Waits,
     /// Since when peers are away beyond their backlog budget.

@@ -25,6 +25,8 @@ mod members;
 
 mod namespaces;
 
+mod homes;
+
 mod speakers;
 
 mod links;
@@ -417,6 +419,13 @@ impl State {
                 self.configure_namespace(&name, (colocated, publish), dry_run)
             }
             PdRequest::SyncNamespace { name, dry_run } => self.sync_namespace(&name, dry_run),
+            PdRequest::CreateHomeNamespace { spec, options, home } => {
+                self.create_home_namespace(spec, options, &home).map(Done::Namespace)
+            }
+            PdRequest::SetHome { name, home, failed_over_from } => {
+                self.set_home(&name, home, failed_over_from)
+            }
+            PdRequest::DiscardCutOff { name, cut_off_ms } => self.order_discard(&name, cut_off_ms),
             PdRequest::DropNamespace { name } => self.drop_namespace(&name),
             PdRequest::ReplaceNode { name, dry_run } => self.replace_node(&name, dry_run),
             PdRequest::Schedule { request, dry_run } => self.schedule_request(request, dry_run),
@@ -443,6 +452,7 @@ impl State {
         }
         self.raise_level();
         self.follow_peer_levels();
+        self.follow_homes();
         if !self.listens() {
             self.bootstrap();
         }
@@ -576,6 +586,7 @@ fn build_map(settings: &Settings, durable: &Durable, live: &Live, revision: u64)
         nodes,
         syncers,
         namespaces: durable.namespaces.values().map(|record| record.info.clone()).collect(),
+        homes: durable.namespaces.values().filter_map(|record| record.home.clone()).collect(),
         groups: groups.collect(),
         peers: durable.present_peers().map(|peer| live.with_overdue(peer)).collect(),
         mesh_version: durable.counters.mesh,

@@ -253,7 +253,8 @@ impl State {
             let twin = durable.groups.insert(id, group);
             assert!(twin.is_none(), "a group id must not be allocated twice");
         }
-        durable.namespaces.insert(info.id, NamespaceRecord { info: info.clone(), first_group });
+        let record = NamespaceRecord { info: info.clone(), first_group, home: None };
+        durable.namespaces.insert(info.id, record);
         info
     }
 

@@ -40,6 +40,7 @@ impl State {
         self.syncer_problems(&mut lines);
         self.stuck_problems(&mut lines);
         self.peer_problems(&mut lines);
+        self.home_problems(&mut lines);
         self.level_problems(&mut lines);
         self.link_problems(&mut lines);
         self.lag_problems(&mut lines);

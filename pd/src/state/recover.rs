@@ -126,7 +126,8 @@ fn namespaces(map: &ClusterMap) -> Result<BTreeMap<NamespaceId, NamespaceRecord>
             let why = format!("namespace `{}` lacks some of its groups", info.spec.name);
             return Err(LoadError::Map(why));
         }
-        all.insert(info.id, NamespaceRecord { info: info.clone(), first_group });
+        let home = map.home_of(info.id).cloned();
+        all.insert(info.id, NamespaceRecord { info: info.clone(), first_group, home });
     }
     Ok(all)
 }

@@ -19,6 +19,8 @@ mod force;
 
 mod health;
 
+mod homes;
+
 mod laws;
 
 mod levels;

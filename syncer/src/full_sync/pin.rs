@@ -58,6 +58,7 @@ mod tests {
             forgotten_ms: 0,
             heard: Vec::new(),
             fenced: Vec::new(),
+            home: None,
         };
         let floor = floor(&cut, ClusterId(2), 7000);
         let read = LinkFloor::decode(&floor.encode()).unwrap();

@@ -7,6 +7,7 @@
 //! * Every entry after the starting position reaches every shipper once, in order. Entries that
 //!   ship nothing still advance the position.
 //! * Only writes that originated in this cluster are shipped; forwarding received ones would echo.
+//!   The group's home statement is its own, even in the entry of the batch that caused it.
 //! * Once a snapshot has replaced entries, nothing more is passed on, since that would leave a gap.
 //!
 //! It never blocks. A leader that is faster than a link is throttled by `learner::backpressure`.
@@ -23,8 +24,9 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::messages::sync::{LinkFloor, RemoteEffect, Vector};
 use flotilla_group::sync::cursor::{self, Cursors};
 use flotilla_group::sync::history;
+use flotilla_group::sync::home::HomeRow;
 use flotilla_model::entry::{Entry, Fence, RowOp};
-use flotilla_model::{Effect, Parts, ShippedMessage, effect_of};
+use flotilla_model::{Effect, Parts, ShippedMessage, effect_of, keys};
 use flotilla_raft::{
     Applied, Body, Committed, Membership, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink,
     SnapshotSource, StateMachine,
@@ -183,6 +185,12 @@ impl Tap {
             if let Some((name, cursor)) = row {
                 self.cursors.insert(name, cursor);
                 moved = true;
+            } else if key[..] == [keys::HOME] {
+                let row = HomeRow::decode(value).map_err(|error| self.unreadable(id, &error))?;
+                let body = row.statement.encode();
+                to.bytes += body.len() + 64;
+                to.born_ms = entry.header.clock.ms();
+                to.effects.push(RemoteEffect { index: id.index, slot: None, body });
             } else if own {
                 let effect = effect_of(entry.header.origin, key, value, Parts(*parts))
                     .map_err(|error| self.unreadable(id, &error))?;

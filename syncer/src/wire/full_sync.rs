@@ -170,6 +170,7 @@ mod tests {
             forgotten_ms: 77,
             heard: Vec::new(),
             fenced: Vec::new(),
+            home: None,
             vector: vec![(ClusterId(1), stamp)],
         };
         let stretch = || Stretch::of_slot(Slot(7));

@@ -172,6 +172,33 @@ pub enum PdRequest {
         /// Only tell what would happen.
         dry_run: bool,
     },
+    /// Creates a synced namespace that has a home from the start; repeating the same is fine.
+    CreateHomeNamespace {
+        /// The namespace's settings.
+        spec: NamespaceSpec,
+        /// Its options.
+        options: NamespaceOptions,
+        /// Name or id of the home cluster.
+        home: String,
+    },
+    /// Assigns the home of a synced namespace. Refused if PD knows a greater assignment.
+    SetHome {
+        /// Namespace name.
+        name: String,
+        /// The assignment.
+        home: super::Home,
+        /// The cluster to which a failback returns.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        failed_over_from: Option<ClusterId>,
+    },
+    /// Orders this cluster to delete its copy of a home namespace when its incarnation is next
+    /// raised, and to refill it from its peers. Repeating it is fine.
+    DiscardCutOff {
+        /// Namespace name.
+        name: String,
+        /// When the peers last found this cluster cut off.
+        cut_off_ms: u64,
+    },
     /// Drops a namespace and all its data.
     DropNamespace {
         /// Namespace name.

@@ -29,6 +29,9 @@ pub struct NodeReport {
     /// Its load and disk space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usage: Option<Box<super::NodeUsage>>,
+    /// The home of each local group that has one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub homes: Vec<super::GroupHome>,
     /// Recent client requests that ended with `-TRYAGAIN` or `-UNKNOWN`.
     pub failed_requests: u64,
     /// The archives of the groups that the node leads.
@@ -76,6 +79,9 @@ pub struct ClusterHealth {
     /// The load of each live node that reports it, by name.
     #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
     pub usage: std::collections::BTreeMap<String, super::NodeUsage>,
+    /// The state of each home namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub homes: Vec<super::HomeStatus>,
     /// Groups without a leader. One whose leadership is being transferred is not among them.
     pub leaderless: Vec<GroupId>,
     /// Replicas that a quorum cannot rely on now: down, not started, stuck or behind.

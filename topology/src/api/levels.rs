@@ -35,6 +35,7 @@ impl ClusterMap {
             level: self.level,
             shipped_level: peers.map_or(self.level, |peers| peers.min(self.level)),
             options: info.map(|info| info.options).unwrap_or_default(),
+            loading: self.home_of(namespace).is_some_and(|it| it.is_loading(self.incarnation)),
             ..Policy::UNRESTRICTED
         }
     }

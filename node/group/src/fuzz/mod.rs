@@ -3,6 +3,7 @@
 mod backup;
 mod feed;
 mod history;
+mod home;
 mod marks;
 mod messages;
 pub mod sample;
@@ -33,6 +34,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(crate::fuzz::messages::targets());
     all.extend(history::targets());
     all.extend(marks::targets());
+    all.extend(home::targets());
     all.extend(feed::targets());
     all.extend(backup::targets());
     all.extend(scripts::targets());

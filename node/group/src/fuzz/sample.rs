@@ -50,6 +50,7 @@ pub fn cut() -> StateCut {
             closed: stamp(9, 3),
         }],
         fenced: vec![(ClusterId(4), Incarnation(2))],
+        home: None,
     }
 }
 

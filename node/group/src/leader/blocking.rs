@@ -203,6 +203,10 @@ impl Leader {
         wait: Wait,
         answer: oneshot::Sender<Told>,
     ) -> io::Result<()> {
+        if let Some(told) = self.refuse_wait(&wait) {
+            let _ = answer.send(told); // the client may have disconnected
+            return Ok(());
+        }
         let waited = &mut self.run.overlay.waited;
         let Some((id, names)) = self.room.enter(wait, answer, clock.now, waited) else {
             return Ok(());
@@ -261,7 +265,7 @@ impl Leader {
     ) -> io::Result<()> {
         let Some(key) = self.room.key(name) else { return Ok(()) };
         let at = self.next_context(rows, clock, false)?;
-        let txn = Txn::new(View::new(rows, &mut self.run.overlay), at);
+        let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         // It is looked at by who executes a command: what has ended by now needs no tick.
         let there = flotilla_eval::type_of_key(&txn, &key)?;
         let mut readable = None;

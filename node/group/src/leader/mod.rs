@@ -12,6 +12,7 @@
 pub(crate) mod backup;
 pub mod blocking;
 mod history;
+mod home;
 pub mod maintenance;
 #[cfg(test)]
 mod notify_tests;
@@ -22,6 +23,7 @@ mod write_and_watch;
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::blocking::{Room, Told, Wait};
+use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Upkeep;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
 use crate::messages::sync::{self, Answer, LeaderIs, LinkFloor, RemoteAnswer, RemoteBatch};
@@ -31,6 +33,7 @@ use crate::proposer::{ENTRY_BYTES_SOFT_MAX, Job, JobId, Proposal, Run, Verdict};
 use crate::sync::batch::{self, Merge};
 use crate::sync::full::import::{self, StateEnd};
 use crate::sync::full::import_request::{StateRequest, StateVerdict};
+use crate::sync::home::{Statement, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, enable, incarnation, reconcile};
 use flotilla_eval::{EvalContext, MeteredRows, ScanMarks, Txn};
@@ -39,6 +42,7 @@ use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_protocol::command::{Command, Family};
 use flotilla_script::Sandbox;
+use flotilla_topology::api::NamespaceHome;
 use flotilla_topology::policy::Policy;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
@@ -106,6 +110,11 @@ pub enum Work {
         /// Whether it was applied.
         answer: oneshot::Sender<Verdict>,
     },
+    /// Follow the map's home of the namespace, unless a later one is known.
+    Home {
+        /// What the map says.
+        order: NamespaceHome,
+    },
     /// Be synced from now on, with what is here.
     SwitchOn {
         /// Whether it was applied.
@@ -140,6 +149,7 @@ impl Work {
             Work::Wait { answer, .. } => drop(answer.send(Told::NotLeader { leader })),
             Work::Remote { answer, .. } => drop(answer.send(Answer::NotLeader(elsewhere))),
             Work::State { answer, .. } => drop(answer.send(Answer::NotLeader(elsewhere))),
+            Work::Home { .. } => {}
             Work::LinkFloor { answer, .. }
             | Work::Live { answer, .. }
             | Work::SwitchOn { answer }
@@ -172,6 +182,7 @@ pub struct Leader {
     /// Clients blocked on keys.
     pub(crate) room: Room,
     history: history::Tracking,
+    gate: WriteGate,
     /// The Lua state, once a script has needed it, and when it was last used.
     sandbox: Option<(Box<Sandbox>, Instant)>,
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
@@ -192,6 +203,7 @@ impl Leader {
             upkeep,
             room,
             history: Default::default(),
+            gate: WriteGate::default(),
             sandbox: None,
             marks: ScanMarks::default(),
             loading: false,
@@ -228,20 +240,24 @@ impl Leader {
                 self.close(); // an entry has one origin
                 let evaluated = self.remote(rows, clock, &batch, answer);
                 self.close();
+                if batch.effects.iter().any(|effect| Statement::is_one(&effect.body)) {
+                    return evaluated.and_then(|()| self.reload_home(rows, clock));
+                }
                 evaluated
             }
             Work::State { request, answer } => {
                 self.close();
                 let evaluated = self.state(rows, clock, &request, answer);
                 self.close();
-                evaluated
+                evaluated.and_then(|()| self.reload_home(rows, clock))
             }
+            Work::Home { order } => self.follow_home(rows, clock, &order),
             Work::LinkFloor { floor, answer } => {
                 self.entry(clock, answer, |run, _| batch::write_floor(run, rows, &floor))
             }
             Work::Live { set, answer } => {
                 let context = Arc::clone(&self.context);
-                self.entry(clock, answer, |run, _| {
+                self.entry(clock, answer, |run, stamp| {
                     let mut view = View::new(rows, &mut run.overlay);
                     let known = LiveSet::read(&view)?;
                     let set = match known {
@@ -255,8 +271,10 @@ impl Leader {
                     let reborn = !incarnation::is_current(&view, &context)?;
                     import::refused_now(&mut view, &set, reborn)?;
                     reconcile::follow(&mut view, &set)?;
-                    incarnation::follow(&mut view, &context, &set)
-                })
+                    incarnation::follow(&mut view, &context, &set)?;
+                    settle(&mut view, &context, stamp.hlc.ms(), None)
+                })?;
+                self.reload_home(rows, clock)
             }
             Work::SwitchOn { answer } => {
                 self.close(); // what was evaluated before has no stamps
@@ -294,6 +312,13 @@ impl Leader {
         for (index, command) in commands.iter().enumerate() {
             if self.run.is_stopped() || bytes > REPLY_BYTES_MAX {
                 break; // what is not evaluated is not applied, and asked for again
+            }
+            if self.gate.closed {
+                match self.admit_closed((job, index), [command]) {
+                    Admission::Evaluate => {}
+                    Admission::Refused => continue,
+                    Admission::NotApplied => break,
+                }
             }
             let evaluated = if command.spec.family != Family::Scripting {
                 self.command(rows, clock, (job, index), command)

@@ -19,7 +19,8 @@ impl Leader {
     /// Evaluates under `policy` from now on. The group's own settings stay.
     pub fn set_policy(&mut self, mut policy: Policy) {
         policy.events = self.policy.events;
-        if policy.events.flags != 0 {
+        policy.has_home = self.policy.has_home;
+        if policy.events.flags != 0 || policy.has_home {
             // The setting cannot have been stored at a lower level.
             policy.level = policy.level.max(FormatLevel::TWO);
         }

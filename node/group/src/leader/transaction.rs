@@ -10,6 +10,7 @@
 //! only after everything evaluated before it has taken effect, so the client's next read is at
 //! least as new.
 
+use crate::leader::home::Admission;
 use crate::leader::script::Ended;
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::Outcome;
@@ -150,6 +151,9 @@ impl Leader {
         ask: &Ask,
         job: JobId,
     ) -> io::Result<()> {
+        if self.gate.closed && self.admit_ask_closed(job, ask) != Admission::Evaluate {
+            return Ok(());
+        }
         match ask {
             Ask::Events(setting) => self.configure_events(rows, clock, *setting, job),
             Ask::Transfer(step, ask) => {

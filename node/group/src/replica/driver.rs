@@ -21,6 +21,7 @@ use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
+use flotilla_topology::api::NamespaceHome;
 use flotilla_topology::policy::{FormatLevel, SharedPolicy};
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
@@ -74,6 +75,7 @@ pub(crate) struct Evaluator {
     paused_until: Option<Instant>,
     opened: Opened,
     pub(super) messaging: Arc<Messaging>,
+    pub(super) home: Arc<Mutex<Option<NamespaceHome>>>,
 }
 
 impl Evaluator {
@@ -114,6 +116,7 @@ impl Evaluator {
             paused_until: None,
             opened,
             messaging: Arc::default(),
+            home: Arc::default(),
         }
     }
 
@@ -193,7 +196,8 @@ impl Evaluator {
             self.rows = TabletRows::new(&self.engine, state.tablet);
             let run = Run::start(term, state.fence, state.clock, self.context.origin);
             let leader = self.leader.insert(Leader::new(self.context.clone(), run));
-            let loaded = leader.load_settings(&self.rows);
+            let loaded =
+                leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
             self.ends_on_error(loaded);
             self.busy = Instant::now();
             self.follow_policy();
@@ -225,7 +229,16 @@ impl Evaluator {
         let Some(leader) = &mut self.leader else { return };
         let begun = leader.begin_history(&self.rows, clock, cold_after);
         self.ends_on_error(begun);
+        self.follow_home(clock);
         self.propose().await;
+    }
+
+    /// Passes the map's home to a leader that may have missed it.
+    fn follow_home(&mut self, clock: LeaderClock) {
+        let order = self.home.lock().clone();
+        let (Some(order), Some(leader)) = (order, &mut self.leader) else { return };
+        let followed = leader.follow_home(&self.rows, clock, &order);
+        self.ends_on_error(followed);
     }
 
     /// Has the next leader told, once nothing is in flight and it has everything.
@@ -467,6 +480,7 @@ impl Evaluator {
         }
         let kept = leader.housekeep(&self.rows, clock);
         self.ends_on_error(kept);
+        self.follow_home(clock);
         self.propose().await;
     }
 }

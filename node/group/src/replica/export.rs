@@ -20,6 +20,7 @@ use crate::replica::Group;
 use crate::sync::cursor::{self, closed_vector};
 use crate::sync::full::compare::{self, Step, StretchKeys, Wanted};
 use crate::sync::full::import_request::{Heard, StateCut};
+use crate::sync::home::HomeRow;
 use crate::sync::incarnation::Life;
 use crate::sync::live_set::LiveSet;
 use flotilla_engine::meta::GroupMeta;
@@ -195,6 +196,7 @@ pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::
         forgotten_ms: gc_horizon::read(&view)?,
         heard: Heard::of(&cursors),
         fenced: set.barred_now(),
+        home: HomeRow::read(&view)?.map(Box::new),
     })
 }
 

@@ -12,6 +12,8 @@ mod queue;
 
 mod history;
 
+mod home;
+
 mod driver;
 
 pub mod transfer;
@@ -65,7 +67,7 @@ use flotilla_model::{Synced, keys};
 use flotilla_raft::{
     ChangeError, Completions, Membership, RaftGroup, RaftRole, RaftStatus, Stopped,
 };
-use flotilla_topology::api::PeerCluster;
+use flotilla_topology::api::{NamespaceHome, PeerCluster};
 use flotilla_topology::ids::{ClusterId, ReplicaId};
 use flotilla_topology::policy::{Policy, SharedPolicy};
 use parking_lot::Mutex;
@@ -100,6 +102,8 @@ pub struct Group {
     skew: Arc<Mutex<SkewLimit>>,
     work: mpsc::Sender<Queued>,
     handovers: mpsc::Sender<HandOver>,
+    /// What the map says about the home; shared with the evaluator.
+    home: Arc<Mutex<Option<NamespaceHome>>>,
     scans: ScanMarks,
     /// Until then reads do not wait for this replica: one had to wait for too long.
     lags_until: Mutex<Option<Instant>>,
@@ -148,6 +152,7 @@ impl Group {
             (clocks, skew.clone()),
         );
         let messaging = evaluator.messaging.clone();
+        let home = evaluator.home.clone();
         workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanMarks::default();
@@ -162,6 +167,7 @@ impl Group {
             skew,
             work,
             handovers,
+            home,
             scans,
             lags_until: Mutex::default(),
             readers: Mutex::default(),

@@ -10,6 +10,7 @@ use crate::messages::sync::{self, Answer, LinkFloor, RemoteAnswer, RemoteBatch, 
 use crate::proposer::Run;
 use crate::sync::cursor::Cursor;
 use crate::sync::full::import;
+use crate::sync::home::{self, Statement};
 use crate::sync::{conflict_log, live_set, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
@@ -26,6 +27,10 @@ use std::io;
 
 /// A shipped message that is older than this when it arrives is dropped, in milliseconds.
 const MESSAGE_AGE_MAX_MS: u64 = 60_000;
+
+/// Why a cluster below format level 2 refuses a namespace with a home.
+pub(crate) const HOME_NEEDS_LEVEL_2: &str =
+    "a home needs format level 2: upgrade every member of the receiving cluster";
 
 /// What a batch of another cluster comes to.
 pub(crate) enum Merge {
@@ -63,6 +68,11 @@ pub(crate) fn evaluate_batch(
     let mut ahead_ms = batch.closed.hlc.ms().saturating_sub(wall_ms);
     let stored = view.get(&key)?.map(|value| Cursor::decode(&value)).transpose();
     let cursor = stored.map_err(io::Error::other)?;
+    if cursor.is_none()
+        && let Some(reason) = home::refuses_log(&view, batch.origin.cluster)?
+    {
+        return Ok(Merge::Answer(Answer::Refused { reason }));
+    }
     let position = cursor.as_ref().map_or(LogId::default(), |cursor| cursor.position);
     if batch.from.index > position.index && !flaws::has(Flaw::GapTaken) {
         let gap = sync::Verdict::Gap { cursor: position };
@@ -75,7 +85,12 @@ pub(crate) fn evaluate_batch(
     }
     let fresh = batch.effects.iter().filter(|effect| effect.index > position.index || again);
     let bodies = fresh.map(|effect| &effect.body);
-    let rows_only = bodies.clone().filter(|body| !ShippedMessage::is_one(body));
+    let rows_only =
+        bodies.clone().filter(|body| !ShippedMessage::is_one(body) && !Statement::is_one(body));
+    let statement = match last_statement(bodies.clone(), level) {
+        Ok(statement) => statement,
+        Err(reason) => return Ok(Merge::Answer(Answer::Refused { reason })),
+    };
     let decoded = (decode_effects(context, run, rows_only), decode_messages(bodies, wall_ms));
     let (effects, messages) = match decoded {
         (Ok(effects), Ok(messages)) => (effects, messages),
@@ -102,8 +117,8 @@ pub(crate) fn evaluate_batch(
         slots: batch.source_slots,
         vector: batch.vector.clone(),
     };
-    let first = cursor.is_none();
     let next = advanced(cursor.clone(), to);
+    let (first, now_ms) = (cursor.is_none(), run.clock_at(wall_ms).ms());
     let mut view = View::new(rows, &mut run.overlay);
     receipts::cursor_moved(&mut view, source, cursor.as_ref(), &next)?;
     if first {
@@ -115,7 +130,22 @@ pub(crate) fn evaluate_batch(
     }
     view.put(key, next.encode(), Parts::NONE);
     import::overtaken(&mut view, batch.origin, batch.source_group, next.position)?;
+    if let Some(statement) = &statement {
+        home::stated(&mut view, context, now_ms, source, statement)?;
+    }
     Ok(Merge::Entry { cursor: next.position, first: lowest, last: highest.max(batch.closed) })
+}
+
+/// The last home statement among shipped effects.
+fn last_statement<'b>(
+    bodies: impl Iterator<Item = &'b Bytes>,
+    level: FormatLevel,
+) -> Result<Option<Statement>, String> {
+    let Some(body) = bodies.filter(|body| Statement::is_one(body)).last() else { return Ok(None) };
+    if level < FormatLevel::TWO {
+        return Err(HOME_NEEDS_LEVEL_2.to_owned());
+    }
+    Statement::decode(body).map(Some).map_err(|error| format!("{error}: upgrade this cluster"))
 }
 
 /// The messages among shipped effects that are recent enough to be delivered.

@@ -8,6 +8,7 @@ pub mod cursor;
 pub mod enable;
 pub mod full;
 pub mod history;
+pub mod home;
 pub mod incarnation;
 pub mod live_set;
 pub(crate) mod receipts;

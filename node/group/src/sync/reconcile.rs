@@ -284,6 +284,7 @@ mod tests {
             forgotten_ms: 0,
             heard: vec![Heard { origin, group, slots, closed: stamp(closed) }],
             fenced: vec![(cluster, life)],
+            home: None,
         }
     }
 

@@ -20,6 +20,8 @@
 //! | 0x69 `LEVELS` | | the sources whose snapshots were merged since a fence |
 //! | 0x6A `SYNCED` | | timestamp of the entry that enabled sync |
 //! | 0x6B `HISTORY` | | the group's cold starts, and the ids of its counter totals |
+//! | 0x6D `HOME` | | the cluster that accepts writes, and whether this group does |
+//! | 0x6E `HOME_STATEMENT` | origin, source group | the home that this group has confirmed |
 //! | 0x6F `RECEIPTS` | | ended histories and fast clocks of other clusters |
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
 //! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
@@ -81,6 +83,10 @@ pub const LEVELS: u8 = 0x69;
 pub const SYNCED: u8 = 0x6A;
 /// The group's cold starts, one row.
 pub const HISTORY: u8 = 0x6B;
+/// The group's home, one row; none if every cluster accepts writes.
+pub const HOME: u8 = 0x6D;
+/// The home that each source group has confirmed.
+pub const HOME_STATEMENT: u8 = 0x6E;
 /// What a group has seen of other clusters' histories and clocks, one row.
 pub const RECEIPTS: u8 = 0x6F;
 /// Rows of the log of losers, local upkeep.
@@ -231,6 +237,11 @@ pub fn merge(origin: Origin, group: GroupId) -> Bytes {
 /// The row of what other clusters had of a group of a fenced one.
 pub fn levelled(origin: Origin, group: GroupId) -> Bytes {
     of_source(LEVELLED, origin, group)
+}
+
+/// The row with the home that a source group has confirmed.
+pub fn home_statement(origin: Origin, group: GroupId) -> Bytes {
+    of_source(HOME_STATEMENT, origin, group)
 }
 
 /// The one row of a kind that has only one.

@@ -75,7 +75,7 @@ const REMOVES_ELEMENT: &str =
     "removes the elements that this cluster has; what was pushed elsewhere meanwhile stays";
 const REMOVES_ENTRIES: &str =
     "removes the entries that this cluster has; what was added elsewhere meanwhile stays";
-const UNSYNCED_ONLY: &str = "refused in a synced namespace";
+const UNSYNCED_ONLY: &str = "needs a home in a synced namespace";
 const WHOLE: &str = "the later result wins as a whole";
 const ADDS: &str = "both sides' increments add up";
 const CONDITION: &str = "the condition holds in this cluster only; the later write wins";
@@ -307,7 +307,7 @@ commands! {
     XsetId "xsetid" -3 GROW_FAST.and(Flags::SHIPS_LEVEL_2), ONE, Stream, Group, No, "O(1)", "the highest ID of any cluster counts, so it cannot lower one that another cluster has recorded", "Sets a stream's last ID and counters.";
     Xread "xread" -4 READ_MOVABLE.and(Flags::BLOCKING).and(Flags::LEVEL_2), STREAMS, Stream, Group, No, "O(N) of N entries returned", "misses an entry from another cluster that arrives below an ID it has passed: write a stream in one cluster only", "The entries after given IDs in one or more streams; with BLOCK it waits for one.";
     XreadGroup "xreadgroup" -7 WAIT_MOVABLE.and(Flags::LEVEL_2), STREAMS, Stream, Group, No, "O(N) of N entries returned", UNSYNCED_ONLY, "Delivers a group's new entries to a consumer, or its pending ones again; with BLOCK it waits for one.";
-    Xgroup "xgroup" -2 GROW.and(Flags::SHIPS_LEVEL_2), SECOND, Stream, Group, No, "O(1); DELCONSUMER O(N) of N pending entries", "refused in a synced namespace, except DESTROY", "Creates and removes consumer groups and consumers.";
+    Xgroup "xgroup" -2 GROW.and(Flags::SHIPS_LEVEL_2), SECOND, Stream, Group, No, "O(1); DELCONSUMER O(N) of N pending entries", "needs a home in a synced namespace, except DESTROY", "Creates and removes consumer groups and consumers.";
     Xack "xack" -4 WRITE_FAST.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(1) for each ID", UNSYNCED_ONLY, "Acknowledges pending entries of a consumer group.";
     Xpending "xpending" -3 READ.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(N) of N pending entries examined, or of N consumers for the summary", LOCAL, "The pending entries of a consumer group.";
     Xclaim "xclaim" -6 WRITE_FAST.and(Flags::LEVEL_2), ONE, Stream, Group, No, "O(1) for each ID", UNSYNCED_ONLY, "Moves pending entries to a consumer, by ID.";

@@ -148,7 +148,8 @@ impl Availability {
         namespaces: &[&NamespaceInfo],
         check: &Check,
     ) -> Vec<String> {
-        let homes: Vec<_> = namespaces.iter().map(|info| home_of(map, info.id)).collect();
+        let home_of = |info: &&NamespaceInfo| map.home_of(info.id).map(|it| it.home.cluster);
+        let homes: Vec<_> = namespaces.iter().map(home_of).collect();
         let is_a_home = homes.contains(&Some(map.cluster));
         let mut measured = Vec::new();
         for peer in map.peers.iter().filter(|peer| peer.standing == Standing::Live) {
@@ -171,13 +172,6 @@ impl Availability {
         }
         lines
     }
-}
-
-fn home_of(
-    _map: &ClusterMap,
-    _namespace: flotilla_topology::ids::NamespaceId,
-) -> Option<flotilla_topology::ids::ClusterId> {
-    None
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! XCLAIM and XAUTOCLAIM: move pending entries to another consumer.
 
-use super::group::{OpenGroup, require_unsynced};
+use super::group::{OpenGroup, require_one_writer};
 use super::id::StreamId;
 use super::rows::Pending;
 use super::{ReplySize, entry_reply, error, error_with};
@@ -78,7 +78,7 @@ impl<'a> Claim<'a> {
 }
 
 pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    require_unsynced(txn)?;
+    require_one_writer(txn)?;
     let mut group = OpenGroup::require(txn, &args[1], &args[2])?;
     let mut claim = Claim::parse(txn, args, "XCLAIM")?;
     let ids: Vec<StreamId> = args[5..].iter().map_while(|id| StreamId::parse(id).ok()).collect();
@@ -125,7 +125,7 @@ pub(super) fn xclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 pub(super) fn xautoclaim(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    require_unsynced(txn)?;
+    require_one_writer(txn)?;
     let mut claim = Claim::parse(txn, args, "XAUTOCLAIM")?;
     let start = StreamId::parse_start(&args[5])?;
     let (mut count, mut options) = (DEFAULT_COUNT, args[6..].iter());

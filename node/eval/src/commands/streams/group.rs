@@ -16,14 +16,20 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeInclusive;
 
-/// Refuses a write to consumer groups in a synced namespace.
-pub(super) fn require_unsynced(txn: &Txn<'_>) -> Result<(), Stop> {
-    if !txn.is_synced() {
+/// Whether no other cluster writes to the namespace at the same time.
+pub(super) fn has_one_writer(txn: &Txn<'_>) -> bool {
+    !txn.is_synced() || txn.policy().has_home
+}
+
+/// Refuses a write to consumer groups in a synced namespace without a home.
+pub(super) fn require_one_writer(txn: &Txn<'_>) -> Result<(), Stop> {
+    if has_one_writer(txn) {
         return Ok(());
     }
     Err(error(
         "ERR consumer groups are not supported in a synced namespace, where they could miss \
-         entries from other clusters: use XREAD, or a namespace that is not synced",
+         entries from other clusters: use XREAD, or give the namespace a home with \
+         `flotilla namespace home`",
     ))
 }
 
@@ -86,8 +92,10 @@ impl OpenGroup {
         if self.state != self.stored {
             self.stream.put(txn, &rows::name(rows::GROUPS, &self.name), &self.state)?;
         }
-        // The key's metadata has not changed: it counts only entries, and has no timestamps here.
-        debug_assert!(!txn.is_synced(), "groups are written only in unsynced namespaces");
+        // The key's metadata counts only entries, so nothing but its timestamp can have changed.
+        if txn.is_synced() && txn.wrote() {
+            self.stream.save(txn);
+        }
         Ok(())
     }
 

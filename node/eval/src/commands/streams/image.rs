@@ -1,7 +1,7 @@
 //! A whole stream in memory, for COPY, RENAME, DUMP and RESTORE.
 
 pub(crate) use super::group::check_name;
-use super::group::require_unsynced;
+use super::group::require_one_writer;
 use super::id::StreamId;
 use super::rows::{self, Consumer, Group, Mark, Owned, Pending};
 use super::stream::{ALL, Entry, Stream};
@@ -103,9 +103,9 @@ impl StreamImage {
         Ok(image)
     }
 
-    /// Checks that RESTORE may write it: it must not bring groups into a synced namespace.
+    /// Checks that RESTORE may write it: consumer groups need a single writing cluster.
     pub(crate) fn check_restorable(&self, txn: &Txn<'_>) -> Result<(), Stop> {
-        if self.groups.is_empty() { Ok(()) } else { require_unsynced(txn) }
+        if self.groups.is_empty() { Ok(()) } else { require_one_writer(txn) }
     }
 
     /// Writes it to a key that was just emptied, and returns the key for the caller to save.

@@ -1,6 +1,6 @@
 //! XGROUP: creates and removes consumer groups and consumers.
 
-use super::group::{OpenGroup, check_name, no_such_group, require_unsynced};
+use super::group::{OpenGroup, check_name, no_such_group, require_one_writer};
 use super::id::StreamId;
 use super::rows::{self, Group, Mark};
 use super::stream::{ALL, Stream, span_under};
@@ -54,7 +54,7 @@ pub(super) fn xgroup(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let [_, _, key, name, ..] = args else { return Err(subcommand_syntax("XGROUP", args)) };
     // DESTROY remains, so that groups from before sync was enabled can be removed.
     if action != "destroy" {
-        require_unsynced(txn)?;
+        require_one_writer(txn)?;
     }
     let options = Options::parse(args, action == "create")?;
     let stream = match Stream::load(txn, key)? {

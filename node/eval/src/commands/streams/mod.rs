@@ -1,9 +1,9 @@
 //! Stream commands. A stream is a key with ordinary elements (see `rows`), so merging, expiry and
 //! garbage collection treat it like a hash.
 //!
-//! Between clusters the entries are united. Consumer groups work only in unsynced namespaces: an
-//! entry from another cluster can arrive below a group's last delivered ID, and would then never be
-//! delivered.
+//! Between clusters the entries are united. Consumer groups need an unsynced namespace or a home:
+//! elsewhere an entry from another cluster can arrive below a group's last delivered ID, and would
+//! then never be delivered.
 
 mod add;
 mod claim;
@@ -54,6 +54,16 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Id::Xinfo => info::xinfo(txn, args),
         _ => Err(no_handler(command)),
     }
+}
+
+/// The ID of a stream's element of this name, if that element is an entry.
+pub fn stream_entry_id(name: &[u8]) -> Option<String> {
+    rows::id_in(name).ok().filter(|_| name.starts_with(rows::ENTRIES)).map(|id| id.to_string())
+}
+
+/// The fields and values in the stored value of a stream's entry, by turns.
+pub fn stream_entry_fields(value: &Bytes) -> Option<Vec<Bytes>> {
+    <Fields as rows::Value>::decode(value).ok().map(|fields| fields.0)
 }
 
 fn error(line: &'static str) -> Stop {

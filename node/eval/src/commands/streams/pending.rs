@@ -1,6 +1,6 @@
 //! XACK and XPENDING.
 
-use super::group::{OpenGroup, require_unsynced};
+use super::group::{OpenGroup, require_one_writer};
 use super::id::StreamId;
 use super::int;
 use super::rows::{self, Consumer, Pending};
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 
 pub(super) fn xack(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    require_unsynced(txn)?;
+    require_one_writer(txn)?;
     let Some(mut group) = OpenGroup::load(txn, &args[1], &args[2])? else {
         return Ok(Reply::Int(0));
     };

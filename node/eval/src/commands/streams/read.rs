@@ -1,7 +1,7 @@
 //! XREAD and XREADGROUP. Evaluation never blocks: it returns null if there is nothing to read, and
 //! the router waits (see `wait`).
 
-use super::group::{OpenGroup, require_unsynced};
+use super::group::{OpenGroup, require_one_writer};
 use super::id::StreamId;
 use super::progress::Counters;
 use super::rows::Pending;
@@ -129,7 +129,7 @@ fn after(id: StreamId) -> RangeInclusive<StreamId> {
 pub(super) fn xread(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     let read = Read::parse(command)?;
     if read.group.is_some() {
-        require_unsynced(txn)?;
+        require_one_writer(txn)?;
     }
     let (mut found, mut resolved, mut size) = (Vec::new(), Vec::new(), ReplySize::default());
     // An error at a later key undoes what was delivered from earlier ones.

@@ -1,7 +1,7 @@
 //! One stream as a command sees it: typed access to its elements, entries and counters.
 //!
-//! Invariant: every command that writes a value also writes this cluster's mark, or runs in an
-//! unsynced namespace. So a key tombstone that leaves an entry visible leaves a mark visible too.
+//! Invariant: every command that writes a value also writes this cluster's mark, or has no
+//! concurrent writer. So a key tombstone that leaves an entry visible leaves a mark visible too.
 
 use super::id::StreamId;
 use super::rows::{self, Fields, Mark, Value};

@@ -139,7 +139,8 @@ impl StreamTail {
 
     /// Whether XREADGROUP would return entries or an error for this group.
     pub fn serves(&self, txn: &Txn<'_>, group: &[u8]) -> io::Result<bool> {
-        let Some(stream) = self.stream.as_ref().filter(|_| !txn.is_synced()) else {
+        let Some(stream) = self.stream.as_ref().filter(|_| super::group::has_one_writer(txn))
+        else {
             return Ok(true);
         };
         let group = stream.get::<Group>(txn, &rows::name(rows::GROUPS, group))?;

@@ -81,6 +81,9 @@ impl Commands<'_> {
             let line = "ERR Write commands are not allowed from read-only scripts.";
             return Err(Reply::error(line).into());
         }
+        if let Some(refusal) = self.leader.gate.refusal_of(&command) {
+            return Err(refusal.into());
+        }
         if command.spec.place == Place::Connection {
             return Ok(self.answer(&command));
         }

@@ -10,7 +10,7 @@ use crate::sync::full::import_request::{
 };
 use crate::sync::full::merge_id::is_former;
 use crate::sync::live_set::{self, LiveSet};
-use crate::sync::{batch, incarnation, receipts, reconcile};
+use crate::sync::{batch, home, incarnation, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{Coverage, STEP_BYTES_MAX, Txn};
@@ -19,6 +19,7 @@ use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Closed, Effect, Parts};
 use flotilla_topology::ids::{GroupId, LogId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
@@ -58,7 +59,7 @@ pub(crate) fn evaluate(
     request: &StateRequest,
 ) -> io::Result<StateEnd> {
     match &request.step {
-        StateStep::Open(cut) => open(context, run, rows, request.id, cut),
+        StateStep::Open(cut) => open(context, run, rows, (wall_ms, request.id), cut),
         StateStep::Chunk { origin, group, effects } => {
             let view = View::new(rows, &mut run.overlay);
             if !is_open(&view, *origin, *group, request.id)? && !flaws::has(Flaw::LateChunk) {
@@ -77,7 +78,7 @@ pub(crate) fn evaluate(
             }
         }
         StateStep::Close { origin, group } => {
-            let row = keys::merge(*origin, *group);
+            let (row, now_ms) = (keys::merge(*origin, *group), run.clock_at(wall_ms).ms());
             let mut view = View::new(rows, &mut run.overlay);
             let Some(open) = read_open(&view, *origin, *group)?.filter(|o| o.id == request.id)
             else {
@@ -101,6 +102,13 @@ pub(crate) fn evaluate(
                 receipts::clock_ran_ahead(&mut view, *origin, closed.hlc.ms())?;
             }
             view.put(key, next.encode(), Parts::NONE);
+            home::close_full_sync(
+                &mut view,
+                context,
+                now_ms,
+                (*origin, *group),
+                cut.home.as_deref(),
+            )?;
             // What the source knew of keys that it forgot is here now, or gone.
             run.forget(rows, cut.forgotten_ms)?;
             run.observe(closed);
@@ -113,9 +121,13 @@ fn open(
     context: &GroupContext,
     run: &mut Run,
     rows: &dyn Rows,
-    id: u64,
+    (wall_ms, id): (u64, u64),
     cut: &StateCut,
 ) -> io::Result<StateEnd> {
+    if cut.home.is_some() && run.policy.level < FormatLevel::TWO {
+        return refused(batch::HOME_NEEDS_LEVEL_2.to_owned());
+    }
+    let now_ms = run.clock_at(wall_ms).ms();
     let never = batch::refusal(context, run.synced(context, rows)?, cut.origin, cut.slots);
     let mut view = View::new(rows, &mut run.overlay);
     let source = (cut.origin, cut.group);
@@ -137,6 +149,9 @@ fn open(
         return refused(
             "a syncer with a newer assignment is running a full sync of that group".into(),
         );
+    }
+    if let Some(reason) = home::open_full_sync(&mut view, context, now_ms, cut)? {
+        return refused(reason);
     }
     end_former(&mut view, source, cut.slots)?;
     let row = keys::merge(cut.origin, cut.group);

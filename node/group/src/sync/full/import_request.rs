@@ -15,6 +15,7 @@
 use crate::messages::sync::{EFFECT_BYTES_MAX, Outcome, Vector, put_vector, take_vector};
 use crate::sync::cursor::Cursors;
 use crate::sync::full::export_request::{put_rows, take_rows};
+use crate::sync::home::HomeRow;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_model::entry::Fence;
@@ -28,6 +29,9 @@ const STATE_VERSION: u8 = 1;
 pub(crate) const HEARD_MAX: usize = 1 << 16;
 /// Clusters that a cut may call fenced: ids are 1 to 255.
 const FENCED_MAX: usize = 254;
+/// In the place of that count: the home row follows, and then the count. A cut without a home thus
+/// keeps the bytes of format level 1.
+const HOME_FOLLOWS: usize = FENCED_MAX + 1;
 /// Effects of one chunk.
 const CHUNK_EFFECTS_MAX: usize = 1 << 16;
 
@@ -56,6 +60,8 @@ pub struct StateCut {
     pub heard: Vec<Heard>,
     /// Clusters of which it took nothing any more, and up to which of their lives.
     pub fenced: Vec<(ClusterId, Incarnation)>,
+    /// The home row, if the namespace has a home.
+    pub home: Option<Box<HomeRow>>,
 }
 
 /// That everything of a group up to a stamp was there.
@@ -112,6 +118,10 @@ impl StateCut {
         out.put_varint(self.forgotten_ms);
         out.put_varint(self.heard.len() as u64);
         self.heard.iter().for_each(|heard| heard.put(out));
+        if let Some(home) = &self.home {
+            out.put_varint(HOME_FOLLOWS as u64);
+            home.put(out);
+        }
         out.put_varint(self.fenced.len() as u64);
         for (cluster, life) in &self.fenced {
             out.put_cluster(*cluster);
@@ -120,6 +130,7 @@ impl StateCut {
     }
 
     pub fn take(from: &mut Decoder<'_>) -> Decoded<StateCut> {
+        let mut home = None;
         Ok(StateCut {
             origin: from.origin()?,
             group: from.group()?,
@@ -134,12 +145,17 @@ impl StateCut {
                 (0..count).map(|_| Heard::take(from)).collect::<Decoded<_>>()?
             },
             fenced: {
-                let count = from.count(FENCED_MAX, 2)?;
+                let mut count = from.count(HOME_FOLLOWS, 0)?;
+                if count == HOME_FOLLOWS {
+                    home = Some(Box::new(HomeRow::take(from)?));
+                    count = from.count(FENCED_MAX, 2)?;
+                }
                 let one = |from: &mut Decoder<'_>| -> Decoded<_> {
                     Ok((from.cluster()?, Incarnation(from.varint32()?)))
                 };
                 (0..count).map(|_| one(from)).collect::<Decoded<_>>()?
             },
+            home,
         })
     }
 
@@ -397,6 +413,7 @@ mod tests {
                 closed: stamp,
             }],
             fenced: vec![(ClusterId(4), Incarnation(2))],
+            home: None,
         };
         let effects = vec![Bytes::from_static(b"one"), Bytes::new()];
         let steps = [

@@ -67,6 +67,7 @@ fn cut(group: GroupId, slots: SlotRange) -> StateCut {
         forgotten_ms: 0,
         heard: Vec::new(),
         fenced: Vec::new(),
+        home: None,
     }
 }
 

@@ -1,0 +1,165 @@
+//! The leader's part in `sync::home`: it follows the map's assignment, and lets client writes
+//! through only while the group is open.
+//!
+//! Elsewhere than in the home, a write gets `-READONLY`. In a home that is not open yet it is left
+//! not applied, so that the router retries it. Reads, messages and function libraries are allowed
+//! everywhere, and so is a script up to its first write.
+
+use super::blocking::{Told, WAIT_MAX, Wait};
+use super::{Leader, LeaderClock};
+use crate::messages::transaction::Ask;
+use crate::proposer::JobId;
+use crate::sync::home::{self, HomeRow, Statement};
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_eval::StreamWait;
+use flotilla_eval::admission::read_only;
+use flotilla_model::Type;
+use flotilla_model::view::{Rows, View};
+use flotilla_protocol::command::{Command, Family, Flags, Id};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::{Home, NamespaceHome};
+use flotilla_topology::policy::FormatLevel;
+use std::io;
+use tokio::sync::oneshot;
+
+/// A leader's copy of what the home row means for clients.
+#[derive(Debug, Default)]
+pub(super) struct WriteGate {
+    /// The group has a home and is not open.
+    pub(super) closed: bool,
+    /// The reply to a write, if another cluster is the home.
+    refusal: Option<Reply>,
+    home: Option<Home>,
+    discarded_ms: u64,
+}
+
+/// What a closed group does with a request.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Evaluate,
+    /// Its error reply has been recorded.
+    Refused,
+    NotApplied,
+}
+
+fn writes_keys(command: &Command) -> bool {
+    command.spec.flags.has(Flags::WRITE) && command.spec.family != Family::Scripting
+}
+
+fn may_write_keys(command: &Command) -> bool {
+    let spec = command.spec;
+    let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
+    writes_keys(command) || (is_script && !spec.flags.has(Flags::READONLY))
+}
+
+impl WriteGate {
+    /// The error for a command of a script, if it is a write and another cluster is the home.
+    pub(super) fn refusal_of(&self, command: &Command) -> Option<Reply> {
+        let refusal = self.refusal.as_ref().filter(|_| writes_keys(command))?;
+        metrics::counter!("flotilla_home_refused_writes_total").increment(1);
+        Some(refusal.clone())
+    }
+}
+
+impl Leader {
+    /// Reads the home row. Call it before a new leader evaluates anything, and after any change.
+    pub fn load_home(&mut self, rows: &dyn Rows) -> io::Result<()> {
+        let Some(row) = HomeRow::read(&View::new(rows, &mut self.run.overlay))? else {
+            return Ok(());
+        };
+        let (own, home) = (self.context.origin, row.statement.home);
+        let is_here = home.cluster == own.cluster;
+        let opens_early = is_here && flaws::has(Flaw::HomeOpensEarly);
+        let closed = !row.is_open(own.incarnation) && !opens_early;
+        if (self.gate.home, self.gate.closed) != (Some(home), closed) {
+            let (group, name, epoch) = (self.context.group, &row.statement.name, home.epoch);
+            tracing::info!(%group, home = %name, epoch, open = !closed, "following the home");
+        }
+        let refusal = (!is_here).then(|| read_only(&row.statement.name));
+        self.gate = WriteGate { closed, refusal, home: Some(home), discarded_ms: row.discarded_ms };
+        self.policy.has_home = true;
+        Ok(())
+    }
+
+    /// As [`Leader::load_home`], after a change that may have closed the group.
+    pub(super) fn reload_home(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        let before = self.gate.home;
+        self.load_home(rows)?;
+        if self.gate.home != before && self.gate.refusal.is_some() {
+            // Ends every poll, so that blocked clients get their error without delay.
+            self.rouse_due(rows, LeaderClock { now: clock.now + WAIT_MAX, ..clock })?;
+        }
+        Ok(())
+    }
+
+    /// Carries out what the map says about the home, unless the group has done so already.
+    pub fn follow_home(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        order: &NamespaceHome,
+    ) -> io::Result<()> {
+        let context = self.context.clone();
+        let is_due = order.is_loading(context.origin.incarnation);
+        let discard = order.discard.filter(|it| is_due && it.cut_off_ms > self.gate.discarded_ms);
+        if (Some(order.home) <= self.gate.home && discard.is_none())
+            || self.policy.level < FormatLevel::TWO
+            || self.run.is_stopped()
+            || !self.run.synced(&context, rows)?.is_on()
+        {
+            return Ok(());
+        }
+        self.close();
+        let statement = Statement { home: order.home, name: order.name.clone() };
+        self.entry(clock, oneshot::channel().0, |run, stamp| {
+            let mut view = View::new(rows, &mut run.overlay);
+            home::settle(&mut view, &context, stamp.hlc.ms(), Some(&statement))?;
+            discard.map_or(Ok(()), |order| home::discard(&mut view, &context, *stamp, order))
+        })?;
+        self.close();
+        self.reload_home(rows, clock)
+    }
+
+    /// Decides about commands that run together in a closed group, as item `index` of a job.
+    #[cold]
+    pub(super) fn admit_closed<'c>(
+        &mut self,
+        (job, index): (JobId, usize),
+        commands: impl IntoIterator<Item = &'c Command>,
+    ) -> Admission {
+        let mut commands = commands.into_iter();
+        if self.gate.refusal.is_none() {
+            let waits = commands.any(may_write_keys);
+            return if waits { Admission::NotApplied } else { Admission::Evaluate };
+        }
+        let Some(refusal) = commands.find_map(|command| self.gate.refusal_of(command)) else {
+            return Admission::Evaluate;
+        };
+        self.run.record(job, index, refusal);
+        self.run.add(job, index, None, false);
+        Admission::Refused
+    }
+
+    /// The same for a transaction, which is refused as a whole, or a step of MOVE.
+    #[cold]
+    pub(super) fn admit_ask_closed(&mut self, job: JobId, ask: &Ask) -> Admission {
+        match ask {
+            Ask::Transact(transaction) => self.admit_closed((job, 0), transaction.commands()),
+            Ask::WriteAndWatch(command) => self.admit_closed((job, 0), [command]),
+            _ => Admission::Evaluate,
+        }
+    }
+
+    /// Wakes a client at once that waits in order to write, if another cluster is the home. It then
+    /// repeats its command, and gets the error.
+    pub(super) fn refuse_wait(&self, wait: &Wait) -> Option<Told> {
+        self.gate.refusal.as_ref()?;
+        let first_condition = || StreamWait::decode(wait.keys.get(wait.keys.len() / 2)?);
+        let writes =
+            wait.ty != Type::Stream || matches!(first_condition()?, StreamWait::Undelivered(_));
+        wait.keys.first().filter(|_| writes).cloned().map(Told::Ready)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,160 @@
+use super::*;
+use crate::leader::Work;
+use crate::messages::exec::Outcome;
+use crate::messages::sync::{RemoteBatch, RemoteEffect};
+use crate::sync::live_set::LiveSet;
+use crate::testing::{GROUP, HOME, Solo, command, words};
+use flotilla_model::entry::Fence;
+use flotilla_topology::ids::{ClusterId, LogId, NamespaceId, Origin};
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Stamp;
+
+const READONLY: &str = "-READONLY the home of this namespace is cluster `c2`";
+
+fn statement(epoch: u64, cluster: u8) -> Statement {
+    Statement { home: Home { epoch, cluster: ClusterId(cluster) }, name: format!("c{cluster}") }
+}
+
+impl Solo {
+    /// A group of cluster 1 with these live peers.
+    fn linked(peers: &[u8]) -> Solo {
+        let mut solo = Solo::new(true);
+        solo.set_peers(1, peers, &[]);
+        solo
+    }
+
+    fn set_peers(&mut self, version: u64, live: &[u8], fenced: &[u8]) {
+        let ids = |ids: &[u8]| ids.iter().map(|id| ClusterId(*id)).collect();
+        let set = LiveSet { version, live: ids(live), fenced: ids(fenced), ..LiveSet::default() };
+        self.submit(Work::Live { set, answer: oneshot::channel().0 });
+        self.land();
+    }
+
+    fn assign(&mut self, epoch: u64, cluster: u8) {
+        let Statement { home, name } = statement(epoch, cluster);
+        let (namespace, failed_over_from) = (NamespaceId(1), None);
+        let order = NamespaceHome { namespace, home, name, failed_over_from, discard: None };
+        self.submit(Work::Home { order });
+        self.land();
+    }
+
+    /// A peer's statement arrives. Its log index is the epoch.
+    fn hear(&mut self, peer: u8, statement: &Statement) {
+        let index = statement.home.epoch;
+        let batch = RemoteBatch {
+            target: GROUP,
+            origin: Origin { cluster: ClusterId(peer), ..HOME },
+            source_group: GROUP,
+            source_slots: SlotRange::ALL,
+            from: LogId::default(),
+            to: LogId { term: 1, index },
+            closed: Stamp::ZERO,
+            fence: Fence::default(),
+            vector: Vec::new(),
+            effects: vec![RemoteEffect { index, slot: None, body: statement.encode() }],
+        };
+        self.submit(Work::Remote { batch, answer: oneshot::channel().0 });
+        self.land();
+    }
+
+    fn is_held(&mut self, line: &str) -> bool {
+        let (answer, mut outcomes) = oneshot::channel();
+        self.submit(Work::Exec { commands: vec![command(line)], answer });
+        self.land();
+        outcomes.try_recv().unwrap() == [Outcome::NotApplied { leader: None }]
+    }
+
+    fn cut_off(&mut self) -> Vec<ClusterId> {
+        let row = HomeRow::read(&View::new(&self.rows, &mut self.leader.run.overlay));
+        row.unwrap().unwrap().cut_off.into_keys().collect()
+    }
+}
+
+#[test]
+fn another_cluster_serves_reads_and_refuses_writes_with_the_name_of_the_home() {
+    let mut solo = Solo::linked(&[2]);
+    solo.line("SET k v");
+    solo.hear(2, &statement(1, 2));
+    for line in ["SET k w", "DEL k", "GETEX k", "BLPOP q 1", "XREADGROUP GROUP g c STREAMS s >"] {
+        assert!(solo.line(line).starts_with(READONLY), "{line}");
+    }
+    assert!(solo.transact(Vec::new(), &["GET k", "INCR n"]).starts_with(READONLY));
+    assert_eq!(solo.transact(Vec::new(), &["GET k"]), "*1 $1 v");
+    assert!(!solo.line("PUBLISH news hi").starts_with('-'));
+    solo.restart();
+    solo.leader.load_home(&solo.rows).unwrap();
+    assert!(solo.line("SET k w").starts_with(READONLY), "a new leader knows");
+}
+
+#[test]
+fn a_home_opens_only_when_every_peer_has_stated_the_same_assignment() {
+    let mut solo = Solo::linked(&[2, 3]);
+    solo.assign(2, 1);
+    solo.hear(2, &statement(2, 1));
+    solo.hear(3, &statement(1, 1));
+    assert!(solo.is_held("SET k v") && !solo.is_held("GET k"));
+    solo.hear(3, &statement(2, 1));
+    assert_eq!(solo.line("SET k v"), "+OK");
+    solo.assign(1, 3);
+    assert_eq!(solo.line("SET k v"), "+OK", "an older map changes nothing");
+    solo.assign(2, 2);
+    assert!(solo.line("SET k v").starts_with(READONLY), "the higher cluster id wins a tie");
+}
+
+#[test]
+fn only_a_cluster_that_is_fenced_without_having_confirmed_the_home_is_cut_off() {
+    let mut solo = Solo::linked(&[2]);
+    solo.hear(2, &statement(1, 2));
+    solo.set_peers(2, &[], &[2]);
+    assert!(solo.cut_off().is_empty(), "a fence alone moves no home");
+    solo.assign(2, 1);
+    assert_eq!((solo.line("SET k v").as_str(), solo.cut_off()), ("+OK", vec![ClusterId(2)]));
+
+    let mut solo = Solo::linked(&[2]);
+    solo.hear(2, &statement(1, 1));
+    solo.set_peers(2, &[], &[2]);
+    assert!(solo.cut_off().is_empty());
+}
+
+#[test]
+fn blocked_writers_are_woken_when_the_home_moves_and_readers_keep_waiting() {
+    let mut solo = Solo::linked(&[2]);
+    let wait = |keys, ty| Wait { keys, ty, waited: Default::default(), max: WAIT_MAX };
+    let mut popping = solo.wait(wait(words("q"), Type::List));
+    solo.assign(1, 2);
+    assert_eq!(popping.try_recv(), Ok(Told::Nothing));
+    assert_eq!(solo.wait(wait(words("q"), Type::List)).try_recv(), Ok(Told::Ready("q".into())));
+    let stream = |condition: StreamWait| wait(vec!["s".into(), condition.encode()], Type::Stream);
+    let mut in_group = solo.wait(stream(StreamWait::Undelivered("g".into())));
+    assert_eq!(in_group.try_recv(), Ok(Told::Ready("s".into())));
+    assert!(solo.wait(stream(StreamWait::After([0; 16]))).try_recv().is_err());
+}
+
+#[test]
+fn consumer_groups_work_with_a_home_and_their_state_is_shipped() {
+    let (mut first, mut second) = (Solo::linked(&[]), Solo::linked(&[]));
+    assert!(first.line("XGROUP CREATE s g 0 MKSTREAM").contains("namespace home"));
+    first.assign(1, 1);
+    let before = first.log.len();
+    for line in [
+        "XGROUP CREATE s g 0 MKSTREAM",
+        "XADD s 1-1 f a",
+        "XADD s 2-1 f b",
+        "XADD s 3-1 f c",
+        "XREADGROUP GROUP g alice COUNT 2 STREAMS s >",
+        "XACK s g 1-1",
+    ] {
+        assert!(!first.line(line).starts_with('-'), "{line}");
+    }
+    for (index, entry) in first.log[before..].iter().enumerate() {
+        second.merge(index as u64, &first.shipped(entry));
+    }
+    second.assign(2, 1);
+    for line in ["XPENDING s g", "XINFO GROUPS s", "XLEN s"] {
+        assert_eq!(second.line(line), first.line(line), "{line}");
+    }
+    assert_eq!(second.line("XCLAIM s g bob 0 2-1 JUSTID"), "*1 $3 2-1");
+    let next = second.line("XREADGROUP GROUP g bob STREAMS s >");
+    assert!(next.contains("3-1") && !next.contains("2-1"), "{next}");
+    assert_eq!(second.line("XACK s g 1-1 2-1 3-1"), ":2");
+}

@@ -1,0 +1,40 @@
+//! Passes the map's home of a namespace to a group's evaluator, and reads what the group made of it.
+
+use super::Group;
+use crate::leader::Work;
+use crate::sync::home::{self, HomeRow};
+use flotilla_model::Synced;
+use flotilla_model::view::{Overlay, View};
+use flotilla_topology::api::{GroupHome, NamespaceHome};
+use std::io;
+
+impl Group {
+    /// Takes the home from a new map. A leader acts on it before any work that is queued later.
+    pub fn set_home(&self, order: Option<&NamespaceHome>) {
+        let mut known = self.home.lock();
+        if known.as_ref() == order {
+            return;
+        }
+        *known = order.cloned();
+        if let Some(order) = order.cloned() {
+            // If the queue is full, the leader's next maintenance finds it.
+            let _ = self.submit(Work::Home { order });
+        }
+    }
+
+    /// What this replica has applied about its home; `None` if it has none.
+    pub fn home_report(&self) -> io::Result<Option<GroupHome>> {
+        if !self.synced().is_on() {
+            return Ok(None);
+        }
+        let (applied, rows, mut overlay) = (self.applied(), self.rows(), Overlay::new());
+        home::report(&View::new(&rows, &mut overlay), &self.context, applied.log_id.index)
+    }
+
+    /// Since when the log may be shipped: since sync was enabled, or the data was last discarded.
+    pub fn shippable(&self) -> io::Result<Synced> {
+        let row = HomeRow::read(&View::new(&self.rows(), &mut Overlay::new()))?;
+        let discarded_by = row.map(|row| row.discarded_by).filter(|stamp| !stamp.is_zero());
+        Ok(discarded_by.map_or(self.synced(), Synced::Since))
+    }
+}

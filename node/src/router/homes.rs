@@ -1,0 +1,27 @@
+//! Refuses commands of several steps up front if one step would write outside a namespace's home.
+//!
+//! The leader of each group decides in the end. Without this check, such a command could finish
+//! its first steps before a later one is refused.
+
+use crate::server::SessionView;
+use flotilla_eval::admission::read_only;
+use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::NamespaceId;
+
+pub(super) fn check_steps(
+    map: &ClusterMap,
+    session: SessionView,
+    command: &Command,
+) -> Result<(), Reply> {
+    let check = |namespace: NamespaceId| match map.home_of(namespace) {
+        Some(home) if home.home.cluster != map.cluster => Err(read_only(&home.name)),
+        _ => Ok(()),
+    };
+    match command.spec.id {
+        Id::Move | Id::Migrate => check(session.namespace),
+        Id::FlushAll => map.databases().try_for_each(|(_, info)| check(info.id)),
+        _ => Ok(()),
+    }
+}
