@@ -124,6 +124,7 @@ large: build ## builds, queries and deletes a set, hash, sorted set and list of 
 
 simulate: build ## runs SEEDS histories in the deterministic simulator
 	@$(BINARY) simulate --seeds $(SEEDS) --first $(or $(SEED),1)
+	@$(BINARY) simulate --home --seeds $(SEEDS) --first $(or $(SEED),1)
 
 calibrate: build ## injects one bug at a time, and counts the histories needed to find it
 	@$(BINARY) simulate --calibrate --seeds $(SEEDS)

@@ -4,7 +4,7 @@
 use crate::exit;
 use clap::Args;
 use flotilla_base::flaws::Flaw;
-use flotilla_syncer::simulate::{self, calibrate};
+use flotilla_syncer::simulate::{self, calibrate, homes};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -25,6 +25,9 @@ pub struct SimulateArgs {
     /// for the names.
     #[arg(long)]
     flaw: Option<String>,
+    /// Simulate a home namespace in three clusters: switchovers, failovers and failbacks.
+    #[arg(long, conflicts_with = "calibrate")]
+    home: bool,
     /// Inject each bug in turn, and print how many histories it took to detect it.
     #[arg(long)]
     calibrate: bool,
@@ -40,7 +43,11 @@ pub struct SimulateArgs {
 pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
     let flaw = args.flaw.as_deref().map(flaw_named).transpose()?;
     if args.trace {
-        let (story, end) = simulate::trace(args.first, flaw);
+        let (story, end) = if args.home {
+            homes::trace(args.first, flaw)
+        } else {
+            simulate::trace(args.first, flaw)
+        };
         println!("{}", story.join("\n"));
         println!("{end:?}");
         return Ok(code(end.is_ok()));
@@ -52,7 +59,8 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
     println!("{done} histories from seed {}", args.first);
     let Some((seed, broken)) = broken else { return Ok(ExitCode::SUCCESS) };
     println!("seed {seed}: {}: {}", broken.invariant, broken.what);
-    println!("for the event log, run: flotilla simulate --trace --first {seed}");
+    let home = if args.home { " --home" } else { "" };
+    println!("for the event log, run: flotilla simulate{home} --trace --first {seed}");
     Ok(ExitCode::from(exit::FAILED))
 }
 
@@ -75,6 +83,9 @@ fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulat
         let due = began.elapsed().as_secs() / TELL_INTERVAL.as_secs();
         if lines.fetch_max(due, Ordering::Relaxed) < due {
             eprintln!("{} histories in {:.0?}", seed - args.first, began.elapsed());
+        }
+        if args.home {
+            return homes::run(seed, flaw, args.only.as_deref()).map(drop);
         }
         simulate::run_only(seed, flaw, args.only.as_deref())
     })

@@ -182,6 +182,7 @@ impl SimGroup {
         let policy = self.leader.policy;
         self.leader = Leader::new(self.context.clone(), run);
         self.leader.set_policy(policy);
+        self.leader.load_home(&self.state.rows).expect("rows in memory can be read");
     }
 
     /// Makes it the only group of a colocated namespace.

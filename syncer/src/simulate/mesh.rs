@@ -107,6 +107,11 @@ impl Mesh {
         (0..self.standing.len()).filter(|at| self.standing[*at] == Standing::Live).collect()
     }
 
+    /// The cluster that is being fenced, or is rejoining.
+    pub(super) fn moving(&self) -> Option<usize> {
+        self.moving.as_ref().map(|moving| moving.cluster)
+    }
+
     /// The same without one.
     fn others(&self, cluster: usize) -> Vec<usize> {
         self.live().into_iter().filter(|at| *at != cluster).collect()
@@ -228,7 +233,7 @@ impl World {
         self.end_moves().map(|_| ())
     }
 
-    fn begin_fence(&mut self, cluster: usize) {
+    pub(super) fn begin_fence(&mut self, cluster: usize) {
         self.tell(|| format!("cluster {cluster} is fenced"));
         self.mesh.fences += 1;
         if self.mesh.moving.is_some() {
@@ -283,7 +288,7 @@ impl World {
         seen.collect()
     }
 
-    fn begin_return(&mut self, cluster: usize) {
+    pub(super) fn begin_return(&mut self, cluster: usize) {
         self.mesh.standing[cluster] = Standing::Live;
         self.mesh.version += 1;
         for group in 0..self.clusters[cluster].len() {
@@ -309,6 +314,9 @@ impl World {
     }
 
     fn advance(&mut self) {
+        if self.homes.is_some() && self.fail_back() {
+            return;
+        }
         let Some(moving) = &self.mesh.moving else { return };
         let (cluster, phase) = (moving.cluster, moving.phase);
         let others = self.mesh.others(cluster);

@@ -21,6 +21,8 @@
 //!   entry is visible until it is removed, and never afterwards.
 //! * `collected`: eventually no garbage is left to collect.
 //!
+//! Histories of a namespace with a single writing cluster are in [`homes`].
+//!
 //! `calibrate` shows that these checks work: it injects one bug at a time and counts the histories
 //! until it is detected.
 
@@ -39,6 +41,8 @@ mod dice;
 mod fields;
 
 mod group;
+
+pub mod homes;
 
 mod link;
 
@@ -77,11 +81,17 @@ pub fn run(seed: u64, flaw: Option<Flaw>) -> Result<(), Broken> {
 
 /// Runs one history; if an invariant is given, it goes on when another one breaks.
 pub fn run_only(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<(), Broken> {
+    if flaw.is_some_and(homes::exposes) {
+        return homes::run(seed, flaw, only).map(drop);
+    }
     flaws::with(flaw, || history(&mut World::new(seed, false), only))
 }
 
 /// Runs one history; what happened in it, and how it ended.
 pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>) {
+    if flaw.is_some_and(homes::exposes) {
+        return homes::trace(seed, flaw);
+    }
     let mut world = World::new(seed, true);
     let end = flaws::with(flaw, || history(&mut world, None));
     let story = world.story.take().map(|story| story.end(&world.clusters));

@@ -6,6 +6,7 @@ use super::dead::Dead;
 use super::dice::Dice;
 use super::fields;
 use super::group::SimGroup;
+use super::homes::{self, Homes};
 use super::link::{Call, Pending, Route, Tenure};
 use super::merge::Merge;
 use super::mesh::Mesh;
@@ -115,6 +116,8 @@ pub struct World {
     pub(super) mesh: Mesh,
     pub(super) oracle: Oracle,
     pub(super) checker: Checker,
+    /// Set if the namespace has a home. The oracle and the checker are then not used.
+    pub(super) homes: Option<Homes>,
     /// Wall time of a perfect clock, in milliseconds.
     pub(super) now_ms: u64,
     pub(super) instant: Instant,
@@ -155,6 +158,20 @@ impl World {
             (taste.scripts, taste.colocated) = (true, scripts::is_colocated(seed));
             taste.keys = taste.keys.max(2);
         }
+        World::with_taste(seed, trace, (dice, taste), count)
+    }
+
+    /// A history of a home namespace from its seed.
+    pub(super) fn with_homes(seed: u64, trace: bool) -> World {
+        let mut dice = Dice::new(seed);
+        let fences = dice.pick(&[0, 0, 8, 30]);
+        let taste = Taste::new(&mut dice, homes::CLUSTERS, fences, seed.is_multiple_of(3));
+        let taste = Taste { dead: None, ..taste };
+        let world = World::with_taste(seed, trace, (dice, taste), homes::CLUSTERS);
+        World { homes: Some(Homes::default()), ..world }
+    }
+
+    fn with_taste(seed: u64, trace: bool, (mut dice, taste): (Dice, Taste), count: usize) -> World {
         let mut partitions = if taste.colocated { vec![1u32; 4] } else { vec![1, 2, 3, 2] };
         for last in (1..4).rev() {
             partitions.swap(last, dice.roll(last + 1));
@@ -170,6 +187,7 @@ impl World {
             mesh: Mesh::new(count, seed % 5 == 4),
             oracle: Oracle::default(),
             checker: Checker::default(),
+            homes: None,
             now_ms: 10,
             instant: Instant::now(),
             faults: true,
@@ -325,6 +343,9 @@ impl World {
 
     /// The oracle learns of everything that took effect, at once.
     pub(super) fn witness(&mut self, at: (usize, usize)) {
+        if self.homes.is_some() {
+            return self.clusters[at.0][at.1].heard.clear();
+        }
         self.oracle.witness(at, &self.clusters[at.0][at.1]);
         self.checker.witness(at, &mut self.clusters[at.0][at.1]);
     }

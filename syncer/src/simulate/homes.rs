@@ -1,0 +1,434 @@
+//! Histories of a home namespace in three clusters. To the usual faults they add switchovers,
+//! also concurrent and aborted ones, failovers and failbacks. Every client write adds a field of
+//! its own to a hash and reads the hash back. The invariants:
+//! * `one_writer`: of the clusters that are not fenced, at most one accepts writes to a slot.
+//! * `no_lost_write`: a write sees every write that was acknowledged before it, and in the end all
+//!   clusters have them. Only a write that at some time was in fenced clusters alone may be lost,
+//!   and only by a failback.
+//! * `cut_off_stays_out`: what a fenced home writes after another has opened reaches no other
+//!   cluster.
+//! * `stuck`, `converge`: in the end one home is open, and all clusters show the same data.
+
+use super::commands::{self, KEYS};
+use super::world::{Broken, OFFSET_MAX_MS, Step, World, origin};
+use super::{SETTLE_ROUNDS, story};
+use flotilla_base::flaws::{self, Flaw};
+use flotilla_group::leader::Work;
+use flotilla_group::messages::exec::Outcome;
+use flotilla_group::sync::home::HomeRow;
+use flotilla_model::view::{Overlay, View};
+use flotilla_model::{Type, keys};
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::{Discard, Home, NamespaceHome};
+use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::slot::Slot;
+use tokio::sync::oneshot;
+
+pub(super) const CLUSTERS: usize = 3;
+/// The keys in use. They lie in different groups wherever a cluster has several.
+const KEYS_USED: usize = 3;
+
+/// Whether only these histories can expose an injected bug.
+pub fn exposes(flaw: Flaw) -> bool {
+    matches!(
+        flaw,
+        Flaw::HomeOpensEarly | Flaw::HomeAnyEpoch | Flaw::HomeUnreconciled | Flaw::HomeKeepsCutOff
+    )
+}
+
+/// What happened in a history.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// Acknowledged writes.
+    pub writes: usize,
+    /// Acknowledged writes whose predecessor in the same key was acknowledged by another cluster.
+    pub handovers: usize,
+    /// Acknowledged writes of a fenced home that had a successor.
+    pub cut_off: usize,
+    /// How often a cluster discarded its data.
+    pub failbacks: usize,
+}
+
+/// Runs one history. If an invariant is given, a history that breaks another one first has passed.
+pub fn run(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<Tally, Broken> {
+    let mut world = World::with_homes(seed, false);
+    match flaws::with(flaw, || world.home_history()) {
+        Err(broken) if only.is_none_or(|only| only == broken.invariant) => Err(broken),
+        _ => Ok(world.homes().tally),
+    }
+}
+
+/// Runs one history, and returns its event log and how it ended.
+pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>) {
+    let mut world = World::with_homes(seed, true);
+    let end = flaws::with(flaw, || world.home_history());
+    let lines = world.story.take().map(|story: story::Story| story.end(&world.clusters));
+    (lines.unwrap_or_default(), end)
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Write {
+    id: usize,
+    key: &'static str,
+    cluster: usize,
+    /// A fenced home evaluated it after another had opened.
+    cut_off: bool,
+    /// At some time since its acknowledgement, only fenced or rejoining clusters had it.
+    at_risk: bool,
+}
+
+/// A write whose reply has not come yet.
+struct InFlight {
+    write: Write,
+    /// It must see this many of the acknowledged writes.
+    follows: usize,
+    /// Another live cluster that was open when it was evaluated.
+    rival: Option<usize>,
+    reply: oneshot::Receiver<Vec<Outcome>>,
+}
+
+/// The operators' and the clients' side of a history.
+#[derive(Default)]
+pub(super) struct Homes {
+    /// What each cluster's PD has in its map.
+    maps: [Option<NamespaceHome>; CLUSTERS],
+    next_id: usize,
+    in_flight: Vec<InFlight>,
+    /// In the order of their replies.
+    acknowledged: Vec<Write>,
+    /// The clusters that were neither fenced nor rejoining at the last check.
+    settled: Vec<usize>,
+    tally: Tally,
+}
+
+impl Write {
+    fn field(self) -> String {
+        format!("w{}", self.id)
+    }
+}
+
+fn broken<T>(invariant: &'static str, what: String) -> Step<T> {
+    Err(Broken { invariant, what })
+}
+
+impl World {
+    fn homes(&mut self) -> &mut Homes {
+        self.homes.as_mut().expect("this history has a home namespace")
+    }
+
+    fn home_history(&mut self) -> Step {
+        if self.dice.chance(70) {
+            // Created with a home everywhere. Otherwise all clusters write until the first one.
+            let home = Home { epoch: 1, cluster: origin(self.dice.roll(CLUSTERS)).cluster };
+            (0..CLUSTERS).for_each(|cluster| self.assign(cluster, home));
+            self.publish_maps();
+            self.carry_over(|_| true);
+        }
+        let (switchovers, deliveries) = (self.dice.pick(&[5, 12, 40]), 1 + self.dice.roll(4));
+        for _ in 0..200 + self.dice.roll(500) {
+            self.step(false)?;
+            (0..deliveries).for_each(|_| self.deliver_some());
+            match self.dice.roll(1000) {
+                0..350 => self.write_somewhere(),
+                350..600 => self.publish_map_to_some_group(),
+                600..606 if self.taste.fences > 0 => self.fail_over(),
+                roll if roll >= 1000 - switchovers => self.switch_over(),
+                _ => {}
+            }
+            self.check_homes()?;
+        }
+        self.end_faults();
+        self.switch_over();
+        self.settle_mesh()?;
+        self.publish_maps();
+        self.settle(SETTLE_ROUNDS)?;
+        self.check_homes()?;
+        self.check_end()
+    }
+
+    // ---- operators ----
+
+    fn assign(&mut self, cluster: usize, home: Home) {
+        let map = &mut self.homes().maps[cluster];
+        if map.as_ref().is_none_or(|known| known.home < home) {
+            let (namespace, name) = (NamespaceId(1), home.cluster.to_string());
+            let discard = map.as_ref().and_then(|known| known.discard);
+            *map = Some(NamespaceHome { namespace, home, name, failed_over_from: None, discard });
+            self.tell(|| format!("the map of cluster {cluster} has {home:?}"));
+        }
+    }
+
+    fn publish_map(&mut self, at: (usize, usize)) {
+        if let Some(order) = self.homes().maps[at.0].clone() {
+            self.submit(at, Work::Home { order });
+        }
+    }
+
+    fn publish_map_to_some_group(&mut self) {
+        let at = self.dice.pick(&self.groups());
+        self.publish_map(at);
+        self.maybe_commit(at);
+    }
+
+    fn publish_maps(&mut self) {
+        for at in self.groups() {
+            self.publish_and_commit(at);
+        }
+    }
+
+    fn publish_and_commit(&mut self, at: (usize, usize)) {
+        self.clusters[at.0][at.1].commit_all(&mut self.dice);
+        self.publish_map(at);
+        self.clusters[at.0][at.1].commit_all(&mut self.dice);
+    }
+
+    /// The greatest assignment in the maps of the live clusters.
+    fn latest_home(&mut self) -> Option<Home> {
+        let live = self.mesh.live();
+        live.into_iter().filter_map(|at| Some(self.homes().maps[at].as_ref()?.home)).max()
+    }
+
+    /// One operator, or two at once. Choosing the previous home aborts a switchover.
+    fn switch_over(&mut self) {
+        let epoch = self.latest_home().map_or(1, |home| home.epoch + 1);
+        for _ in 0..if self.dice.chance(30) { 2 } else { 1 } {
+            let target = self.dice.pick(&self.settled());
+            self.assign(target, Home { epoch, cluster: origin(target).cluster });
+        }
+    }
+
+    fn fail_over(&mut self) {
+        let Some(home) = self.latest_home() else { return };
+        let (lost, live) = (usize::from(home.cluster.0) - 1, self.mesh.live());
+        if self.mesh.moving().is_none() && live.len() > 1 && live.contains(&lost) {
+            self.begin_fence(lost);
+            self.switch_over();
+        }
+    }
+
+    /// Sometimes runs a failback for a rejoining cluster that needs one; whether it did.
+    pub(super) fn fail_back(&mut self) -> bool {
+        let returning = self.mesh.moving().filter(|cluster| self.mesh.live().contains(cluster));
+        let Some(cluster) = returning.filter(|_| self.dice.chance(15)) else { return false };
+        let rows = |of: usize| (0..self.clusters[of].len()).map(move |group| (of, group));
+        let marks = self.settled().into_iter().flat_map(rows).filter_map(|at| {
+            let row = self.home_row(at)?;
+            Some((*row.cut_off.get(&origin(cluster).cluster)?, row.statement.home))
+        });
+        let discarded = rows(cluster).map(|at| self.home_row(at).map_or(0, |it| it.discarded_ms));
+        let discarded_ms = discarded.min().unwrap_or(0);
+        let Some((cut_off_ms, home)) = marks.max().filter(|(at_ms, _)| *at_ms > discarded_ms)
+        else {
+            return false;
+        };
+        self.tell(|| format!("cluster {cluster} discards what was cut off at {cut_off_ms}"));
+        self.homes().tally.failbacks += 1;
+        // Restarting a cluster takes longer than clocks differ.
+        self.now_ms = self.now_ms.max(cut_off_ms) + 2 * OFFSET_MAX_MS as u64 + 1;
+        self.assign(cluster, home);
+        self.begin_return(cluster);
+        let incarnation = self.clusters[cluster][0].context.origin.incarnation;
+        if let Some(map) = &mut self.homes().maps[cluster] {
+            map.discard = Some(Discard { incarnation, cut_off_ms });
+        }
+        (0..self.clusters[cluster].len()).for_each(|at| self.publish_and_commit((cluster, at)));
+        true
+    }
+
+    // ---- clients ----
+
+    fn write_somewhere(&mut self) {
+        let (cluster, key) = (self.dice.roll(CLUSTERS), KEYS[self.dice.roll(KEYS_USED)]);
+        let at = self.place(cluster, key);
+        let live = self.mesh.live();
+        let open =
+            live.iter().copied().find(|other| *other != cluster && self.is_open(*other, key));
+        let has_home = self.clusters[at.0][at.1].leader.policy.has_home;
+        let (is_checked, is_live) = (has_home && live.contains(&cluster), live.contains(&cluster));
+        let cut_off = has_home && !is_live && open.is_some();
+        let homes = self.homes();
+        homes.next_id += 1;
+        let write = Write { id: homes.next_id, key, cluster, cut_off, at_risk: false };
+        let follows = if is_checked { homes.acknowledged.len() } else { 0 };
+        let line = match cut_off && self.dice.chance(30) {
+            true => format!("DEL {key}"),
+            false => format!("HSET {key} {} 1", write.field()),
+        };
+        let commands = vec![commands::parse(&line), commands::parse(&format!("HKEYS {key}"))];
+        let (answer, reply) = oneshot::channel();
+        self.submit(at, Work::Exec { commands, answer });
+        self.tell(|| format!("{at:?}: {line}"));
+        let rival = open.filter(|_| is_checked);
+        self.homes().in_flight.push(InFlight { write, follows, rival, reply });
+        self.maybe_commit(at);
+    }
+
+    fn take_replies(&mut self) -> Step {
+        for mut flight in std::mem::take(&mut self.homes().in_flight) {
+            match flight.reply.try_recv() {
+                Err(oneshot::error::TryRecvError::Empty) => self.homes().in_flight.push(flight),
+                Ok(outcomes) => {
+                    if let [Outcome::Done(Reply::Int(_)), Outcome::Done(seen)] = &outcomes[..] {
+                        self.acknowledge(&flight, seen)?;
+                    }
+                }
+                Err(oneshot::error::TryRecvError::Closed) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn acknowledge(&mut self, flight: &InFlight, seen: &Reply) -> Step {
+        let write = Write { at_risk: !self.is_held(flight.write), ..flight.write };
+        if let Some(rival) = flight.rival {
+            return broken("one_writer", format!("{write:?} while cluster {rival} was open"));
+        }
+        let (Reply::Array(seen) | Reply::Set(seen)) = seen else {
+            return broken("semantic", format!("HKEYS replied {seen:?}"));
+        };
+        let homes = self.homes();
+        let needed = |earlier: &&Write| earlier.key == write.key && !earlier.at_risk;
+        let is_missing = |earlier: &&Write| !seen.contains(&Reply::Bulk(earlier.field().into()));
+        let earlier = homes.acknowledged[..flight.follows].iter();
+        if let Some(missing) = earlier.filter(needed).find(is_missing) {
+            return broken("no_lost_write", format!("{write:?} did not see {missing:?}"));
+        }
+        let last = homes.acknowledged.iter().rfind(|earlier| earlier.key == write.key);
+        let is_handover = flight.follows > 0 && last.is_some_and(|it| it.cluster != write.cluster);
+        homes.tally.writes += 1;
+        homes.tally.handovers += usize::from(is_handover);
+        homes.tally.cut_off += usize::from(write.cut_off);
+        homes.acknowledged.push(write);
+        Ok(())
+    }
+
+    // ---- checks ----
+
+    fn place(&self, cluster: usize, key: &str) -> (usize, usize) {
+        (cluster, self.group_of(cluster, Slot::of(key.as_bytes())))
+    }
+
+    /// The committed row.
+    fn home_row(&self, at: (usize, usize)) -> Option<HomeRow> {
+        let rows = &self.clusters[at.0][at.1].state.rows;
+        HomeRow::read(&View::new(rows, &mut Overlay::new())).expect("rows in memory can be read")
+    }
+
+    fn is_open(&self, cluster: usize, key: &str) -> bool {
+        let at = self.place(cluster, key);
+        let incarnation = self.clusters[at.0][at.1].context.origin.incarnation;
+        self.home_row(at).is_some_and(|row| row.is_open(incarnation))
+    }
+
+    /// The clusters that are neither fenced nor rejoining. There always is one.
+    fn settled(&self) -> Vec<usize> {
+        self.mesh.live().into_iter().filter(|at| Some(*at) != self.mesh.moving()).collect()
+    }
+
+    fn stores(&self, cluster: usize, write: Write) -> bool {
+        let (at, key) = (self.place(cluster, write.key), write.key.as_bytes());
+        let row = keys::element(Slot::of(key), key, Type::Hash, write.field().as_bytes());
+        self.clusters[at.0][at.1].state.rows.contains_key(&row)
+    }
+
+    fn is_held(&self, write: Write) -> bool {
+        self.settled().into_iter().any(|cluster| self.stores(cluster, write))
+    }
+
+    fn check_homes(&mut self) -> Step {
+        let settled = self.settled();
+        if settled != self.homes().settled {
+            let mut writes = std::mem::take(&mut self.homes().acknowledged);
+            writes.iter_mut().for_each(|write| write.at_risk |= !self.is_held(*write));
+            let leaked = writes.iter().copied().find(|it| it.cut_off && self.is_held(*it));
+            (self.homes().acknowledged, self.homes().settled) = (writes, settled.clone());
+            if let Some(write) = leaked {
+                return broken("cut_off_stays_out", format!("{write:?} is in {settled:?}"));
+            }
+        }
+        self.take_replies()?;
+        for key in &KEYS[..KEYS_USED] {
+            let live = self.mesh.live().into_iter();
+            let open: Vec<usize> = live.filter(|cluster| self.is_open(*cluster, key)).collect();
+            let unaware = |cluster: &usize| self.home_row(self.place(*cluster, key)).is_none();
+            if open.len() > 1 || (open.len() == 1 && settled.iter().any(unaware)) {
+                return broken("one_writer", format!("{key} is open in {open:?} of {settled:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_end(&mut self) -> Step {
+        let rows: Vec<_> = self.groups().into_iter().map(|at| (at, self.home_row(at))).collect();
+        let home = rows.iter().filter_map(|(_, row)| Some(row.as_ref()?.statement.home)).max();
+        for (at, row) in &rows {
+            let own = self.clusters[at.0][at.1].context.origin;
+            let is_right = |row: &HomeRow| {
+                let is_home = row.statement.home.cluster == own.cluster;
+                Some(row.statement.home) == home
+                    && row.is_open(own.incarnation) == is_home
+                    && row.cut_off.is_empty()
+            };
+            if !row.as_ref().is_some_and(is_right) {
+                return broken("stuck", format!("{at:?} has {row:?} under {home:?}"));
+            }
+        }
+        let (writes, may_lose) =
+            (self.homes().acknowledged.clone(), self.homes().tally.failbacks > 0);
+        for key in &KEYS[..KEYS_USED] {
+            let shown = [0, 1, 2].map(|cluster| {
+                let at = self.place(cluster, key);
+                commands::look_at(&mut self.clusters[at.0][at.1], key, self.now_ms).join(" ")
+            });
+            if shown.iter().any(|one| *one != shown[0]) {
+                return broken("converge", format!("{key} is {shown:?}"));
+            }
+            for write in writes.iter().filter(|write| write.key == *key) {
+                match shown[0].split(' ').any(|word| word == write.field()) {
+                    true if write.cut_off => {
+                        return broken("cut_off_stays_out", format!("{write:?} is everywhere"));
+                    }
+                    false if !(write.cut_off || (write.at_risk && may_lose)) => {
+                        return broken("no_lost_write", format!("{write:?} is gone in the end"));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulate::first_broken;
+    use parking_lot::Mutex;
+
+    const SEEDS: u64 = 200;
+
+    #[test]
+    fn one_cluster_writes_at_a_time_and_no_write_is_lost() {
+        let tallies = Mutex::new(Vec::new());
+        let history = |seed| run(seed, None, None).map(|tally| tallies.lock().push(tally));
+        if let (_, Some((seed, broken))) = first_broken(1, SEEDS, history) {
+            panic!("seed {seed}:\n{}\n{broken:?}", trace(seed, None).0.join("\n"));
+        }
+        let sum = |of: fn(&Tally) -> usize| tallies.lock().iter().map(of).sum::<usize>();
+        let totals = [sum(|it| it.handovers), sum(|it| it.cut_off), sum(|it| it.failbacks)];
+        println!("{} writes; handovers, cut off, failbacks: {totals:?}", sum(|it| it.writes));
+        assert!(totals.iter().all(|total| *total >= 10), "the histories are too tame: {totals:?}");
+    }
+
+    #[test]
+    fn wrong_rules_for_homes_are_found() {
+        for (flaw, invariant) in [
+            (Flaw::HomeOpensEarly, "one_writer"),
+            (Flaw::HomeAnyEpoch, "one_writer"),
+            (Flaw::HomeKeepsCutOff, "cut_off_stays_out"),
+        ] {
+            let breaks = |seed| run(seed, Some(flaw), Some(invariant)).is_err();
+            assert!((1..5 * SEEDS).any(breaks), "{flaw:?} does not break {invariant}");
+        }
+    }
+}
