@@ -8,8 +8,18 @@ use crate::exit::{self, Exit};
 use std::path::PathBuf;
 
 /// Subcommands that read the state file.
-const READ_STATE: [&str; 8] =
-    ["status", "lag", "verify", "census", "link", "member", "namespace", "operations"];
+const READ_STATE: [&str; 10] = [
+    "status",
+    "lag",
+    "verify",
+    "census",
+    "link",
+    "member",
+    "namespace",
+    "operations",
+    "failover",
+    "failback",
+];
 
 /// Operations that change one cluster, which `--cluster` names.
 const CHANGE_ONE: [(&str, &[&str]); 4] = [

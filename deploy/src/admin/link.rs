@@ -4,7 +4,7 @@
 //! call the RPC port of the *sending* cluster's PD with a client certificate, and with `--dry-run`
 //! only print what would happen. Exit code 1 when PD refuses, 3 when no PD responds.
 
-mod rejoin;
+pub mod rejoin;
 
 use crate::admin::find::{self, Where};
 use crate::admin::hints::Hints;

@@ -7,6 +7,7 @@ pub mod config;
 pub mod find;
 pub mod fresh;
 pub mod hints;
+pub mod home;
 pub mod import;
 pub mod lag;
 pub mod link;

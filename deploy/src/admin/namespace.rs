@@ -4,6 +4,7 @@
 //! port with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
 
 use crate::admin::find::{self, Where};
+use crate::admin::home;
 use crate::admin::lag::columns;
 use crate::admin::link::{self, Operator};
 use crate::admin::namespace_logs;
@@ -27,8 +28,9 @@ pub struct NamespaceArgs {
 }
 
 /// PD cannot see a namespace's keys, so `sync` always prints this.
-const GROUPS_END: &str = "consumer groups of streams do not work in a synced namespace: \
-                          XREADGROUP, XACK, XCLAIM, XAUTOCLAIM and XGROUP CREATE are refused there";
+const GROUPS_END: &str = "consumer groups of streams do not work in a synced namespace until it \
+                          has a home (`flotilla namespace home`): XREADGROUP, XACK, XCLAIM, \
+                          XAUTOCLAIM and XGROUP CREATE are refused there";
 
 #[derive(Debug, Subcommand)]
 enum Command {
@@ -41,6 +43,9 @@ enum Command {
     /// Start replicating a namespace, including its existing data, with the other clusters. Cannot
     /// be undone.
     Sync(SyncArgs),
+    /// Let only one cluster accept writes to a synced namespace. If it has a home already, this is
+    /// a switchover.
+    Home(home::AssignArgs),
     /// Let commands, transactions and scripts use any keys of a one-partition namespace together,
     /// even if it is synced.
     Colocate(ColocateArgs),
@@ -84,6 +89,10 @@ struct CreateArgs {
     /// Replicate the namespace with the other clusters from the start.
     #[arg(long)]
     synced: bool,
+    /// Let only this cluster accept writes. Implies --synced. Create the namespace like this in
+    /// every cluster.
+    #[arg(long, value_name = "CLUSTER")]
+    home: Option<String>,
     #[command(flatten)]
     operator: Operator,
 }
@@ -179,6 +188,7 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
         Command::Drop(args) => drop_it(args),
         Command::Snapshot(args) => namespace_logs::run(&args, LogAction::Snapshot),
         Command::PurgeLog(args) => namespace_logs::run(&args, LogAction::Purge),
+        Command::Home(args) => home::assign(args),
         Command::Sync(SyncArgs { names, operator }) => {
             for name in names {
                 change(&operator, PdRequest::SyncNamespace { name, dry_run: operator.dry_run })?;
@@ -229,7 +239,8 @@ fn placement_in_words(map: &ClusterMap, name: &str) -> Vec<String> {
 }
 
 fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
-    let CreateArgs { name, partitions, colocated, publish, replicas, synced, operator } = args;
+    let CreateArgs { name, partitions, colocated, publish, replicas, synced, home, operator } =
+        args;
     if operator.dry_run {
         return Err(Exit::usage(format!(
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
@@ -240,9 +251,10 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let mut options = NamespaceOptions::default();
     (options.colocated, options.publish) = (colocated, publish.into());
     // A PD of release 0.1.0 knows only the first request.
-    let request = match options.is_default() {
-        true => PdRequest::CreateNamespace { spec },
-        false => PdRequest::CreateNamespaceWithOptions { spec, options },
+    let request = match home.clone() {
+        Some(home) => PdRequest::CreateHomeNamespace { spec, options, home },
+        None if options.is_default() => PdRequest::CreateNamespace { spec },
+        None => PdRequest::CreateNamespaceWithOptions { spec, options },
     };
     let answer = serve::block_on(link::call(addresses, files, request));
     let answer = answer.map_err(|error| hints.complete_error(error))?;
@@ -250,6 +262,9 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
         anyhow::bail!("unexpected response from PD: check that it runs the same version");
     };
     println!("{}", line(&namespace));
+    if let Some(home) = home {
+        println!("`{home}` accepts writes once every linked cluster has the namespace");
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -304,7 +319,15 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
     let all: Vec<&ClusterStatus> = answers.told.iter().map(|one| &one.status).collect();
     if args.json {
-        let of = |status: &&ClusterStatus| serde_json::json!({ "cluster": status.map.name, "namespaces": status.map.namespaces, "placement": status.map.placement.namespaces });
+        let of = |status: &&ClusterStatus| {
+            let (map, homes) = (&status.map, status.homes());
+            serde_json::json!({
+                "cluster": map.name,
+                "namespaces": map.namespaces,
+                "placement": map.placement.namespaces,
+                "homes": homes,
+            })
+        };
         let all: Vec<serde_json::Value> = all.iter().map(of).collect();
         println!("{}", serde_json::to_string_pretty(&all)?);
     } else if !all.is_empty() {
@@ -322,8 +345,9 @@ fn table(all: &[&ClusterStatus]) -> String {
             let (groups, replicas) = (partitions.to_string(), replicas.to_string());
             let sync = sync_in_words(namespace).to_owned();
             let options = options_in_words(namespace).into_iter().map(str::to_owned);
-            let options = Vec::from_iter(options.chain(placement_in_words(&status.map, name)));
-            let options = options.join(", ");
+            let home = status.map.home_of(namespace.id).map(|home| format!("home {}", home.name));
+            let options = options.chain(home).chain(placement_in_words(&status.map, name));
+            let options = Vec::from_iter(options).join(", ");
             rows.push([status.map.name.clone(), name.clone(), groups, replicas, sync, options]);
         }
     }
@@ -390,6 +414,8 @@ mod tests {
             "colocate jobs --off --dry-run --state s.json",
             "publish jobs mesh --state s.json",
             "alter jobs --replicas 5 --datacenters a,b,c --leader-datacenter a --state s.json",
+            "create jobs --home east --state s.json --cluster west",
+            "home jobs west --dry-run --json --state s.json",
             "drop jobs --state s.json",
             "drop jobs --yes --state s.json --cluster east",
         ] {

@@ -91,7 +91,7 @@ pub fn cluster(out: &mut String, status: &ClusterStatus) -> std::fmt::Result {
         let role = if pd.leads { "leader" } else { "standby" };
         writeln!(out, "  pd {}: {}, {role}", pd.name, up(pd.alive))?;
     }
-    for line in namespace::status_lines(map) {
+    for line in [namespace::status_lines(map), super::home::status_lines(status)].concat() {
         writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {

@@ -3,6 +3,7 @@
 mod help;
 mod lenient;
 
+use crate::admin::home;
 use crate::admin::operations;
 use crate::admin::{backup, restore};
 use crate::admin::{census, cert, lag, link, member, namespace, status, topology, user, verify};
@@ -56,6 +57,12 @@ pub enum Command {
     Namespace(namespace::NamespaceArgs),
     /// Show, pause and cancel moves of replicas and leaders.
     Operations(operations::OperationsArgs),
+    /// Move the home of namespaces to another cluster, without losing a write.
+    Switchover(home::SwitchoverArgs),
+    /// Move the home of namespaces away from a lost cluster, and fence that cluster.
+    Failover(home::FailoverArgs),
+    /// Bring a cluster back after a failover, and return its namespaces to it.
+    Failback(home::FailbackArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
     /// Take a backup, write a continuous archive, or verify either.
@@ -140,6 +147,9 @@ impl Command {
             Command::Member(args) => member::run(args),
             Command::Namespace(args) => namespace::run(args),
             Command::Operations(args) => operations::run(args),
+            Command::Switchover(args) => home::switchover(args),
+            Command::Failover(args) => home::failover(args),
+            Command::Failback(args) => home::failback(args),
             Command::User(args) => user::run(args),
             Command::Backup(args) => backup::run(*args),
             Command::Restore(args) => restore::run(*args),

@@ -137,3 +137,30 @@ fn bullmq_loses_no_job_while_its_leader_is_killed() {
     assert_eq!(demo.redis("east", 2).call(&completed), "1000");
     demo.stop();
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn bullmq_loses_no_job_while_its_home_moves() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let demo = Demo::start_colocated(&["--nodes", "1"]);
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    let node = |name| demo.cluster(name)["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let script = ("node", "bullmq_switchover.js");
+    let mut program = Program::start(script, &["east", "west"].map(node), temp.path());
+    let completed = ["ZCARD", "bull:moves:completed"];
+    for (jobs, to) in [(20, "west"), (220, "east")] {
+        let mut redis = demo.redis(to, 0);
+        eventually(&format!("{jobs} jobs are completed"), || {
+            let count = crate::harness::show(&redis.try_call(&completed)?);
+            let log = || std::fs::read_to_string(&program.log).unwrap();
+            (count.parse::<u32>().unwrap() >= jobs).then_some(()).ok_or_else(|| count + &log())
+        });
+        writeln!(program.child.stdin.as_mut().unwrap()).unwrap();
+        demo.moves_home(&["switchover", "--to", to]);
+    }
+    assert_eq!(program.failure(), None);
+    assert_eq!(demo.redis("west", 0).call(&completed), "600");
+    demo.verify_equal();
+    demo.stop();
+}

@@ -22,6 +22,7 @@ mod hangup;
 mod harness;
 mod helm;
 mod hints;
+mod homes;
 mod import;
 mod internal_ports;
 mod limits;

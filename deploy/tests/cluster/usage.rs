@@ -81,6 +81,10 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         (&["demo-ctl", "status"], 2),
         (&["namespace", "list"], 2),
         (&["namespace", "sync", "jobs"], 2),
+        (&["namespace", "home", "jobs", "west"], 2),
+        (&["switchover", "--state", &missing], 2),
+        (&["failover", "--to", "west"], 2),
+        (&["failback", "--state", &missing], 2),
         (&["namespace", "drop", "jobs", "--yes"], 2),
         (&["link", "pause", "west", "--state", &missing], 2),
         (&["topology", "check", &file.display().to_string()], 1),
@@ -104,7 +108,8 @@ fn help_lists_each_subcommand_under_its_heading() {
     let list = help.split("Commands:\n").nth(1).unwrap().split("\n\n").next().unwrap();
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
-        Operating status lag link member namespace operations user backup restore verify census cert config topology completions man \
+        Operating status lag link member namespace operations switchover failover failback \
+        user backup restore verify census cert config topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }

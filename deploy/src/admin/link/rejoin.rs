@@ -186,7 +186,7 @@ fn how_to_resume(stage: Stage, force: bool) -> &'static str {
 
 /// What this run has asked for so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+pub enum Stage {
     Start,
     Reconciling,
     Raised,
@@ -194,7 +194,7 @@ enum Stage {
 
 /// What follows from the clusters' status.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+pub enum Step {
     /// Request a full sync from the first to the second peer of each pair. Each may hold a
     /// different part of what the cluster lost, and a write that one of them lacks could be taken
     /// for one that it has deleted.
@@ -212,9 +212,9 @@ enum Step {
 }
 
 /// The status of the rejoining cluster and of its peers.
-struct Mesh {
-    own: ClusterStatus,
-    peers: Vec<ClusterStatus>,
+pub struct Mesh {
+    pub own: ClusterStatus,
+    pub peers: Vec<ClusterStatus>,
 }
 
 fn links_to(from: &ClusterStatus, to: ClusterId) -> impl Iterator<Item = &LinkStatus> {
@@ -244,7 +244,7 @@ impl Mesh {
         Ok(Mesh { own, peers })
     }
 
-    fn next(&self, stage: Stage, force: bool) -> Step {
+    pub fn next(&self, stage: Stage, force: bool) -> Step {
         let (id, name) = (self.own.map.cluster, &self.own.map.name);
         let mut fenced_by = Vec::new();
         for peer in &self.peers {

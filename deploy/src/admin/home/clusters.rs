@@ -1,0 +1,208 @@
+//! The PDs of all clusters in the state file, and what they report at one moment.
+
+use crate::admin::link;
+use crate::admin::state::{ClientFiles, ClusterState, StateFile};
+use crate::exit::{self, Exit};
+use crate::progress::Progress;
+use anyhow::bail;
+use flotilla_topology::api::{ClusterStatus, Home, HomeState, NamespaceHome, PdRequest};
+use flotilla_topology::ids::{ClusterId, GroupId};
+use futures::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// How often a command asks while it waits. No write waits for this.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A PD that takes longer counts as unreachable.
+const ANSWER_MAX: Duration = Duration::from_secs(4);
+
+/// The clusters of the state file.
+pub(super) struct Clusters {
+    pub(super) listed: Vec<ClusterState>,
+}
+
+/// The status of every cluster that was asked and has answered.
+#[derive(Debug, Default)]
+pub(super) struct Snapshot {
+    pub(super) statuses: BTreeMap<ClusterId, ClusterStatus>,
+    /// Why the others have not.
+    pub(super) silent: BTreeMap<ClusterId, String>,
+}
+
+impl Clusters {
+    pub(super) fn load(state: Option<&PathBuf>) -> anyhow::Result<Clusters> {
+        let none = || Exit::usage("no PD specified: pass --state FILE or set FLOTILLA_STATE");
+        let file = StateFile::chosen(state).ok_or_else(none)?;
+        Ok(Clusters { listed: StateFile::load(&file)?.clusters })
+    }
+
+    /// The cluster with this name or id.
+    pub(super) fn find(&self, name: &str) -> anyhow::Result<ClusterId> {
+        let named = self.listed.iter().find(|one| one.name == name);
+        let found = named.or_else(|| self.listed.iter().find(|one| one.id.to_string() == name));
+        found.map(|one| one.id).ok_or_else(|| {
+            let names: Vec<&str> = self.listed.iter().map(|one| one.name.as_str()).collect();
+            let names = names.join(", ");
+            Exit::usage(format!("no cluster `{name}` in the state file: one of {names}"))
+        })
+    }
+
+    /// The addresses of a cluster's PDs, and the certificate for its internal ports.
+    pub(super) fn access(&self, id: ClusterId) -> anyhow::Result<(Vec<String>, ClientFiles)> {
+        let Some(cluster) = self.listed.iter().find(|one| one.id == id) else {
+            return Err(Exit::usage(format!("add cluster {id} to the state file")));
+        };
+        let name = &cluster.name;
+        let none = || Exit::usage(format!("the state file lists no client certificate for {name}"));
+        let files = cluster.client.clone().ok_or_else(none)?;
+        Ok((cluster.pd.iter().map(|pd| pd.rpc.clone()).collect(), files))
+    }
+
+    pub(super) async fn call(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<()> {
+        let (addresses, files) = self.access(id)?;
+        link::call(addresses, files, request).await.map(drop)
+    }
+
+    pub(super) async fn status(&self, id: ClusterId) -> anyhow::Result<ClusterStatus> {
+        let (addresses, files) = self.access(id)?;
+        let line = format!("no PD answers at {}", addresses.join(", "));
+        let asked = tokio::time::timeout(ANSWER_MAX, link::status(addresses, files)).await;
+        asked.unwrap_or_else(|_| Err(Exit::error(exit::CANNOT_CONNECT, line)))
+    }
+
+    /// Asks these clusters at once.
+    pub(super) async fn ask(&self, ids: impl IntoIterator<Item = ClusterId>) -> Snapshot {
+        let asked = ids.into_iter().map(|id| async move { (id, self.status(id).await) });
+        let mut snapshot = Snapshot::default();
+        for (id, answer) in join_all(asked).await {
+            match answer {
+                Ok(status) => drop(snapshot.statuses.insert(id, status)),
+                Err(error) => drop(snapshot.silent.insert(id, exit::in_a_line(&error))),
+            }
+        }
+        snapshot
+    }
+
+    /// Asks a cluster, which must answer, and the peers that it has not fenced.
+    pub(super) async fn around(&self, id: ClusterId) -> anyhow::Result<Snapshot> {
+        let own = self.status(id).await?;
+        let peers = own.map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id);
+        let mut snapshot = self.ask(peers).await;
+        snapshot.statuses.insert(id, own);
+        Ok(snapshot)
+    }
+
+    /// Waits until each of these namespaces accepts writes in `target`.
+    pub(super) async fn wait_until_open(
+        &self,
+        target: ClusterId,
+        homes: &[(String, Home)],
+        deadline: Instant,
+    ) -> anyhow::Result<()> {
+        let progress = Progress::start("opening", "namespaces");
+        loop {
+            let (open, reason) = match self.status(target).await {
+                Ok(status) => count_open(&status, homes)?,
+                Err(error) => (0, exit::in_a_line(&error)),
+            };
+            if open == homes.len() {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(timed_out(&reason));
+            }
+            progress.update(open as u64, Some(homes.len() as u64), &reason);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+pub(super) fn timed_out(reason: &str) -> anyhow::Error {
+    Exit::error(exit::TIMED_OUT, format!("{reason}; run the command again to keep waiting"))
+}
+
+/// How many of the namespaces are open in their new home, and what the last other one waits for.
+pub(super) fn count_open(
+    target: &ClusterStatus,
+    homes: &[(String, Home)],
+) -> anyhow::Result<(usize, String)> {
+    let (mut open, mut reason) = (0, String::new());
+    for (namespace, wanted) in homes {
+        let Some(now) = target.home(namespace) else { bail!("namespace `{namespace}` is gone") };
+        if now.home > *wanted && now.home.cluster != wanted.cluster {
+            bail!(
+                "another switchover has made `{}` the home of namespace `{namespace}` meanwhile",
+                now.name
+            );
+        }
+        if now.home >= *wanted && now.state == HomeState::Open {
+            open += 1;
+            continue;
+        }
+        let awaited: Vec<String> = now.waits_for.iter().map(|id| name_at(target, *id)).collect();
+        reason = match awaited.is_empty() {
+            true => format!("`{namespace}` is {}", now.state.word()),
+            false => format!("`{namespace}` waits for `{}`", awaited.join("`, `")),
+        };
+    }
+    Ok((open, reason))
+}
+
+/// What a cluster calls itself or a peer.
+pub(super) fn name_at(status: &ClusterStatus, id: ClusterId) -> String {
+    let peer = status.map.peers.iter().find(|peer| peer.id == id).map(|peer| &peer.name);
+    let own = (status.map.cluster == id).then_some(&status.map.name);
+    own.or(peer).cloned().unwrap_or_else(|| id.to_string())
+}
+
+/// Whether a cluster is another's peer, and not fenced there.
+pub(super) fn counts(status: &ClusterStatus, id: ClusterId) -> bool {
+    status.map.peers.iter().any(|peer| peer.id == id && peer.counts())
+}
+
+/// The groups of a namespace.
+pub(super) fn groups_of(status: &ClusterStatus, namespace: &str) -> Vec<GroupId> {
+    let info = status.map.namespaces.iter().find(|info| info.spec.name == namespace);
+    let groups = status.map.groups.iter().filter(|it| Some(it.namespace) == info.map(|it| it.id));
+    groups.map(|group| group.id).collect()
+}
+
+/// Why a cluster's log of a namespace does not reach a peer, if it does not.
+pub(super) fn link_fault(from: &ClusterStatus, to: ClusterId, namespace: &str) -> Option<String> {
+    let link = format!("the link {} -> {}", from.map.name, name_at(from, to));
+    groups_of(from, namespace).into_iter().find_map(|group| {
+        match from.links.iter().find(|it| it.peer == to && it.group == group) {
+            None => Some(format!("no syncer has reported {link} for `{namespace}`")),
+            Some(it) if it.state.is_served() => None,
+            Some(it) => Some(format!("{link} is {}: {}", it.state.word(), it.detail)),
+        }
+    })
+}
+
+impl Snapshot {
+    /// The greatest assignment of a namespace in any map.
+    pub(super) fn home(&self, namespace: &str) -> Option<&NamespaceHome> {
+        let homes = self.statuses.values().filter_map(|status| status.map.home_named(namespace));
+        homes.max_by_key(|home| (home.home, home.failed_over_from))
+    }
+
+    /// The namespaces that were named, which must have a home, or else all that have one.
+    pub(super) fn select(&self, named: &[String]) -> anyhow::Result<Vec<String>> {
+        let homes = self.statuses.values().flat_map(ClusterStatus::homes);
+        let all: BTreeSet<&String> = homes.map(|home| &home.namespace).collect();
+        if let Some(name) = named.iter().find(|name| !all.contains(name)) {
+            bail!(
+                "there is no namespace `{name}` with a home: `flotilla namespace home {name} \
+                 CLUSTER` gives it one"
+            );
+        }
+        if all.is_empty() {
+            bail!(
+                "no namespace has a home: assign one with `flotilla namespace home NAME CLUSTER`"
+            );
+        }
+        let chosen = all.into_iter().filter(|name| named.is_empty() || named.contains(name));
+        Ok(chosen.cloned().collect())
+    }
+}

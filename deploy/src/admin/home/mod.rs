@@ -1,0 +1,121 @@
+//! `flotilla switchover`, `failover` and `failback`, and `flotilla namespace home`.
+//!
+//! The commands keep no state. Each reads the status of the clusters and takes the steps that
+//! follow from it, so it can be interrupted and run again. Their checks only spare the operator a
+//! long pause or a needless loss: that two homes are never open at once is up to the groups
+//! (`sync::home` in the group crate).
+
+mod clusters;
+mod cut_off;
+mod failback;
+mod failover;
+mod switchover;
+
+pub use failback::{FailbackArgs, run as failback};
+pub use failover::{FailoverArgs, run as failover};
+pub use switchover::{AssignArgs, SwitchoverArgs, assign, run as switchover};
+
+use clap::Args;
+use flotilla_topology::api::ClusterStatus;
+use flotilla_topology::units::parse_duration;
+use serde::Serialize;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// The flags that all these commands take.
+#[derive(Debug, Args)]
+struct Common {
+    /// Print what would happen without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Print the result as JSON, and the steps on standard error.
+    #[arg(long)]
+    json: bool,
+    /// Stop waiting after this long, with exit code 5. Run the command again to resume.
+    #[arg(long, value_parser = parse_duration, default_value = "600s")]
+    timeout: Duration,
+    /// State file that lists the PDs and certificates of all clusters. Defaults to FLOTILLA_STATE.
+    #[arg(long, value_name = "FILE")]
+    state: Option<PathBuf>,
+}
+
+/// What a command did, or would do.
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    #[serde(skip)]
+    json: bool,
+    changed: bool,
+    dry_run: bool,
+    /// The homes that were moved, or were in place already.
+    namespaces: Vec<Moved>,
+    /// The clusters that a failover fenced.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    fenced: Vec<String>,
+    /// The earliest safe time of a failover's namespaces, unless one is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    safe_time_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    safe_time: Option<String>,
+    /// The files to which a failback saved the writes that were cut off.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    saved: Vec<cut_off::Saved>,
+    /// What was printed on the way.
+    steps: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct Moved {
+    namespace: String,
+    /// The home before, if the namespace had one.
+    from: Option<String>,
+    to: String,
+    epoch: u64,
+}
+
+impl Report {
+    fn new(common: &Common) -> Report {
+        Report { json: common.json, dry_run: common.dry_run, ..Report::default() }
+    }
+
+    /// Prints a step at once, since the next one may take long or fail.
+    fn say(&mut self, line: impl Into<String>) {
+        let line = line.into();
+        match self.json {
+            true => eprintln!("{line}"),
+            false => println!("{line}"),
+        }
+        self.steps.push(line);
+    }
+
+    fn finish(mut self) -> anyhow::Result<ExitCode> {
+        if self.dry_run {
+            self.say("dry run: nothing was done");
+        }
+        if self.json {
+            println!("{}", serde_json::to_string_pretty(&self)?);
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+/// A time in milliseconds since 1970, as RFC 3339 in UTC.
+fn time_text(ms: u64) -> String {
+    let time = i64::try_from(ms).ok().and_then(chrono::DateTime::from_timestamp_millis);
+    time.map_or_else(
+        || ms.to_string(),
+        |it| it.to_rfc3339_opts(chrono::SecondsFormat::Millis, true),
+    )
+}
+
+/// The lines of `flotilla status` on homes.
+pub fn status_lines(status: &ClusterStatus) -> Vec<String> {
+    let line = |home: &flotilla_topology::api::HomeStatus| {
+        let (namespace, name, state) = (&home.namespace, &home.name, home.state.word());
+        format!("home of {namespace}: {name} (epoch {}), {state} here", home.home.epoch)
+    };
+    status.homes().iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests;

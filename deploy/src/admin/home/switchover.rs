@@ -1,0 +1,267 @@
+//! Moves homes without loss, and assigns the first one.
+//!
+//! The new assignment goes to the PD of the target alone, and reaches the other clusters through
+//! the links. The old home therefore keeps accepting writes until the target has adopted it, and
+//! the pause is about one trip from the old home to the new one.
+
+use super::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, groups_of, link_fault, name_at};
+use super::{Common, Moved, Report};
+use crate::serve;
+use clap::Args;
+use flotilla_topology::api::{ClusterStatus, HOME_PROBLEM_PREFIX, Home, HomeState, PdRequest};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::units::parse_duration;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+/// How long an obstacle may last before the command refuses. Reports are a second or two old.
+const OBSTACLE_WAIT: Duration = Duration::from_secs(3);
+
+/// Arguments of `flotilla switchover`.
+#[derive(Debug, Args)]
+pub struct SwitchoverArgs {
+    /// Name or id of the new home.
+    #[arg(long, value_name = "CLUSTER")]
+    to: String,
+    /// Move only this namespace; may be repeated. Default: all that have a home.
+    #[arg(long, value_name = "NAME")]
+    namespace: Vec<String>,
+    #[command(flatten)]
+    checks: Checks,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Arguments of `flotilla namespace home`.
+#[derive(Debug, Args)]
+pub struct AssignArgs {
+    /// Name of a synced namespace.
+    name: String,
+    /// Name or id of the only cluster that shall accept writes.
+    cluster: String,
+    #[command(flatten)]
+    checks: Checks,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Clone, Copy, Args)]
+pub(super) struct Checks {
+    /// Refuse while a link lags by more than this, since writes would pause for as long.
+    #[arg(long, value_parser = parse_duration, default_value = "5s")]
+    pub(super) max_lag: Duration,
+    /// Switch although a link is down or the target is unhealthy. Nothing is lost, but writes may
+    /// stop until all links are live.
+    #[arg(long)]
+    pub(super) force: bool,
+}
+
+/// What a switchover does with one namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Move {
+    pub(super) moved: Moved,
+    pub(super) home: Home,
+    pub(super) failed_over_from: Option<ClusterId>,
+    /// The target accepts writes already.
+    pub(super) is_done: bool,
+}
+
+/// Runs `flotilla switchover`.
+pub fn run(args: SwitchoverArgs) -> anyhow::Result<ExitCode> {
+    let SwitchoverArgs { to, namespace, checks, common } = args;
+    command(&to, &common, checks, |snapshot| snapshot.select(&namespace))
+}
+
+/// Runs `flotilla namespace home`.
+pub fn assign(args: AssignArgs) -> anyhow::Result<ExitCode> {
+    let AssignArgs { name, cluster, checks, common } = args;
+    command(&cluster, &common, checks, |_| Ok(vec![name.clone()]))
+}
+
+fn command(
+    to: &str,
+    common: &Common,
+    checks: Checks,
+    select: impl Fn(&Snapshot) -> anyhow::Result<Vec<String>>,
+) -> anyhow::Result<ExitCode> {
+    let clusters = Clusters::load(common.state.as_ref())?;
+    let (target, mut report) = (clusters.find(to)?, Report::new(common));
+    let began = Instant::now();
+    let patience = if common.dry_run { Duration::ZERO } else { OBSTACLE_WAIT };
+    serve::block_on(async {
+        let moves = loop {
+            let snapshot = clusters.around(target).await?;
+            match plan(&snapshot, target, &select(&snapshot)?, checks) {
+                Ok(moves) => break moves,
+                Err(reason) if began.elapsed() >= patience => anyhow::bail!("refused: {reason}"),
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        };
+        execute(&clusters, target, moves, began + common.timeout, &mut report).await
+    })?;
+    report.finish()
+}
+
+/// Sends the assignments to the target, and waits until it accepts writes.
+pub(super) async fn execute(
+    clusters: &Clusters,
+    target: ClusterId,
+    moves: Vec<Move>,
+    deadline: Instant,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let mut awaited = Vec::new();
+    for Move { moved, home, failed_over_from, is_done } in moves {
+        let Moved { namespace, from, to, epoch } = &moved;
+        report.say(match from {
+            _ if is_done => format!("`{to}` is the home of `{namespace}` already: nothing changes"),
+            Some(from) if from == to => format!("`{namespace}` is on its way to `{to}`: resuming"),
+            Some(from) => format!("`{namespace}` moves from `{from}` to `{to}` (epoch {epoch})"),
+            None => format!("`{namespace}` gets the home `{to}`: other clusters refuse writes"),
+        });
+        report.changed |= !is_done;
+        if !is_done && !report.dry_run {
+            let name = namespace.clone();
+            clusters.call(target, PdRequest::SetHome { name, home, failed_over_from }).await?;
+            awaited.push((namespace.clone(), home));
+        }
+        report.namespaces.push(moved);
+    }
+    if !awaited.is_empty() {
+        clusters.wait_until_open(target, &awaited, deadline).await?;
+        report.say("the new home accepts writes, and has every earlier one");
+    }
+    Ok(())
+}
+
+/// What to do with each namespace, or why nothing may be done now.
+pub(super) fn plan(
+    snapshot: &Snapshot,
+    target: ClusterId,
+    namespaces: &[String],
+    checks: Checks,
+) -> Result<Vec<Move>, String> {
+    let own = &snapshot.statuses[&target];
+    let mut moves = Vec::new();
+    for namespace in namespaces {
+        let known = snapshot.home(namespace);
+        let home = match known {
+            Some(known) if known.home.cluster == target => known.home,
+            known => Home { epoch: known.map_or(1, |it| it.home.epoch + 1), cluster: target },
+        };
+        if known.is_none_or(|known| known.home != home) {
+            check_possible(snapshot, own, namespace)?;
+            if !checks.force {
+                check_links(snapshot, own, namespace, checks.max_lag)?;
+                check_health(own)?;
+            }
+        }
+        let now = own.home(namespace).map(|now| (now.home, now.state));
+        moves.push(Move {
+            moved: Moved {
+                namespace: namespace.clone(),
+                from: known.map(|known| known.name.clone()),
+                to: own.map.name.clone(),
+                epoch: home.epoch,
+            },
+            home,
+            failed_over_from: known.and_then(|it| it.failed_over_from).filter(|it| *it != target),
+            is_done: now == Some((home, HomeState::Open)),
+        });
+    }
+    Ok(moves)
+}
+
+/// What no flag overrides: the switchover could not finish, or would lose writes.
+fn check_possible(snapshot: &Snapshot, own: &ClusterStatus, namespace: &str) -> Result<(), String> {
+    let (target, name) = (own.map.cluster, &own.map.name);
+    for status in snapshot.statuses.values() {
+        let (at, mut all) = (&status.map.name, status.map.namespaces.iter());
+        match all.find(|info| info.spec.name == namespace) {
+            None => return Err(format!("there is no namespace `{namespace}` in `{at}`")),
+            Some(info) if !info.spec.synced => {
+                return Err(format!(
+                    "namespace `{namespace}` is not synced in `{at}`: run `flotilla namespace sync \
+                     {namespace} --cluster {at}`"
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+    check_target(snapshot, own, namespace)?;
+    match snapshot.home(namespace) {
+        Some(home) if !counts(own, home.home.cluster) && home.home.cluster != target => {
+            Err(format!(
+                "`{}`, the home of `{namespace}`, is fenced, so its last writes would be lost: \
+                 let it rejoin, or run `flotilla failover --to {name}`",
+                home.name
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a cluster is a full member of the mesh, with all its data.
+pub(super) fn check_target(
+    snapshot: &Snapshot,
+    own: &ClusterStatus,
+    namespace: &str,
+) -> Result<(), String> {
+    let (target, name) = (own.map.cluster, &own.map.name);
+    if own.map.home_named(namespace).is_some_and(|home| home.discard.is_some()) {
+        return Err(format!("`{name}` has not finished its failback: run `flotilla failback`"));
+    }
+    for peer in snapshot.statuses.values().filter(|status| status.map.cluster != target) {
+        let mut cut_off = peer.home(namespace).into_iter().flat_map(|home| &home.cut_off);
+        if cut_off.any(|it| it.cluster == target) {
+            return Err(format!("`{name}` was cut off by a failover: run `flotilla failback`"));
+        }
+        if !counts(peer, target) {
+            let at = &peer.map.name;
+            return Err(format!("`{name}` is fenced in `{at}`: run `flotilla link rejoin {name}`"));
+        }
+    }
+    Ok(())
+}
+
+fn check_links(
+    snapshot: &Snapshot,
+    own: &ClusterStatus,
+    namespace: &str,
+    max_lag: Duration,
+) -> Result<(), String> {
+    if let Some((id, why)) = snapshot.silent.iter().next() {
+        return Err(format!("the PD of `{}` is unreachable ({why})", name_at(own, *id)));
+    }
+    for from in snapshot.statuses.values() {
+        let groups = groups_of(from, namespace);
+        for to in from.map.peers.iter().filter(|peer| peer.counts()) {
+            if let Some(fault) = link_fault(from, to.id, namespace) {
+                return Err(fault);
+            }
+            let links =
+                from.links.iter().filter(|it| it.peer == to.id && groups.contains(&it.group));
+            let lag = links.map(|link| link.lag_seconds).fold(0.0, f64::max);
+            if lag > max_lag.as_secs_f64() {
+                return Err(format!(
+                    "the link {} -> {} lags by {lag:.1} s, which is above --max-lag",
+                    from.map.name, to.name
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Problems with homes and fenced peers do not count: they may be why the operator switches.
+fn check_health(own: &ClusterStatus) -> Result<(), String> {
+    let fenced = own.map.peers.iter().filter(|peer| !peer.counts());
+    let fenced: Vec<String> = fenced.map(|peer| format!("`{}`", peer.name)).collect();
+    let is_expected = |problem: &&String| {
+        problem.starts_with(HOME_PROBLEM_PREFIX) || fenced.iter().any(|it| problem.contains(it))
+    };
+    match own.problems.iter().find(|problem| !is_expected(problem)) {
+        Some(problem) => Err(format!("`{}` is unhealthy: {problem}", own.map.name)),
+        None => Ok(()),
+    }
+}
