@@ -89,6 +89,13 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }} has not compared its data with {{ $labels.peer }} for four hours."
           runbook: docs/alerts.md#flotillaantientropyoverdue
+      - alert: FlotillaArchiveBehind
+        expr: max by (cluster) (flotilla_archive_lag_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An archive of {{ $labels.cluster }} lacks writes that are over 5 minutes old."
+          runbook: docs/alerts.md#flotillaarchivebehind
       - alert: FlotillaStorageDamaged
         expr: flotilla_storage_damaged == 1
         labels: {severity: critical}
@@ -117,6 +124,13 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 30 days."
           runbook: docs/alerts.md#flotillacertificateexpires
+      - alert: FlotillaCertificateReloadFails
+        expr: flotilla_certificate_reload_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its new certificate files."
+          runbook: docs/alerts.md#flotillacertificatereloadfails
       - alert: FlotillaClockAhead
         expr: >-
           max by (cluster, instance) (flotilla_clock_ahead_seconds and flotilla_group_leads == 1)

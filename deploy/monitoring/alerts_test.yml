@@ -228,6 +228,24 @@ tests:
       - {eval_time: 25m, alertname: FlotillaAntiEntropyOverdue, exp_alerts: []}
   - interval: 1m
     input_series:
+      - series: 'flotilla_archive_lag_seconds{cluster="a",instance="n1"}'
+        values: '400x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaArchiveBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a}
+            exp_annotations:
+              summary: "An archive of a lacks writes that are over 5 minutes old."
+              runbook: docs/alerts.md#flotillaarchivebehind
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_archive_lag_seconds{cluster="a",instance="n1"}'
+        values: '12x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaArchiveBehind, exp_alerts: []}
+  - interval: 1m
+    input_series:
       - series: 'flotilla_storage_damaged{cluster="a",instance="n1"}'
         values: '1x30'
     alert_rule_test:
@@ -302,6 +320,24 @@ tests:
         values: '8640000x30'
     alert_rule_test:
       - {eval_time: 25m, alertname: FlotillaCertificateExpires, exp_alerts: []}
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_certificate_reload_failing{cluster="a",instance="n1"}'
+        values: '1x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaCertificateReloadFails
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1}
+            exp_annotations:
+              summary: "n1 cannot use its new certificate files."
+              runbook: docs/alerts.md#flotillacertificatereloadfails
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_certificate_reload_failing{cluster="a",instance="n1"}'
+        values: '0x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaCertificateReloadFails, exp_alerts: []}
   - interval: 1m
     input_series:
       - series: 'flotilla_clock_ahead_seconds{cluster="a",instance="n1",group="1"}'
