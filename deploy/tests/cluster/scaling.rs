@@ -162,10 +162,11 @@ fn no_acknowledged_write_is_lost_while_a_cluster_grows_drains_and_loses_a_node()
     println!("{}", demo.await_operations());
     assert_even(&phase("1 lost"), &["east-n3", "east-n5", "east-n6"]);
 
-    // Without the last of the first nodes, only replicas that were moved can answer.
+    // Without the last of the first replicas, only moved ones can answer. The drained nodes must
+    // find their leaders without PD.
     let ran = runtime.block_on(load.stop());
-    ["east-n1", "east-n2", "east-n3"].into_iter().for_each(|name| drop(demo.ctl(&["kill", name])));
-    let finals = runtime.block_on(ran.read_finals(&addresses(&demo)[4..], PATIENCE)).unwrap();
+    ["east-pd", "east-n3"].into_iter().for_each(|name| drop(demo.ctl(&["kill", name])));
+    let finals = runtime.block_on(ran.read_finals(&addresses(&demo)[..2], PATIENCE)).unwrap();
     let (history, counts) = (ran.history(), ran.counts);
     let report = linearizable::check(&history);
     println!("{counts:?}; {} operations on {} keys checked", report.operations, report.keys);

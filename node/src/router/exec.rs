@@ -116,8 +116,23 @@ impl Router {
                 // A wrong hint must not make two nodes send a command to and fro at full speed.
                 tokio::time::sleep(RETRY_PAUSE_MIN).await;
             }
-            next = Try::Again(hint);
+            next = Try::Again(hint.or_else(|| self.any_replica(session, group)));
         }
+    }
+
+    /// A node to retry at when this one has no replica of the group, and no answer has named its
+    /// leader. The map's leader may be dead or have moved, and PD may be down; any replica knows
+    /// better. The cluster port would redirect its client there, so it keeps to the map.
+    pub(super) fn any_replica(&self, session: SessionView, group: GroupId) -> Option<String> {
+        if session.door == Door::Cluster || self.places.group(group).is_some() {
+            return None;
+        }
+        let map = self.places.map()?;
+        let info = map.groups.iter().find(|info| info.id == group)?;
+        let all = info.replicas.iter().chain(&info.former);
+        let others: Vec<_> = all.filter(|replica| replica.node != self.places.node).collect();
+        let chosen = others.get(rand::random_range(0..others.len().max(1)))?;
+        Some(chosen.node.clone())
     }
 
     async fn try_in_group(

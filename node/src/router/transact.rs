@@ -127,6 +127,7 @@ impl Router {
             tokio::time::sleep(if hint.is_some() { RETRY_PAUSE_MIN } else { pause }).await;
             if hint.is_none() {
                 pause = (pause * 2).min(RETRY_PAUSE_MAX);
+                hint = self.any_replica(session, group);
             }
         }
     }
