@@ -128,6 +128,7 @@ pub(super) fn facts(
     map_facts(&mut facts, status);
     if let Some(health) = &status.health {
         member_facts(&mut facts, health);
+        home_facts(&mut facts, health);
         operation_facts(&mut facts, health);
     }
     for peer in &status.map.peers {
@@ -159,6 +160,15 @@ fn map_facts(facts: &mut Facts, status: &ClusterStatus) {
             ..Fact::new(Severity::Info, format!("Namespace `{name}` is now {not}synced."))
         };
         facts.insert(format!("namespace {}", namespace.id), fact);
+    }
+}
+
+fn home_facts(facts: &mut Facts, health: &ClusterHealth) {
+    for home in &health.homes {
+        let (namespace, state) = (&home.namespace, home.state.word());
+        let text = format!("The home of `{namespace}` is `{}`; here it is {state}.", home.name);
+        let fact = Fact { added: Some(text.clone()), ..Fact::new(Severity::Info, text) };
+        facts.insert(format!("home {namespace}"), fact);
     }
 }
 

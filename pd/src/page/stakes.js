@@ -13,7 +13,7 @@ import { count, moment, names, roughSeconds, seconds } from "./format.js";
  * @returns {Card}
  */
 function clusterCard(stake, { now_ms: now, rpo_seconds: rpo }) {
-  const { name, survivor, safe_time_ms: safe, lost_seconds: lost, homes = [], unsynced } = stake;
+  const { name, survivor, safe_time_ms: safe, lost_seconds: lost, homes, unsynced } = stake;
   const safeTime = safe === null ? "" : moment(safe / 1000);
   const age = safe === null ? "" : `${roughSeconds((now - safe) / 1000)} ago`;
   const failover = `\`flotilla failover --to ${survivor ?? "CLUSTER"}\``;

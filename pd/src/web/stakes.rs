@@ -32,6 +32,8 @@ pub struct ClusterStake {
     pub safe_time_ms: Option<u64>,
     /// Namespaces that are not synced, and so exist only there.
     pub unsynced: Vec<String>,
+    /// Namespaces whose home it is: they accept no writes until a failover.
+    pub homes: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -79,6 +81,8 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
     let has_peer = |status: &ClusterStatus| status.map.peers.iter().any(|peer| peer.counts());
     let replicated = own.is_none_or(|status| has_peer(status) && !synced.is_empty());
     let exposure = own.filter(|_| replicated).map(exposure);
+    let homes = own.or_else(|| others().find_map(ClusterView::current)).map(ClusterStatus::homes);
+    let homes = homes.unwrap_or_default().iter().filter(|home| home.home.cluster == lost.id);
     let is_within_rpo = |lag: LinkLag| lag.complete && rpo.is_none_or(|rpo| lag.at_least <= rpo);
     ClusterStake {
         name: lost.name.clone(),
@@ -89,6 +93,7 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
         survivor: safest.map(|(_, _, name)| name.clone()),
         safe_time_ms: safest.map(|(_, ms, _)| ms),
         unsynced: unsynced.iter().map(|it| it.spec.name.clone()).collect(),
+        homes: homes.map(|home| home.namespace.clone()).collect(),
     }
 }
 
