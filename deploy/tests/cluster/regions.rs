@@ -494,3 +494,31 @@ fn the_multi_database_client_of_redis_py_leaves_a_lagging_region_and_returns() {
     demo.route_answers("east", "/available?max_lag_ms=1&unreachable=fail", 503, "cannot be asked");
     demo.route_answers("east", "/available?max_lag_ms=1", 200, "");
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn in_a_cut_the_home_stays_available_and_the_other_region_fails_until_it_takes_over() {
+    let _alone = alone();
+    let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
+    demo.does(&["namespace", "home", "default", "east"]);
+    let check = "/available?max_lag_ms=1500";
+    ["east", "west"].iter().for_each(|cluster| demo.route_answers(cluster, check, 200, ""));
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    east.becomes(&["SET", "confirmed", "v"], "OK");
+    assert_eq!(east.call(&["WAITDC", "west", LONG]), "1");
+    let confirmed = token(&mut east);
+    await_token(&mut west, &confirmed);
+
+    demo.ctl(&["cut", "east", "west"]);
+    east.call(&["SET", "cut-off", "v"]);
+    let cut_off = token(&mut east);
+    demo.route_answers("west", check, 503, "peer `east`");
+    assert_eq!(http_get(&demo.cluster("east")["nodes"][0], check).unwrap().0, 200);
+
+    demo.ctl(&["kill", "east"]);
+    demo.does(&["failover", "--to", "west"]);
+    demo.route_answers("west", check, 200, "");
+    await_token(&mut west, &confirmed);
+    refuses(&mut west, &["FLOTILLA", "AFTER", &cut_off, LONG], "cannot be confirmed");
+    assert_eq!(west.call(&["MGET", "confirmed", "cut-off"]), "v nil");
+}

@@ -148,6 +148,13 @@ impl Availability {
         namespaces: &[&NamespaceInfo],
         check: &Check,
     ) -> Vec<String> {
+        if namespaces
+            .iter()
+            .filter_map(|it| map.home_of(it.id))
+            .any(|it| it.is_loading(map.incarnation))
+        {
+            return vec!["a namespace is being refilled after a failback".to_owned()];
+        }
         let home_of = |info: &&NamespaceInfo| map.home_of(info.id).map(|it| it.home.cluster);
         let homes: Vec<_> = namespaces.iter().map(home_of).collect();
         let is_a_home = homes.contains(&Some(map.cluster));
