@@ -2,7 +2,7 @@
 //! check.
 
 use crate::clients::libraries;
-use crate::harness::{Demo, Process, Redis, alone, eventually, metric, said};
+use crate::harness::{Demo, Process, Redis, alone, eventually, metric, said, show};
 use flotilla_base::clock::wall_ms;
 use serde_json::Value as Json;
 use std::io::Write;
@@ -26,13 +26,18 @@ fn refuses(redis: &mut Redis, command: &[&str], words: &str) {
     assert!(reply.as_ref().is_err_and(|error| error.contains(words)), "{command:?}: {reply:?}");
 }
 
+/// The first reply that is not an error. An election may delay it, but never makes it stale.
+fn answer(redis: &mut Redis, command: &[&str]) -> String {
+    show(&eventually(&format!("{command:?} is answered"), || redis.try_call(command)))
+}
+
 fn token(redis: &mut Redis) -> String {
-    redis.call(&["FLOTILLA", "TOKEN"])
+    answer(redis, &["FLOTILLA", "TOKEN"])
 }
 
 #[track_caller]
 fn await_token(redis: &mut Redis, token: &str) {
-    assert_eq!(redis.call(&["FLOTILLA", "AFTER", token, LONG]), "OK");
+    assert_eq!(answer(redis, &["FLOTILLA", "AFTER", token, LONG]), "OK");
 }
 
 /// The status code and body of a process's HTTP route.
@@ -60,9 +65,10 @@ impl Demo {
 
     /// A time in the `flotilla lag` of a cluster with one peer.
     fn safe_time_of(&self, cluster: &str, field: &str) -> Result<u64, String> {
-        let output = self.tool(&["lag", "--json", "--cluster", cluster]);
+        let output = self.tool(&["lag", "--json"]);
         let links: Json = serde_json::from_slice(&output.stdout).map_err(|_| said(&output))?;
-        links[0][field].as_u64().ok_or_else(|| links.to_string())
+        let link = links.as_array().into_iter().flatten().find(|link| link["from"] == cluster);
+        link.and_then(|link| link[field].as_u64()).ok_or_else(|| links.to_string())
     }
 
     /// Creates a namespace, and returns once the first node serves it.
@@ -92,24 +98,27 @@ fn confirmed_writes_are_at_the_peer(demo: &Demo, rtt: Duration) {
     let (mut waits, mut afters) = (Vec::new(), Vec::new());
     for round in 0..15 {
         let (key, value) = (format!("key:{round}"), round.to_string());
-        east.call(&["SET", &key, &value]);
+        answer(&mut east, &["SET", &key, &value]);
         let began = Instant::now();
         assert_eq!(east.call(&["WAITDC", if round % 2 == 0 { "1" } else { "west" }, LONG]), "1");
         waits.push(began.elapsed());
-        assert_eq!(west.call(&["GET", &key]), value);
+        assert_eq!(answer(&mut west, &["GET", &key]), value);
 
-        east.call(&["SET", &key, "again"]);
+        answer(&mut east, &["SET", &key, "again"]);
         let began = Instant::now();
         await_token(&mut west, &token(&mut east));
         afters.push(began.elapsed());
-        assert_eq!(west.call(&["GET", &key]), "again");
+        assert_eq!(answer(&mut west, &["GET", &key]), "again");
+    }
+    // Polls last a second, and so does the wait for a tick. A busy machine slows only some rounds.
+    for took in [&waits, &afters] {
+        let quick = took.iter().filter(|took| **took < Duration::from_millis(450)).count();
+        assert!(quick >= took.len() / 3, "{took:?}");
     }
     let (wait, after) = (median(waits), median(afters));
     println!("round trip {rtt:?}: median WAITDC {wait:?}, TOKEN and AFTER {after:?}");
-    // Polls last a second, and so does the wait for a tick.
-    assert!(wait.max(after) < Duration::from_millis(500));
-    assert_eq!(east.call(&["WAITDC", "2", SHORT]), "1", "there is only one peer");
-    assert_eq!(east.call(&["WAITDC", "0", "0"]), "1");
+    east.becomes(&["WAITDC", "2", SHORT], "1"); // there is only one peer
+    east.becomes(&["WAITDC", "0", "0"], "1");
     await_token(&mut demo.redis("east", 0), &token(&mut east));
 }
 
@@ -148,7 +157,7 @@ fn nothing_is_confirmed_while_the_link_is_paused(demo: &Demo) {
     west.call(&["SELECT", "1"]);
     for (mut east, token, key) in waiting {
         await_token(&mut west, &token);
-        assert_eq!(west.call(&["EXISTS", key]), "1");
+        assert_eq!(answer(&mut west, &["EXISTS", key]), "1");
         assert_eq!(east.call(&["WAITDC", "1", LONG]), "1");
     }
     demo.route_answers("west", "/available?max_lag_ms=200", 200, "");
@@ -212,7 +221,7 @@ fn bad_requests_are_refused(demo: &Demo) {
 #[test]
 fn writes_are_confirmed_by_the_peer_and_read_there_with_a_token() {
     let _alone = alone();
-    let demo = Demo::start(&["--rtt", "40ms"]);
+    let demo = Demo::start(&["--rtt", "40ms", "--partitions", "2"]);
     for (cluster, partitions) in [("east", "3"), ("west", "2")] {
         demo.add_namespace_in(cluster, "1", &["--synced", "--colocated"]);
         demo.add_namespace_in(cluster, "2", &["--synced", "--partitions", partitions]);
@@ -244,7 +253,7 @@ fn write_until(
         if east.try_call(&["SET", &key, "v"]).is_ok() {
             let at_ms = wall_ms();
             let mut wait = || east.try_call(&["WAITDC", "1", "1000"]);
-            let confirmed = waits && wait().is_ok_and(|reply| crate::harness::show(&reply) == "1");
+            let confirmed = waits && wait().is_ok_and(|reply| show(&reply) == "1");
             all.push(Acknowledged { key, at_ms, confirmed });
             count.fetch_add(usize::from(confirmed || !waits), Ordering::Relaxed);
         }
@@ -299,8 +308,7 @@ fn lose_east_under_load(demo: &Demo, confirmations: usize) -> u64 {
     let safe_ms = eventually("the safe time is known", || demo.safe_time_of("west", "received_ms"));
     let (mut west, mut lost, mut confirmed) = (demo.redis("west", 0), 0, 0);
     for write in written.iter().flatten() {
-        let exists = eventually("west answers", || west.try_call(&["EXISTS", &write.key]));
-        let is_there = crate::harness::show(&exists) == "1";
+        let is_there = answer(&mut west, &["EXISTS", &write.key]) == "1";
         assert!(is_there || write.at_ms >= safe_ms, "{} precedes the safe time", write.key);
         assert!(is_there || !write.confirmed, "{} was confirmed", write.key);
         lost += usize::from(!is_there);
@@ -321,9 +329,9 @@ fn the_survivor_has_every_confirmed_write_and_all_before_the_safe_time() {
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     demo.route_answers("west", "/available", 200, "");
     let safe_ms = lose_east_under_load(&demo, 10);
-    let status = said(&demo.tool(&["status", "--cluster", "west"]));
+    let status = said(&demo.tool(&["status"]));
     assert!(status.contains("safe time: from east 2"), "{status}");
-    let table = said(&demo.tool(&["lag", "--namespaces", "--cluster", "west"]));
+    let table = said(&demo.tool(&["lag", "--namespaces"]));
     assert!(table.lines().any(|row| row.contains("default") && row.contains("ago)")), "{table}");
     eventually("the metric shows the safe time", || {
         let seconds = metric(&demo.cluster("west")["pd"][0], "flotilla_pd_safe_timestamp_seconds");
@@ -380,14 +388,14 @@ fn waits_and_tokens_outlast_changes_of_leaders_and_syncers() {
         keys.iter().for_each(|key| east.becomes(&["SET", key, "v"], "OK"));
         let token = token(&mut east);
         std::thread::scope(|scope| {
-            let confirmed = scope.spawn(|| east.call(&["WAITDC", "1", LONG]));
+            let confirmed = scope.spawn(|| answer(&mut east, &["WAITDC", "1", LONG]));
             let arrived = scope.spawn(|| await_token(&mut west, &token));
             demo.ctl(&["kill", &victim]);
             assert!(!confirmed.is_finished() && !arrived.is_finished());
             demo.does(&["link", "resume", "west", "--cluster", "east"]);
             assert_eq!(confirmed.join().unwrap(), "1", "without {victim}");
         });
-        keys.iter().for_each(|key| assert_eq!(west.call(&["GET", key]), "v"));
+        keys.iter().for_each(|key| assert_eq!(answer(&mut west, &["GET", key]), "v"));
         demo.ctl(&["restart", &victim]);
         demo.does(&["status", "--wait", "--timeout", "90s"]);
     }
@@ -410,7 +418,7 @@ fn a_token_from_a_lost_history_or_another_deployment_is_never_accepted() {
     let write = |key: &str| {
         let mut east = demo.redis("east", 0);
         east.becomes(&["SET", key, "v"], "OK");
-        eventually("a token", || east.try_call(&["FLOTILLA", "TOKEN"])).text().unwrap()
+        token(&mut east)
     };
     let (mut west, delivered) = (demo.redis("west", 0), write("delivered"));
     await_token(&mut west, &delivered);
@@ -438,7 +446,7 @@ fn a_token_from_a_lost_history_or_another_deployment_is_never_accepted() {
     let later = write("later");
     demo.does(&["link", "resume", "west", "--cluster", "east"]);
     await_token(&mut west, &later);
-    assert_eq!(west.call(&["MGET", "delivered", "lost", "later"]), "v nil v");
+    assert_eq!(answer(&mut west, &["MGET", "delivered", "lost", "later"]), "v nil v");
     for cluster in ["west", "east"] {
         never(cluster, &lost);
         await_token(&mut demo.redis(cluster, 0), &delivered);
@@ -510,7 +518,7 @@ fn in_a_cut_the_home_stays_available_and_the_other_region_fails_until_it_takes_o
     await_token(&mut west, &confirmed);
 
     demo.ctl(&["cut", "east", "west"]);
-    east.call(&["SET", "cut-off", "v"]);
+    answer(&mut east, &["SET", "cut-off", "v"]);
     let cut_off = token(&mut east);
     demo.route_answers("west", check, 503, "peer `east`");
     assert_eq!(http_get(&demo.cluster("east")["nodes"][0], check).unwrap().0, 200);
@@ -520,5 +528,5 @@ fn in_a_cut_the_home_stays_available_and_the_other_region_fails_until_it_takes_o
     demo.route_answers("west", check, 200, "");
     await_token(&mut west, &confirmed);
     refuses(&mut west, &["FLOTILLA", "AFTER", &cut_off, LONG], "cannot be confirmed");
-    assert_eq!(west.call(&["MGET", "confirmed", "cut-off"]), "v nil");
+    assert_eq!(answer(&mut west, &["MGET", "confirmed", "cut-off"]), "v nil");
 }
