@@ -24,13 +24,16 @@ fn browse(script: &str, demo_args: &[&str]) {
 
 #[test]
 fn the_dashboard_follows_a_cut_a_catch_up_and_the_loss_of_a_region() {
-    browse("outage.js", &[]);
+    browse("outage.js", &["--nodes", "1", "--partitions", "2"]);
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_dashboard_shows_three_regions_also_on_a_phone_and_in_dark_mode() {
-    browse("three_regions.js", &["--datacenters", "east,west,north", "--nodes", "1"]);
+    browse(
+        "three_regions.js",
+        &["--datacenters", "east,west,north", "--nodes", "1", "--partitions", "1"],
+    );
 }
 
 #[test]

@@ -64,7 +64,7 @@ async function checkChartedLag(page, { at, errorMs }) {
   await page.reload();
   await shows(lagChart(page, "east", "west"), /Lag \d/);
   const all = await readChart(lagChart(page, "east", "west"), at);
-  const points = all.filter((point) => point.at <= at + CUT_SECONDS * 1000);
+  const points = all.filter((point) => point.at < at + CUT_SECONDS * 1000);
   const known = points.filter(({ value }) => value !== null);
   assert.equal(points.length, CUT_SECONDS);
   assert.equal(known.length, CUT_SECONDS, `the chart has gaps: ${JSON.stringify(points)}`);

@@ -65,7 +65,8 @@ test(async (open) => {
   await demo("heal");
   await shows(page.locator("h1"), /^All links live/);
 
-  await flotilla("namespace", "home", "default", "east", "--cluster", "east");
+  // It is refused until every link has recovered.
+  await eventually(() => flotilla("namespace", "home", "default", "east"));
   await shows(page.locator(".stake").first(), /Home of default/);
   await shows(cluster(page, "west"), /default: home east, read-only here/);
   await shows(page.locator("#events"), /The home of default is east/);
