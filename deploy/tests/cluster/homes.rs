@@ -193,7 +193,8 @@ fn switchovers_under_load_lose_no_write_and_never_have_two_writers() {
         // Two operators at once, to the two clusters that are not the home.
         let state = demo.state.as_str();
         let operators = [1, 2].map(|step| {
-            let words = ["switchover", "--to", names[(rounds + step) % 3], "--state", state];
+            let words =
+                ["switchover", "--force", "--to", names[(rounds + step) % 3], "--state", state];
             scope.spawn(move || crate::harness::flotilla(&words))
         });
         let outputs = operators.map(|operator| operator.join().unwrap());

@@ -1,6 +1,6 @@
 // BullMQ completes 600 jobs while the test moves the queue's home. Each cluster runs a worker, and
-// the producer turns to the other cluster when it gets READONLY. The jobs come in three waves, and a
-// line on standard input starts each after the first, so that no move comes after the last job.
+// the producer turns to the other cluster when it gets READONLY. The jobs come in three waves, and
+// a line on standard input starts each after the first, so that no move comes after the last job.
 
 const assert = require("node:assert/strict");
 const readline = require("node:readline");
@@ -25,7 +25,8 @@ run(async () => {
   const recovery = { lockDuration: 2000, stalledInterval: 1000, maxStalledCount: ATTEMPTS_MAX };
   const options = { concurrency: 4, runRetryDelay: 200, ...recovery };
   const work = async (job) => sleep(20, job.data.n * 2);
-  const workers = clusters.map((connection) => new Worker("moves", work, { connection, ...options }));
+  const start = (connection) => new Worker("moves", work, { connection, ...options });
+  const workers = clusters.map(start);
   for (const client of [...queues, ...workers]) client.on("error", report);
 
   let home = 0;

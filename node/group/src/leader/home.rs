@@ -150,14 +150,20 @@ impl Leader {
         }
     }
 
-    /// Wakes a client at once that waits in order to write, if another cluster is the home. It then
-    /// repeats its command, and gets the error.
+    /// Turns away a client that waits in order to write, if the group is closed. Outside the home
+    /// it is woken, and so gets the error. In a home that is not open yet it polls again later.
     pub(super) fn refuse_wait(&self, wait: &Wait) -> Option<Told> {
-        self.gate.refusal.as_ref()?;
+        if !self.gate.closed {
+            return None;
+        }
         let first_condition = || StreamWait::decode(wait.keys.get(wait.keys.len() / 2)?);
         let writes =
             wait.ty != Type::Stream || matches!(first_condition()?, StreamWait::Undelivered(_));
-        wait.keys.first().filter(|_| writes).cloned().map(Told::Ready)
+        let key = wait.keys.first().filter(|_| writes)?;
+        Some(match self.gate.refusal {
+            Some(_) => Told::Ready(key.clone()),
+            None => Told::NotLeader { leader: None },
+        })
     }
 }
 

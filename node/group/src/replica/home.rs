@@ -1,4 +1,4 @@
-//! Passes the map's home of a namespace to a group's evaluator, and reads what the group made of it.
+//! Passes the map's home of a namespace to a group's evaluator, and reads the group's state.
 
 use super::Group;
 use crate::leader::Work;

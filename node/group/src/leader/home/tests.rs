@@ -128,6 +128,9 @@ fn blocked_writers_are_woken_when_the_home_moves_and_readers_keep_waiting() {
     let mut in_group = solo.wait(stream(StreamWait::Undelivered("g".into())));
     assert_eq!(in_group.try_recv(), Ok(Told::Ready("s".into())));
     assert!(solo.wait(stream(StreamWait::After([0; 16]))).try_recv().is_err());
+    solo.assign(2, 1);
+    let opening = solo.wait(wait(words("q"), Type::List)).try_recv();
+    assert_eq!(opening, Ok(Told::NotLeader { leader: None }));
 }
 
 #[test]
