@@ -19,15 +19,33 @@ fn weed() -> PathBuf {
     weed
 }
 
+const SERVERS: [&str; 4] = ["s3", "master", "volume", "filer"];
+
+/// SeaweedFS, with two ports for each of its servers from `port` on.
+struct Server {
+    process: Process,
+    port: u16,
+}
+
+impl Drop for Server {
+    /// No option moves these sockets out of `/tmp`.
+    fn drop(&mut self) {
+        self.process.kill();
+        for (port, server) in (self.port + 1..).step_by(2).zip(SERVERS) {
+            let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{server}-grpc-{port}.sock"));
+        }
+    }
+}
+
 /// Starts SeaweedFS, and returns the endpoint of its S3 server.
-fn start_server(dir: &TempDir) -> (Process, String) {
+fn start_server(dir: &TempDir) -> (Server, String) {
     let port = free_ports(8);
     std::fs::write(path(dir, "identities.json"), IDENTITIES).unwrap();
     let fixed = "server -s3 -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false \
                  -s3.port.iceberg=0 -master.volumeSizeLimitMB=64 -volume.max=32";
     let mut args = vec![format!("-logdir={}", dir.path().display())];
     args.extend(fixed.split_whitespace().map(str::to_owned));
-    for (offset, server) in (0..).step_by(2).zip(["s3", "master", "volume", "filer"]) {
+    for (offset, server) in (0..).step_by(2).zip(SERVERS) {
         args.push(format!("-{server}.port={}", port + offset));
         args.push(format!("-{server}.port.grpc={}", port + offset + 1));
     }
@@ -38,10 +56,8 @@ fn start_server(dir: &TempDir) -> (Process, String) {
         args.push(format!("-{option}={}", path(dir, name)));
     }
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    (
-        Process::start_program(&weed(), &args, &dir.path().join("output")),
-        format!("http://127.0.0.1:{port}"),
-    )
+    let process = Process::start_program(&weed(), &args, &dir.path().join("output"));
+    (Server { process, port }, format!("http://127.0.0.1:{port}"))
 }
 
 #[test]
@@ -74,7 +90,11 @@ fn backups_and_archives_are_kept_in_s3() {
         let output =
             curl.args(["-u", "test-key:test-secret", &format!("{endpoint}/backups")]).output();
         let output = output.expect("curl runs");
-        output.status.success().then_some(()).ok_or_else(|| said(&output) + &server.output())
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or_else(|| said(&output) + &server.process.output())
     });
 
     let mut source = node.database("0");
