@@ -9,6 +9,17 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 impl Report {
+    /// A name that PD checks when the process registers.
+    fn name(&mut self, key: &str, name: &str) {
+        self.set(key, name);
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+        if name.len() > 64 || !name.chars().all(is_plain) {
+            self.problems.push(format!(
+                "{key} ({name:?}) must be 1 to 64 characters of a-z A-Z 0-9 . _ -, or PD refuses it"
+            ));
+        }
+    }
+
     fn tls(&mut self, files: &TlsFiles) {
         for (key, path) in ["tls.ca", "tls.cert", "tls.key"].into_iter().zip(files.paths()) {
             self.path(key, Some(path));
@@ -60,9 +71,9 @@ impl Report {
 /// The report on a node's configuration.
 pub fn node(config: &NodeConfig) -> Report {
     let mut report = Report::default();
-    report.set("name", &config.name);
+    report.name("name", &config.name);
     report.set("cluster", config.cluster);
-    report.set("datacenter", &config.datacenter);
+    report.name("datacenter", &config.datacenter);
     report.dir(Some(&config.dir));
     report.pds(&config.pd);
     config.addresses().iter().for_each(|(key, address)| report.address(key, address));
@@ -109,7 +120,7 @@ fn node_resources(report: &mut Report, config: &NodeConfig) {
 /// The report on a PD's configuration.
 pub fn pd(config: &flotilla_pd::Config) -> Report {
     let mut report = Report::default();
-    report.set("name", &config.name);
+    report.name("name", &config.name);
     report.set("cluster", config.cluster);
     report.set("cluster_name", &config.cluster_name);
     report.set("incarnation", config.incarnation);
@@ -155,9 +166,9 @@ pub fn pd(config: &flotilla_pd::Config) -> Report {
 /// The report on a syncer's configuration.
 pub fn syncer(config: &flotilla_syncer::Config) -> Report {
     let mut report = Report::default();
-    report.set("name", &config.name);
+    report.name("name", &config.name);
     report.set("cluster", config.cluster);
-    report.set("datacenter", &config.datacenter);
+    report.name("datacenter", &config.datacenter);
     report.dir(config.dir.as_deref());
     report.pds(&config.pd);
     let advertised = config.advertise.as_ref().unwrap_or(&config.listen);

@@ -79,7 +79,13 @@ impl Source {
     }
 
     fn explain(&self, error: &toml::de::Error) -> ConfigError {
-        self.error(error.span().map_or(0, |span| span.start), error.message())
+        let at = error.span().map_or(0, |span| span.start);
+        // A key that is missing at the top level has no line.
+        if at == 0 && error.message().starts_with("missing field") {
+            let message = error.message().to_owned();
+            return ConfigError::Parse { path: self.path.clone(), message };
+        }
+        self.error(at, error.message())
     }
 
     fn error(&self, at: usize, message: &str) -> ConfigError {
