@@ -260,15 +260,26 @@ pub fn follower(dir: &Path, args: &[&str]) -> Process {
     Process::start(&[&["import", "--follow", "--json", "--dir", &state], args].concat(), &log)
 }
 
+/// Waits until the snapshot is copied. That may take any time, as long as it makes progress.
+fn wait_for_snapshot(importer: &mut Process) {
+    let mut output = String::new();
+    while !output.contains("following the source") {
+        output = eventually("the copy makes progress", || {
+            assert!(importer.ended().is_none(), "the importer ended: {}", importer.output());
+            Some(importer.output()).filter(|now| *now != output).ok_or_else(|| output.clone())
+        });
+    }
+}
+
 /// Waits until the importer has copied a write that is made now.
 pub fn caught_up(importer: &mut Process, source: &Server, target: &str) {
+    wait_for_snapshot(importer);
     let mark = source.run("INCR mark");
     let mut target = Redis::new(target);
     eventually("the importer catches up", || {
         assert!(importer.ended().is_none(), "the importer ended: {}", importer.output());
-        let is_following = importer.output().contains("following the source");
         let copied = target.try_call(&["GET", "mark"]).is_ok_and(|reply| show(&reply) == mark);
-        (is_following && copied).then_some(()).ok_or_else(|| importer.output())
+        copied.then_some(()).ok_or_else(|| importer.output())
     });
 }
 
