@@ -17,6 +17,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// still in flight.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(90);
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// One attempt to copy a large key may take longer than the whole timeout.
+const ATTEMPTS_MIN: usize = 5;
 const READ_BUFFER_BYTES: usize = 64 << 10;
 /// A larger DUMP payload goes to a temporary file.
 const PAYLOAD_IN_MEMORY_MAX: u64 = 128 << 10;
@@ -293,11 +295,13 @@ impl Client {
         database: &str,
         mut work: impl FnMut(&mut Connection) -> Result<T>,
     ) -> Result<T> {
-        let mut failing_since = None;
+        let (mut failing_since, mut attempts) = (None, 0);
         loop {
+            attempts += 1;
             match self.attempt(database, &mut work) {
                 Err(Error::Unavailable(_))
-                    if failing_since.get_or_insert_with(Instant::now).elapsed() < self.timeout =>
+                    if failing_since.get_or_insert_with(Instant::now).elapsed() < self.timeout
+                        || attempts < ATTEMPTS_MIN =>
                 {
                     std::thread::sleep(RETRY_PAUSE);
                 }

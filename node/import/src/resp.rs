@@ -15,6 +15,8 @@ const REPLY_BYTES_MAX: usize = 2 * COMMAND_REPLY_BYTES_MAX;
 pub(crate) struct Pipeline {
     pub(crate) bytes: Vec<u8>,
     pub(crate) commands: usize,
+    /// Where each command starts in `bytes`.
+    starts: Vec<usize>,
 }
 
 impl Pipeline {
@@ -30,6 +32,7 @@ impl Pipeline {
 
     /// Adds the command whose arguments are `first` and then `rest`.
     pub(crate) fn push_with(&mut self, first: &[&[u8]], rest: &[Bytes]) {
+        self.starts.push(self.bytes.len());
         self.header('*', first.len() + rest.len());
         for arg in first.iter().copied().chain(rest.iter().map(|arg| &arg[..])) {
             self.header('$', arg.len());
@@ -37,6 +40,13 @@ impl Pipeline {
             self.bytes.extend_from_slice(b"\r\n");
         }
         self.commands += 1;
+    }
+
+    /// The commands from number `first` on, which must exist.
+    pub(crate) fn tail(&self, first: usize) -> Pipeline {
+        let offset = self.starts[first];
+        let starts: Vec<usize> = self.starts[first..].iter().map(|start| start - offset).collect();
+        Pipeline { bytes: self.bytes[offset..].to_vec(), commands: starts.len(), starts }
     }
 
     fn header(&mut self, kind: char, count: usize) {

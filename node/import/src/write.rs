@@ -1,13 +1,14 @@
 //! Writes copies of keys to the target. Each copy replaces its key, so it may be repeated after any
 //! failure, also one whose outcome is unknown.
 
-use crate::client::{Client, Connection};
+use crate::client::{Client, Connection, RETRY_PAUSE};
 use crate::error::{Result, shown};
 use crate::resp::Pipeline;
 use crate::value::Record;
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
 use flotilla_eval::RdbItem;
+use flotilla_protocol::resp::Reply;
 
 /// A pipeline is sent when it has so many bytes or commands.
 pub(crate) const PIPELINE_BYTES: usize = 1 << 20;
@@ -15,11 +16,24 @@ pub(crate) const PIPELINE_COMMANDS: usize = 1024;
 /// One command adds at most so many words to a large key, or about so many bytes of rows.
 const PART_WORDS: usize = 1024;
 const PART_BYTES: usize = 256 << 10;
+/// How often the end of one pipeline is sent again after `-TRYAGAIN`.
+const RESENDS_MAX: usize = 8;
 
 /// Sends a pipeline, and returns its first error. `keys` has the key of each command, or the one
 /// key of all.
 fn execute(connection: &mut Connection, pipeline: &Pipeline, keys: &[&Bytes]) -> Result<()> {
-    let replies = connection.exchange(pipeline)?;
+    let mut replies = connection.exchange(pipeline)?;
+    // A busy target must not make a large key start again, or it might never finish. Commands at
+    // the end that were certainly not applied can be sent again without changing their order.
+    for _ in 0..RESENDS_MAX {
+        let Some(first) = replies.iter().position(Reply::is_error) else { break };
+        if !replies[first..].iter().all(Reply::is_try_again) {
+            break;
+        }
+        std::thread::sleep(RETRY_PAUSE);
+        replies.truncate(first);
+        replies.extend(connection.exchange(&pipeline.tail(first))?);
+    }
     replies.into_iter().zip(keys.iter().cycle()).try_for_each(|(reply, key)| {
         connection.check(reply, || format!("key \"{}\"", shown(key))).map(drop)
     })
@@ -70,7 +84,7 @@ fn write_in_parts(connection: &mut Connection, record: &Record) -> Result<()> {
         |parts: &mut Parts<'_>| execute(connection, &std::mem::take(&mut parts.pipeline), &[key]);
     record.value.walk(key, |item| {
         parts.add(item);
-        let Pipeline { bytes, commands } = &parts.pipeline;
+        let Pipeline { bytes, commands, .. } = &parts.pipeline;
         let is_full = bytes.len() >= PIPELINE_BYTES || *commands >= PIPELINE_COMMANDS;
         if is_full { send(&mut parts) } else { Ok(()) }
     })?;
@@ -156,5 +170,74 @@ impl<'k> Parts<'k> {
         }
         self.words.clear();
         self.bytes = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::endpoint::{Access, Endpoint};
+    use crate::resp::{items, read_reply, text};
+    use crate::value::Value;
+    use std::io::{BufReader, Write};
+    use std::net::TcpListener;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    /// Copies a list in several parts to a server that answers its second RPUSH with `error`, and
+    /// so all later ones of that pipeline if `to_the_end`. Returns how often the copy started.
+    fn starts_of_copy(error: &'static str, to_the_end: bool) -> usize {
+        const PARTS: usize = 5;
+        let elements: Vec<Bytes> = (0..PARTS * PART_WORDS).map(|n| n.to_string().into()).collect();
+        let mut payload = [&[1, 0x80][..], &(elements.len() as u32).to_be_bytes()].concat();
+        elements.iter().for_each(|one| payload.extend([&[one.len() as u8], &one[..]].concat()));
+        payload.extend([0; 10]);
+        let len = payload.len() as u64;
+        let value = Value::of_payload(Arc::new(Bytes::from(payload)), len).unwrap();
+        let record = Record::new("list".into(), None, value).unwrap();
+
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("redis://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            let (mut list, mut pushes, mut starts) = (Vec::new(), 0, 0);
+            for socket in listener.incoming() {
+                let mut socket = BufReader::new(socket.unwrap());
+                while let Ok(command) = read_reply(&mut socket) {
+                    let args: Vec<Bytes> = items(&command).iter().map(text).collect();
+                    let mut reply = "+OK";
+                    if args[0] == "DEL" {
+                        starts += 1;
+                        list.clear();
+                    } else if args[0] == "RPUSH" {
+                        pushes += 1;
+                        if pushes == 2 || to_the_end && (2..=PARTS).contains(&pushes) {
+                            reply = error;
+                        }
+                        if !reply.starts_with("-TRYAGAIN") {
+                            list.extend_from_slice(&args[2..]);
+                        }
+                    }
+                    socket.get_mut().write_all(format!("{reply}\r\n").as_bytes()).unwrap();
+                }
+                if pushes > PARTS {
+                    break;
+                }
+            }
+            (list, starts)
+        });
+        let endpoints = vec![Endpoint::parse(&url, &Access::default()).unwrap()];
+        let mut target = Client::new("target", endpoints, Duration::from_secs(60), "test");
+        write(&mut target, "0", &[record], &[]).unwrap();
+        drop(target);
+        let (list, starts) = server.join().unwrap();
+        assert!(list == elements, "the list differs after {error}");
+        starts
+    }
+
+    #[test]
+    fn a_large_list_continues_only_after_parts_that_were_certainly_not_applied() {
+        assert_eq!(starts_of_copy("-TRYAGAIN not applied", true), 1);
+        assert_eq!(starts_of_copy("-TRYAGAIN not applied", false), 2);
+        assert_eq!(starts_of_copy("-UNKNOWN outcome", true), 2);
     }
 }
