@@ -299,21 +299,26 @@ fn lose_east_under_load(demo: &Demo, confirmations: usize) -> u64 {
         drop(stopper);
         (cut_ms, writers.map(|writer| writer.join().unwrap()))
     });
+    let known = || demo.safe_time_of("west", "received_ms");
+    let before_ms = eventually("the safe time is known", known);
     // Nothing of the survivor's memory may be needed.
     for kind in ["pd", "syncers", "nodes"] {
         let name = demo.name_of("west", kind, 0);
         demo.ctl(&["kill", &name]);
         demo.ctl(&["restart", &name]);
     }
-    let safe_ms = eventually("the safe time is known", || demo.safe_time_of("west", "received_ms"));
-    let (mut west, mut lost, mut confirmed) = (demo.redis("west", 0), 0, 0);
-    for write in written.iter().flatten() {
-        let is_there = answer(&mut west, &["EXISTS", &write.key]) == "1";
-        assert!(is_there || write.at_ms >= safe_ms, "{} precedes the safe time", write.key);
-        assert!(is_there || !write.confirmed, "{} was confirmed", write.key);
-        lost += usize::from(!is_there);
-        confirmed += usize::from(write.confirmed);
+    let mut west = demo.redis("west", 0);
+    let is_lost = |write: &&Acknowledged| answer(&mut west, &["EXISTS", &write.key]) == "0";
+    let lost: Vec<_> = written.iter().flatten().filter(is_lost).collect();
+    let safe_ms = eventually("the safe time is known again", || {
+        known().and_then(|ms| ensure(ms >= before_ms, ms).map(|()| ms))
+    });
+    for write in &lost {
+        assert!(write.at_ms >= safe_ms, "{} precedes the safe time", write.key);
+        assert!(!write.confirmed, "{} was confirmed", write.key);
     }
+    let confirmed = written.iter().flatten().filter(|write| write.confirmed).count();
+    let lost = lost.len();
     println!(
         "{} writes, {confirmed} confirmed, {lost} lost; the safe time is {} ms before the cut",
         written.iter().flatten().count(),
@@ -335,12 +340,13 @@ fn the_survivor_has_every_confirmed_write_and_all_before_the_safe_time() {
     assert!(table.lines().any(|row| row.contains("default") && row.contains("ago)")), "{table}");
     eventually("the metric shows the safe time", || {
         let seconds = metric(&demo.cluster("west")["pd"][0], "flotilla_pd_safe_timestamp_seconds");
-        ensure(seconds.contains(&(safe_ms as f64 / 1000.0)), seconds)
+        ensure(seconds.iter().filter(|it| it.is_finite()).count() == 2, &seconds)?;
+        ensure(seconds.iter().any(|it| *it >= safe_ms as f64 / 1000.0), seconds)
     });
     demo.route_answers("west", "/available?unreachable=fail", 503, "cannot be asked");
     demo.does(&["link", "fence", "east", "--cluster", "west"]);
     demo.route_answers("west", "/available?unreachable=fail", 200, "");
-    assert_eq!(demo.safe_time_of("west", "received_ms"), Ok(safe_ms));
+    assert!(demo.safe_time_of("west", "received_ms").unwrap() >= safe_ms);
     refuses(&mut demo.redis("west", 0), &["WAITDC", "east", "1"], "is fenced");
 }
 
