@@ -55,7 +55,7 @@ fn config_check_shows_the_values_in_effect_and_never_a_password() {
     assert_eq!(values["tls.ca"], dir.join("ca.pem").to_str().unwrap());
     assert_eq!(values["advertise.rpc"], "10.0.0.1:7380");
     for part in
-        ["requirepass_file", "requirepass_env", "expires in 9 days", "advertise.cluster_resp"]
+        ["requirepass_file", "requirepass_env", "node-n1.pem expires in", "advertise.cluster_resp"]
     {
         assert!(warnings.contains(part), "{part}: {warnings}");
     }
