@@ -368,6 +368,8 @@ impl World {
                 Some(row.statement.home) == home
                     && row.is_open(own.incarnation) == is_home
                     && row.cut_off.is_empty()
+                    // Otherwise no syncer would find a position to ship the log from.
+                    && row.discarded_by <= self.clusters[at.0][at.1].state.meta.own
             };
             if !row.as_ref().is_some_and(is_right) {
                 return broken("stuck", format!("{at:?} has {row:?} under {home:?}"));

@@ -246,7 +246,10 @@ pub(crate) fn discard(
     order: Discard,
 ) -> io::Result<()> {
     let Some(row) = HomeRow::read(view)? else { return Ok(()) };
-    let data = [keys::HEAD, keys::ELEMENT].into_iter().chain(keys::EXPIRY..=LAST_INDEX_KIND);
+    // A range of slots, even an empty one, makes the entry count as a write of this cluster. Sync
+    // snapshots then have a watermark at or above `discarded_by`, which tells them from older ones.
+    view.delete_range(keys::of_slots(keys::HEAD, context.slots));
+    let data = [keys::ELEMENT].into_iter().chain(keys::EXPIRY..=LAST_INDEX_KIND);
     let claims = [keys::MERGE, keys::LEVELLED, keys::LEVELS, keys::RECEIPTS, keys::HOME_STATEMENT];
     for kind in data.chain(claims) {
         if has_rows(view, kind)? {
