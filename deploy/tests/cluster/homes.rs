@@ -59,6 +59,7 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     west.call(&["SET", "k", "v"]);
     assert_eq!(demo.moves_home(&["namespace", "home", "default", "east"])["changed"], true);
+    demo.status_says("home of default: east (epoch 1), read-only here");
     assert_eq!([east.call(&["GET", "k"]), west.call(&["GET", "k"])], ["v", "v"]);
     for write in [
         &["SET", "k", "w"][..],

@@ -93,6 +93,20 @@ impl Clusters {
         Ok(snapshot)
     }
 
+    /// Tells the PDs of the target's peers at once what their groups will report within a second.
+    /// Routers check commands of several steps, such as FLUSHALL, against the map.
+    async fn announce(&self, target: &ClusterStatus, homes: &[(String, Home)]) {
+        let tell = |id: ClusterId| async move {
+            for (name, home) in homes.iter().cloned() {
+                self.call(id, PdRequest::SetHome { name, home, failed_over_from: None }).await?;
+            }
+            anyhow::Ok(())
+        };
+        let peers = target.map.peers.iter().filter(|peer| peer.counts());
+        // A failure only leaves that PD to learn it from its groups.
+        let _ = tokio::time::timeout(ANSWER_MAX, join_all(peers.map(|peer| tell(peer.id)))).await;
+    }
+
     /// Waits until each of these namespaces accepts writes in `target`.
     pub(super) async fn wait_until_open(
         &self,
@@ -103,12 +117,16 @@ impl Clusters {
         let progress = Progress::start("opening", "namespaces");
         loop {
             let (open, reason) = match self.status(target).await {
-                Ok(status) => count_open(&status, homes)?,
+                Ok(status) => {
+                    let (open, reason) = count_open(&status, homes)?;
+                    if open == homes.len() {
+                        self.announce(&status, homes).await;
+                        return Ok(());
+                    }
+                    (open, reason)
+                }
                 Err(error) => (0, exit::in_a_line(&error)),
             };
-            if open == homes.len() {
-                return Ok(());
-            }
             if Instant::now() >= deadline {
                 return Err(timed_out(&reason));
             }
