@@ -129,11 +129,11 @@ fn a_node_that_has_said_that_it_stops_is_free_to_start_elsewhere() {
 }
 
 #[test]
-fn another_directory_is_told_to_end_for_good() {
+fn another_directory_must_wait_while_the_known_process_is_alive() {
     let mut world = east();
     let PdRequest::RegisterNode { node, .. } = n1(&world, 3) else { unreachable!() };
     let answer = world.ask_as(2, PdRequest::RegisterNode { node, directory: 1 });
-    assert!(matches!(answer, PdResponse::Taken { may_pass: false, .. }), "{answer:?}");
+    assert!(matches!(answer, PdResponse::Taken { may_pass: true, .. }), "{answer:?}");
 }
 
 #[test]
