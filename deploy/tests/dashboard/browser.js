@@ -1,6 +1,6 @@
 // What the dashboard's tests share: Chromium, the demo's commands, and waiting for conditions.
 
-/* global document */
+/* global KeyboardEvent, document, scrollTo */
 
 const assert = require("node:assert/strict");
 const { execFile } = require("node:child_process");
@@ -27,8 +27,9 @@ const demo = (...words) => run(FLOTILLA_BIN, ["demo-ctl", "--state", FLOTILLA_ST
 
 async function set(cluster, key, value) {
   const [host, port] = clusters.find(({ name }) => name === cluster).nodes[0].resp.split(":");
-  const { stdout } = await run("redis-cli", ["-h", host, "-p", port, "SET", key, value]);
-  assert.equal(stdout.trim(), "OK");
+  const running = run("redis-cli", ["-h", host, "-p", port, "-x", "SET", key]);
+  running.child.stdin.end(value);
+  assert.equal((await running).stdout.trim(), "OK");
 }
 
 /** Repeats `check` until it does not throw, and returns its result. */
@@ -68,19 +69,26 @@ async function legend(figure) {
 
 /** Reads a chart with the keyboard, from its newest point back to the time `since`. */
 async function readChart(figure, since) {
-  const points = [];
   await figure.press("End");
-  for (let point = await legend(figure); point.at >= since; point = await legend(figure)) {
-    assert.notEqual(point.at, points[0]?.at, "the chart starts too late");
-    points.unshift(point);
-    await figure.page().keyboard.press("ArrowLeft");
-  }
+  // In one call, since a round trip to the browser for each point would take seconds.
+  const points = await figure.evaluate((element, first) => {
+    const read = [];
+    for (;;) {
+      const value = element.querySelector("data").getAttribute("value");
+      const at = Date.parse(element.querySelector("time")?.dateTime);
+      if (at < first) return read;
+      if (!(at < (read[0]?.at ?? Infinity))) throw new Error("the chart starts too late");
+      read.unshift({ at, value: value === null ? null : Number(value) });
+      element.dispatchEvent(new KeyboardEvent("keydown", { key: "ArrowLeft" }));
+    }
+  }, since);
   await figure.blur();
   return points;
 }
 
 async function screenshot(page, name) {
   if (!FLOTILLA_SCREENSHOTS) return;
+  await page.evaluate(() => scrollTo(0, 0));
   await page.screenshot({ path: path.join(FLOTILLA_SCREENSHOTS, `${name}.png`), fullPage: true });
 }
 

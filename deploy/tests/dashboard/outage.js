@@ -9,6 +9,7 @@ const {
 
 const CUT_SECONDS = Number(process.env.FLOTILLA_DASHBOARD_CUT_SECONDS ?? 30);
 const LAG_ERROR_MAX_SECONDS = 2;
+const [LARGE_WRITES, LARGE_BYTES] = [60, 256 << 10];
 const HOSTILE = "<img src=x onerror=alert(1)>\"'`</h3><script>alert(2)</script>";
 
 const stake = (page, n) => page.locator(".stake").nth(n);
@@ -37,10 +38,10 @@ async function cut(page) {
   await demo("cut", "west", "east");
   await set("east", "secret-key", "secret-value-1");
   await set("west", "secret-key", "secret-value-2");
-  // A backlog that cannot be compressed, so that catching up takes a while.
-  for (let n = 0; Date.now() < before + CUT_SECONDS * 1000; n += 1) {
-    await set("east", `large:${n}`, randomBytes(24000).toString("base64"));
-    await sleep(400);
+  // A backlog of many batches that cannot be compressed, so that catching up has a pace.
+  for (let n = 1; n <= LARGE_WRITES; n += 1) {
+    await set("east", `large:${n}`, randomBytes(LARGE_BYTES));
+    await sleep(Math.max(0, before + (CUT_SECONDS * 1000 * n) / LARGE_WRITES - Date.now()));
   }
   await shows(page.locator("h1"), /^east cannot reach west/);
   await shows(stake(page, 0), /[\d.]+ s of writes at stake Beyond the RPO/);
@@ -52,7 +53,7 @@ async function cut(page) {
 }
 
 async function catchUp(page) {
-  await demo("wan", "east", "west", "--rate", "1mbit");
+  await demo("wan", "east", "west", "--rate", "10mbit");
   await demo("heal");
   await shows(link(page, "east", "west"), /catching up .*Caught up in (\d|< 1)/);
   await screenshot(page, "catching-up");

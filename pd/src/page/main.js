@@ -117,7 +117,7 @@ function show() {
   showProblems(overview);
   byId("unzoom").hidden = zoom === null;
   draw(byId("unzoom"), [zoom && `${moment(zoom[0])} to ${moment(zoom[1])}: reset zoom`]);
-  const resolution = frame.step === 1 ? "One point per second" : "One point per minute";
+  const resolution = frame.step > 1 && "One point per minute";
   draw(byId("resolution"), [failures.history ? `No history: ${failures.history}` : resolution]);
   byId("links-section").hidden = overview.links.length === 0;
   draw(byId("links"), linkCards(overview, frame));
