@@ -64,7 +64,8 @@ class ActionModule(ActionBase):
             return {**result, "failed": True, "msg": last}
         if args["changes"]:
             result["changed"] = result["json"]["changed"]
-        return result
+        # Without the key, Ansible takes any exit code but 0 for a failure.
+        return {**result, "failed": False}
 
 
 def execute(argv: list[str], environment: dict[str, str]) -> subprocess.CompletedProcess[str]:

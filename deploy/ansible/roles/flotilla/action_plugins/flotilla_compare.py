@@ -195,7 +195,8 @@ class ActionModule(ActionBase):
             "ansible_facts": facts.get("ansible_facts", {}),
             "create_user": bool(wanted.roles) and not facts["has_user"],
             "directories": [it for it in wanted.directories if it["path"] not in paths],
-            "copies": copies,
+            "binary": next((it["source"] for it in copies if it["path"] == BINARY), None),
+            "copies": [it for it in copies if it["path"] != BINARY],
             "start": list(filter(needs_start, wanted.roles)),
             "restart": list(filter(needs_restart, wanted.roles)),
             "surplus": [

@@ -33,17 +33,19 @@
   loop: "{{ flotilla_plan.directories }}"
   loop_control: { label: "{{ item.path }}" }
 
-- name: Copy files
+- name: Copy the binary
   ansible.builtin.copy:
-    src: "{{ item.source }}"
-    dest: "{{ item.path }}"
-    owner: "{{ item.owner }}"
-    group: "{{ item.owner }}"
-    mode: "{{ item.mode }}"
-    decrypt: false
-  diff: false # The files hold keys and passwords.
-  loop: "{{ flotilla_plan.copies }}"
-  loop_control: { label: "{{ item.path }}" }
+    src: "{{ flotilla_plan.binary }}"
+    dest: /usr/local/bin/flotilla
+    owner: root
+    group: root
+    mode: "0755"
+  when: flotilla_plan.binary is not none
+
+- name: Copy the configuration, certificates and units
+  flotilla_copy:
+    files: "{{ flotilla_plan.copies }}"
+  when: flotilla_plan.copies | length > 0
 
 - name: Check the configuration of processes that will start or restart
   ansible.builtin.command:

@@ -1,0 +1,27 @@
+"""Ansible action: copies small files to a host in one call.
+
+Ansible's `copy` takes several SSH commands for each file, and stages it in the SSH user's home.
+
+  files  the `source`, `path`, `owner` and `mode` of each file
+"""
+
+from __future__ import annotations
+
+import base64
+from pathlib import Path
+from typing import Any
+
+from ansible.plugins.action import ActionBase
+
+
+class ActionModule(ActionBase):
+    def run(self, tmp: None = None, task_vars: Any = None) -> dict[str, Any]:
+        super().run(tmp, task_vars)
+        spec = {"files": {"type": "list", "elements": "dict", "required": True}}
+        files = self.validate_argument_spec(spec)[1]["files"]
+        result = {"changed": bool(files), "paths": [file["path"] for file in files]}
+        if self._task.check_mode or not files:
+            return result
+        contents = [base64.b64encode(Path(file["source"]).read_bytes()).decode() for file in files]
+        arguments = {"files": files, "contents": contents}
+        return {**result, **self._execute_module("flotilla_write", arguments, task_vars=task_vars)}
