@@ -113,7 +113,7 @@ function axisOptions(spec) {
   const grid = { stroke: color("grid"), width: 1 };
   /** @type {uPlot.Axis} */
   const x = {
-    ...look, grid: { show: false }, size: 22, gap: 4, space: 72,
+    ...look, grid: { show: false }, size: 24, gap: 7, space: 72,
     values: (_plot, ticks, _axis, _space, step) => ticks.map((at) => timeOfDay(at, step < 60)),
   };
   /** @type {uPlot.Axis} */
@@ -182,12 +182,15 @@ class TimeChart extends Widget {
     const { spec } = this;
     if (!spec || !this.#parts) return;
     const { canvas } = this.#parts;
+    const { times } = spec.frame;
+    // The selected point may have left the chart, which moves on every second.
+    if (this.#pinned !== null && !times.includes(this.#pinned)) this.#pinned = times[0] ?? null;
     this.className = spec.style ?? "";
     this.setAttribute("aria-label", `${spec.title}, ${spec.subject}`);
     const hasValues = spec.lines.some((it) => !it.isReference && it.values.some((v) => v !== null));
     canvas.dataset.empty = hasValues ? "" : (spec.empty ?? "No data");
     const [width, height] = [canvas.clientWidth, canvas.clientHeight];
-    if (width > 0 && spec.frame.times.length > 1) {
+    if (width > 0 && times.length > 1) {
       const labels = spec.lines.map((line) => line.label);
       const shape = JSON.stringify([spec.title, labels, width, height, dark.matches]);
       if (shape === this.#shape) {
