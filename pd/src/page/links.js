@@ -162,7 +162,9 @@ function card(link, overview, frame) {
   const isStale = overview.clusters.some((it) => it.name === link.from && it.error !== null);
   const isIdle = link.standing !== null && link.groups_wanted === 0;
   const state = isStale ? "unknown" : (link.state ?? (isIdle ? "idle" : "unknown"));
-  const isPartly = !isStale && link.state !== null && link.affected < link.groups_wanted;
+  // The lag of the whole link decides whether it is catching up, not the states of its groups.
+  const isCounted = !["unknown", "idle", "live", "catching-up"].includes(state);
+  const isPartly = isCounted && link.affected < link.groups_wanted;
   const detail = isStale ? `The PD of ${link.from} does not answer.` : link.detail;
   const note = MOVING.includes(state) ? comparison(link) : detail;
   return make("article", { class: "card link", "aria-label": `${link.from} to ${link.to}` },
