@@ -38,9 +38,15 @@ impl FromStr for Ms {
     }
 }
 
+/// Splits after the digits, and drops the space before the unit.
+pub(crate) fn split_unit(text: &str) -> (&str, &str) {
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
+    (&text[..digits], text[digits..].trim_start())
+}
+
 /// One number with a short unit. Unlike `humantime`, this takes any number of decimals.
 fn single_term(text: &str) -> Option<f64> {
-    let (number, unit) = crate::units::split_unit(text);
+    let (number, unit) = split_unit(text);
     let number: f64 = number.parse().ok()?;
     match unit {
         "" if number == 0.0 => Some(0.0),

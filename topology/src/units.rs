@@ -1,6 +1,6 @@
 //! Parsers for durations, sizes, percentages and bit rates: `150ms`, `4GiB`, `1%`, `100mbit`.
 
-use crate::duration::Ms;
+use crate::duration::{Ms, split_unit};
 use std::time::Duration;
 
 /// The text is not a quantity of the expected kind.
@@ -75,12 +75,6 @@ pub fn parse_percent(text: &str) -> Result<f64, UnitError> {
     const EXPECTED: &str = "a percentage between 0% and 100%";
     let percent = scaled(text, &[("%", 1.0)], EXPECTED).ok().filter(|percent| *percent <= 100.0);
     percent.ok_or_else(|| UnitError { text: text.into(), expected: EXPECTED })
-}
-
-/// Splits after the digits, and drops the space before the unit.
-pub(crate) fn split_unit(text: &str) -> (&str, &str) {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    (&text[..digits], text[digits..].trim_start())
 }
 
 /// Parses a probability: `1%`, `0.1%`, `0`. The result is between 0 and 1.

@@ -11,7 +11,7 @@ mod tests;
 use crate::exit::{self, Exit};
 use clap::{Args, Subcommand};
 use flotilla_topology::check::Check;
-use flotilla_topology::file::deployment::Deployment;
+use flotilla_topology::plan::Deployment;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 

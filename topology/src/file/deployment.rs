@@ -3,8 +3,6 @@
 //! Names, addresses and directories are limited to characters that have no meaning in TOML, YAML,
 //! Jinja, a shell or a systemd unit. Only the values in [`Process::settings`] are free text.
 
-use super::{Problem, Problems, validate};
-use crate::Topology;
 use crate::ids::{ClusterId, Role};
 
 /// The most hosts that a file may declare.
@@ -15,16 +13,6 @@ pub const DIR_DEFAULT: &str = "/var/lib/flotilla";
 pub const CERTIFICATE_DAYS_DEFAULT: u32 = 365;
 /// The roles that a host can have, in the order in which an upgrade restarts them.
 pub const ROLES: [Role; 3] = [Role::Pd, Role::Node, Role::Syncer];
-
-/// A validated topology file with hosts.
-#[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
-pub struct Deployment {
-    /// The topology. Cluster addresses that the file leaves out are those of the hosts.
-    pub topology: Topology,
-    /// The machines and what they share.
-    pub hosts: Hosts,
-}
 
 /// The `[deploy]` and `[[host]]` tables.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -190,26 +178,6 @@ impl Hosts {
     /// The hosts of a cluster that run a process of this role.
     pub fn running(&self, cluster: ClusterId, role: Role) -> impl Iterator<Item = &Host> {
         self.all.iter().filter(move |host| host.cluster == cluster && host.runs(role))
-    }
-}
-
-impl Deployment {
-    /// Reads and checks a topology file that must have hosts.
-    ///
-    /// # Errors
-    /// Everything that is wrong, each with its line and remedy.
-    pub fn parse(text: &str) -> Result<Deployment, Problems> {
-        let topology = Topology::parse(text)?;
-        let hosts = validate::read(text, &mut Vec::new()).map_err(Problems::one)?.hosts;
-        if hosts.all.is_empty() {
-            return Err(Problems::one(Problem {
-                line: 1,
-                message: "the file has no hosts".to_owned(),
-                remedy: "add a [[host]] for each machine, as in deploy/examples/two-regions.toml"
-                    .to_owned(),
-            }));
-        }
-        Ok(Deployment { topology, hosts })
     }
 }
 

@@ -92,9 +92,9 @@ mod tests {
 
     #[test]
     fn a_file_as_people_type_it_means_the_same_as_the_strict_one() {
-        let file = |[mode, rpo, between, rtt, id, datacenters, pd]: [&str; 7]| {
+        let file = |[mode, latency, between, rtt, id, datacenters, pd]: [&str; 7]| {
             let text = format!(
-                "mode = {mode}\nwants.rpo = {rpo}\n\
+                "mode = {mode}\nwants.write_latency = {latency}\n\
                  datacenter = [{{ name = 'a' }}, {{ name = 'b' }}]\n\
                  [[rtt]]\nbetween = {between}\nrtt = {rtt}\n\
                  [[cluster]]\nname = 'c'\nid = {id}\ndatacenters = {datacenters}\npd = {pd}\n"

@@ -8,6 +8,7 @@
 //! * every cluster is linked to every other, in both directions;
 //! * the mode matches the shape of the clusters, and the plan meets every requirement in `[wants]`.
 
+mod deployment;
 mod select;
 
 mod latency;
@@ -15,6 +16,8 @@ mod latency;
 mod survival;
 
 mod wants;
+
+pub use deployment::Deployment;
 
 pub use latency::{Distances, LOCAL_RTT_MS, Range, SHIP_MS, SYNC_MS};
 pub use survival::{ClusterFate, Fate, Loss, Outcome, Report};

@@ -2,11 +2,10 @@
 
 use anyhow::Context;
 use flotilla_base::config::ConfigError;
-use flotilla_topology::file::deployment::{
-    DIR_DEFAULT, Deployment, Host, Process, merge, with_port,
-};
+use flotilla_topology::file::deployment::{DIR_DEFAULT, Host, Process, merge, with_port};
 use flotilla_topology::file::{Cluster, Problem};
 use flotilla_topology::ids::Role;
+use flotilla_topology::plan::Deployment;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;

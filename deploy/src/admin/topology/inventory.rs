@@ -1,8 +1,9 @@
 //! The files that list a deployment for other tools: Ansible, Prometheus and the command line.
 
 use flotilla_topology::file::Cluster;
-use flotilla_topology::file::deployment::{Deployment, Host, Process, with_port};
+use flotilla_topology::file::deployment::{Host, Process, with_port};
 use flotilla_topology::ids::{ClusterId, Role};
+use flotilla_topology::plan::Deployment;
 use serde_json::{Map, Value, json};
 use std::net::IpAddr;
 

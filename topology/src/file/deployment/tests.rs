@@ -1,4 +1,5 @@
 use super::*;
+use crate::plan::Deployment;
 use proptest::prelude::*;
 
 const TWO_REGIONS: &str = include_str!("../../../../deploy/examples/two-regions.toml");

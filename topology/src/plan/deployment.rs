@@ -1,0 +1,35 @@
+//! A topology together with the hosts that run it.
+
+use super::Topology;
+use crate::file::deployment::Hosts;
+use crate::file::{Problem, Problems, validate};
+
+/// A validated topology file with hosts.
+#[derive(Debug, Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Deployment {
+    /// The topology. Cluster addresses that the file leaves out are those of the hosts.
+    pub topology: Topology,
+    /// The machines and what they share.
+    pub hosts: Hosts,
+}
+
+impl Deployment {
+    /// Reads and checks a topology file that must have hosts.
+    ///
+    /// # Errors
+    /// Everything that is wrong, each with its line and remedy.
+    pub fn parse(text: &str) -> Result<Deployment, Problems> {
+        let topology = Topology::parse(text)?;
+        let hosts = validate::read(text, &mut Vec::new()).map_err(Problems::one)?.hosts;
+        if hosts.all.is_empty() {
+            return Err(Problems::one(Problem {
+                line: 1,
+                message: "the file has no hosts".to_owned(),
+                remedy: "add a [[host]] for each machine, as in deploy/examples/two-regions.toml"
+                    .to_owned(),
+            }));
+        }
+        Ok(Deployment { topology, hosts })
+    }
+}
