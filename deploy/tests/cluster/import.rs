@@ -270,8 +270,8 @@ fn a_partitioned_cluster_loses_nodes_during_an_import_that_is_killed_too() {
     });
     importer.kill();
     let mut importer = follower(dir, &args);
-    for node in 0..3 {
-        let name = nodes[node]["name"].as_str().unwrap();
+    for (node, process) in nodes.iter().enumerate() {
+        let name = process["name"].as_str().unwrap();
         writer.advance();
         demo.ctl(&["kill", name]);
         caught_up(&mut importer, &source, address((node + 1) % 3));

@@ -117,8 +117,9 @@ impl Settings {
     }
 }
 
-/// What the state is told.
+/// An event that the state handles.
 #[derive(Debug, Clone)]
+#[allow(clippy::large_enum_variant, reason = "an input is handled at once, and never stored")]
 pub enum Input {
     /// Somebody asks. Watches are not asked here but answered from published views.
     Request {
