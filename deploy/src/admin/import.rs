@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Arguments of `flotilla import`. It has no `Debug` output, because URLs may contain passwords.
 #[derive(Args)]
 pub struct ImportArgs {
-    /// The source: redis://[[USER]:PASSWORD@]HOST[:PORT][/DB], rediss://... or an RDB file.
+    /// The source: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DB]`, `rediss://...` or an RDB file.
     #[arg(long, value_name = "URL|FILE", required_unless_present = "cutover")]
     from: Option<String>,
     /// The plain port of a node, as a URL. Repeat it to survive the loss of a node.

@@ -1,7 +1,7 @@
 //! `flotilla operations`: lists PD's operations, waits for them, and pauses or cancels them.
 //!
 //! The list uses the read-only HTTP ports. The subcommands call a PD's RPC port with a client
-//! certificate, as `member drain` and `namespace alter` do through [`submit`].
+//! certificate, as `member drain` and `namespace alter` do through [`submit()`].
 
 mod submit;
 

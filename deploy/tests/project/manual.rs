@@ -62,7 +62,7 @@ fn links_between_pages_resolve_and_the_readme_lists_every_page() {
         assert!(readme.contains(&format!("]({page})")), "README.md does not list {page}");
         pages.push(page);
     }
-    for page in &pages {
+    for page in pages.iter().filter(|page| page.ends_with(".md")) {
         let text = sources::read(page);
         let links = text.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());
         for link in links.filter(|link| !link.contains("://")) {

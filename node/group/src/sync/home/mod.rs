@@ -14,7 +14,7 @@
 //! writes that it had not shipped must never arrive, since the new home has gone on without them:
 //!
 //! 4. A fenced cluster that has not stated the current assignment is *cut off*. Full syncs with it
-//!    are refused on both sides until it has [discarded](discard) its data.
+//!    are refused on both sides until it has discarded its data.
 
 mod record;
 
