@@ -379,7 +379,9 @@ async fn a_loss_is_reported_with_the_seed_and_ends_the_hunt() {
     let report = report.expect("the loss is found");
     assert_eq!(told, 1);
     let text = report.to_string();
-    assert!(text.contains("acked_survives violated"), "{text}");
+    // A lost write that is overwritten later shows only in the reads before that.
+    let of_loss = ["acked_survives", "linearizable", "origin_order"];
+    assert!(of_loss.iter().any(|name| text.contains(&format!("{name} violated"))), "{text}");
     assert!(text.contains(&format!("--scenario {} --seed {}", report.scenario, report.seed)));
 }
 
