@@ -9,7 +9,7 @@ use flotilla_group::messages::exec::Outcome;
 use flotilla_protocol::resp::Reply;
 use tokio::sync::oneshot;
 
-/// Each was found within 600 histories when this was written.
+/// Each was found within 700 histories when this was written.
 const HISTORIES: u64 = 3000;
 
 fn finds(flaw: Flaw) {
@@ -35,7 +35,7 @@ fn finds_new_expiries_that_revive_expired_elements() {
 #[test]
 fn finds_new_expiries_that_ignore_a_collected_expiry() {
     // It takes an end that was collected and another one soon after: one history of some thousand.
-    finds_from(Flaw::LowForgotten, 1425, 10_000);
+    finds_from(Flaw::LowForgotten, 2776, 10_000);
 }
 
 #[test]
