@@ -218,7 +218,7 @@ impl State {
         }
     }
 
-    /// Withdraws the orders that have been carried out, in at most two records per step.
+    /// Withdraws the orders that have been executed, in at most two records per step.
     fn withdraw_orders(&mut self) {
         let leaders = self.leaders();
         let is_done = |group: &&GroupRecord| {

@@ -1,4 +1,4 @@
-//! The node's part in a forced recovery: the survivor carries out PD's order, and an expelled
+//! The node's part in a forced recovery: the survivor executes PD's order, and an expelled
 //! replica stops even if its node cannot reach PD.
 
 use super::GroupKeeper;
@@ -61,7 +61,7 @@ fn order(map: &ClusterMap, group: GroupId, replica: ReplicaId) -> Option<&Forced
 }
 
 impl GroupKeeper {
-    /// Stops the replicas that have a recovery to carry out, and those that a newer map lacks.
+    /// Stops the replicas that have a recovery to execute, and those that a newer map lacks.
     pub(super) async fn stop_for_recovery(&self, map: &ClusterMap) {
         if map.recoveries.is_empty() && self.newer_map.0.lock().is_none() {
             return;
@@ -86,7 +86,7 @@ impl GroupKeeper {
         self.newer_map.0.lock().take_if(|newest| newest.epoch <= map.epoch);
     }
 
-    /// Carries out the map's order for a replica that is about to start, if there is one.
+    /// Executes the map's order for a replica that is about to start, if there is one.
     pub(super) async fn force_if_ordered(
         &self,
         map: &ClusterMap,
