@@ -19,13 +19,16 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/group", "base net raft model engine protocol script eval"),
     ("node/backup", "base net raft model engine protocol eval group"),
     ("node/import", "base net model protocol eval"),
+    ("node/export", "base net raft model engine protocol eval group backup"),
     ("node", "base net raft model engine protocol script eval group"),
     ("syncer", "base net raft model engine protocol script eval group backup"),
     ("pd", "base net"),
+    ("node/embedded", "base net protocol node pd"),
     ("chaos", "net"),
     (
         "deploy",
-        "base net raft model engine protocol script eval group backup import node syncer pd chaos",
+        "base net raft model engine protocol script eval group backup import export node syncer pd \
+         chaos",
     ),
 ];
 

@@ -1,0 +1,1 @@
+//! A Flotilla node, with its placement driver, as a Rust library.

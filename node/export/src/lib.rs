@@ -1,0 +1,1 @@
+//! Exports of a namespace and of its changes, as JSON Lines or Parquet.
