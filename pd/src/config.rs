@@ -16,6 +16,8 @@ use flotilla_topology::Topology;
 use flotilla_topology::database::DATABASES;
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::lenient;
+use flotilla_topology::policy::Expiration;
+use flotilla_topology::routing::{PrefixRule, Routing};
 use serde::de::IgnoredAny;
 use serde::de::value::MapAccessDeserializer;
 use serde::{Deserialize, Deserializer, de};
@@ -234,6 +236,12 @@ pub struct BootstrapConfig {
     pub colocated: bool,
     /// The number of databases, including `default`. Default: 1, or 16 if that is colocated.
     pub databases: u8,
+    /// The delimiter, if `default` is routed by prefix.
+    pub route_prefix: Option<String>,
+    /// The parts of its routing prefix. Default: 1.
+    pub route_parts: Option<u8>,
+    /// How `default` removes expired keys.
+    pub expiration: Expiration,
 }
 
 /// The table `bootstrap` as it is written, before the defaults that depend on `colocated`.
@@ -250,17 +258,25 @@ struct BootstrapKeys {
     colocated: bool,
     #[serde(deserialize_with = "lenient::number")]
     databases: Option<u8>,
+    route_prefix: Option<String>,
+    #[serde(deserialize_with = "lenient::number")]
+    route_parts: Option<u8>,
+    #[serde(deserialize_with = "lenient::word")]
+    expiration: Expiration,
 }
 
 impl From<BootstrapKeys> for BootstrapConfig {
     fn from(keys: BootstrapKeys) -> Self {
-        let BootstrapKeys { nodes, partitions, replicas, colocated, databases } = keys;
+        let BootstrapKeys { nodes, partitions, replicas, colocated, databases, .. } = keys;
         BootstrapConfig {
             nodes: nodes.unwrap_or(NODES_DEFAULT),
             partitions: partitions.unwrap_or(if colocated { 1 } else { PARTITIONS_DEFAULT }),
             replicas,
             colocated,
             databases: databases.unwrap_or(if colocated { DATABASES } else { 1 }),
+            route_prefix: keys.route_prefix,
+            route_parts: keys.route_parts,
+            expiration: keys.expiration,
         }
     }
 }
@@ -272,6 +288,17 @@ impl Default for BootstrapConfig {
 }
 
 impl BootstrapConfig {
+    /// The routing of `default`.
+    pub fn routing(&self) -> Result<Routing, String> {
+        match (&self.route_prefix, self.route_parts) {
+            (None, None) => Ok(Routing::Key),
+            (None, Some(_)) => Err("bootstrap.route_parts needs bootstrap.route_prefix".to_owned()),
+            (Some(delimiter), parts) => PrefixRule::parse(delimiter, parts.unwrap_or(1))
+                .map(Routing::Prefix)
+                .map_err(|why| format!("bootstrap.route_prefix: {why}")),
+        }
+    }
+
     /// `replicas`, or its default.
     pub fn replicas(&self) -> u8 {
         let possible =
@@ -371,7 +398,9 @@ impl Config {
     }
 
     fn validate_bootstrap(&self, problems: &mut Vec<String>) {
-        let BootstrapConfig { nodes, partitions, replicas, colocated, databases } = self.bootstrap;
+        let BootstrapConfig { nodes, partitions, replicas, colocated, databases, .. } =
+            self.bootstrap;
+        problems.extend(self.bootstrap.routing().err());
         if nodes == 0 {
             problems.push("bootstrap.nodes (0) must be at least 1".to_owned());
         }
@@ -409,6 +438,14 @@ impl Config {
             Some(path) => self.look_up(path)?,
             None => (Vec::new(), Vec::new()),
         };
+        let invalid = |problem: String| ConfigError::Invalid(vec![problem]);
+        if self.bootstrap.expiration == Expiration::Local && !peers.is_empty() {
+            return Err(invalid(
+                "bootstrap.expiration must be \"consistent\" in a topology of several clusters, \
+                 because `default` is synced there"
+                    .to_owned(),
+            ));
+        }
         Ok(Settings {
             cluster: self.cluster,
             name: self.cluster_name.clone(),
@@ -421,6 +458,8 @@ impl Config {
                 replicas: self.bootstrap.replicas(),
                 colocated: self.bootstrap.colocated,
                 databases: self.bootstrap.databases,
+                routing: self.bootstrap.routing().map_err(invalid)?,
+                expiration: self.bootstrap.expiration,
             },
             schedule: self.schedule.settings().map_err(ConfigError::Invalid)?,
             backlog_budget_bytes: self.backlog_budget_bytes,
@@ -528,8 +567,15 @@ mod tests {
         config.validate().unwrap();
         assert_eq!(config.store, StoreConfig::Embedded);
         let settings = config.settings().unwrap();
-        let released =
-            Bootstrap { nodes: 3, partitions: 8, replicas: 3, colocated: false, databases: 1 };
+        let released = Bootstrap {
+            nodes: 3,
+            partitions: 8,
+            replicas: 3,
+            colocated: false,
+            databases: 1,
+            routing: Default::default(),
+            expiration: Default::default(),
+        };
         assert_eq!(settings.bootstrap, released);
         let lone = parse("[bootstrap]\nnodes = 1").unwrap();
         assert_eq!(lone.settings().unwrap().bootstrap.replicas, 1);
@@ -545,6 +591,16 @@ mod tests {
         let text = problems("[bootstrap]\ncolocated = true\npartitions = 8\ndatabases = 17");
         assert!(text.contains("bootstrap.partitions (8) must be 1 with bootstrap.colocated"));
         assert!(text.contains("bootstrap.databases (17) must be 1 to 16"), "{text}");
+    }
+
+    #[test]
+    fn the_default_namespace_may_have_a_routing_and_an_expiration_policy() {
+        let text = "[bootstrap]\nroute_prefix = '/'\nroute_parts = 2\nexpiration = 'Local'";
+        let bootstrap = parse(text).unwrap().settings().unwrap().bootstrap;
+        assert_eq!(bootstrap.routing.rule(), PrefixRule::new(b'/', 2));
+        assert_eq!(bootstrap.expiration, Expiration::Local);
+        assert!(problems("[bootstrap]\nroute_prefix = '::'").contains("one visible ASCII"));
+        assert!(problems("[bootstrap]\nroute_parts = 2").contains("needs bootstrap.route_prefix"));
     }
 
     #[test]

@@ -398,6 +398,8 @@ mod tests {
                 replicas: 3,
                 colocated: false,
                 databases: 1,
+                routing: Default::default(),
+                expiration: Default::default(),
             },
             schedule: Default::default(),
             backlog_budget_bytes: 1 << 30,

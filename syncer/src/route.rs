@@ -37,6 +37,16 @@ impl Route {
         if self.shape.is_plain() || link.version >= LEVEL_VERSION {
             return Ok(());
         }
+        if !self.shape.routing.is_key() {
+            return Err(format!(
+                "namespace `{}` is routed by {}, which needs format level 2 in cluster `{}`: \
+                 upgrade that cluster, and create the namespace there with {}",
+                self.namespace,
+                self.shape.routing,
+                self.peer_name,
+                self.shape.routing.flags()
+            ));
+        }
         Err(format!(
             "namespace `{0}` is colocated, which needs format level 2 in cluster `{1}`: upgrade \
              that cluster, or run `flotilla namespace colocate {0} --off`",

@@ -9,6 +9,8 @@ pub mod ids;
 
 pub mod slot;
 
+pub mod routing;
+
 pub mod stamp;
 
 pub mod api;

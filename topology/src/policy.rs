@@ -1,5 +1,7 @@
 //! Format levels, namespace options, and the policy that a group derives from them.
 
+use crate::routing::{PrefixRule, Routing};
+use crate::slot::Slot;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -47,6 +49,30 @@ pub enum PublishScope {
     Mesh,
 }
 
+/// How a namespace removes expired keys. Reads and TTLs are exact under both policies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Expiration {
+    /// The leader deletes them through the log.
+    #[default]
+    Consistent,
+    /// Each replica drops expired strings by itself. Such a namespace cannot be synced.
+    Local,
+}
+
+impl Expiration {
+    /// Whether this is the policy that an absent JSON field stands for.
+    pub fn is_consistent(&self) -> bool {
+        *self == Expiration::Consistent
+    }
+}
+
+impl fmt::Display for Expiration {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(if self.is_consistent() { "consistent" } else { "local" })
+    }
+}
+
 /// The settings of a namespace that need format level 2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -56,12 +82,26 @@ pub struct NamespaceOptions {
     pub colocated: bool,
     /// Where published messages are delivered.
     pub publish: PublishScope,
+    /// Which part of a key decides its slot. Fixed at creation.
+    #[serde(skip_serializing_if = "Routing::is_key")]
+    pub routing: Routing,
+    /// How expired keys are removed. Fixed at creation.
+    #[serde(skip_serializing_if = "Expiration::is_consistent")]
+    pub expiration: Expiration,
 }
 
 impl NamespaceOptions {
+    /// The default: no option is set.
+    const NONE: NamespaceOptions = NamespaceOptions {
+        colocated: false,
+        publish: PublishScope::Local,
+        routing: Routing::Key,
+        expiration: Expiration::Consistent,
+    };
+
     /// The options of a colocated namespace.
     pub const COLOCATED: NamespaceOptions =
-        NamespaceOptions { colocated: true, publish: PublishScope::Local };
+        NamespaceOptions { colocated: true, ..NamespaceOptions::NONE };
 
     /// Whether no option is set.
     pub fn is_default(&self) -> bool {
@@ -148,7 +188,7 @@ impl Policy {
     pub const UNRESTRICTED: Policy = Policy {
         level: FormatLevel::CURRENT,
         shipped_level: FormatLevel::CURRENT,
-        options: NamespaceOptions { colocated: false, publish: PublishScope::Local },
+        options: NamespaceOptions::NONE,
         key_bytes_max: usize::MAX,
         value_bytes_max: usize::MAX,
         disk: DiskRoom::Enough,
@@ -157,13 +197,19 @@ impl Policy {
         has_home: false,
         loading: false,
     };
+
+    /// The slot of a key in this namespace.
+    #[inline]
+    pub fn slot(&self, key: &[u8]) -> Slot {
+        self.options.routing.slot(key)
+    }
 }
 
 /// A policy that is shared between threads and read without a lock. It does not hold
 /// [`Policy::events`].
 #[derive(Debug, Default)]
 pub struct SharedPolicy {
-    /// The levels, the options and the disk room, one byte each, so that they change together.
+    /// The levels, the options and the disk room in one word, so that they change together.
     packed: AtomicU64,
     key_bytes_max: AtomicUsize,
     value_bytes_max: AtomicUsize,
@@ -179,11 +225,13 @@ impl SharedPolicy {
 
     /// Replaces the policy.
     pub fn set(&self, policy: Policy) {
-        let NamespaceOptions { colocated, publish } = policy.options;
+        let NamespaceOptions { colocated, publish, routing, expiration } = policy.options;
         let (level, shipped, disk) = (policy.level.0, policy.shipped_level.0, policy.disk as u8);
         let scripts = u8::from(policy.scripts);
-        let (colocated, loading) = (u8::from(colocated), u8::from(policy.loading));
-        let packed = [level, shipped, colocated, publish as u8, disk, scripts, loading, 0];
+        let flags = u8::from(colocated) | ((publish as u8) << 1) | ((expiration as u8) << 2);
+        let (delimiter, parts) = routing.rule().map_or((0, 0), |it| (it.delimiter(), it.parts()));
+        let loading = u8::from(policy.loading);
+        let packed = [level, shipped, flags, disk, scripts, loading, delimiter, parts];
         self.key_bytes_max.store(policy.key_bytes_max, Ordering::Relaxed);
         self.value_bytes_max.store(policy.value_bytes_max, Ordering::Relaxed);
         self.packed.store(u64::from_le_bytes(packed), Ordering::Release);
@@ -193,12 +241,18 @@ impl SharedPolicy {
     #[inline]
     pub fn get(&self) -> Policy {
         let packed = self.packed.load(Ordering::Acquire);
-        let [level, shipped, colocated, publish, disk, scripts, loading, _] = packed.to_le_bytes();
-        let publish = if publish == 0 { PublishScope::Local } else { PublishScope::Mesh };
+        let [level, shipped, flags, disk, scripts, loading, delimiter, parts] =
+            packed.to_le_bytes();
+        let options = NamespaceOptions {
+            colocated: flags & 1 != 0,
+            publish: if flags & 2 == 0 { PublishScope::Local } else { PublishScope::Mesh },
+            routing: PrefixRule::new(delimiter, parts).map_or(Routing::Key, Routing::Prefix),
+            expiration: if flags & 4 == 0 { Expiration::Consistent } else { Expiration::Local },
+        };
         Policy {
             level: FormatLevel(level),
             shipped_level: FormatLevel(shipped),
-            options: NamespaceOptions { colocated: colocated != 0, publish },
+            options,
             key_bytes_max: self.key_bytes_max.load(Ordering::Relaxed),
             value_bytes_max: self.value_bytes_max.load(Ordering::Relaxed),
             disk: match disk {
@@ -233,7 +287,12 @@ mod tests {
         for disk in [DiskRoom::ForDeletes, DiskRoom::None] {
             let policy = Policy {
                 shipped_level: FormatLevel::ONE,
-                options: NamespaceOptions { colocated: true, publish: PublishScope::Mesh },
+                options: NamespaceOptions {
+                    colocated: disk == DiskRoom::None,
+                    publish: PublishScope::Mesh,
+                    routing: Routing::Prefix(PrefixRule::new(b'/', 3).unwrap()),
+                    expiration: Expiration::Local,
+                },
                 key_bytes_max: 7,
                 value_bytes_max: 9,
                 scripts: false,

@@ -21,7 +21,8 @@ impl fmt::Display for Slot {
 
 impl Slot {
     /// The slot of a key. Only what stands between the first `{` and the next `}` counts, if that
-    /// is not empty, so that keys with one hash tag share a slot.
+    /// is not empty, so that keys with one hash tag share a slot. For a key of a namespace use
+    /// [`Routing::slot`](crate::routing::Routing::slot), because it may be routed by prefix.
     pub fn of(key: &[u8]) -> Slot {
         Slot(crc16(hash_tag(key)) % SLOT_COUNT)
     }

@@ -17,7 +17,8 @@ use flotilla_topology::api::{
     Placement, ScheduleRequest,
 };
 use flotilla_topology::database::{database_number, join_names};
-use flotilla_topology::policy::{NamespaceOptions, PublishScope};
+use flotilla_topology::policy::{Expiration, NamespaceOptions, PublishScope};
+use flotilla_topology::routing::{PrefixRule, Routing};
 use std::process::ExitCode;
 
 /// What `flotilla namespace` takes.
@@ -83,6 +84,16 @@ struct CreateArgs {
     /// Where published messages are delivered.
     #[arg(long, default_value = "local")]
     publish: Scope,
+    /// Hash only the part of a key before this delimiter, so that keys with one prefix stay
+    /// together and in order. Cannot be changed later.
+    #[arg(long, value_name = "DELIMITER")]
+    route_prefix: Option<String>,
+    /// Number of delimited parts in the routing prefix, 1 to 16.
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "route_prefix")]
+    route_parts: u8,
+    /// How expired keys are removed. Cannot be changed later.
+    #[arg(long, value_name = "POLICY", default_value = "consistent")]
+    expiration: ExpirationPolicy,
     /// Replicas of each group: 1, 3 or 5.
     #[arg(long, default_value_t = 3)]
     replicas: u8,
@@ -168,6 +179,14 @@ impl From<Scope> for PublishScope {
     }
 }
 
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum ExpirationPolicy {
+    /// The leader deletes expired keys through the Raft log.
+    Consistent,
+    /// Each replica drops expired strings by itself. The namespace cannot be synced.
+    Local,
+}
+
 #[derive(Debug, Args)]
 struct DropArgs {
     /// Name of the namespace.
@@ -238,9 +257,25 @@ fn placement_in_words(map: &ClusterMap, name: &str) -> Vec<String> {
     only.into_iter().chain(leader_datacenter.iter().map(|it| format!("leaders in {it}"))).collect()
 }
 
+impl CreateArgs {
+    fn options(&self) -> anyhow::Result<NamespaceOptions> {
+        let mut options = NamespaceOptions::default();
+        (options.colocated, options.publish) = (self.colocated, self.publish.into());
+        if let Some(delimiter) = &self.route_prefix {
+            let rule = PrefixRule::parse(delimiter, self.route_parts).map_err(Exit::usage)?;
+            options.routing = Routing::Prefix(rule);
+        }
+        options.expiration = match self.expiration {
+            ExpirationPolicy::Consistent => Expiration::Consistent,
+            ExpirationPolicy::Local => Expiration::Local,
+        };
+        Ok(options)
+    }
+}
+
 fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
-    let CreateArgs { name, partitions, colocated, publish, replicas, synced, home, operator } =
-        args;
+    let options = args.options()?;
+    let CreateArgs { name, partitions, replicas, synced, home, operator, .. } = args;
     if operator.dry_run {
         return Err(Exit::usage(format!(
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
@@ -248,8 +283,6 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     }
     let (addresses, files, hints) = operator.find(None)?;
     let spec = NamespaceSpec { name, partitions, replicas, synced };
-    let mut options = NamespaceOptions::default();
-    (options.colocated, options.publish) = (colocated, publish.into());
     // A PD of release 0.1.0 knows only the first request.
     let request = match home.clone() {
         Some(home) => PdRequest::CreateHomeNamespace { spec, options, home },
@@ -261,6 +294,15 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let PdResponse::Namespace { namespace } = answer else {
         anyhow::bail!("unexpected response from PD: check that it runs the same version");
     };
+    // A request without options accepts whichever an existing namespace has.
+    let has = namespace.options;
+    if (has.routing, has.expiration) != (options.routing, options.expiration) {
+        anyhow::bail!(
+            "the namespace exists with another routing or expiration policy, which are fixed at \
+             creation: {}",
+            line(&namespace)
+        );
+    }
     println!("{}", line(&namespace));
     if let Some(home) = home {
         println!("`{home}` accepts writes once every linked cluster has the namespace");
@@ -344,7 +386,7 @@ fn table(all: &[&ClusterStatus]) -> String {
             let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
             let (groups, replicas) = (partitions.to_string(), replicas.to_string());
             let sync = sync_in_words(namespace).to_owned();
-            let options = options_in_words(namespace).into_iter().map(str::to_owned);
+            let options = options_in_words(namespace).into_iter();
             let home = status.map.home_of(namespace.id).map(|home| format!("home {}", home.name));
             let options = options.chain(home).chain(placement_in_words(&status.map, name));
             let options = Vec::from_iter(options).join(", ");
@@ -356,7 +398,7 @@ fn table(all: &[&ClusterStatus]) -> String {
 
 fn line(namespace: &NamespaceInfo) -> String {
     let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
-    let words = [vec![sync_in_words(namespace)], options_in_words(namespace)].concat();
+    let words = [vec![sync_in_words(namespace).to_owned()], options_in_words(namespace)].concat();
     format!("{name}, {partitions} groups, {replicas} replicas, {}", words.join(", "))
 }
 
@@ -366,7 +408,7 @@ pub fn status_lines(map: &ClusterMap) -> Vec<String> {
     let settings = |info: &NamespaceInfo| {
         let NamespaceSpec { partitions, replicas, synced, .. } = info.spec;
         let synced = if synced { "synced" } else { "not synced" };
-        let words = [vec![synced], options_in_words(info)].concat().join(", ");
+        let words = [vec![synced.to_owned()], options_in_words(info)].concat().join(", ");
         let groups = if partitions == 1 { "group" } else { "groups" };
         format!("{partitions} {groups} of {replicas} replicas, {words}")
     };
@@ -381,10 +423,13 @@ pub fn status_lines(map: &ClusterMap) -> Vec<String> {
     map.namespaces.chunk_by(alike).map(line).collect()
 }
 
-fn options_in_words(namespace: &NamespaceInfo) -> Vec<&'static str> {
+fn options_in_words(namespace: &NamespaceInfo) -> Vec<String> {
     let colocated = namespace.options.colocated.then_some("colocated");
     let mesh = (namespace.options.publish == PublishScope::Mesh).then_some("publish mesh");
-    colocated.into_iter().chain(mesh).collect()
+    let NamespaceOptions { routing, expiration, .. } = namespace.options;
+    let routed = (!routing.is_key()).then(|| format!("routed by {routing}"));
+    let local = (!expiration.is_consistent()).then(|| format!("{expiration} expiration"));
+    colocated.into_iter().chain(mesh).map(str::to_owned).chain(routed).chain(local).collect()
 }
 
 fn sync_in_words(namespace: &NamespaceInfo) -> &'static str {
@@ -411,6 +456,7 @@ mod tests {
             "sync jobs --pd-rpc h:1 --ca a --cert b --key c",
             "sync default 1 2 --state s.json",
             "create jobs --colocated --publish mesh --state s.json",
+            "create ts --route-prefix : --route-parts 2 --expiration local --state s.json",
             "colocate jobs --off --dry-run --state s.json",
             "publish jobs mesh --state s.json",
             "alter jobs --replicas 5 --datacenters a,b,c --leader-datacenter a --state s.json",
@@ -426,6 +472,8 @@ mod tests {
             "sync jobs --pd-rpc h:1",
             "sync --state s.json",
             "publish jobs everywhere --state s.json",
+            "create ts --route-parts 2 --state s.json",
+            "create ts --expiration lazy --state s.json",
             "unsync jobs --state s.json",
             "alter jobs --state s.json",
             "drop jobs --yes --dry-run --state s.json",

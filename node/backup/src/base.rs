@@ -55,6 +55,8 @@ pub async fn take(
             synced: info.spec.synced,
             colocated: info.options.colocated,
             publish: info.options.publish,
+            routing: info.options.routing,
+            expiration: info.options.expiration,
             groups: groups.iter().filter_map(|group| copied.remove(&group.id)).collect(),
         }
     };

@@ -10,6 +10,7 @@ use flotilla_base::fuzz::Target;
 use flotilla_group::messages::backup::Position;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
+use flotilla_topology::routing::{PrefixRule, Routing};
 use flotilla_topology::slot::SlotRange;
 use futures::FutureExt;
 use serde::Serialize;
@@ -65,6 +66,8 @@ fn sample_manifest() -> Manifest {
         synced: false,
         colocated: true,
         publish: Default::default(),
+        routing: PrefixRule::new(b':', 2).map_or(Routing::Key, Routing::Prefix),
+        expiration: flotilla_topology::policy::Expiration::Local,
         groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
     };
     Manifest {

@@ -10,7 +10,8 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_group::messages::backup::{put_rows, take_rows};
 use flotilla_model::view::Row;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, NamespaceId};
-use flotilla_topology::policy::PublishScope;
+use flotilla_topology::policy::{Expiration, PublishScope};
+use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{SLOT_COUNT, SlotRange};
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,12 @@ pub struct Namespace {
     pub colocated: bool,
     /// Where its messages were delivered.
     pub publish: PublishScope,
+    /// How its keys were mapped to slots.
+    #[serde(default, skip_serializing_if = "Routing::is_key")]
+    pub routing: Routing,
+    /// How its expired keys were removed.
+    #[serde(default, skip_serializing_if = "Expiration::is_consistent")]
+    pub expiration: Expiration,
     /// Its groups, in the order of their slots.
     pub groups: Vec<Snapshot>,
 }

@@ -4,6 +4,7 @@
 //! groups when they have learned of a greater assignment from another cluster.
 
 use super::durable::NamespaceRecord;
+use super::namespaces::check_may_sync;
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
     CutOff, Discard, GroupHome, HOME_PROBLEM_PREFIX, Home, HomeState, HomeStatus, NamespaceHome,
@@ -57,6 +58,7 @@ impl State {
         failed_over_from: Option<ClusterId>,
     ) -> Result<Done, Refusal> {
         let info = self.find_namespace(namespace)?;
+        check_may_sync(namespace, info.options)?;
         if !info.spec.synced {
             refuse!(
                 "namespace `{namespace}` is not synced, so it needs no home: run `flotilla \

@@ -82,6 +82,10 @@ pub struct Bootstrap {
     pub colocated: bool,
     /// The number of databases that are created, including this one.
     pub databases: u8,
+    /// How it maps keys to slots.
+    pub routing: flotilla_topology::routing::Routing,
+    /// How it removes expired keys.
+    pub expiration: flotilla_topology::policy::Expiration,
 }
 
 /// What is configured, not decided.

@@ -7,7 +7,7 @@ use flotilla_topology::api::{NamespaceInfo, NamespaceSpec, ReplicaInfo};
 use flotilla_topology::database::{DEFAULT_NAMESPACE, join_names};
 use flotilla_topology::ids::{GroupId, NamespaceId, ReplicaId};
 use flotilla_topology::placement::{GroupLeader, Host, place, ready, spread_leaders};
-use flotilla_topology::policy::{FormatLevel, NamespaceOptions, PublishScope};
+use flotilla_topology::policy::{Expiration, FormatLevel, NamespaceOptions, PublishScope};
 use flotilla_topology::slot::SlotRange;
 use std::collections::BTreeMap;
 
@@ -34,6 +34,7 @@ impl State {
         self.check_options(&spec, options.unwrap_or_default())?;
         let mut existing = self.durable.namespaces.values().map(|record| &record.info);
         if let Some(existing) = existing.find(|info| info.spec.name == spec.name) {
+            options.map_or(Ok(()), |options| check_fixed_options(existing, options))?;
             if existing.spec == spec {
                 if options.is_some_and(|options| options != existing.options) {
                     refuse!(
@@ -101,6 +102,9 @@ impl State {
                 "namespace `{name}` cannot be colocated with {partitions} partitions: a colocated \
                  namespace has one"
             );
+        }
+        if spec.synced {
+            check_may_sync(name, options)?;
         }
         Ok(())
     }
@@ -265,6 +269,7 @@ impl State {
             let lines = vec![format!("namespace `{name}` is already synced: nothing changes")];
             return Ok(Done::Plan { lines, done: !dry_run });
         }
+        check_may_sync(name, info.options)?;
         let lines = self.what_sync_means(&info);
         if !dry_run {
             let record = self.durable_mut().namespaces.get_mut(&info.id);
@@ -303,6 +308,14 @@ impl State {
                  one partition"
             ));
         }
+        if !info.options.routing.is_key() {
+            lines.push(format!(
+                "`{name}` is routed by {}, so a peer also refuses the link unless its namespace \
+                 was created with {}",
+                info.options.routing,
+                info.options.routing.flags()
+            ));
+        }
         lines.push(
             "for a key that exists in several clusters, the cluster that enables sync last wins; \
              hashes are merged field by field"
@@ -316,9 +329,10 @@ impl State {
         lines
     }
 
-    /// Which namespaces no peer is sent anything of, in a line; none if all travel.
+    /// A line that names the namespaces which could be synced but are not, if there are any.
     pub(super) fn stays_here(&self) -> Option<String> {
         let unsynced = self.durable.namespaces.values().filter(|record| !record.info.spec.synced);
+        let unsynced = unsynced.filter(|record| record.info.options.expiration.is_consistent());
         let names: Vec<&str> = unsynced.map(|record| record.info.spec.name.as_str()).collect();
         if names.is_empty() {
             return None;
@@ -355,7 +369,8 @@ impl State {
     }
 
     pub(super) fn create_initial_namespaces(&mut self) -> Result<(), Refusal> {
-        let Bootstrap { partitions, replicas, colocated, databases, .. } = self.settings.bootstrap;
+        let Bootstrap { partitions, replicas, colocated, databases, routing, expiration, .. } =
+            self.settings.bootstrap;
         let synced = self.durable.present_peers().next().is_some();
         let spec = |name: String, partitions| NamespaceSpec { name, partitions, replicas, synced };
         let options = NamespaceOptions::COLOCATED;
@@ -364,7 +379,9 @@ impl State {
             self.check_options(&spec("1".to_owned(), 1), options)?;
         }
         let default = spec(DEFAULT_NAMESPACE.to_owned(), partitions);
-        self.create_namespace(default, colocated.then_some(options))?;
+        let mut own = NamespaceOptions::default();
+        (own.colocated, own.routing, own.expiration) = (colocated, routing, expiration);
+        self.create_namespace(default, (!own.is_default()).then_some(own))?;
         for name in (1..databases).map(|number| number.to_string()) {
             // An operator may have created it already, with other settings.
             if self.durable.namespaces.values().all(|known| known.info.spec.name != name) {
@@ -399,6 +416,32 @@ impl State {
 struct Placed {
     nodes: Vec<String>,
     leader: String,
+}
+
+/// Refuses to change the options that decide how rows are stored.
+fn check_fixed_options(existing: &NamespaceInfo, wanted: NamespaceOptions) -> Result<(), Refusal> {
+    let (name, has) = (&existing.spec.name, existing.options);
+    if (has.routing, has.expiration) != (wanted.routing, wanted.expiration) {
+        refuse!(
+            "namespace `{name}` exists with {} and --expiration {}, which are fixed at creation: \
+             use the same settings, choose another name, or drop it first (`flotilla namespace \
+             drop {name}`)",
+            has.routing.flags(),
+            has.expiration
+        );
+    }
+    Ok(())
+}
+
+/// A synced namespace must keep an expired key until every cluster has seen it.
+pub(super) fn check_may_sync(name: &str, options: NamespaceOptions) -> Result<(), Refusal> {
+    if options.expiration == Expiration::Local {
+        refuse!(
+            "namespace `{name}` cannot be synced or have a home with local expiration: use a \
+             namespace with `--expiration consistent`"
+        );
+    }
+    Ok(())
 }
 
 /// The consequences of giving a namespace these options, for the operator.

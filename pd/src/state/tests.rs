@@ -56,7 +56,15 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
             rtt_ms: Some(60.0),
             ..PeerCluster::default()
         }],
-        bootstrap: Bootstrap { nodes, partitions: 8, replicas, colocated: false, databases: 1 },
+        bootstrap: Bootstrap {
+            nodes,
+            partitions: 8,
+            replicas,
+            colocated: false,
+            databases: 1,
+            routing: Default::default(),
+            expiration: Default::default(),
+        },
         // Tests that are not about moves keep their spare nodes empty.
         schedule: ScheduleSettings { rebalance: false, replace_after_ms: None, moves_max: 4 },
         backlog_budget_bytes: 1 << 30,

@@ -14,7 +14,13 @@ use flotilla_topology::api::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
 
-const COLOCATED: crate::wire::Shape = crate::wire::Shape { colocated: true };
+const COLOCATED: crate::wire::Shape = crate::wire::Shape::COLOCATED;
+
+fn routed_by_prefix() -> crate::wire::Shape {
+    use flotilla_topology::routing::{PrefixRule, Routing};
+    let routing = PrefixRule::new(b':', 2).map_or(Routing::Key, Routing::Prefix);
+    crate::wire::Shape { colocated: false, routing }
+}
 
 pub use fuzz::{Finding, Fuzzer, Report, Tally};
 
@@ -68,6 +74,7 @@ fn messages() -> Target {
         },
         Message::Open { namespace: "default".into(), group, slots, shape: Default::default() },
         Message::Open { namespace: "default".into(), group, slots, shape: COLOCATED },
+        Message::Open { namespace: "default".into(), group, slots, shape: routed_by_prefix() },
         Message::Cursor { group, cursor },
         Message::Ack { group, cursor, received_ms: 1, committed_ms: 2 },
         Message::Gap { group, cursor },

@@ -112,9 +112,19 @@ fn targets(
     Ok(found)
 }
 
-/// Refuses a source whose entries this cluster could not merge atomically.
+/// Refuses a source whose keys have other slots here, or whose entries this cluster could not merge
+/// atomically.
 fn check_shape(map: &ClusterMap, namespace: &str, shape: Shape) -> Result<(), String> {
     let info = map.namespaces.iter().find(|info| info.spec.name == namespace);
+    if let Some(own) = info.map(|info| info.options.routing).filter(|own| *own != shape.routing) {
+        return Err(format!(
+            "namespace `{namespace}` is routed by {} at the sender, but by {own} at the receiver: \
+             drop it in one cluster, and create it again with the other's routing (the sender \
+             has {})",
+            shape.routing,
+            shape.routing.flags()
+        ));
+    }
     let Some(info) = info.filter(|_| shape.colocated) else { return Ok(()) };
     let remedy = match info.spec.partitions {
         _ if map.level < FormatLevel::TWO => {
@@ -390,7 +400,7 @@ mod tests {
 
     #[test]
     fn a_colocated_source_needs_one_group_and_level_2() {
-        let (plain, colocated) = (Shape::default(), Shape { colocated: true });
+        let (plain, colocated) = (Shape::default(), Shape::COLOCATED);
         assert_eq!(check_shape(&map(1, true), "default", colocated), Ok(()));
         let old = ClusterMap { level: FormatLevel::ONE, ..map(1, true) };
         for (map, cause) in [(map(4, true), "has 4 partitions"), (old, "format level 1")] {
@@ -400,6 +410,21 @@ mod tests {
                 reason.contains(cause) && reason.contains("colocate default --off"),
                 "{reason}"
             );
+        }
+    }
+
+    #[test]
+    fn both_ends_of_a_link_need_the_same_routing() {
+        use flotilla_topology::routing::{PrefixRule, Routing};
+        let rules = [(0, 0), (b':', 1), (b':', 2), (b'/', 1)];
+        let all = rules.map(|(a, b)| PrefixRule::new(a, b).map_or(Routing::Key, Routing::Prefix));
+        for (own, routing) in all.into_iter().flat_map(|own| all.map(|other| (own, other))) {
+            let mut map = map(2, true);
+            map.namespaces[0].options.routing = own;
+            match check_shape(&map, "default", Shape { colocated: false, routing }) {
+                Ok(()) => assert_eq!(own, routing),
+                Err(reason) => assert!(own != routing && reason.contains("routed by"), "{reason}"),
+            }
         }
     }
 

@@ -184,7 +184,7 @@ mod tests {
         let key = KeyState { key: 1, sum: 2 };
         vec![
             open(Shape::default()),
-            open(Shape { colocated: true }),
+            open(Shape::COLOCATED),
             MergeMessage::Opened { covers: true },
             MergeMessage::Older { cursor: LogId { term: 1, index: 2 } },
             MergeMessage::States(vec![StretchState { stretch: stretch(), sum: 1, rows: 2 }]),

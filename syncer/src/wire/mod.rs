@@ -25,6 +25,7 @@ use flotilla_net::transport::PAYLOAD_BYTES_MAX;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
+use flotilla_topology::routing::{PrefixRule, Routing};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
@@ -100,12 +101,17 @@ pub struct Hello {
 pub struct Shape {
     /// An entry may write any keys, so only a single group can merge it atomically.
     pub colocated: bool,
+    /// A receiver stores each effect under the slot that the sender gave it.
+    pub routing: Routing,
 }
 
 impl Shape {
+    /// The shape of a colocated namespace that is routed by key.
+    pub const COLOCATED: Shape = Shape { colocated: true, routing: Routing::Key };
+
     /// The shape of a namespace with these options.
     pub fn of(options: NamespaceOptions) -> Shape {
-        Shape { colocated: options.colocated }
+        Shape { colocated: options.colocated, routing: options.routing }
     }
 
     /// Whether it is the shape that needs no encoding and that every release understands.
@@ -114,7 +120,10 @@ impl Shape {
     }
 
     fn put(self, out: &mut Encoder) {
-        if !self.is_plain() {
+        let colocated = if self.colocated { SHAPE_COLOCATED } else { 0 };
+        if let Some(rule) = self.routing.rule() {
+            out.put_raw(&[colocated | SHAPE_PREFIX, rule.delimiter(), rule.parts()]);
+        } else if self.colocated {
             out.put_u8(SHAPE_COLOCATED);
         }
     }
@@ -123,7 +132,11 @@ impl Shape {
     fn take(from: &mut Decoder<'_>) -> Decoded<Shape> {
         let error = from.error("a namespace shape that this release knows");
         match from.u8()? {
-            SHAPE_COLOCATED => Ok(Shape { colocated: true }),
+            SHAPE_COLOCATED => Ok(Shape::COLOCATED),
+            bits if bits & !SHAPE_COLOCATED == SHAPE_PREFIX => {
+                let rule = PrefixRule::new(from.u8()?, from.u8()?).ok_or(error)?;
+                Ok(Shape { colocated: bits != SHAPE_PREFIX, routing: Routing::Prefix(rule) })
+            }
             _ => Err(error),
         }
     }
@@ -252,6 +265,8 @@ const KIND_ASK_MARKS: u8 = 20;
 const KIND_MARKS: u8 = 21;
 
 const SHAPE_COLOCATED: u8 = 1;
+/// Followed by the delimiter and the number of parts.
+const SHAPE_PREFIX: u8 = 2;
 
 const BODY_PLAIN: u8 = 0;
 const BODY_ZSTD: u8 = 1;

@@ -124,11 +124,17 @@ fn bytes_of_version_3_stay_as_they_are() {
 #[test]
 fn bytes_of_version_4_stay_as_they_are() {
     let pong = |level| Message::Pong { sent_ms: 1, wall_ms: 2, knows: vec![], mesh: 0, level };
-    let (group, slots, shape) = (GroupId(7), SlotRange::ALL, Shape { colocated: true });
+    let (group, slots, shape) = (GroupId(7), SlotRange::ALL, Shape::COLOCATED);
+    let routed = |colocated| {
+        let routing = Routing::Prefix(PrefixRule::new(b':', 2).unwrap());
+        Message::Open { namespace: "a".into(), group, slots, shape: Shape { colocated, routing } }
+    };
     for (message, expected) in [
         (pong(FormatLevel::TWO), "0403 01 02 00 00 02"),
         (pong(FormatLevel(9)), "0403 01 02 00 00 09"),
         (Message::Open { namespace: "a".into(), group, slots, shape }, "0404 0161 07 00003fff 01"),
+        (routed(false), "0404 0161 07 00003fff 02 3a 02"),
+        (routed(true), "0404 0161 07 00003fff 03 3a 02"),
     ] {
         let bytes = payload(&message);
         let unsealed = bytes[..bytes.len() - 4].iter();
@@ -140,11 +146,14 @@ fn bytes_of_version_4_stay_as_they_are() {
 
 #[test]
 fn an_unknown_namespace_shape_is_refused() {
-    let mut out = Encoder::new();
-    out.put_raw(&[LEVEL_VERSION, KIND_OPEN, 1, b'a', 7, 0, 0, 0x3f, 0xff, 3]);
-    out.seal(0);
-    let error = Message::decode(&out.into_bytes()).unwrap_err();
-    assert!(error.to_string().contains("namespace shape"), "{error}");
+    for shape in [&[4][..], &[0], &[2, b':', 0], &[2, b'\n', 1]] {
+        let mut out = Encoder::new();
+        out.put_raw(&[LEVEL_VERSION, KIND_OPEN, 1, b'a', 7, 0, 0, 0x3f, 0xff]);
+        out.put_raw(shape);
+        out.seal(0);
+        let error = Message::decode(&out.into_bytes()).unwrap_err();
+        assert!(error.to_string().contains("namespace shape"), "{error}");
+    }
 }
 
 #[test]

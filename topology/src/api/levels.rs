@@ -3,6 +3,7 @@
 use super::ClusterMap;
 use crate::ids::NamespaceId;
 use crate::policy::{FormatLevel, Policy};
+use crate::routing::Routing;
 
 impl ClusterMap {
     /// The lowest level among the peers that count and have been heard from, if there are any.
@@ -24,6 +25,13 @@ impl ClusterMap {
             self.level,
             FormatLevel::CURRENT
         ))
+    }
+
+    /// How a namespace maps keys to slots.
+    #[inline]
+    pub fn routing(&self, namespace: NamespaceId) -> Routing {
+        let info = self.namespaces.iter().find(|info| info.id == namespace);
+        info.map_or(Routing::Key, |info| info.options.routing)
     }
 
     /// The part of a namespace's policy that the map decides. A node adds its own limits.
@@ -85,7 +93,7 @@ mod tests {
         assert_eq!(map.check_level(), Ok(()));
         map.level.0 += 1;
         assert!(map.check_level().unwrap_err().contains("use a newer flotilla"));
-        let error = serde_json::from_str::<NamespaceOptions>(r#"{"routing": "prefix"}"#);
-        assert!(error.unwrap_err().to_string().contains("routing"));
+        let error = serde_json::from_str::<NamespaceOptions>(r#"{"ordering": "prefix"}"#);
+        assert!(error.unwrap_err().to_string().contains("ordering"));
     }
 }

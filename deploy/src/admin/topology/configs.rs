@@ -191,6 +191,13 @@ fn disagreements(pds: &[(&Host, flotilla_pd::Config)]) -> Vec<Problem> {
                 "give all the same bootstrap.colocated and bootstrap.databases, in [settings.pd]",
             );
         }
+        if config.bootstrap.routing() != its.bootstrap.routing() {
+            problem(
+                format!("the PDs on {} and {name} would route `default` differently", first.name),
+                "give all the same bootstrap.route_prefix and bootstrap.route_parts, in \
+                 [settings.pd]",
+            );
+        }
     }
     problems
 }

@@ -136,6 +136,11 @@ pub fn pd(config: &flotilla_pd::Config) -> Report {
     report.set("bootstrap.replicas", bootstrap.replicas());
     report.set("bootstrap.colocated", bootstrap.colocated);
     report.set("bootstrap.databases", bootstrap.databases);
+    if let Some(delimiter) = &bootstrap.route_prefix {
+        report.set("bootstrap.route_prefix", delimiter.as_str());
+        report.set("bootstrap.route_parts", bootstrap.route_parts.unwrap_or(1));
+    }
+    report.set("bootstrap.expiration", bootstrap.expiration.to_string());
     report.size("backlog_budget_bytes", config.backlog_budget_bytes);
     report.set("backlog_budget_seconds", config.backlog_budget_seconds);
     report.set("fence_after_seconds", config.fence_after_seconds);

@@ -272,6 +272,7 @@ async fn create(cluster: &Cluster, target: &mut Target, request: &Request) -> Re
     let spec = NamespaceSpec { name: target.name.clone(), partitions, replicas, synced: false };
     let mut options = NamespaceOptions::default();
     (options.colocated, options.publish) = (source.colocated && partitions == 1, source.publish);
+    (options.routing, options.expiration) = (source.routing, source.expiration);
     cluster.create(spec, options).await?;
     let map = cluster.map();
     let created = cluster::select(&map, std::slice::from_ref(&target.name))?;

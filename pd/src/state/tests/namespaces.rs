@@ -1,7 +1,8 @@
 //! Creating namespaces, and enabling sync on them later.
 
 use super::*;
-use flotilla_topology::policy::{NamespaceOptions, PublishScope};
+use flotilla_topology::policy::{Expiration, NamespaceOptions, PublishScope};
+use flotilla_topology::routing::{PrefixRule, Routing};
 
 #[test]
 fn namespaces_are_idempotent_and_checked() {
@@ -123,9 +124,63 @@ fn options_are_checked_changed_and_stored() {
 }
 
 #[test]
+fn routing_and_expiration_are_stored_and_fixed_at_creation() {
+    let mut world = east();
+    let spec = flotilla_topology::api::NamespaceSpec { synced: false, ..spec("ts", 2, 3) };
+    let create = |options| PdRequest::CreateNamespaceWithOptions { spec: spec.clone(), options };
+    let mut options = NamespaceOptions::default();
+    options.routing = Routing::Prefix(PrefixRule::new(b':', 2).unwrap());
+    options.expiration = Expiration::Local;
+    let created = world.ask(create(options));
+    world.restart();
+    world.beat(&["n1", "n2", "n3"], &[]);
+    assert_eq!((options_of(&world, "ts"), world.ask(create(options))), (options, created));
+    let (mut by_key, mut consistent) = (options, options);
+    (by_key.routing, consistent.expiration) = (Routing::Key, Expiration::Consistent);
+    for other in [by_key, consistent] {
+        let reason = world.refused(create(other));
+        let has = "--route-prefix ':' --route-parts 2 and --expiration local, which are fixed";
+        assert!(reason.contains(has), "{reason}");
+    }
+}
+
+#[test]
+fn local_expiration_excludes_sync_and_a_home() {
+    use flotilla_topology::api::NamespaceSpec;
+    let mut world = east();
+    let mut options = NamespaceOptions::default();
+    options.expiration = Expiration::Local;
+    let spec = |name, synced| NamespaceSpec { synced, ..spec(name, 1, 3) };
+    world.ask(PdRequest::CreateNamespaceWithOptions { spec: spec("cache", false), options });
+    for request in [
+        PdRequest::CreateNamespaceWithOptions { spec: spec("other", true), options },
+        PdRequest::CreateHomeNamespace { spec: spec("other", false), options, home: "east".into() },
+        PdRequest::SyncNamespace { name: "cache".into(), dry_run: true },
+        PdRequest::SyncNamespace { name: "cache".into(), dry_run: false },
+    ] {
+        let reason = world.refused(request);
+        assert!(
+            reason.contains("cannot be synced or have a home with local expiration"),
+            "{reason}"
+        );
+    }
+}
+
+#[test]
+fn the_bootstrap_gives_its_routing_to_the_default_namespace_only() {
+    let routing = Routing::Prefix(PrefixRule::new(b':', 1).unwrap());
+    let bootstrap = Bootstrap { routing, databases: 2, ..settings(1, 1).bootstrap };
+    let mut world = World::new(Settings { bootstrap, ..settings(1, 1) });
+    world.register("n1", "e1");
+    world.pass(250, &["n1"], &[]);
+    let routings = ["default", "1"].map(|name| options_of(&world, name).routing);
+    assert_eq!(routings, [routing, Routing::Key]);
+}
+
+#[test]
 fn a_colocated_cluster_gets_its_databases_once() {
     let bootstrap =
-        Bootstrap { nodes: 1, partitions: 1, replicas: 1, colocated: true, databases: 16 };
+        Bootstrap { partitions: 1, colocated: true, databases: 16, ..settings(1, 1).bootstrap };
     let mut world = World::new(Settings { bootstrap, ..settings(1, 1) });
     world.register("n1", "e1");
     world.pass(250, &["n1"], &[]);

@@ -19,12 +19,17 @@ def creation(namespace: Any, source: Any, target: Any) -> list[str]:
     options = namespace.get("options", {})
     replicas = max(n for n in (1, 3, 5) if n <= min(namespace["replicas"], len(target["nodes"])))
     homes = [it["name"] for it in source.get("homes", []) if it["namespace"] == namespace["id"]]
+    rule = options.get("routing", {}).get("prefix")
+    routing = (
+        [f"--route-prefix={rule['delimiter']}", f"--route-parts={rule['parts']}"] if rule else []
+    )
     return [
         *("namespace", "create", f"--cluster={target['name']}", "--synced"),
         f"--partitions={namespace['partitions']}",
         f"--replicas={replicas}",
         f"--publish={options.get('publish', 'local')}",
         *(["--colocated"] if options.get("colocated") else []),
+        *routing,
         *(f"--home={home}" for home in homes),
         *("--", namespace["name"]),
     ]
