@@ -100,8 +100,9 @@ impl<T> Drop for Answer<T> {
 
 pub(crate) type AnswerSender = mpsc::UnboundedSender<(u64, Option<ClientWriteResult<C>>)>;
 
-/// Entries that one append message carries at most (also cut by bytes, where they are read).
-const APPEND_ENTRIES_MAX: u64 = 2048;
+/// OpenRaft's limit on the entries of a probe or an append: in effect none, so that every probe
+/// covers the end of the log (see `network::match_point`). `storage` limits what is really sent.
+const PAYLOAD_ENTRIES_MAX: u64 = 1 << 48;
 
 /// Our settings in the library's words.
 pub(crate) fn library_config(
@@ -116,7 +117,7 @@ pub(crate) fn library_config(
         heartbeat_min_interval: None,
         election_timeout_min: settings.election_min_ms,
         election_timeout_max: settings.election_max_ms,
-        max_payload_entries: APPEND_ENTRIES_MAX,
+        max_payload_entries: PAYLOAD_ENTRIES_MAX,
         // We cut snapshots and purge by our own rules: the log is kept for those who are behind.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

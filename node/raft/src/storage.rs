@@ -3,6 +3,7 @@
 use crate::config::{C, Entry, RaftLogId, Vote};
 use crate::convert::{self, invalid};
 use crate::log::{Log, Record};
+use crate::network::match_point::GUESSES;
 use flotilla_topology::ids::LogId;
 use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -13,6 +14,8 @@ use std::ops::{Bound, RangeBounds};
 
 /// Bytes of entries that one append message carries, and that apply reads at once.
 const READ_BYTES_MAX: usize = 1 << 20;
+/// Entries that one append message carries at most.
+const APPEND_ENTRIES_MAX: u64 = 2048;
 
 /// Gives up a log that still has what a later leader replaced, or ends sooner, though the state machine has applied what
 /// took its place. The library has entries applied that are not on this disk yet, so that is what a machine finds that
@@ -41,11 +44,14 @@ pub(crate) async fn drop_replaced<L: Log>(log: &L, applied: LogId) -> io::Result
 #[derive(Clone)]
 pub(crate) struct Storage<L> {
     log: L,
+    /// How many more appends of this reader get a single entry. Each replication stream has its
+    /// own reader, and its first probes are usually replaced (see `network::match_point`).
+    short_reads: usize,
 }
 
 impl<L: Log> Storage<L> {
     pub(crate) fn new(log: L) -> Storage<L> {
-        Storage { log }
+        Storage { log, short_reads: GUESSES.len() }
     }
 
     /// The library's range in our numbers, cut to what is there: first, and behind the last.
@@ -93,6 +99,9 @@ impl<L: Log> RaftLogReader<C> for Storage<L> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let most = if self.short_reads > 0 { 1 } else { APPEND_ENTRIES_MAX };
+        self.short_reads = self.short_reads.saturating_sub(1);
+        let end = end.min(start.saturating_add(most));
         // Not cut to what is there: a replication that asks for a purged entry must hear so,
         // since it would take a later first entry for the one that it asked for.
         if start >= end { Ok(Vec::new()) } else { self.read(start + 1, end + 1).await }
@@ -147,10 +156,19 @@ impl<L: Log> RaftLogStorage<C> for Storage<L> {
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        self.clone()
+        Storage::new(self.log.clone())
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        // Raft needs only the term and the candidate to be durable. That the candidate has won
+        // becomes durable with its first entries, because the log is written in order. Waiting for
+        // it would add two syncs in sequence to every election: the leader's and a follower's.
+        let stored = self.log.vote().and_then(|bytes| convert::decode_vote(&bytes).ok());
+        let has_won = |stored: Vote| !stored.committed && stored.leader_id == vote.leader_id;
+        if vote.committed && stored.is_some_and(has_won) {
+            self.log.save_vote(convert::encode_vote(vote), Box::new(|| {}));
+            return Ok(());
+        }
         let (tell, told) = tokio::sync::oneshot::channel();
         let flushed = Box::new(move || {
             let _ = tell.send(());

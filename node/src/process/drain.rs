@@ -13,6 +13,9 @@ use tokio::time::Instant;
 /// How long all replicas together may take to apply the entries that they have. After this long
 /// their proposals end as unknown anyway.
 const APPLY_MAX: Duration = Duration::from_secs(5);
+/// How long all former leaders together wait to hear from their successors. After this long they
+/// release the commands that they hold anyway.
+const SUCCESSOR_MAX: Duration = Duration::from_millis(500);
 
 /// Closes the RPC port once the requests that it has accepted are answered. Later ones are refused,
 /// so their senders retry them elsewhere.
@@ -20,11 +23,18 @@ pub async fn close_rpc(places: &Places, rpc: Server) {
     // First, because a former leader hears from its successor through this port. A group that still
     // leads needs only its outgoing connections.
     let deadline = Instant::now() + APPLY_MAX;
+    let successors_by = Instant::now() + SUCCESSOR_MAX;
     let (led, followed): (Vec<_>, Vec<_>) = places
         .groups()
         .into_iter()
         .partition(|group| group.leads() && !group.raft.has_handed_over(group.term()));
     for group in followed {
+        // It holds forwarded commands until it can name the new leader, which may also need its
+        // acknowledgement of the first entry.
+        group
+            .raft
+            .wait_for_successor(successors_by.saturating_duration_since(Instant::now()))
+            .await;
         let last = LogId { term: group.term(), index: group.raft.last_index() };
         group.raft.wait_applied(last, deadline.saturating_duration_since(Instant::now())).await;
     }

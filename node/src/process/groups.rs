@@ -334,6 +334,7 @@ impl GroupKeeper {
     ) -> Result<(), ChangeError> {
         let (goal, start) = (group.applied().log_id.index, Instant::now());
         group.raft.hasten(node, goal);
+        let mut pause = APPLY_LAG_MAX / 100;
         loop {
             let applied = self.applied_by(group.context.group, node).await?;
             if applied >= goal {
@@ -343,7 +344,9 @@ impl GroupKeeper {
                 let line = format!("node {node} has applied {applied} of {goal} entries");
                 return Err(ChangeError::Refused(line));
             }
-            tokio::time::sleep(APPLY_LAG_MAX / 10).await;
+            // The first request often overtakes the commit index, which is then only moments away.
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(APPLY_LAG_MAX / 10);
         }
     }
 

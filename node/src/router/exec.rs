@@ -64,6 +64,7 @@ impl Router {
         let mut deadline = Instant::now() + RETRY_DEADLINE;
         let mut pause = RETRY_PAUSE_MIN;
         let mut next = Try::First;
+        let mut redirected = false;
         let mut replies = Vec::with_capacity(commands.len());
         loop {
             let left = &commands[replies.len()..];
@@ -112,8 +113,9 @@ impl Router {
             if hint.is_none() {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(RETRY_PAUSE_MAX);
-            } else {
-                // A wrong hint must not make two nodes send a command to and fro at full speed.
+            } else if std::mem::replace(&mut redirected, true) {
+                // The first hint is followed at once. Wrong ones must not make two nodes send a
+                // command to and fro at full speed.
                 tokio::time::sleep(RETRY_PAUSE_MIN).await;
             }
             next = Try::Again(hint.or_else(|| self.any_replica(session, group)));

@@ -97,6 +97,7 @@ impl Router {
         let reply_deadline = self.deadline();
         let mut pause = RETRY_PAUSE_MIN;
         let mut hint: Option<String> = None;
+        let mut redirected = false;
         loop {
             let outcome = match self.places.leader(map, group, hint.take().as_deref()) {
                 Target::Unknown => Outcome::NotApplied { leader: None },
@@ -123,7 +124,11 @@ impl Router {
             if let Some(refusal) = reply_deadline.and_then(Deadline::refusal) {
                 return refusal;
             }
-            // A wrong hint must not make two nodes send it to and fro at full speed.
+            // The first hint is followed at once. Wrong ones must not make two nodes send the
+            // request to and fro at full speed.
+            if hint.is_some() && !std::mem::replace(&mut redirected, true) {
+                continue;
+            }
             tokio::time::sleep(if hint.is_some() { RETRY_PAUSE_MIN } else { pause }).await;
             if hint.is_none() {
                 pause = (pause * 2).min(RETRY_PAUSE_MAX);

@@ -421,6 +421,19 @@ impl RaftGroup {
         self.inner.handed_over.load(Ordering::Acquire) == term
     }
 
+    /// If this replica has transferred its leadership: waits until it knows the leader of a later
+    /// term, but no longer than `within`.
+    pub async fn wait_for_successor(&self, within: Duration) {
+        let term = self.inner.handed_over.load(Ordering::Acquire);
+        let mut status = self.watch();
+        let is_over = |status: &RaftStatus| {
+            let has_successor = status.term > term && status.leader.is_some();
+            // Beyond the next term, the election of the transfer is over, whoever has won it.
+            term == 0 || has_successor || status.term > term + 1 || status.role == RaftRole::Stopped
+        };
+        let _ = tokio::time::timeout(within, status.wait_for(is_over)).await;
+    }
+
     pub(crate) fn peer(&self, replica: ReplicaId, member: &Member) -> Option<Arc<dyn Peer>> {
         self.inner.network.peer(replica, member)
     }

@@ -92,6 +92,7 @@ pub(super) async fn start<L: Log>(
         told: told.clone(),
         promises: promises.clone(),
         transfers: transfers.clone(),
+        log: Arc::new(log.clone()),
     };
     let raft = Raft::new(me.0, library, links, Storage::new(log), machine)
         .await

@@ -5,6 +5,7 @@
 //! last acknowledged entry. OpenRaft's own deadlines are not used for appends: they are as short as
 //! a heartbeat interval, and a burst of data should not tear a stream down.
 
+pub(crate) mod match_point;
 pub(crate) mod send_snapshot;
 
 use crate::adapter::SnapshotData;
@@ -23,6 +24,7 @@ use flotilla_topology::ids::{GroupId, ReplicaId, Role};
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{BoxStream, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt};
+use match_point::{Guesses, LogEnd};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -58,6 +60,7 @@ pub(crate) struct Links {
     pub(crate) told: Told,
     pub(crate) promises: Promises,
     pub(crate) transfers: Transfers,
+    pub(crate) log: Arc<dyn LogEnd>,
 }
 
 impl Links {
@@ -75,6 +78,7 @@ impl Links {
             transfers: self.transfers.clone(),
             not_before: None,
             away: None,
+            guesses: Guesses::new(self.log.clone()),
         }
     }
 }
@@ -110,6 +114,7 @@ pub(crate) struct Link {
     not_before: Option<Instant>,
     /// The last append could not be delivered: the next pause of [`Link::probe`].
     away: Option<Duration>,
+    guesses: Guesses,
 }
 
 fn rpc_error(error: RpcError) -> RPCError<C> {
@@ -351,11 +356,16 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
                 Some(()) = OptionFuture::from(more_wanted) => {}
                 Some(()) = OptionFuture::from(news_due) => {}
                 request = self.input.next(), if room && !held => match request {
-                    Some(request) if self.lacks_purged(&request) => {
-                        let reason = "the member is too far behind and will be sent a snapshot";
-                        return Some(Err(RPCError::Network(NetworkError::from_string(reason))));
+                    Some(mut request) => {
+                        if self.link.guesses.applies_to(&request) {
+                            request = Box::pin(self.link.guesses.replace(request)).await;
+                        }
+                        if self.lacks_purged(&request) {
+                            let reason = "the member is too far behind and will be sent a snapshot";
+                            return Some(Err(RPCError::Network(NetworkError::from_string(reason))));
+                        }
+                        self.take(request);
                     }
-                    Some(request) => self.take(request),
                     None => {
                         self.input_ended = true;
                         if let Some(news) = self.news.end() {

@@ -208,6 +208,34 @@ async fn leadership_is_handed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_does_not_search_the_log_for_members_that_are_near_its_end() {
+    let mut cluster = Cluster::of_three_in_memory().await;
+    let old = cluster.leader().await;
+    let all = [1, 2, 3].map(id);
+    cluster.write(old, 0..6000).await;
+    cluster.settle(old, &all).await;
+    let target = cluster.follower_with_all(old).await;
+    let lagging = all.into_iter().find(|node| ![old, target].contains(node)).unwrap();
+    cluster.net.cut(old, lagging);
+    cluster.write(old, 6000..6010).await;
+    assert_eq!(cluster.follower_with_all(old).await, target);
+
+    let before = cluster.net.data_bytes();
+    cluster.raft(old).transfer_leader(target).await.unwrap();
+    cluster.raft(old).wait_for_successor(Duration::from_secs(30)).await;
+    assert_eq!(cluster.status(old).leader, Some((target, member(target))));
+    until("the target leads", || cluster.status(target).ready()).await;
+    cluster.settle(target, &all).await;
+    // A search would send each member half of the log, which has 3 MB.
+    let sent = cluster.net.data_bytes() - before;
+    assert!(sent < 100_000, "{sent} bytes were sent");
+    cluster.write(target, 6010..6020).await;
+    cluster.settle(target, &all).await;
+    let wanted: Vec<Bytes> = (0..6020).map(payload).collect();
+    assert!(cluster.books.values().all(|book| book.payloads() == wanted));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_that_does_not_leave_is_said_again() {
     let mut cluster = Cluster::of_three().await;
     let old = cluster.leader().await;

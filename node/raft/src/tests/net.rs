@@ -27,6 +27,8 @@ pub(super) struct TestNet {
 struct NetState {
     /// Messages of groups that are not parked.
     carried: AtomicUsize,
+    /// Bytes delivered on the connections for entries.
+    data_bytes: AtomicUsize,
     /// Of messages that could not be delivered: how many on the connections for entries, and their bytes.
     undelivered: Mutex<(usize, usize)>,
     nodes: Mutex<HashMap<ReplicaId, RaftGroups>>,
@@ -104,6 +106,11 @@ impl TestNet {
     /// How many messages were delivered, without listings of parked groups.
     pub(super) fn carried(&self) -> usize {
         self.inner.carried.load(Ordering::SeqCst)
+    }
+
+    /// How many bytes were delivered on the connections for entries.
+    pub(super) fn data_bytes(&self) -> usize {
+        self.inner.data_bytes.load(Ordering::SeqCst)
     }
 
     /// How many messages for entries' connections could not be delivered, and their bytes.
@@ -201,6 +208,9 @@ impl TestNet {
         };
         if kind == kinds::TRANSFER_LEADER && self.holds_transfer() {
             return drop(answer.send(Err(RpcError::Unreachable("held by the test".into()))));
+        }
+        if class == Class::Data {
+            self.inner.data_bytes.fetch_add(payload.len(), Ordering::SeqCst);
         }
         let (reply, told) = ReplyTo::local();
         if kind != kinds::RAFT_PARKED {
