@@ -127,6 +127,8 @@ pub struct Outbound {
     reopen_pause: Duration,
     lag: Lag,
     traffic: traffic::Traffic,
+    /// When the oldest write that is not sent yet reached this syncer, by the wall clock.
+    queued_ms: Option<u64>,
     /// Bytes and log entries that were learned, for their mean.
     learned: (usize, u64),
     acknowledged_at: Option<Instant>,
@@ -211,6 +213,7 @@ impl Outbound {
             reopen_pause: REOPEN_MIN,
             lag: Lag::default(),
             traffic: traffic::Traffic::new(now),
+            queued_ms: None,
             learned: (0, 0),
             acknowledged_at: None,
             status,
@@ -400,6 +403,9 @@ impl Outbound {
                 self.learned.1 += last.saturating_sub(first);
                 let clocks = (Instant::now(), clock::wall_ms());
                 entries.iter().for_each(|entry| self.unsent.learned(entry, clocks));
+                if entries.iter().any(|entry| !entry.effects.is_empty()) {
+                    self.queued_ms.get_or_insert(clocks.1);
+                }
                 self.step(Event::Committed(entries));
                 self.stop_at_foreign_cursor();
             }

@@ -89,6 +89,10 @@ impl Outbound {
         let Some(wire) = &self.wire else { return };
         if parcel.born_ms > 0 {
             stage("learn", clock::wall_ms().saturating_sub(parcel.born_ms));
+            if let Some(queued_ms) = self.queued_ms.take() {
+                stage("to_syncer", queued_ms.saturating_sub(parcel.born_ms));
+                stage("queue", clock::wall_ms().saturating_sub(queued_ms));
+            }
         }
         let peer = || self.route.peer_name.clone();
         let raw: usize = parcel.effects.iter().map(|effect| effect.body.len()).sum();

@@ -81,6 +81,10 @@ impl Traffic {
             totals.stages_ms[0] += batch.sent_ms.saturating_sub(batch.born_ms) as f64;
             // The offset is an estimate, so a very short way can come out negative.
             totals.stages_ms[1] += (arrived_ms - batch.sent_ms as f64).max(0.0);
+            if batch.index == index {
+                // The acknowledgement has the arrival time of its last batch only.
+                super::stage("link", (arrived_ms - batch.sent_ms as f64).max(0.0) as u64);
+            }
             totals.stages_ms[2] += committed_ms.saturating_sub(received_ms) as f64;
         }
     }
