@@ -19,7 +19,7 @@ export FLOTILLA_BIN := $(BINARY)
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 4)))
 
 DEMO_ARGS ?=
-BENCH_ARGS ?= --scripts
+BENCH_ARGS ?= --rounds 3 --scripts --sections all --setups pair,large,mesh
 MINUTES ?= 30
 SEED ?=
 SEEDS ?= 100000
@@ -79,8 +79,9 @@ test-slow: setup-test sources ## the slow end-to-end tests; T=name selects some 
 	@./.ci/setup-helm
 	cargo test $(CARGO_FLAGS) --test cluster -- --ignored $(T)
 
-bench: build ## benchmarks three nodes against Redis; BENCH_ARGS=--gates adds etcd and the targets
+bench: build ## benchmarks one cluster, links and stretched mode, each beside a control; see BENCH_ARGS
 	@./.ci/setup test
+	@./.ci/setup-valkey || echo "bench: continuing without Valkey" >&2
 	@$(BINARY) bench $(BENCH_ARGS)
 
 chaos: build ## injects faults into two clusters for MINUTES, from SEED

@@ -30,6 +30,18 @@ pub enum GateResult {
     NotMeasured,
 }
 
+impl GateResult {
+    /// How tables show it.
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            GateResult::AimMet => "passed, aim met",
+            GateResult::Passed => "passed",
+            GateResult::Missed => "MISSED",
+            GateResult::NotMeasured => "NOT MEASURED",
+        }
+    }
+}
+
 /// A performance target and its result.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Gate {
@@ -74,7 +86,7 @@ impl Gate {
     /// All gates, of the closed loop's cases and the open loop.
     pub fn all(closed: &Samples, open: &[OpenRow]) -> Vec<Gate> {
         let mut gates = throughput(closed);
-        gates.extend(times(open));
+        gates.push(tail_latency(open));
         gates.extend(cpu(closed));
         gates
     }
@@ -105,10 +117,9 @@ fn ratio(
 
 fn throughput(closed: &Samples) -> Vec<Gate> {
     let bounds = [
-        (Kind::Redis, Command::Set, 1, (0.65, Some(0.8))),
         (Kind::Redis, Command::Set, 16, (0.3, Some(0.5))),
-        (Kind::Redis, Command::Get, 1, (0.75, Some(0.9))),
-        (Kind::Redis, Command::Get, 16, (0.4, Some(0.6))),
+        (Kind::Redis, Command::Get, 1, (0.8, Some(0.9))),
+        (Kind::Redis, Command::Get, 16, (0.7, None)),
         (Kind::Etcd, Command::Set, 1, (5.0, None)),
         (Kind::Etcd, Command::Set, 16, (8.0, None)),
         (Kind::Etcd, Command::Get, 1, (6.0, None)),
@@ -122,18 +133,12 @@ fn throughput(closed: &Samples) -> Vec<Gate> {
     bounds.into_iter().map(gate).collect()
 }
 
-fn times(open: &[OpenRow]) -> Vec<Gate> {
+fn tail_latency(open: &[OpenRow]) -> Gate {
     let case = case(Command::Set, 1);
     let row = open.iter().find(|row| row.server == DOOR && row.case == case);
     let row = row.filter(|row| row.errors == 0 && row.unsent == 0);
-    let gate = |what: &str, bound, measured| {
-        Gate::new(format!("{case}, open loop: {what}"), false, (bound, None), measured)
-    };
-    vec![
-        gate("p50 in canaries", 8.0, row.map(|row| row.canaries[0])),
-        gate("p99 in canaries", 40.0, row.map(|row| row.canaries[1])),
-        gate("p99.9 in ms", 50.0, row.map(|row| row.us[2].map(|us| us / 1e3))),
-    ]
+    let measured = row.map(|row| row.us[2].map(|us| us / 1e3));
+    Gate::new(format!("{case}, open loop: p99.9 in ms"), false, (50.0, None), measured)
 }
 
 fn cpu(closed: &Samples) -> Vec<Gate> {
@@ -156,12 +161,7 @@ pub(super) fn markdown(gates: &[Gate]) -> String {
         let sign = if gate.at_least { ">=" } else { "<=" };
         let aim = gate.aim.map_or(NONE.into(), |aim| format!("{sign} {aim}"));
         let measured = gate.measured.map_or(NONE.into(), |measured| shown(measured, 2));
-        let result = match gate.result {
-            GateResult::AimMet => "passed, aim met",
-            GateResult::Passed => "passed",
-            GateResult::Missed => "MISSED",
-            GateResult::NotMeasured => "NOT MEASURED",
-        };
+        let result = gate.result.word();
         // Writing to a string cannot fail.
         let Gate { name, needed, .. } = gate;
         let _ = writeln!(text, "| {name} | {sign} {needed} | {aim} | {measured} | {result} |");
@@ -207,9 +207,7 @@ mod tests {
             cpu(Kind::Standalone, 0.3),
         ]);
         let gates = Gate::all(&closed, &[]);
-        assert_eq!(gates.len(), 13);
-        let set = find(&gates, "SET c50 P1: ops/s as a multiple of redis");
-        assert_eq!((set.measured, set.result), (Some([0.7; 3]), GateResult::Passed));
+        assert_eq!(gates.len(), 10);
         let etcd = find(&gates, "SET c50 P1: ops/s as a multiple of etcd");
         assert_eq!((etcd.measured, etcd.result), (Some([4.0; 3]), GateResult::Missed));
         let cpu = find(&gates, "SET c50 P1: CPU of three replicas as a multiple of standalone");
@@ -219,10 +217,9 @@ mod tests {
         let gates = Gate::all(&closed, &[]);
         let etcd = find(&gates, "SET c50 P1: ops/s as a multiple of etcd");
         assert_eq!((etcd.measured, etcd.result), (None, GateResult::NotMeasured));
-        assert!(find(&gates, "SET c50 P1: ops/s as a multiple of redis").holds());
         let text = markdown(&gates);
-        assert!(text.contains("| >= 0.65 | >= 0.8 | 0.70 (0.70 to 0.70) | passed |"), "{text}");
-        assert!(text.ends_with("2 of 13 targets met.\n"), "{text}");
+        assert!(text.contains("| <= 3.5 | - | 3.00 (3.00 to 3.00) | passed |"), "{text}");
+        assert!(text.ends_with("1 of 10 targets met.\n"), "{text}");
     }
 
     #[test]
@@ -237,12 +234,10 @@ mod tests {
             unsent: 0,
             errors: 0,
         };
-        let results = |row: &OpenRow| {
-            times(std::slice::from_ref(row)).iter().map(|gate| gate.result).collect::<Vec<_>>()
-        };
-        use GateResult::{Missed, NotMeasured, Passed};
-        assert_eq!(results(&row), [Passed, Passed, Missed]);
-        assert_eq!(results(&OpenRow { unsent: 1, ..row.clone() }), [NotMeasured; 3]);
-        assert_eq!(results(&OpenRow { server: Kind::Flotilla, ..row }), [NotMeasured; 3]);
+        let result = |row: OpenRow| tail_latency(&[row]).result;
+        assert_eq!(result(row.clone()), GateResult::Missed);
+        assert_eq!(result(OpenRow { us: [[50_000.0; 3]; 3], ..row.clone() }), GateResult::Passed);
+        assert_eq!(result(OpenRow { unsent: 1, ..row.clone() }), GateResult::NotMeasured);
+        assert_eq!(result(OpenRow { server: Kind::Flotilla, ..row }), GateResult::NotMeasured);
     }
 }

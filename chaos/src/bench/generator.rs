@@ -36,6 +36,8 @@ pub(super) enum Door {
     Resp,
     /// RESP after READONLY.
     Readonly,
+    /// RESP, with `WAITAOF` at the end of each batch.
+    WaitAof,
     /// etcd's gRPC.
     Etcd,
 }
@@ -224,6 +226,8 @@ impl Seat {
             replies.read(&mut stream, 1).await?;
             replies.first_error.map_or(Ok(()), |error| Err(anyhow!("{address}: {error}")))?;
         }
-        Ok(vec![worker(Line::Resp(stream), load, number)])
+        let mut worker = worker(Line::Resp(stream), load, number);
+        worker.waits_for_aof = door == Door::WaitAof;
+        Ok(vec![worker])
     }
 }

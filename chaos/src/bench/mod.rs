@@ -18,6 +18,7 @@
 //! | `mixed`, `timeline` | fixed-rate mixed load on given nodes; latency per interval |
 //! | `usage`, `canary`, `idle` | process resource usage; disk baseline; memory per connection |
 //! | `sample`, `table`, `open_table`, `report`, `gates` | aggregation, formatting, targets |
+//! | [`sections`] | links, stretched clusters and durable peers, each beside a control |
 //!
 //! The caller starts the Flotilla cluster and passes in its addresses and PIDs.
 
@@ -36,6 +37,7 @@ mod peers;
 mod replies;
 mod report;
 mod sample;
+pub mod sections;
 mod servers;
 mod session;
 mod subscriber;

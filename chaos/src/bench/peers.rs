@@ -7,7 +7,7 @@ use crate::process::{HeldPort, Plan, Runner};
 use crate::resp::Client;
 use anyhow::{Context, Result, bail};
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// How long a server may take to start or to answer a question.
@@ -40,9 +40,15 @@ pub fn empty_dir(dir: PathBuf) -> Result<PathBuf> {
 
 async fn redis(kind: Kind, synced: bool, runner: &Runner, config: &Config) -> Result<Server> {
     let dir = empty_dir(config.dir.join(kind.name()))?;
-    let aof = if synced { "yes" } else { "no" };
     let port = HeldPort::any()?;
-    let number = port.port().to_string();
+    let args = redis_args(port.port(), synced, &dir);
+    serve(kind, config.redis_server.clone(), args, port, runner, config).await
+}
+
+/// The arguments of redis-server, which valkey-server takes too.
+pub(super) fn redis_args(port: u16, synced: bool, dir: &Path) -> Vec<OsString> {
+    let aof = if synced { "yes" } else { "no" };
+    let number = port.to_string();
     let args: [&str; 16] = [
         "--port",
         &number,
@@ -62,8 +68,8 @@ async fn redis(kind: Kind, synced: bool, runner: &Runner, config: &Config) -> Re
         "no",
     ];
     let mut args: Vec<OsString> = args.into_iter().map(Into::into).collect();
-    args.extend(["--dir".into(), dir.into_os_string()]);
-    serve(kind, config.redis_server.clone(), args, port, runner, config).await
+    args.extend(["--dir".into(), dir.into()]);
+    args
 }
 
 async fn kvrocks(runner: &Runner, config: &Config) -> Result<Server> {
@@ -107,7 +113,6 @@ fn ports_in_a_row() -> Result<(HeldPort, Vec<HeldPort>)> {
     bail!("cannot find {STANDALONE_PORTS} consecutive free ports")
 }
 
-/// Starts a RESP server at a port that is held until now, and waits until it answers.
 async fn serve(
     kind: Kind,
     program: PathBuf,
@@ -116,28 +121,37 @@ async fn serve(
     runner: &Runner,
     config: &Config,
 ) -> Result<Server> {
+    let dir = config.dir.join(kind.name());
+    let (address, pid) = launch(kind.name(), program, args, port, runner, &dir).await?;
+    let targets = vec![Target { door: Door::Resp, address, keys: None }];
+    Ok(Server::new(kind, targets, vec![(kind.name().into(), pid)]))
+}
+
+/// Starts a RESP server at a port that is held until now, with its log in `dir`. Returns its
+/// address and process ID once it answers.
+pub(super) async fn launch(
+    name: &str,
+    program: PathBuf,
+    args: Vec<OsString>,
+    port: HeldPort,
+    runner: &Runner,
+    dir: &Path,
+) -> Result<(String, u32)> {
     let address = port.address().to_string();
-    let log = config.dir.join(kind.name()).join("log");
-    let plan = Plan {
-        name: kind.name().into(),
-        program,
-        args,
-        env: vec![],
-        log: log.clone(),
-        health: None,
-    };
+    let log = dir.join("log");
+    let plan =
+        Plan { name: name.into(), program, args, env: vec![], log: log.clone(), health: None };
     drop(port);
     let pid =
-        runner.start(plan).with_context(|| format!("{kind} is required for the comparison"))?;
+        runner.start(plan).with_context(|| format!("{name} is required for the comparison"))?;
     let deadline = Instant::now() + PATIENCE;
     while let Err(error) = ping(&address).await {
         if Instant::now() > deadline {
-            bail!("{kind} does not answer ({error:#}); its log is {}", log.display());
+            bail!("{name} does not answer ({error:#}); its log is {}", log.display());
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let targets = vec![Target { door: Door::Resp, address, keys: None }];
-    Ok(Server::new(kind, targets, vec![(kind.name().into(), pid)]))
+    Ok((address, pid))
 }
 
 async fn ping(address: &str) -> Result<()> {

@@ -63,7 +63,7 @@ async fn the_whole_measurement_runs_and_makes_tables() {
     assert_eq!((row.unsent, row.errors, report.idle.len()), (0, 0, 2));
     let text = report.markdown();
     assert!(text.contains("| SET c5 P16 | flotilla-one | "), "{text}");
-    assert!(text.contains("0 of 13 targets met"), "its connections are not 50: {text}");
+    assert!(text.contains("0 of 10 targets met"), "its connections are not 50: {text}");
     let json = serde_json::to_string(&report).unwrap();
     assert_eq!(serde_json::from_str::<Report>(&json).unwrap().tables.len(), 2);
 }

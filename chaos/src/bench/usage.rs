@@ -18,6 +18,11 @@ pub(super) fn seconds_of_all(processes: &[(String, u32)]) -> Result<Vec<f64>> {
     seconds.collect()
 }
 
+/// CPU seconds that one process has used.
+pub(super) fn seconds_of(pid: u32) -> Result<f64> {
+    seconds(&format!("/proc/{pid}/stat"))
+}
+
 /// CPU seconds that the calling thread has used.
 pub(super) fn seconds_of_this_thread() -> Result<f64> {
     seconds("/proc/thread-self/stat")

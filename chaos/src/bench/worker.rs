@@ -12,6 +12,8 @@ use tokio::net::TcpStream;
 
 /// A batch that takes longer counts as a failed connection.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// Waits until the connection's writes are synced on the primary and on one replica.
+const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
 /// What requests go through.
 pub(super) enum Line {
@@ -28,6 +30,8 @@ pub(super) struct Worker {
     in_order: Option<Vec<u32>>,
     /// A batch in RESP.
     request: Vec<u8>,
+    /// Whether each batch ends with [`WAITAOF`], which does not count as an operation.
+    pub(super) waits_for_aof: bool,
     pub(super) replies: Replies,
     pub(super) operations: u64,
     pub(super) unsent: u64,
@@ -52,6 +56,7 @@ impl Worker {
             with,
             in_order,
             request: Vec::new(),
+            waits_for_aof: false,
             replies: Replies::default(),
             operations: 0,
             unsent: 0,
@@ -139,8 +144,11 @@ impl Worker {
             let count = self.prepare();
             let Line::Resp(stream) = &mut self.line else { return Ok(0) };
             if count > 0 {
+                if self.waits_for_aof {
+                    self.request.extend_from_slice(WAITAOF);
+                }
                 stream.write_all(&self.request).await?;
-                self.replies.read(stream, count).await?;
+                self.replies.read(stream, count + usize::from(self.waits_for_aof)).await?;
             }
             return Ok(count);
         }

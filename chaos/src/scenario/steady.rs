@@ -1,5 +1,5 @@
-//! `steady`: no client waits long while what must be done now and then is done: compaction, purging
-//! of logs, a node that leaves, lacks what happened meanwhile, and comes back.
+//! `steady`: every request is answered during compactions, log purges, and while a node leaves and
+//! catches up again. Latencies are reported but have no target, because the run has no control.
 //!
 //! A mixed load comes at half of the rate that was measured before, through the nodes that stay; its times
 //! count from when each request was due (`bench::Timeline`). Large values are written over and over
@@ -23,8 +23,6 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 const INVARIANT: &str = "steady";
-/// Longest 99.9th percentile.
-const P999_MAX: Duration = Duration::from_millis(50);
 /// A line of the story, where there is time for some of them.
 const PART: Duration = Duration::from_secs(60);
 const PARTS_MIN: u32 = 8;
@@ -244,9 +242,6 @@ impl Trial<'_> {
                     "{} operations in total: p50 {:.2?}, p99 {:.2?}, p99.9 {:.2?}, max {:.2?}",
                     times.operations, times.p50, times.p99, times.p999, times.max
                 ));
-                if times.p999 > P999_MAX {
-                    wrong.push(format!("p99.9 is {:.2?}, more than {P999_MAX:?}", times.p999));
-                }
             }
             None => wrong.push("no request was answered".to_owned()),
         }

@@ -82,8 +82,8 @@ pub struct GroupView {
 }
 
 impl GroupView {
-    /// Whether the node leads it that should.
-    pub(super) fn is_in_place(&self) -> bool {
+    /// Whether its preferred leader leads it.
+    pub fn is_in_place(&self) -> bool {
         self.leader.as_ref() == Some(&self.preferred)
     }
 }

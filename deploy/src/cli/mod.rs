@@ -103,7 +103,7 @@ pub enum Lab {
     /// Feed corrupted input to every decoder.
     Fuzz(fuzz::FuzzArgs),
     /// Benchmark Flotilla against Redis, etcd and others.
-    Bench(bench::BenchArgs),
+    Bench(Box<bench::BenchArgs>),
 }
 
 #[cfg(not(feature = "lab"))]
@@ -176,7 +176,7 @@ impl Lab {
             Lab::Chaos(args) => chaos::run(*args),
             Lab::Simulate(args) => simulate::run(args),
             Lab::Fuzz(args) => fuzz::run(args),
-            Lab::Bench(args) => bench::run(args),
+            Lab::Bench(args) => bench::run(*args),
         }
     }
 

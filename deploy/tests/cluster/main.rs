@@ -4,6 +4,7 @@
 mod admin_tools;
 mod audit;
 mod backup;
+mod bench;
 mod blocking;
 mod chaos;
 mod clients;

@@ -1,8 +1,12 @@
-//! The cluster under benchmark: a single-datacenter demo.
+//! The clusters under benchmark, which are demos without a prompt.
 
-use crate::demo::layout::{Make, Wish};
+use crate::demo::layout::{self, Make, Mode, Wish};
 use crate::lab::world::DemoWorld;
+use anyhow::Context;
+use flotilla_chaos::bench::sections::{Leading, Linked, Region, Syncer};
 use flotilla_chaos::bench::{Fleet, Node, empty_dir};
+use flotilla_chaos::scenario::{GroupView, World};
+use flotilla_chaos::wan::Relay;
 use flotilla_topology::ids::Role;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -44,12 +48,7 @@ impl Cluster {
     /// What the load and the meters need to know.
     pub(super) fn fleet(&self) -> Fleet {
         let fleet = &self.world.fleet;
-        let nodes = fleet.layout.clusters[0].nodes.iter().map(|node| Node {
-            name: node.name.clone(),
-            pid: fleet.pid(&node.name),
-            resp: node.at.resp.clone(),
-            cluster_resp: Some(node.at.cluster_resp.clone()),
-        });
+        let nodes = fleet.layout.clusters[0].nodes.iter().map(|node| measured(&self.world, node));
         let others = fleet.layout.processes().into_iter().filter(|one| one.role != Role::Node);
         let others = others.map(|one| (one.name.clone(), fleet.pid(&one.name)));
         Fleet { nodes: nodes.collect(), others: others.collect() }
@@ -87,5 +86,95 @@ impl Cluster {
             leaders.for_each(|leader| *led.entry(leader.node).or_default() += 1);
         }
         led
+    }
+}
+
+/// The demo of a section: one cluster, linked clusters, or a stretched one.
+pub(super) struct Clusters {
+    world: DemoWorld,
+}
+
+impl Clusters {
+    /// Waits until every group is led where PD prefers, so that a cluster and its control forward
+    /// the same share of commands.
+    pub(super) async fn start(
+        program: &Path,
+        (mode, datacenters): (Mode, &[&str]),
+        make: Make,
+        rtt: Duration,
+        dir: &Path,
+    ) -> anyhow::Result<Clusters> {
+        empty_dir(dir.to_owned())?;
+        let datacenters = datacenters.iter().map(|name| (*name).to_owned()).collect();
+        let program = Some(program.to_owned());
+        let wish = Wish { mode, datacenters, make, program, ..Wish::default() };
+        let world = DemoWorld::start(wish, rtt, dir).await?;
+        let deadline = Instant::now() + SPREAD_PATIENCE;
+        for cluster in &world.fleet.layout.clusters {
+            while !world.groups(&cluster.name).await?.iter().all(GroupView::is_in_place) {
+                if Instant::now() > deadline {
+                    eprintln!("{}: the leaders are NOT SPREAD", cluster.name);
+                    break;
+                }
+                tokio::time::sleep(SPREAD_PERIOD).await;
+            }
+        }
+        Ok(Clusters { world })
+    }
+
+    pub(super) fn relay(&self) -> &Relay {
+        &self.world.fleet.relay
+    }
+
+    /// One for each cluster.
+    pub(super) fn regions(&self) -> Vec<Region> {
+        let fleet = &self.world.fleet;
+        let regions = fleet.layout.clusters.iter().map(|cluster| {
+            let syncers = cluster.syncers.iter();
+            let syncers =
+                syncers.map(|one| Syncer { pid: fleet.pid(&one.name), http: one.http.clone() });
+            let nodes = cluster.nodes.iter().map(|node| measured(&self.world, node));
+            Region {
+                name: cluster.name.clone(),
+                nodes: nodes.collect(),
+                syncers: syncers.collect(),
+            }
+        });
+        regions.collect()
+    }
+
+    /// The first cluster as the source, and the others as its peers.
+    pub(super) async fn linked(&self) -> anyhow::Result<Linked> {
+        let mut peers = self.regions();
+        let source = peers.remove(0);
+        let groups = self.world.groups(&source.name).await?;
+        let groups = groups.iter().map(|group| group.slots).collect();
+        Ok(Linked { source, peers, groups, relay: self.relay().clone() })
+    }
+
+    /// A group of the stretched cluster that is led in `datacenter`.
+    pub(super) async fn leading(&self, datacenter: &str, nearest: &str) -> anyhow::Result<Leading> {
+        let cluster = &self.world.fleet.layout.clusters[0];
+        let groups = self.world.groups(&cluster.name).await?;
+        let mut nodes = cluster.nodes.iter().filter(|node| node.datacenter == datacenter);
+        let found = nodes.find_map(|node| {
+            let group = groups.iter().find(|group| group.leader.as_ref() == Some(&node.name))?;
+            Some((group.slots, node.at.resp.clone()))
+        });
+        let (slots, resp) = found.with_context(|| format!("no group is led in {datacenter}"))?;
+        Ok(Leading { slots, resp, datacenter: datacenter.to_owned(), nearest: nearest.to_owned() })
+    }
+
+    pub(super) async fn stop(self) {
+        self.world.fleet.stop().await;
+    }
+}
+
+fn measured(world: &DemoWorld, node: &layout::Node) -> Node {
+    Node {
+        name: node.name.clone(),
+        pid: world.fleet.pid(&node.name),
+        resp: node.at.resp.clone(),
+        cluster_resp: Some(node.at.cluster_resp.clone()),
     }
 }

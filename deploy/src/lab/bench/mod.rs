@@ -2,21 +2,25 @@
 
 mod cluster;
 mod plan;
+mod sections;
 
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
-use clap::Args;
+use clap::{ArgGroup, Args};
 use cluster::Cluster;
+use flotilla_chaos::bench::sections::Section;
 use flotilla_chaos::bench::{
     Case, Config, Gate, Kind, OpenRow, Report, Samples, Session, Table, Variation, check_idle,
 };
 use plan::{Matrix, Plan};
+use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 /// Arguments of `flotilla bench`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("targets").multiple(true))]
 pub struct BenchArgs {
     /// Also write the result as JSON.
     #[arg(long, value_name = "FILE")]
@@ -52,7 +56,7 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 100_000,
         value_parser = clap::value_parser!(u32).range(100..=10_000_000))]
     keys: u32,
-    /// Skip the standard cases at 1 and 50 connections, to run only matrices.
+    /// Skip the standard cases at 1 and 50 connections, to run only matrices or sections.
     #[arg(long, conflicts_with = "gates")]
     no_cases: bool,
     /// Also run an open-loop test: SET and GET over 50 connections at a fixed rate, half the
@@ -91,10 +95,34 @@ pub struct BenchArgs {
     scripts: bool,
     /// Check flotilla-one against its performance targets: run the cases they need and print which
     /// are met.
-    #[arg(long)]
+    #[arg(long, group = "targets")]
     gates: bool,
+    /// Benchmarks that show each figure beside a control from the same run, and its target.
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', group = "targets")]
+    sections: Vec<sections::Name>,
+    /// What the sections run on.
+    #[arg(
+        long,
+        value_name = "NAMES",
+        value_delimiter = ',',
+        default_value = "pair",
+        requires = "sections"
+    )]
+    setups: Vec<sections::Setup>,
+    /// Number of keys in the setup `large`, whose nodes have 128 MiB of memory.
+    #[arg(long, value_name = "KEYS", default_value_t = 1_500_000, requires = "sections",
+        value_parser = clap::value_parser!(u32).range(100..=100_000_000))]
+    large_keys: u32,
+    /// Backlog per round of the section `catch-up`, in MiB.
+    #[arg(long, value_name = "MIB", default_value_t = 64, requires = "sections",
+        value_parser = clap::value_parser!(u64).range(1..=16_384))]
+    catch_up_mib: u64,
+    /// The valkey-server executable for the section `peers`. Default: the one that
+    /// .ci/setup-valkey installs; without one, its rows are not measured.
+    #[arg(long, value_name = "PATH", requires = "sections")]
+    valkey: Option<PathBuf>,
     /// Exit with code 1 if a performance target is not met.
-    #[arg(long, requires = "gates")]
+    #[arg(long, requires = "targets")]
     strict: bool,
 }
 
@@ -128,10 +156,23 @@ pub fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
 
 /// Not the system's directory for temporary files: that may be in memory.
 fn cache_dir() -> PathBuf {
+    cache_home().join(format!("bench-{}", std::process::id()))
+}
+
+/// Flotilla's directory in the user's cache.
+fn cache_home() -> PathBuf {
     let home = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cache"));
     let cache = std::env::var_os("XDG_CACHE_HOME").map(PathBuf::from).or(home);
-    let name = format!("bench-{}", std::process::id());
-    cache.unwrap_or_else(std::env::temp_dir).join("flotilla").join(name)
+    cache.unwrap_or_else(std::env::temp_dir).join("flotilla")
+}
+
+/// The JSON output.
+#[derive(Serialize)]
+struct Output {
+    #[serde(flatten)]
+    report: Report,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    sections: Vec<Section>,
 }
 
 async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<ExitCode> {
@@ -146,16 +187,29 @@ async fn measure(args: &BenchArgs, plan: &Plan, dir: &Path) -> anyhow::Result<Ex
         ..Config::new(dir.join("peers"))
     };
     let run = Run { config: &config, plan, dir };
-    let report = tokio::select! {
-        report = run.all() => report?,
+    let all = async {
+        let report = run.all().await?;
+        if plan.has_standing() || !plan.clusters.is_empty() {
+            println!("{}", report.markdown());
+        }
+        // Boxed, because this future is too large for the stack of an unoptimised build.
+        let sections = Box::pin(sections::run(args, &config, dir)).await;
+        anyhow::Ok(Output { report, sections })
+    };
+    let output = tokio::select! {
+        output = all => output?,
         signal = stop.asked() => anyhow::bail!("{signal}: benchmark interrupted"),
     };
-    print!("{}", report.markdown());
-    if let Some(file) = &args.json {
-        std::fs::write(file, serde_json::to_vec_pretty(&report)?)?;
+    let Output { report, sections } = &output;
+    for section in sections {
+        println!("{}", section.markdown());
     }
-    let held = report.gates.iter().all(Gate::holds);
-    Ok(if args.strict && !held { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+    if let Some(file) = &args.json {
+        std::fs::write(file, serde_json::to_vec_pretty(&output)?)?;
+    }
+    let failed = sections.iter().any(|section| section.error.is_some());
+    let held = report.gates.iter().all(Gate::holds) && sections.iter().all(Section::holds);
+    Ok(if failed || (args.strict && !held) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
 struct Run<'a> {
@@ -273,6 +327,12 @@ fn check(args: &BenchArgs) -> anyhow::Result<()> {
     }
     if let Some(path) = args.kvrocks.as_deref().filter(|path| !path.is_file()) {
         return Err(Exit::usage(format!("--kvrocks {}: there is no such file", path.display())));
+    }
+    if let Some(path) = args.valkey.as_deref().filter(|path| !path.is_file()) {
+        return Err(Exit::usage(format!("--valkey {}: there is no such file", path.display())));
+    }
+    if args.sections == [sections::Name::Peers] && args.setups == [sections::Setup::Mesh] {
+        return Err(Exit::usage("--sections peers measures no links: use --setups pair or large"));
     }
     if args.servers.contains(&Kind::Kvrocks) && args.kvrocks.is_none() {
         return Err(Exit::usage("--servers kvrocks: give its executable with --kvrocks PATH"));

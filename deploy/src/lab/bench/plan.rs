@@ -104,7 +104,7 @@ impl Plan {
             let line = format!("--servers: none of these can be measured for: {}", matrix.title);
             return Err(Exit::usage(line));
         }
-        if !plan.has_standing() && plan.clusters.is_empty() {
+        if !plan.has_standing() && plan.clusters.is_empty() && args.sections.is_empty() {
             return Err(Exit::usage(
                 "--no-cases leaves nothing to measure: add another measurement, see --help",
             ));
@@ -319,6 +319,12 @@ mod tests {
     }
 
     #[test]
+    fn sections_alone_start_none_of_the_other_servers() {
+        let plan = plan("--no-cases --sections linked,catch-up --setups pair,mesh --strict");
+        assert!(!plan.has_standing() && plan.kinds().is_empty());
+    }
+
+    #[test]
     fn what_cannot_be_is_refused_in_a_line() {
         for (words, why) in [
             ("--servers redis,valkey", "unknown server `valkey`; valid servers: redis, "),
@@ -328,6 +334,11 @@ mod tests {
             ("--no-cases --open", "give a rate with --rate"),
             ("--no-cases --gates", "cannot be used with"),
             ("--strict", "--gates"),
+            ("--sections lagg", "invalid value 'lagg'"),
+            ("--setups mesh", "--sections"),
+            ("--sections peers --setups mesh", "measures no links"),
+            ("--sections peers --valkey /nowhere/v", "--valkey /nowhere/v: there is no such file"),
+            ("--sections catch-up --catch-up-mib 0", "0 is not in"),
             ("--replicas 2", "the replica count must be 1, 3 or 5"),
             (
                 "--families --servers etcd",

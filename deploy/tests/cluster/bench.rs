@@ -1,0 +1,74 @@
+//! `flotilla bench --sections`, with the smallest sizes: every section produces its figures.
+
+use crate::harness::{alone, flotilla, said};
+use serde_json::Value as Json;
+
+/// Runs the sections, and returns the printed report and the JSON sections.
+fn bench(sections: &str, setups: &str) -> (String, Vec<Json>) {
+    let dir = tempfile::tempdir().unwrap();
+    let (data, json) = (dir.path().join("data"), dir.path().join("result.json"));
+    let sizes = "--rounds 1 --seconds 1 --keys 1000 --large-keys 2000 --catch-up-mib 1";
+    let mut args = vec!["bench", "--no-cases", "--sections", sections, "--setups", setups];
+    args.extend(sizes.split(' ').chain(["--memory", "128"]));
+    args.extend(["--dir", data.to_str().unwrap(), "--json", json.to_str().unwrap()]);
+    let output = flotilla(&args);
+    assert!(output.status.success(), "{}", said(&output));
+    let report = String::from_utf8(output.stdout).unwrap();
+    println!("{report}");
+    let json: Json = serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap();
+    assert_eq!((&json["schema"], &json["rounds"]), (&3.into(), &1.into()));
+    (report, json["sections"].as_array().unwrap().clone())
+}
+
+fn figures(section: &Json) -> &[Json] {
+    section["figures"].as_array().unwrap()
+}
+
+/// The median of one column of a figure.
+fn median(section: &Json, id: &str, column: &str) -> f64 {
+    let figure = figures(section).iter().find(|figure| figure["id"] == id);
+    let median = figure.and_then(|figure| figure[column][0].as_f64());
+    median.unwrap_or_else(|| panic!("{id} has no {column}: {section}"))
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn every_benchmark_section_has_its_controls_and_targets() {
+    let _alone = alone();
+    let (report, sections) = bench("all", "pair");
+    let [peers, linked, lag, link_bytes, catch_up, stretched] = &sections[..] else {
+        panic!("{sections:?}")
+    };
+    let all = sections.iter().flat_map(figures);
+    let with_target: Vec<&Json> = all.filter(|figure| !figure["target"].is_null()).collect();
+    assert_eq!(with_target.len(), 14);
+    // Only the lag may be missing, on a machine that is too slow for its load.
+    for figure in with_target.iter().filter(|figure| figure["target"]["at_most"].is_null()) {
+        assert!(figure["ratio"][0].as_f64().is_some_and(|ratio| ratio > 0.0), "{figure}");
+    }
+    assert!(median(peers, "set_p16_valkey", "control") > 0.0);
+    assert!(median(linked, "cpu_receiving_syncer_p1", "measured") > 0.0);
+    assert!(median(lag, "lag_p50", "control") >= 30.0, "the echo crosses the relay");
+    assert!(median(lag, "link_mean", "measured") >= 20.0, "so do batches");
+    for stage in ["to_syncer", "queue", "learn", "commit_there"] {
+        assert!(median(lag, &format!("{stage}_mean"), "measured") >= 0.0);
+    }
+    assert!(median(link_bytes, "link_bytes", "control") < 1.0, "JSON is compressible");
+    assert!(median(catch_up, "catch_up", "measured") < 35.0, "1 MiB takes 30 ms at least");
+    assert!(median(stretched, "east_c1_p50", "measured") >= 20.0);
+    assert!(median(stretched, "north_c1_p50", "measured") >= 60.0);
+    assert!(report.contains("### catch-up, pair") && report.contains("| ratio >= 0.42 |"));
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn benchmark_sections_run_on_large_data_and_on_a_mesh_without_targets() {
+    let _alone = alone();
+    let (_, sections) = bench("linked,lag,catch-up", "large,mesh");
+    let setups: Vec<&str> = sections.iter().filter_map(|one| one["setup"].as_str()).collect();
+    assert_eq!(setups, ["large", "large", "large", "mesh", "mesh", "mesh"]);
+    assert!(sections.iter().flat_map(figures).all(|figure| figure["target"].is_null()));
+    for linked in [&sections[0], &sections[3]] {
+        assert!(median(linked, "cpu_receiving_nodes_p16", "ratio") > 0.0);
+    }
+}
