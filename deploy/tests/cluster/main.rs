@@ -35,6 +35,7 @@ mod notifications;
 mod oracle;
 mod parked;
 mod playbooks;
+mod prefixes;
 mod pubsub;
 mod random_members;
 mod read_leases;

@@ -40,7 +40,11 @@ pub use commands::keys::dump::rdb::{
     RdbGroup, RdbItem, RdbPending, RdbReader, RdbSource, RdbStreamEnd, seal_payload,
 };
 pub use commands::keys::flush::{FLUSH_STEP_KEYS, FlushStep};
+pub use commands::keys::key_range::slot_of_pattern;
 pub use commands::keys::load;
+#[cfg(feature = "lab")]
+pub use commands::keys::range::fuzz::range_fuzz_target;
+pub use commands::keys::range::{RANGE_COUNT_MAX, RangeOptions, RangePage};
 pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;
 pub use commands::shared::blocking::Awaited;

@@ -310,6 +310,7 @@ fn failed(commands: &[Command], error: ReadError) -> Tried {
     }
 }
 
+/// The cluster port serves only namespaces that are routed by key.
 fn moved(command: &Command, to: &str) -> Reply {
     let slot = command.keys().next().map_or(Slot(0), |key| Slot::of(key));
     Reply::error(format!("MOVED {slot} {to}"))

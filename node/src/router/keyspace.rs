@@ -1,5 +1,6 @@
 //! Whole-keyspace commands. SCAN continues in the group that owns its cursor's slot; DBSIZE, KEYS
 //! and FLOTILLA CONFLICTS query every group; RANDOMKEY picks the next non-empty group round-robin.
+//! SCAN and KEYS ask only one group if their pattern fixes the slot.
 //! As in Redis Cluster, none of them sees a point-in-time snapshot of the whole namespace.
 //!
 //! Other commands that span groups are dispatched from here to `flush`, `transfer` and `migrate`.
@@ -7,13 +8,14 @@
 use crate::router::Router;
 use crate::router::split::group_of;
 use crate::server::{Door, RunLimits, SessionView};
-use flotilla_eval::{ConflictOptions, ScanOptions, newest_conflicts, too_many_keys};
+use flotilla_eval::{
+    ConflictOptions, ScanOptions, newest_conflicts, slot_of_pattern, too_many_keys,
+};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::database::database_number;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::slot::Slot;
 use futures::future::join_all;
 use std::slice::from_ref;
 use std::sync::Arc;
@@ -45,6 +47,9 @@ impl Router {
             Id::Flotilla if super::backup::is_backup(command) => {
                 self.places.backup_command(command).await
             }
+            Id::Flotilla if super::range::is_range(command) => {
+                either(self.range(session, map, command, limits).await)
+            }
             Id::DbSize => self.db_size(session, map, command, limits).await,
             Id::Flotilla => self.conflicts(session, map, command, limits).await,
             Id::Function => self.function(session, map, command, limits).await,
@@ -65,7 +70,11 @@ impl Router {
             Ok(options) => options,
             Err(reply) => return reply,
         };
-        let group = match group_of(map, session.namespace, options.cursor.slot) {
+        let slot = options.only_slot(map.routing(session.namespace)).unwrap_or(options.cursor.slot);
+        if slot < options.cursor.slot {
+            return end_of_scan();
+        }
+        let group = match group_of(map, session.namespace, slot) {
             Ok(group) => group,
             Err(reply) => return reply,
         };
@@ -105,7 +114,7 @@ impl Router {
             Ok(options) => options,
             Err(reply) => return reply,
         };
-        let slot = options.key.as_ref().map(|key| Slot::of(key));
+        let slot = options.key.as_ref().map(|key| map.routing(session.namespace).slot(key));
         let groups = map.groups.iter().filter(|group| {
             group.namespace == session.namespace
                 && slot.is_none_or(|slot| group.slots.contains(slot))
@@ -131,7 +140,13 @@ impl Router {
         limits: &RunLimits,
     ) -> Reply {
         let (mut all, mut bytes) = (Vec::new(), 0);
-        for group in groups_of(map, session) {
+        let slot = slot_of_pattern(map.routing(session.namespace), &command.args[1]);
+        let groups = map.groups.iter().filter(|group| {
+            group.namespace == session.namespace
+                && slot.is_none_or(|slot| group.slots.contains(slot))
+        });
+        let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
+        for group in groups {
             let replies =
                 self.execute_in_group(session, map, group, from_ref(command), limits).await;
             for reply in replies {
@@ -170,6 +185,11 @@ impl Router {
         }
         Reply::Null
     }
+}
+
+/// The reply to a SCAN that has nothing left to visit.
+pub(super) fn end_of_scan() -> Reply {
+    Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())])
 }
 
 fn groups_of(map: &ClusterMap, session: SessionView) -> Vec<GroupId> {

@@ -31,6 +31,7 @@ mod leases;
 mod marks;
 mod migrate;
 mod policies;
+mod range;
 mod replicas;
 mod routes;
 mod script_cache;
@@ -68,6 +69,7 @@ use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::policy::DiskRoom;
+use flotilla_topology::routing::Routing;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -405,6 +407,12 @@ impl Backend for Router {
     fn namespace(&self, name: &str) -> Option<NamespaceId> {
         let map = self.places.map()?;
         map.namespaces.iter().find(|namespace| namespace.spec.name == name).map(|n| n.id)
+    }
+
+    fn routed_namespace(&self, name: &str) -> Option<(NamespaceId, Routing)> {
+        let map = self.places.map()?;
+        let info = map.namespaces.iter().find(|namespace| namespace.spec.name == name)?;
+        Some((info.id, info.options.routing))
     }
 
     fn map(&self) -> Option<Arc<ClusterMap>> {

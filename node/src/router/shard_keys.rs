@@ -2,6 +2,7 @@
 //! only, so that a client that asks every master sees each key once.
 
 use crate::router::Router;
+use crate::router::keyspace::end_of_scan;
 use crate::server::shards::Shards;
 use crate::server::{Door, RunLimits, SessionView};
 use bytes::Bytes;
@@ -30,13 +31,14 @@ impl Router {
             let map = ClusterMap { groups, ..map.clone() };
             return self.over_keyspace(session, &map, command, limits).await;
         }
-        let cursor = match ScanOptions::parse(&command.args) {
-            Ok(options) => options.cursor,
+        let (cursor, only_slot) = match ScanOptions::parse(&command.args) {
+            Ok(options) => (options.cursor, options.only_slot(map.routing(session.namespace))),
             Err(reply) => return reply,
         };
-        let Some(start) = within(&shown, cursor) else {
-            return Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())]);
-        };
+        if only_slot.is_some_and(|slot| !shown.iter().any(|group| group.slots.contains(slot))) {
+            return end_of_scan();
+        }
+        let Some(start) = within(&shown, cursor) else { return end_of_scan() };
         let mut step = command.clone();
         if start != cursor {
             step.args[1] = start.to_integer().to_string().into();

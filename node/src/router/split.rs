@@ -137,7 +137,8 @@ impl Plan {
         index: usize,
         command: &Command,
     ) -> Result<Option<GroupId>, Reply> {
-        let slots: Vec<Slot> = command.keys().map(|key| Slot::of(key)).collect();
+        let routing = map.routing(session.namespace);
+        let slots: Vec<Slot> = command.keys().map(|key| routing.slot(key)).collect();
         let first = slots.first().copied().unwrap_or(KEYLESS_SLOT);
         if slots.iter().all(|slot| *slot == first) {
             return group_of(map, session.namespace, first).map(Some);
@@ -293,7 +294,8 @@ pub fn place<'k>(
     session: SessionView,
     keys: impl Iterator<Item = &'k Bytes>,
 ) -> Result<(GroupId, Slot), Reply> {
-    let mut slots = keys.map(|key| Slot::of(key));
+    let routing = map.routing(session.namespace);
+    let mut slots = keys.map(|key| routing.slot(key));
     let first = slots.next().unwrap_or(KEYLESS_SLOT);
     let group = owner(map, session.namespace, first)?;
     // Most commands have one key, and need no policy.
@@ -301,10 +303,16 @@ pub fn place<'k>(
         let (policy, synced) = (map.policy(session.namespace), is_synced(map, session.namespace));
         let all = [first, other].into_iter().chain(slots);
         if session.door == Door::Cluster || !may_use_together(&policy, synced, group.slots, all) {
-            return Err(cross_slot(session.door));
+            return Err(if routing.is_key() { cross_slot(session.door) } else { cross_prefix() });
         }
     }
     Ok((group.id, first))
+}
+
+fn cross_prefix() -> Reply {
+    Reply::error(
+        "CROSSSLOT Keys in request don't hash to the same slot: give them one routing prefix",
+    )
 }
 
 fn is_synced(map: &ClusterMap, namespace: NamespaceId) -> bool {

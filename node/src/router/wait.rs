@@ -160,7 +160,8 @@ impl Router {
     /// Asks who leads the group of the keys.
     async fn poll(&self, session: SessionView, wait: Wait, hint: Option<String>) -> Polled {
         let Some(map) = self.places.map() else { return Polled::Elsewhere(None) };
-        let slot = wait.keys.first().map_or(Slot(0), |key| Slot::of(key));
+        let routing = map.routing(session.namespace);
+        let slot = wait.keys.first().map_or(Slot(0), |key| routing.slot(key));
         let group = match group_of(&map, session.namespace, slot) {
             Ok(group) => group,
             Err(reply) => return Polled::Answer(reply),

@@ -12,6 +12,7 @@ use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::routing::Routing;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use std::sync::Arc;
@@ -196,6 +197,11 @@ pub trait Backend: Send + Sync + 'static {
 
     /// The namespace of that name, if there is one.
     fn namespace(&self, name: &str) -> Option<NamespaceId>;
+
+    /// The same with the namespace's routing.
+    fn routed_namespace(&self, name: &str) -> Option<(NamespaceId, Routing)> {
+        Some((self.namespace(name)?, Routing::Key))
+    }
 
     /// The newest partition map; `None` before the first has come.
     fn map(&self) -> Option<Arc<ClusterMap>>;

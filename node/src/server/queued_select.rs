@@ -29,6 +29,9 @@ impl Session {
                         .ok()
                         .filter(|name| self.shared.backend.namespace(name).is_some())
                         .ok_or_else(|| abort("SELECT names no existing database or namespace"))?;
+                self.check_routing(selected).map_err(|_| {
+                    abort("the cluster port does not serve a namespace that is routed by prefix")
+                })?;
             } else if (spec.family, spec.place) == (Family::PubSub, Place::Connection) {
                 return Err(abort("SELECT and subscriptions cannot be in one transaction"));
             } else if spec.place == Place::Group && *used.get_or_insert(selected) != selected {

@@ -13,6 +13,7 @@ use super::written::Written;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::routing::Routing;
 use std::sync::Arc;
 
 /// The namespace of a connection that has not selected one.
@@ -52,6 +53,14 @@ pub(super) struct Session {
     pub(super) pace: Pace,
     /// Its subscriptions, tracking and MONITOR, while it has any.
     pub(super) pushes: Option<Box<Pushes>>,
+}
+
+#[cold]
+fn routed_by_prefix(name: &str) -> Reply {
+    Reply::error(format!(
+        "ERR namespace '{name}' is routed by prefix, so cluster clients would compute wrong slots: \
+         use the plain port"
+    ))
 }
 
 impl Session {
@@ -95,10 +104,22 @@ impl Session {
 
     /// What a run of data commands needs to know; an error reply while the namespace is not there.
     pub(super) fn view(&self) -> Result<SessionView, Reply> {
-        let Some(namespace) = self.shared.backend.namespace(&self.namespace) else {
-            return Err(self.no_namespace(&self.namespace));
-        };
-        Ok(self.view_of(namespace))
+        match self.shared.backend.routed_namespace(&self.namespace) {
+            None => Err(self.no_namespace(&self.namespace)),
+            Some((_, Routing::Prefix(_))) if self.door == Door::Cluster => {
+                Err(routed_by_prefix(&self.namespace))
+            }
+            Some((namespace, _)) => Ok(self.view_of(namespace)),
+        }
+    }
+
+    /// Refuses a namespace that is routed by prefix on the cluster port, whose clients compute the
+    /// slots of keys themselves.
+    pub(super) fn check_routing(&self, name: &str) -> Result<(), Reply> {
+        match (self.door, self.shared.backend.routed_namespace(name)) {
+            (Door::Cluster, Some((_, Routing::Prefix(_)))) => Err(routed_by_prefix(name)),
+            _ => Ok(()),
+        }
     }
 
     fn view_of(&self, namespace: NamespaceId) -> SessionView {

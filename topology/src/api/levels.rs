@@ -30,7 +30,10 @@ impl ClusterMap {
     /// How a namespace maps keys to slots.
     #[inline]
     pub fn routing(&self, namespace: NamespaceId) -> Routing {
-        let info = self.namespaces.iter().find(|info| info.id == namespace);
+        // Every command asks. Ids count from 1, so until a namespace is dropped they are positions.
+        let at_its_id = self.namespaces.get((namespace.0 as usize).wrapping_sub(1));
+        let info = at_its_id.filter(|info| info.id == namespace);
+        let info = info.or_else(|| self.namespaces.iter().find(|info| info.id == namespace));
         info.map_or(Routing::Key, |info| info.options.routing)
     }
 

@@ -6,18 +6,22 @@
 use super::{Target, step};
 use crate::cluster::Cluster;
 use crate::error::{Error, Result, blocking};
+use crate::manifest::Namespace;
 use crate::progress::{Phase, Report};
 use crate::replay::Replay;
 use crate::visible::{self, WEIGHT_MAX};
 use flotilla_eval::load::Piece;
 use flotilla_group::messages::backup::Step;
-use flotilla_topology::ids::GroupId;
-use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::routing::Routing;
+use flotilla_topology::slot::SlotRange;
+use std::collections::BTreeMap;
 use std::io;
 use tokio::sync::mpsc;
 
 /// Batches that are read ahead of the one being sent.
 const BATCHES_AHEAD: usize = 2;
+/// Batches that are filled at once, each for another group.
+const OPEN_BATCHES_MAX: usize = 128;
 
 /// The index of a target group, and pieces for it.
 type Batch = (usize, Vec<Piece>);
@@ -30,10 +34,10 @@ pub(super) async fn load(
     report: Report<'_>,
 ) -> Result<(u64, Vec<u64>)> {
     let (batches, mut received) = mpsc::channel(BATCHES_AHEAD);
-    let sources: Vec<GroupId> = target.source.groups.iter().map(|it| it.group).collect();
+    let (source, routing) = (target.source.clone(), target.routing);
     let slots: Vec<SlotRange> = target.groups.iter().map(|it| it.slots).collect();
     let (rows, at_ms) = (replay.clone(), target.progress.at_ms);
-    let read = blocking(move || read(&rows, &sources, &slots, at_ms, &batches));
+    let read = blocking(move || read(&rows, &source, (&slots, routing), at_ms, &batches));
     let send = async move {
         let (mut keys, mut sent) = (0, vec![(0, 0); target.groups.len()]);
         while let Some((index, pieces)) = received.recv().await {
@@ -63,25 +67,34 @@ pub(super) async fn load(
 
 fn read(
     replay: &Replay,
-    sources: &[GroupId],
-    targets: &[SlotRange],
+    source: &Namespace,
+    (targets, routing): (&[SlotRange], Routing),
     at_ms: u64,
     batches: &mpsc::Sender<Batch>,
 ) -> io::Result<()> {
     let send = |batch| batches.blocking_send(batch).map_err(|_| io::Error::other("stopped"));
-    let (mut current, mut pieces, mut batch_weight) = (0, Vec::new(), 0);
+    // Under the source's routing, keys arrive group by group. Under another they alternate.
+    let open_max = if routing == source.routing { 1 } else { OPEN_BATCHES_MAX };
+    let mut open: BTreeMap<usize, (Vec<Piece>, usize)> = BTreeMap::new();
     let mut add = |piece: Piece| -> io::Result<()> {
-        let slot = Slot::of(&piece.key);
+        let slot = routing.slot(&piece.key);
         let index = targets.partition_point(|slots| slots.last < slot).min(targets.len() - 1);
         let weight: usize = piece.items.iter().map(|item| visible::weight(&piece.key, item)).sum();
-        if !pieces.is_empty() && (index != current || batch_weight + weight > WEIGHT_MAX) {
-            send((current, std::mem::take(&mut pieces)))?;
-            batch_weight = 0;
+        let closes = match open.get(&index) {
+            Some((_, held)) => (held + weight > WEIGHT_MAX).then_some(index),
+            None if open.len() < open_max => None,
+            None => open.iter().max_by_key(|(_, (_, held))| *held).map(|(index, _)| *index),
+        };
+        if let Some((index, (pieces, _))) = closes.and_then(|index| open.remove_entry(&index)) {
+            send((index, pieces))?;
         }
-        (current, batch_weight) = (index, batch_weight + weight);
+        let (pieces, held) = open.entry(index).or_default();
         pieces.push(piece);
+        *held += weight;
         Ok(())
     };
-    sources.iter().try_for_each(|group| visible::keys(&replay.rows(*group), at_ms, &mut add))?;
-    if pieces.is_empty() { Ok(()) } else { send((current, pieces)) }
+    for snapshot in &source.groups {
+        visible::keys(&replay.rows(snapshot.group), at_ms, &mut add)?;
+    }
+    open.into_iter().try_for_each(|(index, (pieces, _))| send((index, pieces)))
 }

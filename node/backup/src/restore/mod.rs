@@ -25,6 +25,7 @@ use flotilla_topology::api::{NamespaceInfo, NamespaceSpec};
 use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::policy::NamespaceOptions;
+use flotilla_topology::routing::Routing;
 use futures::{StreamExt, TryStreamExt, stream};
 use plan::GroupState;
 use serde::Serialize;
@@ -85,6 +86,8 @@ struct Target {
     progress: Progress,
     /// Its groups and their states, in the order of their slots.
     groups: Vec<GroupState>,
+    /// The routing of the target, which an existing one need not share with its source.
+    routing: Routing,
 }
 
 async fn each_group<T>(
@@ -120,7 +123,7 @@ async fn targets(cluster: &Cluster, point: &Point, into: Option<&String>) -> Res
         let name = into.unwrap_or(&source.name).clone();
         let (id, attempt) = (point.id ^ u64::from(source.id.0), rand::random());
         let progress = Progress { source: id, at_ms: point.at_ms, attempt, ..Progress::default() };
-        let (mut groups, mut obstacle) = (Vec::new(), None);
+        let (mut groups, mut obstacle, mut routing) = (Vec::new(), None, source.routing);
         match map.namespaces.iter().find(|known| known.spec.name == name) {
             Some(known) if known.spec.synced => {
                 obstacle = Some(format!(
@@ -130,6 +133,7 @@ async fn targets(cluster: &Cluster, point: &Point, into: Option<&String>) -> Res
                 ));
             }
             Some(known) => {
+                routing = known.options.routing;
                 groups = inspect(cluster, known).await.map_err(|it| in_target(&name, it, ""))?;
             }
             None if cluster.is_standalone() => {
@@ -142,7 +146,7 @@ async fn targets(cluster: &Cluster, point: &Point, into: Option<&String>) -> Res
             None => {}
         }
         let (source, action) = (source.clone(), Action::Create);
-        targets.push(Target { source, name, action, obstacle, progress, groups });
+        targets.push(Target { source, name, action, obstacle, progress, groups, routing });
     }
     Ok(targets)
 }
@@ -244,11 +248,16 @@ fn refuse_obstacle(target: &Target) -> Result<()> {
 }
 
 /// How a restored namespace behaves differently from its source.
-fn differences(Target { source, name, groups, .. }: &Target) -> Vec<String> {
+fn differences(Target { source, name, groups, routing, .. }: &Target) -> Vec<String> {
     let unsynced = format!("`{name}` is not synced: `flotilla namespace sync {name}` enables that");
     let split =
         format!("`{name}` has several partitions, so keys that are used together need a hash tag");
-    let lines = [(source.synced, unsynced), (source.colocated && groups.len() > 1, split)];
+    let rerouted = format!("`{name}` is routed by {routing}, but its source by {}", source.routing);
+    let lines = [
+        (source.synced, unsynced),
+        (source.colocated && groups.len() > 1, split),
+        (source.routing != *routing, rerouted),
+    ];
     lines.into_iter().filter(|(holds, _)| *holds).map(|(_, line)| line).collect()
 }
 

@@ -127,6 +127,11 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Family::Bitmap => strings::bits::dispatch(txn, command),
         Family::HyperLogLog => strings::hyperloglog::dispatch(txn, command),
         Family::Geo => geo::dispatch(txn, command),
+        Family::Server
+            if command.spec.id == Id::Flotilla && shared::args::is(&command.args[1], "RANGE") =>
+        {
+            keys::range::range(txn, &command.args)
+        }
         // `FLOTILLA CONFLICTS` goes to every group, and each answers for its own slots.
         Family::Server if command.spec.id == Id::Flotilla => {
             keys::conflicts::conflicts(txn, &command.args)

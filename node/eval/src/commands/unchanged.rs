@@ -10,7 +10,6 @@ use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::command::{Command, Id};
-use flotilla_topology::slot::Slot;
 use std::io;
 
 /// What a command can change of a key, apart from creating it.
@@ -62,7 +61,8 @@ pub(super) fn watched(
     let Some(reach) = reach(command.spec.id) else { return execute(txn, command) };
     let mut before = Vec::new();
     for name in command.keys() {
-        if txn.view.watches().is_watching(Slot::of(name), name) {
+        let slot = txn.slot(name);
+        if txn.view.watches().is_watching(slot, name) {
             before.push((name, probe(txn, command, reach, name)?));
         }
     }
@@ -73,7 +73,8 @@ pub(super) fn watched(
     let reply = outcome?;
     for (name, before) in before {
         if probe(txn, command, reach, name)? != before {
-            txn.view.watches().touch_key(Slot::of(name), name);
+            let slot = txn.slot(name);
+            txn.view.watches().touch_key(slot, name);
         }
     }
     Ok(reply)

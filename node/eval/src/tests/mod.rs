@@ -17,6 +17,7 @@ mod lists;
 mod merge_cases;
 mod part_cases;
 mod parts;
+mod ranges;
 mod redis;
 mod reply_limits;
 mod sampling;

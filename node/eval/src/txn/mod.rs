@@ -141,7 +141,8 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// The same under a group's policy, instead of [`Policy::UNRESTRICTED`].
+    /// The same under a group's policy, instead of [`Policy::UNRESTRICTED`]. Loading a key by its
+    /// name needs this, because the policy has the namespace's routing.
     pub fn with_policy(self, policy: &'a Policy) -> Txn<'a> {
         Txn { policy, ..self }
     }
@@ -207,9 +208,15 @@ impl<'a> Txn<'a> {
         Stamp { hlc, cluster: self.context.origin.cluster }
     }
 
+    /// The slot of a key. It is right only if the transaction has its group's policy.
+    #[inline]
+    pub fn slot(&self, name: &[u8]) -> Slot {
+        self.policy.slot(name)
+    }
+
     /// Reads a key.
     pub(crate) fn load(&self, name: &Bytes) -> io::Result<Key> {
-        let slot = Slot::of(name);
+        let slot = self.slot(name);
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
         let key = self.open(name.clone(), slot, head)?;

@@ -26,6 +26,7 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("library row", vec![library], StoredLibrary::decode, StoredLibrary::encode),
         Target::new("function row", vec![function], StoredFunction::decode, StoredFunction::encode),
         flotilla_eval::libraries_fuzz_target(),
+        flotilla_eval::range_fuzz_target(),
     ];
     all.extend(flotilla_script::fuzz::targets());
     all

@@ -26,6 +26,7 @@ impl Leader {
         }
         self.policy = policy;
         self.run.policy = policy;
+        self.run.overlay.waited.set_routing(policy.options.routing);
     }
 
     /// Caches the group's settings. Call it before a new leader evaluates anything.

@@ -18,7 +18,6 @@ use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::{Command, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags, TIME_MAX};
-use flotilla_topology::slot::Slot;
 use host::Commands;
 use std::io;
 use std::time::{Duration, Instant};
@@ -127,7 +126,7 @@ impl Leader {
             Ok(allowed) => allowed,
             Err(reply) => return Ok(Ended::Replied(reply)),
         };
-        draft.slot = draft.slot.or_else(|| call.keys.first().map(|key| Slot::of(key)));
+        draft.slot = draft.slot.or_else(|| call.keys.first().map(|key| self.policy.slot(key)));
         let invocation = Invocation {
             keys: call.keys,
             args: call.args,

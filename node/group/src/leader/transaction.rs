@@ -122,7 +122,7 @@ impl Run {
         let ended = end_ms != 0 && end_ms <= now_ms;
         let ours = term == self.term && run == self.number;
         let watches = &self.overlay.watches;
-        ours && !ended && watches.is_unchanged(Slot::of(&watch.key), &watch.key, change)
+        ours && !ended && watches.is_unchanged(self.policy.slot(&watch.key), &watch.key, change)
     }
 }
 
@@ -181,9 +181,9 @@ impl Leader {
         let mut ends = Vec::with_capacity(keys.len());
         let mut change = 0;
         for key in keys {
-            let txn = Txn::new(View::new(rows, &mut run.overlay), at);
+            let txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&self.policy);
             ends.push(flotilla_eval::end_of_key(&txn, key)?);
-            change = run.overlay.watches.watch(Slot::of(key), key, clock.now);
+            change = run.overlay.watches.watch(self.policy.slot(key), key, clock.now);
         }
         let since = Since { term: run.term, run: run.number, change, end_ms: 0 };
         run.record(job, 0, told(since, ends));
@@ -268,8 +268,9 @@ impl Leader {
             let reply = if command.spec.family != Family::Scripting {
                 self.draft(rows, clock, command, draft)?
             } else {
-                draft.slot =
-                    draft.slot.or_else(|| transaction.keys().next().map(|key| Slot::of(key)));
+                draft.slot = draft
+                    .slot
+                    .or_else(|| transaction.keys().next().map(|key| self.policy.slot(key)));
                 match self.script(rows, clock, command, draft)? {
                     Ended::Replied(reply) => reply,
                     Ended::Stopped(error) => return Ok(refused(draft, error)),
@@ -304,7 +305,8 @@ impl Leader {
     ) -> io::Result<Result<bool, Reply>> {
         for condition in &transaction.conditions {
             let at = self.next_context(rows, clock, false)?;
-            let txn = Txn::new(View::new(rows, &mut self.run.overlay), at);
+            let txn =
+                Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
             let met = flotilla_eval::is_met(&txn, condition)?;
             let ticks = txn.needs_tick();
             self.note(at, draft, false, ticks);

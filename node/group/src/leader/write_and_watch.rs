@@ -6,7 +6,6 @@ use crate::messages::transaction::{Since, told};
 use crate::proposer::JobId;
 use flotilla_model::view::Rows;
 use flotilla_protocol::command::Command;
-use flotilla_topology::slot::Slot;
 use std::io;
 
 impl Leader {
@@ -19,7 +18,7 @@ impl Leader {
         job: JobId,
     ) -> io::Result<()> {
         let key = command.first_key().cloned().unwrap_or_default();
-        let slot = Slot::of(&key);
+        let slot = self.policy.slot(&key);
         let before = self.run.overlay.watches.watch(slot, &key, clock.now);
         self.command(rows, clock, (job, 0), command)?;
         let run = &mut self.run;

@@ -6,6 +6,7 @@
 use super::watch::name_of;
 use crate::keys;
 use bytes::Bytes;
+use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::Slot;
 use std::collections::HashMap;
 
@@ -16,12 +17,23 @@ pub struct Waited {
     keys: HashMap<Bytes, bool>,
     /// Those, in the order in which they first were.
     touched: Vec<Bytes>,
+    routing: Routing,
 }
 
 impl Waited {
-    /// By what a key is named here: its slot and its escaped name.
+    /// As [`Waited::name_of`] under key routing.
     pub fn name(key: &[u8]) -> Bytes {
         name_of(Slot::of(key), key)
+    }
+
+    /// Sets the namespace's routing, which must happen before any client waits.
+    pub fn set_routing(&mut self, routing: Routing) {
+        self.routing = routing;
+    }
+
+    /// The name of a key here: its slot and its escaped bytes.
+    pub fn name_of(&self, key: &[u8]) -> Bytes {
+        name_of(self.routing.slot(key), key)
     }
 
     /// Somebody waits for a key.
@@ -82,7 +94,8 @@ impl Waited {
             return;
         }
         for key in keys {
-            self.mark(&Waited::name(key));
+            let name = self.name_of(key);
+            self.mark(&name);
         }
     }
 

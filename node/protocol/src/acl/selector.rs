@@ -4,6 +4,7 @@ use super::catalog::{self, Entry};
 use super::denied::Denied;
 use super::key_access::{KeyAccess, key_accesses, sort_pattern};
 use super::rule_error::{Fault, has_separator, push_within};
+use crate::command::glob_covers;
 use crate::command::{Command, Id, glob_matches, is_container, lookup, refusal_of};
 use bytes::Bytes;
 
@@ -244,6 +245,12 @@ impl Selector {
         }
         if self.keys.iter().any(|pattern| pattern.read && pattern.glob == "*") {
             return Ok(());
+        }
+        if let Some(prefix) = command.args.get(2).filter(|_| is_own(b"range")) {
+            let covers = |it: &KeyPattern| it.read && glob_covers(it.glob.as_bytes(), prefix);
+            if !self.keys.iter().any(covers) {
+                return Err(Denied::Key([&prefix[..], b"*"].concat().into()));
+            }
         }
         // The list of conflicts shows values of any key.
         if command.spec.id == Id::Flotilla && command.args[1].eq_ignore_ascii_case(b"conflicts") {

@@ -34,6 +34,30 @@ pub fn glob_matches(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
     }
 }
 
+/// The literal bytes that every match of `pattern` starts with.
+pub fn glob_prefix(mut pattern: &[u8]) -> Vec<u8> {
+    let mut prefix = Vec::new();
+    loop {
+        match pattern {
+            [] | [b'*' | b'?' | b'[', ..] => return prefix,
+            [b'\\', byte, rest @ ..] | [byte, rest @ ..] => {
+                prefix.push(*byte);
+                pattern = rest;
+            }
+        }
+    }
+}
+
+/// Whether `pattern` matches `prefix` and ends with a star, and so matches whatever follows.
+pub fn glob_covers(pattern: &[u8], prefix: &[u8]) -> bool {
+    let (mut p, mut is_star) = (0, false);
+    while p < pattern.len() {
+        is_star = pattern[p] == b'*';
+        p = one(pattern, p, 0, false).1;
+    }
+    is_star && glob_matches(pattern, prefix, false)
+}
+
 /// Whether the pattern's element at `p` matches `byte`, and where the next one begins.
 fn one(pattern: &[u8], p: usize, byte: u8, any_case: bool) -> (bool, usize) {
     let fold = |b: u8| if any_case { b.to_ascii_lowercase() } else { b };
@@ -74,7 +98,7 @@ fn class(pattern: &[u8], mut p: usize, byte: u8, fold: impl Fn(u8) -> u8) -> (bo
 
 #[cfg(test)]
 mod tests {
-    use super::glob_matches;
+    use super::{glob_covers, glob_matches, glob_prefix};
     use proptest::prelude::*;
 
     fn matches(pattern: &str, text: &str) -> bool {
@@ -125,7 +149,32 @@ mod tests {
         assert!(!matches(&pattern, &"a".repeat(5000)));
     }
 
+    #[test]
+    fn the_literal_prefix_ends_at_the_first_wildcard() {
+        for (pattern, prefix) in [("a:*b", "a:"), ("a\\*b?", "a*b"), ("a[b]", "a"), ("a\\", "a\\")]
+        {
+            assert_eq!(glob_prefix(pattern.as_bytes()), prefix.as_bytes());
+        }
+        assert!(glob_covers(b"t?:*", b"t1:a") && glob_covers(b"a:*", b"a:"));
+        assert!(!glob_covers(b"a:*", b"a") && !glob_covers(b"a\\*", b"a*"));
+        assert!(!glob_covers(b"a[*", b"a*") && !glob_covers(b"a:", b"a:"));
+    }
+
     proptest! {
+        #[test]
+        fn prefixes_and_covers_agree_with_the_matcher(
+            pattern in r"[ab*?\[\]\\]{0,5}",
+            text in r"[ab*\\]{0,3}",
+            more in "[ab]{1,2}",
+        ) {
+            if matches(&pattern, &text) {
+                prop_assert!(text.as_bytes().starts_with(&glob_prefix(pattern.as_bytes())));
+            }
+            if glob_covers(pattern.as_bytes(), text.as_bytes()) {
+                prop_assert!(matches(&pattern, &(text + &more)));
+            }
+        }
+
         #[test]
         fn never_panics(pattern: Vec<u8>, text: Vec<u8>) {
             let _ = glob_matches(&pattern, &text, true);

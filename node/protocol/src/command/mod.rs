@@ -18,7 +18,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-pub use glob::glob_matches;
+pub use glob::{glob_covers, glob_matches, glob_prefix};
 pub use markdown::markdown;
 pub use parse::{Command, CommandError};
 pub use refused::{BEYOND_REDIS, REDIS_COUNTED, REFUSED, Refused, refusal_of};

@@ -66,6 +66,7 @@ pub const BEYOND_REDIS: &[&str] = &[
     "flotilla|backup",
     "flotilla|conflicts",
     "flotilla|help",
+    "flotilla|range",
     "flotilla|restore",
     "flotilla|token",
     "hexpire",

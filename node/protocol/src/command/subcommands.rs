@@ -198,6 +198,7 @@ subcommands! {
     Flotilla "flotilla|backup" -3 ADMIN, "A request of `flotilla backup` to a standalone node. Needs the right to read all keys.";
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;
+    Flotilla "flotilla|range" -3 Flags::READONLY, "prefix [AFTER key] [FROM a] [TO b] [COUNT n] [TYPE type] [REV] [WITHVALUES]: a page of the keys under a prefix that fixes their slot, in key order.";
     Flotilla "flotilla|restore" -3 ADMIN.and(Flags::WRITE), "A request of `flotilla restore` to a standalone node. Needs the right to write all keys.";
     Flotilla "flotilla|token" 2 Flags::NOSCRIPT, "A token for the connection's writes so far, for AFTER in another cluster.";
 

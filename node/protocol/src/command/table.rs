@@ -164,7 +164,7 @@ commands! {
     DbSize "dbsize" 1 READ_FAST, NONE, Keyspace, EveryGroup, No, "O(N) of N keys", LOCAL, "How many keys the namespace has.";
     Keys "keys" 2 READ, NONE, Keyspace, EveryGroup, No, "O(N) of N keys", LOCAL, "All keys that match a pattern, up to 48 MiB of them; each group is read at a different moment.";
     RandomKey "randomkey" 1 READ, NONE, Keyspace, EveryGroup, No, "O(1); O(N) where N keys have expired", LOCAL, "A random key; groups are chosen round-robin.";
-    Sort "sort" -2 GROW_MOVABLE, SORTED, Keyspace, Group, No, SORT, STORES_LIST, "The elements of a list, set or sorted set in order, with BY, LIMIT, GET, ASC, DESC, ALPHA and STORE; at most 32 MiB. With several partitions, a pattern of BY or GET needs the key's hash tag before its `*`.";
+    Sort "sort" -2 GROW_MOVABLE, SORTED, Keyspace, Group, No, SORT, STORES_LIST, "The elements of a list, set or sorted set in order, with BY, LIMIT, GET, ASC, DESC, ALPHA and STORE; at most 32 MiB. With several partitions, a pattern of BY or GET needs the key's hash tag or routing prefix before its `*`.";
     SortRo "sort_ro" -2 READ_MOVABLE, ONE, Keyspace, Group, No, SORT, LOCAL, "SORT without STORE.";
     Copy "copy" -3 GROW, TWO, Keyspace, Group, No, "O(N) of N elements", "the target is overwritten: the later write wins; counters arrive as numbers", "Copies a key, with REPLACE and DB; at most 20 MiB, or 16 MiB to another database.";
     Rename "rename" 3 WRITE, TWO, Keyspace, Group, No, "O(N) of N elements", MOVES, "Gives a key another name; at most 20 MiB, since its rows are rewritten.";

@@ -15,7 +15,7 @@ use flotilla_topology::slot::{SLOT_COUNT, Slot};
 use std::fmt::Write;
 
 pub(super) fn cluster(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {
-    if let Err(reply) = needs_cluster_door(session) {
+    if let Err(reply) = needs_cluster_door(session).and(session.check_routing(&session.namespace)) {
         return reply;
     }
     match name {

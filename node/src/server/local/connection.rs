@@ -168,6 +168,9 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
         }
         return session.no_namespace(name);
     }
+    if let Err(refusal) = session.check_routing(name) {
+        return refusal;
+    }
     session.earlier_namespaces.insert(session.namespace.clone());
     session.written.leave(&session.namespace);
     session.namespace = name.to_owned();

@@ -7,7 +7,6 @@ use crate::txn::Txn;
 use crate::txn::field_expiry::FieldExpiry;
 use bytes::Bytes;
 use flotilla_model::{Type, keys};
-use flotilla_topology::slot::Slot;
 use std::io;
 
 /// An element of a collection, or the value of a string.
@@ -39,7 +38,7 @@ pub struct Piece {
 
 /// Why a piece cannot be written to this group, if it cannot.
 pub fn refusal(txn: &Txn<'_>, piece: &Piece) -> Option<&'static str> {
-    if !txn.context.slots.contains(Slot::of(&piece.key)) {
+    if !txn.context.slots.contains(txn.slot(&piece.key)) {
         return Some("it belongs to another group");
     }
     if piece.key.len() > txn.policy().key_bytes_max {

@@ -8,9 +8,11 @@ pub(crate) mod element_scan;
 pub(crate) mod expire;
 mod expiring_hash;
 pub(crate) mod flush;
+pub(crate) mod key_range;
 pub mod load;
 mod ordered_scan;
 pub(crate) mod page;
+pub(crate) mod range;
 pub(crate) mod rename;
 pub(crate) mod scan;
 pub(crate) mod sort;
@@ -113,7 +115,11 @@ pub fn too_many_keys() -> Reply {
 pub(crate) fn keys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let mut found = Vec::new();
     let mut bytes = 0;
-    for key in txn.keys(txn.context.slots) {
+    let rows = match key_range::rows_of_pattern(txn.policy.options.routing, &args[1]) {
+        Some((_, rows)) => rows,
+        None => flotilla_model::keys::of_slots(flotilla_model::keys::HEAD, txn.context.slots),
+    };
+    for key in txn.keys_in(rows) {
         let key = key?;
         if key.ty.is_none() || !glob_matches(&args[1], &key.name, false) {
             continue;

@@ -5,7 +5,10 @@
 //! from its start. If that key is gone too, the slot is scanned again: SCAN may return a key twice,
 //! but must not miss one. The cursor names the next key rather than the last one, because a client
 //! often deletes the keys that it has just received.
+//!
+//! If the pattern's literal prefix fixes the slot, only the rows under that prefix are read.
 
+use super::key_range::rows_of_pattern;
 use super::scan::{STEP_BYTES_MAX, ScanCursor, ScanOptions, VISITS_PER_KEY, reply_bytes};
 use crate::txn::mix::Mix;
 use crate::txn::{Txn, corrupt};
@@ -13,6 +16,7 @@ use bytes::Bytes;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use std::io;
+use std::ops::Range;
 
 /// A step visits up to so many keys beyond its COUNT in order to end with a slot, where the cursor
 /// needs no name.
@@ -41,14 +45,15 @@ pub(super) fn slot_of(cursor: u64) -> Option<Slot> {
     (1..UPPER_END).contains(&(cursor >> UPPER_SHIFT)).then_some(slot)
 }
 
-/// The name of the key at which a scan continues, if it is remembered or still stored.
-fn resume(txn: &Txn<'_>, cursor: u64) -> io::Result<Option<Bytes>> {
+/// The name of the key at which a scan continues, if it is remembered or still in `rows`.
+fn resume(txn: &Txn<'_>, cursor: u64, rows: &Range<Bytes>) -> io::Result<Option<Bytes>> {
     let Some(slot) = slot_of(cursor) else { return Ok(None) };
     let matches = |name: &Bytes| cursor_at(slot, name) == cursor;
     if let Some(name) = txn.marks.and_then(|marks| marks.get(cursor)).filter(matches) {
         return Ok(Some(name));
     }
     let heads = keys::of_slots(keys::HEAD, SlotRange { first: slot, last: slot });
+    let heads = heads.start.max(rows.start.clone())..heads.end.min(rows.end.clone());
     for row in txn.view.scan(heads, false) {
         if let RowKey::Head { key, .. } = keys::decode(&row?.0).map_err(corrupt)?
             && matches(&key)
@@ -65,8 +70,14 @@ pub(super) fn step(
     options: &ScanOptions,
     cursor: u64,
 ) -> io::Result<(u64, Vec<Bytes>)> {
-    let heads = keys::of_slots(keys::HEAD, txn.context.slots);
-    let from = keys::head(options.cursor.slot, &resume(txn, cursor)?.unwrap_or_default());
+    let (routing, slots) = (txn.policy.options.routing, txn.context.slots);
+    let (heads, next) = match options.pattern.as_ref().and_then(|it| rows_of_pattern(routing, it)) {
+        Some((slot, rows)) => {
+            (rows, (slot > slots.last).then_some(ScanCursor { slot, position: 0 }))
+        }
+        None => (keys::of_slots(keys::HEAD, slots), ScanCursor::after(slots.last)),
+    };
+    let from = keys::head(options.cursor.slot, &resume(txn, cursor, &heads)?.unwrap_or_default());
     let visits_max = options.count.saturating_mul(VISITS_PER_KEY);
     let (mut found, mut visible, mut bytes, mut overrun) = (Vec::new(), 0, 0, 0);
     let mut slot = options.cursor.slot;
@@ -94,8 +105,7 @@ pub(super) fn step(
             found.push(key.name);
         }
     }
-    let next = ScanCursor::after(txn.context.slots.last).unwrap_or(ScanCursor::START);
-    Ok((next.to_integer(), found))
+    Ok((next.unwrap_or(ScanCursor::START).to_integer(), found))
 }
 
 #[cfg(test)]

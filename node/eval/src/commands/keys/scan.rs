@@ -9,6 +9,7 @@
 //! paginated by their hash (`Page`), and a slot with many keys is read once per page. A scan that
 //! is inside a slot when the level rises finishes that slot in the same way.
 
+use super::key_range::{key_of_row, slot_of_pattern};
 use super::ordered_scan;
 use super::page::{Page, position_of};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
@@ -18,6 +19,7 @@ use flotilla_model::keys;
 use flotilla_protocol::command::glob_matches;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use std::io;
 
@@ -104,6 +106,11 @@ impl ScanOptions {
         Ok(options)
     }
 
+    /// The only slot whose keys can match, if the pattern fixes one.
+    pub fn only_slot(&self, routing: Routing) -> Option<Slot> {
+        slot_of_pattern(routing, self.pattern.as_ref()?)
+    }
+
     pub(super) fn wants(&self, name: &[u8], type_name: &str) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| glob_matches(pattern, name, false))
             && self.type_name.as_ref().is_none_or(|wanted| is(wanted, type_name))
@@ -157,7 +164,7 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
         let rest = SlotRange { first: at.slot, last: slots.last };
         let first = match txn.view.scan(keys::of_slots(keys::HEAD, rest), false).next() {
             None => break,
-            Some(row) => slot_of_row(&row?.0)?,
+            Some(row) => key_of_row(&row?.0)?.0,
         };
         if first != at.slot {
             at = ScanCursor { slot: first, position: 0 };
@@ -190,13 +197,6 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
 /// What a key adds to a reply.
 pub(super) fn reply_bytes(name: &[u8]) -> usize {
     size_of::<Reply>() + name.len()
-}
-
-fn slot_of_row(row: &[u8]) -> io::Result<Slot> {
-    match keys::decode(row).map_err(crate::txn::corrupt)? {
-        keys::RowKey::Head { slot, .. } => Ok(slot),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "expected a key metadata row")),
-    }
 }
 
 struct SlotStep {

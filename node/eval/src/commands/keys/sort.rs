@@ -1,8 +1,8 @@
 //! SORT and SORT_RO.
 //!
 //! The keys named by BY and GET patterns are read together with the sorted key, so they must be in
-//! its group for every possible element. Unless the group has all slots, a pattern's hash tag must
-//! therefore precede its `*` and match the key's.
+//! its group for every possible element. Unless the group has all slots, what precedes a pattern's
+//! `*` must therefore fix the key's slot, by a hash tag or a routing prefix.
 
 use crate::commands::lists;
 use crate::commands::shared::args::{Outcome, ReadBudget, Stop, integer, is};
@@ -12,6 +12,7 @@ use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::cmp::Ordering;
 
@@ -49,13 +50,14 @@ impl Pattern {
     }
 
     /// Refuses a pattern that may name keys outside `only_slot`, if there is such a restriction.
-    fn check(self, option: &str, only_slot: Option<Slot>) -> Result<Pattern, Stop> {
-        if let (Pattern::Key { before, .. }, Some(slot)) = (&self, only_slot)
-            && (!has_hash_tag(before) || Slot::of(before) != slot)
+    fn check(self, option: &str, only_slot: Option<(Routing, Slot)>) -> Result<Pattern, Stop> {
+        if let (Pattern::Key { before, .. }, Some((routing, slot))) = (&self, only_slot)
+            && routing.slot_of_prefix(before) != Some(slot)
         {
+            let part = if routing.is_key() { "{hash tag}" } else { "routing prefix" };
             return Err(Stop::error(format!(
                 "ERR {option} option of SORT denied when keys formed by the pattern may be in other \
-                 slots than the sorted key: put its {{hash tag}} before the *"
+                 slots than the sorted key: put its {part} before the *"
             )));
         }
         Ok(self)
@@ -78,12 +80,6 @@ impl Pattern {
     }
 }
 
-/// Whether the slot of a name that begins so is settled.
-fn has_hash_tag(beginning: &[u8]) -> bool {
-    let Some(open) = beginning.iter().position(|byte| *byte == b'{') else { return false };
-    beginning[open + 1..].iter().position(|byte| *byte == b'}').is_some_and(|len| len > 0)
-}
-
 /// What a command asks for.
 #[derive(Debug, Default)]
 struct Asked {
@@ -101,7 +97,7 @@ struct Asked {
 
 impl Asked {
     fn parse(
-        only_slot: Option<Slot>,
+        only_slot: Option<(Routing, Slot)>,
         mut options: &[Bytes],
         may_store: bool,
     ) -> Result<Asked, Stop> {
@@ -252,7 +248,8 @@ struct Item {
 
 /// SORT, or SORT_RO if it may not store.
 pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> Outcome {
-    let only_slot = (txn.context.slots != SlotRange::ALL).then(|| Slot::of(&args[1]));
+    let routing = txn.policy.options.routing;
+    let only_slot = (txn.context.slots != SlotRange::ALL).then(|| (routing, txn.slot(&args[1])));
     let mut asked = Asked::parse(only_slot, &args[2..], may_store)?;
     let key = txn.load(&args[1])?;
     let elements = match key.ty {

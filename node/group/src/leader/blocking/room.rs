@@ -123,7 +123,7 @@ impl Room {
         let began = micros(now.saturating_duration_since(opened)) - micros(wait.waited);
         let (id, until) = (self.next, now + wait.max);
         self.next += 1;
-        let names: Vec<Bytes> = keys.iter().map(|key| Waited::name(key)).collect();
+        let names: Vec<Bytes> = keys.iter().map(|key| waited.name_of(key)).collect();
         for (at, (name, key)) in names.iter().zip(keys).enumerate() {
             let line = self.lines.entry(name.clone()).or_insert_with(|| {
                 waited.add(name.clone());

@@ -15,7 +15,7 @@ use flotilla_protocol::command::{
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Host, REDIS_VERSION};
 use flotilla_topology::policy::{DiskRoom, Policy};
-use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::slot::SlotRange;
 use std::io;
 
 /// The host of one call.
@@ -142,14 +142,17 @@ impl Commands<'_> {
     fn check_keys(&mut self, command: &Command) -> Result<(), Refusal> {
         let leader = &mut *self.leader;
         let is_synced = leader.run.synced(&leader.context, self.rows)?.is_on();
-        let mut slots = self.draft.slot.into_iter().chain(command.keys().map(|key| Slot::of(key)));
+        let routing = leader.policy.options.routing;
+        let mut slots =
+            self.draft.slot.into_iter().chain(command.keys().map(|key| routing.slot(key)));
         let first = slots.next();
         let slots = first.into_iter().chain(slots);
         if !may_use_together(&leader.policy, is_synced, leader.context.slots, slots) {
-            return Err(Refusal::Error(Reply::error(
+            let part = if routing.is_key() { "{hash tag}" } else { "routing prefix" };
+            return Err(Refusal::Error(Reply::error(format!(
                 "CROSSSLOT Script attempted to access a key outside its slot: declare a key and \
-                 give all keys one {hash tag}, or use a colocated namespace",
-            )));
+                 give all keys one {part}, or use a colocated namespace",
+            ))));
         }
         self.draft.slot = first;
         Ok(())
