@@ -1,4 +1,4 @@
-//! Batches commit-index updates.
+//! Batches the commit-index updates for replicas on nodes; `learner_batch` serves syncers.
 //!
 //! OpenRaft notifies every member of every commit, with the next entries or, if there are none,
 //! with an empty append; under load those are half of all appends. A voter needs the commit index
@@ -15,6 +15,7 @@
 
 use crate::config::{C, RaftLogId};
 use crate::convert;
+use crate::learner_batch::Announced;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -52,12 +53,18 @@ struct Shared {
     wanted: Mutex<BTreeMap<String, Weak<Wanted>>>,
     /// See [`Told::note_round`].
     rounds_alone: AtomicU32,
+    announced: Announced,
 }
 
 impl Told {
     /// The highest index; 0 for none. Noted before a message leaves, so nobody else knows of more.
     pub(crate) fn index(&self) -> u64 {
         self.0.told.load(Ordering::Acquire)
+    }
+
+    /// What syncers must be sent soon.
+    pub(crate) fn announced(&self) -> &Announced {
+        &self.0.announced
     }
 
     pub(crate) fn note(&self, request: &Request) {
@@ -114,8 +121,8 @@ impl Wanted {
 }
 
 /// The news of one stream of appends.
+#[derive(Default)]
 pub(crate) struct News {
-    waits: bool,
     /// What the stream has told its member, once it has carried entries.
     told: Option<Option<RaftLogId>>,
     /// Bytes of entries that it has carried since.
@@ -125,11 +132,6 @@ pub(crate) struct News {
 }
 
 impl News {
-    /// `waits`: whether the member can wait at all.
-    pub(crate) fn new(waits: bool) -> News {
-        News { waits, told: None, bytes: 0, held: None }
-    }
-
     /// Takes what the library wants sent; gives what is to be sent now.
     pub(crate) fn pass(
         &mut self,
@@ -140,7 +142,7 @@ impl News {
         self.bytes += request.entries.iter().map(convert::entry_bytes).sum::<usize>();
         let since = self.held.take().map_or(now, |(_, since)| since);
         let wait = if request.entries.is_empty() { NEWS_ALONE_WAIT } else { NEWS_WAIT };
-        let may_wait = self.waits && now < since + wait && self.bytes <= NEWS_BYTES_MAX;
+        let may_wait = now < since + wait && self.bytes <= NEWS_BYTES_MAX;
         let Some(said) = self.told.filter(|said| may_wait && *said < request.leader_commit) else {
             return Some(self.sent(request));
         };
@@ -217,7 +219,7 @@ mod tests {
 
     /// A stream that has told up to 3.
     fn open(wanted: &Wanted, now: Instant) -> News {
-        let mut news = News::new(true);
+        let mut news = News::default();
         assert_eq!(
             index(news.pass(append(None, 2), wanted, now)),
             Some(2),
@@ -311,14 +313,5 @@ mod tests {
         drop(other);
         told.wanted_by("n2");
         assert_eq!(told.0.wanted.lock().len(), 1, "former members are forgotten");
-    }
-
-    #[test]
-    fn a_learner_is_told_at_once() {
-        let (wanted, now) = (Wanted::default(), Instant::now());
-        let mut news = News::new(false);
-        for (entry, committed) in [(Some(2), 1), (None, 2), (None, 3)] {
-            assert_eq!(index(news.pass(append(entry, committed), &wanted, now)), Some(committed));
-        }
     }
 }

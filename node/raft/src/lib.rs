@@ -24,6 +24,7 @@ mod force;
 pub mod fuzz;
 mod group;
 mod leader_lease;
+mod learner_batch;
 pub mod log;
 mod machine;
 mod network;

@@ -17,6 +17,7 @@ pub(crate) mod number;
 use bytes::Bytes;
 use flotilla_model::Synced;
 use flotilla_model::entry::{Entry, Evaluation, Fence, Header, RowOp};
+use flotilla_model::keys::HOME;
 use flotilla_model::view::{Batch, Overlay, Rows, View};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{LogId, Origin};
@@ -87,6 +88,8 @@ struct Flight {
     tickets: Vec<Ticket>,
     since: Instant,
     bytes: usize,
+    /// Whether a syncer may have to ship it.
+    ships: bool,
 }
 
 /// The entry that is being built.
@@ -178,6 +181,12 @@ impl Run {
     /// When the oldest entry in flight was closed, and the bytes of all entries in flight.
     pub(crate) fn in_flight(&self) -> Option<(Instant, usize)> {
         Some((self.flights.front()?.since, self.flights.iter().map(|flight| flight.bytes).sum()))
+    }
+
+    /// When the entry `seq` was closed, if it is in flight and peer clusters may wait for it.
+    pub(crate) fn shipped_since(&self, seq: u64) -> Option<Instant> {
+        let flight = self.flights.iter().find(|flight| flight.seq == seq)?;
+        flight.ships.then_some(flight.since)
     }
 
     /// Whether it takes nothing more, and has not for so long that who comes is better refused than kept
@@ -332,9 +341,11 @@ impl Run {
             clock: self.clock,
             slots: slots_of(&batch),
         };
+        // Of another cluster's entry, only a change of this group's home statement is shipped.
+        let ships = open.origin.is_none() || batch.rows.iter().any(|row| row.key[..] == [HOME]);
         let bytes = Entry { header, ops: ops_of(batch) }.encode_at(self.policy.level);
-        let since = Instant::now();
-        self.flights.push_back(Flight { seq, tickets: open.tickets, since, bytes: bytes.len() });
+        let (since, tickets) = (Instant::now(), open.tickets);
+        self.flights.push_back(Flight { seq, tickets, since, bytes: bytes.len(), ships });
         Some(Proposal { seq, bytes })
     }
 

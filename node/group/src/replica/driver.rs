@@ -324,6 +324,11 @@ impl Evaluator {
             flotilla_raft::Verdict::Unknown => Verdict::Unknown,
         };
         if let Some(leader) = &mut self.leader {
+            if let Verdict::Applied(at) = verdict
+                && let Some(since) = leader.run.shipped_since(completion.tag)
+            {
+                self.raft.announce(at.index, self.completed_at.saturating_duration_since(since));
+            }
             leader.run.complete(completion.tag, verdict);
         }
     }

@@ -198,6 +198,12 @@ impl RaftGroup {
         self.inner.told.want(node, index);
     }
 
+    /// Leader only: peer clusters wait for the entry at `index`, which was committed `took` after
+    /// its proposal. Without this, syncers get it up to 50 ms later.
+    pub fn announce(&self, index: u64, took: Duration) {
+        self.inner.told.announced().raise(index, took);
+    }
+
     /// Leader only: how far a replica must have applied to answer a read that begins now. Answered
     /// from the lease while it holds, else after asking a majority. One call serves any number of
     /// reads that began before it.

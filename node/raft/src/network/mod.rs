@@ -13,6 +13,7 @@ use crate::commit_notify::{News, Told, Wanted};
 use crate::config::{C, Vote};
 use crate::convert;
 use crate::leader_lease::Promises;
+use crate::learner_batch::LearnerBatch;
 use crate::peer::Network;
 use crate::purge::Transfers;
 use crate::types::{Member, Settings};
@@ -35,7 +36,8 @@ use openraft::storage::Snapshot;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use std::future::Future;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::futures::Notified;
 
 /// Appends that one stream has in flight, at most.
 const WINDOW_MESSAGES_MAX: usize = 64;
@@ -227,13 +229,53 @@ struct Pipeline<'s, S> {
     input_ended: bool,
     /// The answer that ends the stream, behind one that is told first.
     end: Option<AppendAnswer>,
-    news: News,
+    delay: Delay,
+}
+
+/// Holds back what a stream's member does not need yet.
+enum Delay {
+    Node(News),
+    Syncer(LearnerBatch),
+}
+
+impl Delay {
+    fn release(&mut self, told: &Told, wanted: &Wanted) -> Option<AppendEntriesRequest<C>> {
+        let wall = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        match self {
+            Delay::Node(news) => news.release(wanted, Instant::now()),
+            Delay::Syncer(batch) => batch.release(told.announced(), Instant::now(), wall),
+        }
+    }
+
+    fn flush(&mut self) -> Option<AppendEntriesRequest<C>> {
+        match self {
+            Delay::Node(news) => news.end(),
+            Delay::Syncer(batch) => batch.flush(),
+        }
+    }
+
+    fn due(&self) -> Option<Instant> {
+        match self {
+            Delay::Node(news) => news.due(),
+            Delay::Syncer(batch) => batch.due(),
+        }
+    }
+
+    /// Ends when the held append may have become due earlier.
+    fn hastened<'a>(&self, told: &'a Told, wanted: &'a Wanted) -> Option<Notified<'a>> {
+        match self {
+            Delay::Node(news) => news.due().map(|_| wanted.more()),
+            Delay::Syncer(batch) => batch.awaits_announcement().then(|| told.announced().next()),
+        }
+    }
 }
 
 impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     fn new(link: &'s mut Link, input: S) -> Pipeline<'s, S> {
-        // A learner works on what is committed, as a syncer does.
-        let news = News::new(link.member.role == Role::Node);
+        let delay = match link.member.role {
+            Role::Node => Delay::Node(News::default()),
+            _ => Delay::Syncer(LearnerBatch::default()),
+        };
         Pipeline {
             link,
             input,
@@ -244,7 +286,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             bytes: 0,
             input_ended: false,
             end: None,
-            news,
+            delay,
         }
     }
 
@@ -255,9 +297,11 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     }
 
     fn take(&mut self, request: AppendEntriesRequest<C>) {
-        if let Some(request) = self.news.pass(request, &self.link.wanted, Instant::now()) {
-            self.send(request);
-        }
+        let ready = match &mut self.delay {
+            Delay::Node(news) => [news.pass(request, &self.link.wanted, Instant::now()), None],
+            Delay::Syncer(batch) => batch.push(request, Instant::now()),
+        };
+        ready.into_iter().flatten().for_each(|request| self.send(request));
     }
 
     fn send(&mut self, request: AppendEntriesRequest<C>) {
@@ -335,15 +379,14 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             let room = self.in_flight.len() < WINDOW_MESSAGES_MAX
                 && self.bytes < self.link.settings.append_window_bytes
                 && !self.input_ended;
-            let wanted = self.link.wanted.clone();
-            let news_due = self.news.due();
-            // Taken before it is looked what is wanted, so that nothing is missed.
-            let more_wanted = news_due.map(|_| wanted.more());
-            if let Some(news) = self.news.release(&wanted, Instant::now()) {
-                self.send(news);
+            let (told, wanted) = (self.link.told.clone(), self.link.wanted.clone());
+            // Taken before the release, so that no notification is missed.
+            let more_wanted = self.delay.hastened(&told, &wanted);
+            if let Some(request) = self.delay.release(&told, &wanted) {
+                self.send(request);
                 continue;
             }
-            let news_due = news_due.map(|due| tokio::time::sleep_until(due.into()));
+            let news_due = self.delay.due().map(|due| tokio::time::sleep_until(due.into()));
             let due = self.link.not_before.map(|due| tokio::time::sleep_until(due.into()));
             let held = due.is_some();
             tokio::select! {
@@ -368,8 +411,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
                     }
                     None => {
                         self.input_ended = true;
-                        if let Some(news) = self.news.end() {
-                            self.send(news);
+                        if let Some(request) = self.delay.flush() {
+                            self.send(request);
                         }
                     }
                 },
