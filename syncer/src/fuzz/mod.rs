@@ -3,6 +3,7 @@
 
 use crate::wire::audit::{AuditMessage, Part as AuditPart};
 use crate::wire::full_sync::MergeMessage;
+use crate::wire::packed::{Packer, Unpacker};
 use crate::wire::{Batch, Hello, Message};
 use bytes::Bytes;
 use flotilla_base::fuzz::{self, Target};
@@ -31,7 +32,7 @@ pub fn fuzzer() -> Result<Fuzzer, Finding> {
 
 /// The same with the targets of crates that the syncer does not use.
 pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
-    let mut all = vec![messages(), batches(), merges(), audits()];
+    let mut all = vec![messages(), batches(), packed_batches(), merges(), audits()];
     all.extend(more);
     all.extend(flotilla_group::fuzz::targets());
     all.extend(flotilla_backup::fuzz::targets());
@@ -94,30 +95,45 @@ fn effects() -> Vec<Bytes> {
     sample::effects().iter().map(encode_effect).collect()
 }
 
-/// With a body as it is, with one that is compressed, and with none.
 fn batches() -> Target {
+    target("batch", sample_batches().into_iter().map(Message::Batch).collect())
+}
+
+/// Each is the first frame of its stream.
+fn packed_batches() -> Target {
+    let decode = |frame: &Bytes| Message::decode(&Unpacker::default().unpack(frame)?);
+    let encode = |message: &Message| match message {
+        Message::Batch(batch) if let Some(frame) = Packer::default().pack(batch) => {
+            frame.slice(4..)
+        }
+        other => encode(other),
+    };
+    let all = sample_batches().into_iter().map(Message::Batch).collect();
+    Target::new("packed batch", all, decode, encode)
+}
+
+/// With a plain body, with a compressed one, and with none.
+fn sample_batches() -> Vec<Batch> {
     let effect = |(index, body): (u64, Bytes)| RemoteEffect {
         index,
         slot: (index % 2 == 0).then_some(SLOT),
         body,
     };
-    let batch = |bodies: Vec<Bytes>| {
-        Message::Batch(Batch {
-            origin: ORIGIN,
-            group: GROUP,
-            slots: SlotRange::partition(1, 3),
-            from: AT,
-            to: flotilla_topology::ids::LogId { index: AT.index + 500, ..AT },
-            closed: sample::stamp(8, 2),
-            fence: FENCE,
-            vector: sample::vector(),
-            sent_ms: 9,
-            born_ms: 5,
-            effects: (AT.index + 1..).zip(bodies).map(effect).collect(),
-        })
+    let batch = |bodies: Vec<Bytes>| Batch {
+        origin: ORIGIN,
+        group: GROUP,
+        slots: SlotRange::partition(1, 3),
+        from: AT,
+        to: flotilla_topology::ids::LogId { index: AT.index + 500, ..AT },
+        closed: sample::stamp(8, 2),
+        fence: FENCE,
+        vector: sample::vector(),
+        sent_ms: 9,
+        born_ms: 5,
+        effects: (AT.index + 1..).zip(bodies).map(effect).collect(),
     };
     let few = effects().into_iter().take(3).collect();
-    target("batch", vec![batch(few), batch(effects()), batch(Vec::new())])
+    vec![batch(few), batch(effects()), batch(Vec::new())]
 }
 
 fn merges() -> Target {

@@ -5,8 +5,9 @@
 //! message, and beyond that QUIC flow control applies backpressure to the sender.
 
 use super::{AUDIT_PRIORITY, LinkError};
+use crate::wire::packed::{Packer, Unpacker};
 use crate::wire::{FRAME_BYTES_MAX, Message};
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use flotilla_base::clock;
 use quinn::{RecvStream, SendStream};
 use std::sync::Arc;
@@ -38,12 +39,21 @@ impl Wire {
         receive: RecvStream,
         sent: impl Fn(usize) + Send + 'static,
     ) -> Wire {
-        Wire::new(send, receive, sent, false)
+        Wire::new(send, receive, sent, false, None)
+    }
+
+    /// The same for a stream of batches, which are packed if `packs`.
+    pub fn for_batches(
+        (send, receive): (SendStream, RecvStream),
+        sent: impl Fn(usize) + Send + 'static,
+        packs: bool,
+    ) -> Wire {
+        Wire::new(send, receive, sent, false, packs.then(Packer::default))
     }
 
     /// For a stream that the peer opened. With `reports`, it is told of frames that arrive slowly.
     pub fn accept(send: SendStream, receive: RecvStream, reports: bool) -> Wire {
-        Wire::new(send, receive, |_| {}, reports)
+        Wire::new(send, receive, |_| {}, reports, None)
     }
 
     fn new(
@@ -51,12 +61,14 @@ impl Wire {
         stream: RecvStream,
         sent: impl Fn(usize) + Send + 'static,
         reports: bool,
+        packer: Option<Packer>,
     ) -> Wire {
         let (queue, outgoing) = mpsc::unbounded_channel();
         let (came, incoming) = mpsc::channel(READ_QUEUE);
-        let writer = tokio::spawn(write_all(send, outgoing, sent)).abort_handle();
+        let writer = tokio::spawn(write_all(send, outgoing, sent, packer)).abort_handle();
         let (bytes_read, reports) = (Arc::<AtomicU64>::default(), reports.then(|| queue.clone()));
-        let reader = Reader { stream, bytes_read: Arc::clone(&bytes_read), reports };
+        let unpacker = Unpacker::default();
+        let reader = Reader { stream, bytes_read: Arc::clone(&bytes_read), reports, unpacker };
         let reader = tokio::spawn(reader.run(came)).abort_handle();
         Wire { queue, incoming, bytes_read, tasks: [writer, reader] }
     }
@@ -110,15 +122,18 @@ async fn write_all(
     mut send: SendStream,
     mut outgoing: mpsc::UnboundedReceiver<Message>,
     sent: impl Fn(usize),
+    mut packer: Option<Packer>,
 ) {
     while let Some(mut message) = outgoing.recv().await {
+        let mut packed = None;
         if let Message::Batch(batch) = &mut message {
             batch.sent_ms = clock::wall_ms(); // what waited in our queue is not the path's time
+            packed = packer.as_mut().and_then(|packer| packer.pack(batch));
         }
         if matches!(message, Message::Audit(_)) {
             let _ = send.set_priority(AUDIT_PRIORITY); // fails only once the stream is gone
         }
-        let frame = message.encode();
+        let frame = packed.unwrap_or_else(|| message.encode());
         sent(frame.len());
         if send.write_chunk(frame).await.is_err() {
             return; // the reader tells
@@ -134,6 +149,7 @@ struct Reader {
     bytes_read: Arc<AtomicU64>,
     /// The stream's write queue, if the peer understands progress reports.
     reports: Option<mpsc::UnboundedSender<Message>>,
+    unpacker: Unpacker,
 }
 
 impl Reader {
@@ -175,10 +191,8 @@ impl Reader {
                 let _ = queue.send(Message::Receiving); // the next read reports a lost stream
             }
         }
-        decode(frame.freeze())
+        let message =
+            self.unpacker.unpack(&frame.freeze()).and_then(|plain| Message::decode(&plain));
+        message.map_err(|error| LinkError::Protocol(error.to_string()))
     }
-}
-
-fn decode(frame: Bytes) -> Result<Message, LinkError> {
-    Message::decode(&frame).map_err(|error| LinkError::Protocol(error.to_string()))
 }

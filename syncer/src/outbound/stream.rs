@@ -9,7 +9,7 @@ use crate::link::stream::Wire;
 use crate::local::leaders::Leaders;
 use crate::outbound::shipper::{Event, Parcel};
 use crate::route::Route;
-use crate::wire::{Batch, Message};
+use crate::wire::{Batch, Message, PACKED_VERSION};
 use flotilla_base::clock;
 use futures::future::try_join;
 use std::sync::Arc;
@@ -46,10 +46,11 @@ pub(super) async fn open(
 
 async fn ask_for_cursor(link: &Link, route: &Route) -> Result<(Wire, Message), Blocked> {
     let lost = |error: quinn::ConnectionError| Blocked::Failed(error.to_string());
-    let (send, receive) = link.connection.open_bi().await.map_err(lost)?;
+    let stream = link.connection.open_bi().await.map_err(lost)?;
     let bytes =
         metrics::counter!("flotilla_link_sent_bytes_total", "peer" => route.peer_name.clone());
-    let mut wire = Wire::start(send, receive, move |sent| bytes.increment(sent as u64));
+    let packs = link.version >= PACKED_VERSION;
+    let mut wire = Wire::for_batches(stream, move |sent| bytes.increment(sent as u64), packs);
     let Route { namespace, group, slots, shape, .. } = route.clone();
     wire.send(Message::Open { namespace, group, slots, shape });
     let first = wire.next().await?;

@@ -9,6 +9,7 @@
 
 pub mod audit;
 pub mod full_sync;
+pub mod packed;
 
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::MergeMessage;
@@ -39,6 +40,8 @@ pub const MESH_APPLIED_VERSION: u8 = 4;
 pub const LEVEL_VERSION: u8 = 4;
 /// The version that added [`Message::AskMarks`].
 pub const MARKS_VERSION: u8 = 4;
+/// The version that added [packed frames](packed).
+pub const PACKED_VERSION: u8 = 4;
 /// Effects of one batch, before compression, unless a single entry is larger: enough to fill a
 /// path, and less than a stream's window of 2 MiB.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -263,6 +266,7 @@ const KIND_RECEIVING: u8 = 15;
 const KIND_MESH_APPLIED: u8 = 16;
 const KIND_ASK_MARKS: u8 = 20;
 const KIND_MARKS: u8 = 21;
+const KIND_PACKED: u8 = 24;
 
 const SHAPE_COLOCATED: u8 = 1;
 /// Followed by the delimiter and the number of parts.
@@ -274,9 +278,7 @@ const BODY_ZSTD: u8 = 1;
 impl Message {
     /// The whole frame, length included.
     pub fn encode(&self) -> Bytes {
-        let mut out = Encoder::with_capacity(64);
-        out.put_u32(0);
-        out.put_u8(match self {
+        let version = match self {
             Message::Pong { level, .. } if !level.is_default() => LEVEL_VERSION,
             Message::Open { shape, .. } | Message::Merge(MergeMessage::Open { shape, .. })
                 if !shape.is_plain() =>
@@ -290,13 +292,8 @@ impl Message {
             Message::MeshApplied { .. } => MESH_APPLIED_VERSION,
             Message::AskMarks { .. } | Message::Marks(_) => MARKS_VERSION,
             _ => 1,
-        });
-        self.put(&mut out);
-        out.seal(4);
-        let mut frame = out.into_vec();
-        let len = u32::try_from(frame.len() - 4).expect("a frame stays below its limit");
-        frame[..4].copy_from_slice(&len.to_be_bytes());
-        Bytes::from(frame)
+        };
+        frame(version, |out| self.put(out))
     }
 
     fn put(&self, out: &mut Encoder) {
@@ -330,7 +327,7 @@ impl Message {
                 shape.put(out);
             }
             Message::Cursor { group, cursor } => put_position(out, KIND_CURSOR, *group, *cursor),
-            Message::Batch(batch) => batch.put(out),
+            Message::Batch(batch) => batch.put_with(out, put_body),
             Message::Ack { group, cursor, received_ms, committed_ms } => {
                 put_position(out, KIND_ACK, *group, *cursor);
                 out.put_varint(*received_ms);
@@ -450,6 +447,19 @@ impl Message {
     }
 }
 
+/// A whole frame, whose kind and fields `put` writes.
+fn frame(version: u8, put: impl FnOnce(&mut Encoder)) -> Bytes {
+    let mut out = Encoder::with_capacity(64);
+    out.put_u32(0);
+    out.put_u8(version);
+    put(&mut out);
+    out.seal(4);
+    let mut frame = out.into_vec();
+    let len = u32::try_from(frame.len() - 4).expect("a frame stays below its limit");
+    frame[..4].copy_from_slice(&len.to_be_bytes());
+    Bytes::from(frame)
+}
+
 fn put_position(out: &mut Encoder, kind: u8, group: GroupId, cursor: LogId) {
     out.put_u8(kind);
     out.put_group(group);
@@ -499,7 +509,12 @@ impl Hello {
 }
 
 impl Batch {
-    fn put(&self, out: &mut Encoder) {
+    /// At least the encoded size of the effects.
+    fn body_bytes(&self) -> usize {
+        self.effects.iter().map(|effect| effect.body.len() + 20).sum()
+    }
+
+    fn put_with(&self, out: &mut Encoder, put_body: impl FnOnce(&mut Encoder, &[u8])) {
         out.put_u8(KIND_BATCH);
         out.put_origin(self.origin);
         out.put_group(self.group);
@@ -512,8 +527,7 @@ impl Batch {
         out.put_varint(self.sent_ms);
         out.put_varint(self.born_ms);
         out.put_varint(self.effects.len() as u64);
-        let bytes: usize = self.effects.iter().map(|effect| effect.body.len() + 16).sum();
-        let mut body = Encoder::with_capacity(bytes);
+        let mut body = Encoder::with_capacity(self.body_bytes());
         self.effects.iter().for_each(|effect| effect.put(&mut body));
         put_body(out, body.as_slice());
     }

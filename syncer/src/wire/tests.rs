@@ -247,3 +247,70 @@ fn the_frames_that_fetch_marks_are_pinned() {
     assert_eq!(body(Message::AskMarks { namespace: "a".into() }), [4, 20, 1, b'a']);
     assert_eq!(body(Message::Marks(Vec::new())), [4, 21, 0]);
 }
+
+/// Sends batches through one stream, checks what arrives, and returns the size of each frame.
+fn through_one_stream(batches: impl IntoIterator<Item = Batch>) -> Vec<usize> {
+    let (mut packer, mut unpacker) = (packed::Packer::default(), packed::Unpacker::default());
+    let send = |batch: Batch| {
+        let packed = packer.pack(&batch);
+        let message = Message::Batch(batch);
+        let frame = packed.unwrap_or_else(|| message.encode());
+        assert_eq!(frame[..4], (frame.len() as u32 - 4).to_be_bytes());
+        assert_eq!(Message::decode(&unpacker.unpack(&frame.slice(4..)).unwrap()), Ok(message));
+        frame.len()
+    };
+    batches.into_iter().map(send).collect()
+}
+
+fn order(number: u64) -> Batch {
+    let json = format!(
+        r#"{{"order":{number},"customer":"customer-{}","status":"shipped","currency":"EUR",
+        "address":{{"street":"Main Street {}","city":"Springfield","country":"DE"}},"total":{}}}"#,
+        number * 7919 % 10_000,
+        number % 90,
+        number * 104_729 % 100_000
+    );
+    batch(vec![effect(5, json.into_bytes())])
+}
+
+#[test]
+fn single_writes_are_compressed_in_the_context_of_earlier_ones() {
+    let packed: usize = through_one_stream((0..500).map(order)).iter().sum();
+    let alone: usize = (0..500).map(|number| Message::Batch(order(number)).encode().len()).sum();
+    assert!(packed * 3 < alone, "{packed} bytes instead of {alone}");
+}
+
+#[test]
+fn a_packed_frame_has_a_fixed_header_and_needs_the_frames_before_it() {
+    let mut packer = packed::Packer::default();
+    let small = batch(vec![effect(5, b"ab".to_vec())]);
+    let frames = [(); 2].map(|()| packer.pack(&small).unwrap().slice(4..));
+    let plain_len = payload(&Message::Batch(small)).len() as u8;
+    assert_eq!(frames[0][..9], [4, 24, plain_len, 0x28, 0xB5, 0x2F, 0xFD, 0x00, 0x28]);
+    assert!(packed::Unpacker::default().unpack(&frames[1]).is_err());
+    for len in [plain_len - 1, plain_len + 1] {
+        let wrong = [&frames[0][..2], &[len], &frames[0][3..]].concat();
+        assert!(packed::Unpacker::default().unpack(&wrong.into()).is_err());
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 32,
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn packed_and_plain_batches_share_a_stream(
+        bodies in prop::collection::vec((0..40_000usize, any::<u64>(), 1..=256u64), 1..20),
+    ) {
+        through_one_stream(bodies.into_iter().map(|(len, mut state, alphabet)| {
+            let byte = |_| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                ((state >> 33) % alphabet) as u8
+            };
+            batch(vec![effect(5, (0..len).map(byte).collect())])
+        }));
+    }
+}
