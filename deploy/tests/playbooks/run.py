@@ -203,7 +203,9 @@ class Scenario:
         assert self.processes() == processes, "no process is restarted"
         after = self.certificates()
         for file, text in before.items():
-            is_kept = file[1] == "ca" and playbook != "replace-ca.yml"
+            # A host whose processes were all removed is left alone, with the public CA file only.
+            is_free = all(name != file[0] for name, _ in processes)
+            is_kept = file[1] == "ca" and (is_free or playbook != "replace-ca.yml")
             assert (text in after[file]) == is_kept, file
 
     def authority(self) -> None:
