@@ -24,6 +24,12 @@ pub mod rpc;
 pub mod users;
 
 #[warn(missing_docs)]
+pub mod kv;
+
+#[doc(hidden)]
+pub mod api;
+
+#[warn(missing_docs)]
 mod process;
 
 mod compat;

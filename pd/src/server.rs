@@ -10,7 +10,7 @@ use crate::history::Recorder;
 use crate::state::Input;
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
-use flotilla_topology::api::{PdCall, PdRequest, PdResponse};
+use flotilla_topology::api::{PdCall, PdRequest, PdResponse, ScheduleRequest};
 use flotilla_topology::ids::{ClusterId, Epoch, Identity, Role};
 use flotilla_topology::policy::FormatLevel;
 use std::sync::Arc;
@@ -245,6 +245,16 @@ fn authorize(peer: &Identity, request: &PdRequest) -> Result<(), String> {
                 Role::Node | Role::Client => Ok(()),
                 _ => Err(format!("{peer} may not read or change users: use a client certificate")),
             };
+        }
+        // Nodes serve `/join` and `/leave`, for users with administrative rights.
+        PdRequest::Schedule {
+            request: ScheduleRequest::Drain { .. } | ScheduleRequest::Undrain { .. },
+            ..
+        }
+        | PdRequest::RemoveNode { .. }
+            if peer.role == Role::Node =>
+        {
+            return Ok(());
         }
         PdRequest::CreateNamespace { .. }
         | PdRequest::CreateNamespaceWithOptions { .. }

@@ -17,6 +17,20 @@ struct Listen {
     rpc: String,
     #[serde(deserialize_with = "lenient::address")]
     http: String,
+    #[serde(default, deserialize_with = "lenient::address")]
+    api: Option<String>,
+}
+
+/// `listen.api` of a file. It is read apart, because `NodeAddresses` is part of PD's protocol.
+#[derive(Deserialize)]
+pub(super) struct ListenApi {
+    listen: Listen,
+}
+
+impl ListenApi {
+    pub(super) fn address(self) -> Option<String> {
+        self.listen.api
+    }
 }
 
 /// Keys, hosts and ports may be missing until [`Config::complete_addresses`].
@@ -40,7 +54,7 @@ impl From<Partial> for NodeAddresses {
 }
 
 pub(super) fn listen<'de, D: Deserializer<'de>>(from: D) -> Result<NodeAddresses, D::Error> {
-    let Listen { resp, cluster_resp, rpc, http } = Listen::deserialize(from)?;
+    let Listen { resp, cluster_resp, rpc, http, api: _ } = Listen::deserialize(from)?;
     Ok(NodeAddresses { resp, cluster_resp, rpc, http })
 }
 
@@ -96,7 +110,8 @@ impl Config {
             [("resp", resp), ("cluster_resp", cluster_resp), ("rpc", rpc), ("http", http)]
                 .map(|(key, address)| (format!("{table}.{key}"), address))
         };
-        own.into_iter().chain(others).flat_map(keys).collect()
+        let api = self.api.listen.iter().map(|address| ("listen.api".to_owned(), address.clone()));
+        own.into_iter().chain(others).flat_map(keys).chain(api).collect()
     }
 
     pub(super) fn address_problems(&self) -> Vec<String> {

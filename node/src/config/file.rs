@@ -45,6 +45,7 @@ impl Config {
             }
         }
         let mut config: Config = source.parse_server()?;
+        config.api.listen = source.parse::<super::addresses::ListenApi>()?.address();
         config.complete_addresses();
         let mut problems = config.address_problems();
         match config.validate(false) {
@@ -119,6 +120,18 @@ mod tests {
         let strict = load(STRICT).unwrap();
         assert_eq!(load(TYPED).unwrap(), strict);
         assert_eq!(load(&format!("\u{feff}{}", TYPED.replace('\n', "\r\n"))).unwrap(), strict);
+    }
+
+    #[test]
+    fn the_api_is_off_unless_it_has_an_address() {
+        assert_eq!(load(TYPED).unwrap().api.listen, None);
+        let with = |address: &str, table: &str| {
+            load(&(TYPED.replace("resp = 1,", &format!("resp = 1, api = {address},")) + table))
+        };
+        let api = with("8001", r#"api.hosts = "a.example, b""#).unwrap().api;
+        assert_eq!((api.listen.unwrap().as_str(), api.hosts.len()), ("127.0.0.1:8001", 2));
+        assert!(with("70000", "").unwrap_err().contains("listen.api"));
+        assert!(with("1", r#"api.hosts = "a:1""#).unwrap_err().contains("api.hosts"));
     }
 
     #[test]

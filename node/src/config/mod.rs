@@ -4,9 +4,11 @@
 //! settings when two conflict.
 
 mod addresses;
+mod api;
 mod file;
 mod sizes;
 
+pub use api::ApiConfig;
 pub use flotilla_base::config::ConfigError;
 #[doc(hidden)]
 pub use flotilla_base::config::read_toml;
@@ -80,9 +82,12 @@ pub struct Config {
     /// The name of an environment variable that holds that password instead.
     #[serde(default)]
     pub requirepass_env: Option<String>,
-    /// TLS on both client ports.
+    /// TLS on the client ports and the HTTP API.
     #[serde(default)]
     pub client_tls: Option<ClientTlsFiles>,
+    /// The HTTP API, which is off by default.
+    #[serde(default)]
+    pub api: ApiConfig,
     /// Limits for clients.
     #[serde(default)]
     pub limits: Limits,
@@ -274,6 +279,7 @@ impl Config {
             requirepass_file: None,
             requirepass_env: None,
             client_tls: None,
+            api: ApiConfig::default(),
             limits: Limits::default(),
             raft: RaftTiming::default(),
             threads: None,
@@ -387,6 +393,7 @@ impl Config {
             matches!(self.reply_deadline_ms, 0 | REPLY_DEADLINE_MS_MIN..=REPLY_DEADLINE_MS_MAX),
             "reply_deadline_ms must be 0 (none) or 100 to 60000",
         );
+        problems.extend(self.api.problems());
         problems.extend(self.storage.problems(self.memory_bytes()));
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
     }

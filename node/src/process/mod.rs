@@ -1,6 +1,7 @@
 //! The storage node process: opens the data directory, joins the cluster, hosts the groups that the
 //! map assigns to it, serves clients and other processes, and shuts down gracefully.
 
+mod access;
 mod archives;
 mod backlog;
 mod disk;
@@ -19,6 +20,8 @@ mod upkeep;
 pub use integrity::repair::{Repair, repair};
 
 use crate::config::Config;
+use crate::kv::Kv;
+use crate::process::access::{Access, ApiPort};
 use crate::process::disk::Disk;
 use crate::process::groups::GroupKeeper;
 use crate::process::integrity::Integrity;
@@ -121,6 +124,7 @@ pub struct Node {
     keeper: Arc<GroupKeeper>,
     integrity: Arc<Integrity>,
     server: Server,
+    access: Access,
     rpc: Option<transport::Server>,
     http: Option<Http>,
     stop: CancellationToken,
@@ -161,6 +165,7 @@ impl Node {
         let raft = RaftGroups::default();
         let router = Router::new(places.clone(), &config);
         let server = Server::with_users(router.clone(), server_config(&config), users.clone())?;
+        let api_port = ApiPort::bind(&config, client_tls.clone()).await?;
         let server = server.with_tls(client_tls).on(threads.workers());
         let listen = &config.listen;
         let resp = listen_on(&server, Door::Plain, &listen.resp).await?;
@@ -185,7 +190,8 @@ impl Node {
         integrity.clone().scrub(places.clone(), stop.clone());
         let health = keeper.clone();
         let ready = keeper.clone();
-        let routes = flotilla_net::http::ready_route(move || ready.readiness());
+        let routes =
+            flotilla_net::http::ready_route(move || ready.readiness()).merge(api_port.routes());
         let routes = routes.merge(report::availability::routes(keeper.clone(), stop.clone()));
         let http =
             Http::bind(&listen.http, move || health.health(), routes).await.map_err(|source| {
@@ -197,6 +203,7 @@ impl Node {
             rpc: rpc_address,
             http: http.local_addr().to_string(),
         };
+        let mut own_pd = None;
         if standalone {
             let map = standalone::map(&config, &addresses, identity.partitions());
             integrity.admit_added(standalone::database_replicas()).map_err(|source| {
@@ -208,20 +215,42 @@ impl Node {
             let cache = config.dir.join("map.json");
             let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
             security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
+            own_pd = Some(pd.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
         }
+        let access = Access::start(&config, api_port, (&server, &router, &keeper), own_pd);
         report::start(&config, &keeper, &router, server.activity(), &stop);
         upkeep::start(keeper.clone(), router, Disk::of(&config), stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"
         );
-        Ok(Node { addresses, keeper, integrity, server, rpc, http: Some(http), stop, threads })
+        Ok(Node {
+            addresses,
+            keeper,
+            integrity,
+            server,
+            access,
+            rpc,
+            http: Some(http),
+            stop,
+            threads,
+        })
     }
 
     /// The addresses that the node listens on.
     pub fn addresses(&self) -> &NodeAddresses {
         &self.addresses
+    }
+
+    /// The address of the HTTP API, if it is on.
+    pub fn api_address(&self) -> Option<std::net::SocketAddr> {
+        self.access.api_address()
+    }
+
+    /// Typed access to the namespace `default`, with all rights and without a login.
+    pub fn kv(&self) -> Kv {
+        self.access.kv()
     }
 
     /// Returns once the node has found its stores damaged and has stopped all its replicas. It
@@ -235,7 +264,8 @@ impl Node {
     pub async fn shutdown(mut self) {
         self.keeper.monitor.note_stopping();
         self.keeper.hand_over().await;
-        self.server.shutdown(CLIENT_GRACE, FORWARD_DEADLINE).await;
+        let commands = self.server.shutdown(CLIENT_GRACE, FORWARD_DEADLINE);
+        self.access.shutdown(commands, CLIENT_GRACE).await;
         // A group may have come back meanwhile: to others we are alive, and perhaps preferred.
         self.keeper.hand_over().await;
         self.stop.cancel();

@@ -150,6 +150,13 @@ impl Server {
         super::activity::Activity::new(self.shared.clone())
     }
 
+    /// Access for callers without a RESP connection.
+    pub(crate) fn direct(&self) -> super::direct::Direct {
+        let (shared, stop, tasks) = (self.shared.clone(), self.stop.clone(), self.tasks.clone());
+        let workers = self.workers.clone().unwrap_or_else(Workers::current);
+        super::direct::Direct { shared, stop, tasks, workers }
+    }
+
     /// Uses TLS on the ports that are opened afterwards.
     pub fn with_tls(mut self, tls: Option<ClientTls>) -> Server {
         self.tls = tls;

@@ -29,6 +29,7 @@ mod clients;
 mod config;
 mod connection;
 mod deadline;
+pub(crate) mod direct;
 pub(crate) mod failures;
 mod histogram;
 mod input;

@@ -53,6 +53,11 @@ async fn what_must_not_be_is_refused() {
         panic!("a node dropped a namespace")
     };
     assert!(reason.contains("client certificate"), "{reason}");
+    // Of the operations, a node may only start and end drains, and remove nodes.
+    let request = flotilla_topology::api::ScheduleRequest::SetPaused { paused: true };
+    let refused = n1.call(PdRequest::Schedule { request, dry_run: false }).await.unwrap_err();
+    assert!(refused.to_string().contains("client certificate"), "{refused}");
+    n1.call(PdRequest::RemoveNode { name: "gone".into() }).await.unwrap();
 
     // A certificate of another cluster, though of the same authority, does not get in at all.
     let stranger = world.tls(ClusterId(2), Role::Node, "n1");
