@@ -69,6 +69,9 @@ pub struct NodeState {
     pub cluster_resp: String,
     /// Metrics and health.
     pub http: String,
+    /// The HTTP API, if it is on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api: Option<String>,
     /// Internal port.
     pub rpc: String,
     /// Path of the log file.

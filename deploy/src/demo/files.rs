@@ -271,6 +271,9 @@ impl Writer<'_> {
             "raft": { "rtt_ms": self.spread_ms(cluster) },
         });
         let make = &self.layout.make;
+        if make.api {
+            super::apis::configure(&mut config, node);
+        }
         let limits = [
             ("connections_max", make.connections_max.map(|count| count as u64)),
             ("disk_reserve", make.disk_reserve),

@@ -45,6 +45,7 @@ pub struct Fleet {
     rtt: Duration,
     runner: Runner,
     clients: BTreeMap<ClusterId, ClientFiles>,
+    apis: super::apis::Apis,
     /// Behind the runner: processes end before their disks go.
     disks: BTreeMap<String, SmallDisk>,
 }
@@ -82,8 +83,20 @@ impl Fleet {
         }
         let dir = dir.to_owned();
         let (grown, authority) = (layout.clone().into(), authority.into());
-        let fleet =
-            Fleet { layout, grown, authority, dir, relay, roads, rtt, runner, clients, disks };
+        let apis = Default::default();
+        let fleet = Fleet {
+            layout,
+            grown,
+            authority,
+            dir,
+            relay,
+            roads,
+            rtt,
+            runner,
+            clients,
+            apis,
+            disks,
+        };
         Ok((fleet, deaths))
     }
 
@@ -358,6 +371,16 @@ impl Fleet {
         }
     }
 
+    /// Asks the nodes for the addresses of their HTTP APIs.
+    pub async fn find_apis(&self) {
+        self.apis.refresh(&self.current()).await;
+    }
+
+    /// The address of a node's HTTP API, if it has one.
+    pub fn api(&self, node: &super::layout::Node) -> Option<String> {
+        self.apis.of(node).filter(|_| self.layout.make.api)
+    }
+
     /// The state file as of now.
     pub fn state(&self, control: &Path) -> StateFile {
         let layout = self.current();
@@ -395,6 +418,7 @@ impl Fleet {
             resp: node.at.resp.clone(),
             cluster_resp: node.at.cluster_resp.clone(),
             http: node.at.http.clone(),
+            api: self.api(node),
             rpc: node.at.rpc.clone(),
             log: files::log(&self.dir, &node.name),
         }

@@ -88,6 +88,8 @@ pub struct Make {
     pub zones: bool,
     /// How long a node must be down before PD replaces its replicas.
     pub replace_after: Option<std::time::Duration>,
+    /// Whether nodes serve the HTTP API. Its ports are outside the layout: see `apis`.
+    pub api: bool,
 }
 
 impl Make {

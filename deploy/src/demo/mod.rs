@@ -3,6 +3,7 @@
 //! Processes are never restarted automatically. All of them exit with the demo, however it exits.
 
 mod added;
+mod apis;
 mod control;
 mod files;
 pub mod fleet;
@@ -127,7 +128,7 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         nodes: args.nodes,
         syncers: args.syncers,
         port: args.port,
-        make: Make { replace_after, ..files::make_for(&place.dir, args.partitions)? },
+        make: Make { replace_after, api: true, ..files::make_for(&place.dir, args.partitions)? },
         ..Wish::default()
     })?;
     let result = serve::block_on(serve_demo(&args, layout, &place));
@@ -210,8 +211,7 @@ async fn serve_demo(args: &DemoArgs, layout: Layout, place: &Place) -> anyhow::R
     });
     demo.save().await.with_context(|| format!("cannot write {}", place.state.display()))?;
     let took = began.elapsed();
-    let layout = &demo.fleet.layout;
-    demo.screen.say(&show::welcome(layout, args.rtt, took, &place.state, &place.dir));
+    demo.screen.say(&show::welcome(&demo.fleet, args.rtt, took, &place.state, &place.dir));
     if args.load {
         demo.screen.say(show::LOAD_NOTE);
     }

@@ -42,6 +42,7 @@ impl Demo {
     /// Writes the state file.
     pub async fn save(&self) -> std::io::Result<()> {
         let _one_at_a_time = self.saving.lock().await;
+        self.fleet.find_apis().await;
         self.fleet.state(&self.control).save(&self.state)
     }
 

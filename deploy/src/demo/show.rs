@@ -17,21 +17,22 @@ pub const LOAD_NOTE: &str =
     "A client in each datacenter writes keys demo:*. Type `load off` before you run `verify`.";
 
 /// Where to connect and what to try.
-pub fn welcome(layout: &Layout, rtt: Duration, took: Duration, state: &Path, dir: &Path) -> String {
+pub fn welcome(fleet: &Fleet, rtt: Duration, took: Duration, state: &Path, dir: &Path) -> String {
     let mut out = String::new();
     // Writing to a string cannot fail.
-    let _ = write_welcome(&mut out, layout, rtt, took, state, dir);
+    let _ = write_welcome(&mut out, fleet, rtt, took, state, dir);
     out
 }
 
 fn write_welcome(
     out: &mut String,
-    layout: &Layout,
+    fleet: &Fleet,
     rtt: Duration,
     took: Duration,
     state: &Path,
     dir: &Path,
 ) -> std::fmt::Result {
+    let layout = &fleet.layout;
     let rtt = format!("{} ms round trip between them (emulated)", rtt.as_secs_f64() * 1e3);
     let what = match layout.mode {
         "async" => format!("a cluster in each of {} datacenters, {rtt}", layout.datacenters.len()),
@@ -44,6 +45,9 @@ fn write_welcome(
     for cluster in &layout.clusters {
         for datacenter in &cluster.datacenters {
             datacenter_lines(out, cluster, datacenter)?;
+            let nodes = cluster.nodes.iter().filter(|node| node.datacenter == *datacenter);
+            let apis: Vec<String> = nodes.filter_map(|node| fleet.api(node)).collect();
+            writeln!(out, "  {:<10} HTTP API at {}", "", apis.join(", "))?;
         }
     }
     writeln!(out, "\nTry, in another terminal:")?;
@@ -54,6 +58,9 @@ fn write_welcome(
     if places.len() > 1 {
         writeln!(out, "  redis-cli -p {last} GET hello")?;
         writeln!(out, "  redis-cli -p {first} INCR visits; redis-cli -p {last} INCR visits")?;
+    }
+    if let Some(api) = fleet.api(&layout.clusters[0].nodes[0]) {
+        writeln!(out, "  curl 'http://{api}/get?key=hello'")?;
     }
     writeln!(out, "  {me} status --state {state}")?;
     if layout.clusters.len() > 1 {

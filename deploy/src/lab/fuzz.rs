@@ -33,7 +33,9 @@ pub struct FuzzArgs {
 
 /// Runs `flotilla fuzz`.
 pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
-    let fuzzer = match fuzz::fuzzer_with(flotilla_import::fuzz::targets()) {
+    let mut targets = flotilla_import::fuzz::targets();
+    targets.extend(flotilla_node::api::fuzz::targets());
+    let fuzzer = match fuzz::fuzzer_with(targets) {
         Ok(fuzzer) => fuzzer,
         Err(finding) => return Ok(told(&finding)),
     };

@@ -8,7 +8,7 @@ use crate::serve::reload::Reloader;
 use crate::serve::{self, Stop, report};
 use clap::Args;
 use flotilla_base::threads;
-use flotilla_node::config::{Config, Scheduling};
+use flotilla_node::config::{ApiConfig, Config, Scheduling};
 use flotilla_node::{Node, StartError};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -39,6 +39,13 @@ pub struct NodeArgs {
     /// directory's existing number, or 1 for a new directory.
     #[arg(long, requires = "standalone", value_parser = clap::value_parser!(u32).range(1..=64))]
     partitions: Option<u32>,
+    /// Port of a standalone node's HTTP API; 0 picks a free one. Default: PORT+30000, or a free
+    /// port if that is taken or is no ephemeral port.
+    #[arg(long, requires = "standalone", conflicts_with = "config")]
+    api_port: Option<u16>,
+    /// Do not open the HTTP API of a standalone node.
+    #[arg(long, requires = "standalone", conflicts_with_all = ["api_port", "config"])]
+    no_api: bool,
     #[command(flatten)]
     security: security::SecurityArgs,
 }
@@ -52,7 +59,8 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         (Some(file), _) => (Config::load(file).map_err(Exit::usage)?, false),
         (None, Some(dir)) => {
             let config = args.security.apply(Config::standalone(dir, args.port));
-            (Config { partitions: args.partitions, ..config }, true)
+            let api = standalone_api(args.port, args.api_port, args.no_api);
+            (Config { partitions: args.partitions, api, ..config }, true)
         }
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),
     };
@@ -67,6 +75,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
         let mut stop = Stop::listen()?;
         reloader.spawn()?;
         let dir = config.dir.clone();
+        let scheme = if config.client_tls.is_some() { "https" } else { "http" };
         let node = tokio::select! {
             signal = stop.asked() => {
                 tracing::info!(signal, "stopped during startup");
@@ -83,6 +92,9 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
                 at.http,
                 dir.display()
             );
+            if let Some(address) = node.api_address() {
+                println!("HTTP API at {scheme}://{address}");
+            }
         }
         let damage = tokio::select! {
             signal = stop.asked() => {
@@ -97,6 +109,16 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
             _ = stop.asked() => Ok(ExitCode::SUCCESS),
         }
     })
+}
+
+fn standalone_api(resp_port: u16, api_port: Option<u16>, is_off: bool) -> ApiConfig {
+    let mut api = ApiConfig::default();
+    match api_port {
+        Some(port) => api.listen = Some(format!("127.0.0.1:{port}")),
+        None if is_off => {}
+        None => api = ApiConfig::beside(resp_port),
+    }
+    api
 }
 
 /// Executes this program again in the same process, which then sets the damaged stores aside and

@@ -40,6 +40,10 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
         let output = helm(&["lint", "--strict"], values);
         assert!(output.status.success(), "{}", said(&output));
     }
+    let with_api = files(&json!({"node": {"ports": {"api": 8001}}}));
+    let with_api: toml::Table = with_api["db-node-0"].parse().unwrap();
+    assert_eq!(with_api["listen"]["api"].as_str(), Some("0.0.0.0:8001"));
+    assert!(with_api["advertise"].get("api").is_none());
     let files = files(&linked);
     let table = |pod: &str| toml::from_str::<toml::Table>(&files[pod]).unwrap();
     assert_eq!(files["topology"], topology);

@@ -24,6 +24,7 @@ mod harness;
 mod helm;
 mod hints;
 mod homes;
+mod http_api;
 mod import;
 mod internal_ports;
 mod limits;

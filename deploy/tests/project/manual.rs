@@ -31,7 +31,12 @@ fn the_configuration_page_lists_every_key() {
         };
         let listed = first_column(section).iter().map(wildcard).collect();
         let mut keys = BTreeSet::new();
-        Types::of(folder).keys(root, "", &mut keys);
+        let types = Types::of(folder);
+        types.keys(root, "", &mut keys);
+        if *folder == "node" {
+            // `listen` has one more key than the type that it is read into.
+            types.keys("ListenApi", "", &mut keys);
+        }
         assert_same(file, &keys, &listed);
     }
 }

@@ -56,7 +56,7 @@ app.kubernetes.io/component: {{ .role }}
   {{- end }}
   {{- $_ := set $config "pd" $pds }}
   {{- $_ := set $config "datacenter" (toString $all.cluster.datacenter) }}
-  {{- $_ := set $config "advertise" $advertise }}
+  {{- $_ := set $config "advertise" (omit $advertise "api") }}
   {{- if $values.passwordSecret }}
     {{- $_ := set $config "requirepass_file" "/etc/flotilla/password/password" }}
   {{- end }}

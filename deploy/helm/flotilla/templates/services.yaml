@@ -12,6 +12,9 @@ spec:
   ports:
     - {name: resp, port: {{ int .Values.node.ports.resp }}}
     - {name: cluster-resp, port: {{ int .Values.node.ports.clusterResp }}}
+    {{- with .Values.node.ports.api }}
+    - {name: api, port: {{ int . }}}
+    {{- end }}
 {{- range $role := list "pd" "node" "syncer" }}
 {{- $of := dict "root" $ "role" $role }}
 {{- $values := get $.Values $role }}

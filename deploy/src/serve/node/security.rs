@@ -15,7 +15,7 @@ pub struct SecurityArgs {
     /// Environment variable with the password of the user `default` of a standalone node.
     #[arg(long, value_name = "VARIABLE", conflicts_with = "requirepass_file")]
     requirepass_env: Option<String>,
-    /// Certificate (PEM) for TLS on both client ports of a standalone node.
+    /// Certificate (PEM) for TLS on the client ports and the HTTP API of a standalone node.
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// Private key (PEM) for --tls-cert.

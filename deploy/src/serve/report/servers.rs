@@ -88,6 +88,18 @@ pub fn node(config: &NodeConfig) -> Report {
         report.set("client_tls.client_cert_optional", files.client_cert_optional);
         report.set("client_tls.allow_plaintext", files.allow_plaintext);
     }
+    if let Some(address) = &config.api.listen {
+        report.set("api.hosts", &config.api.hosts);
+        report.set("api.connections_max", config.api.connections_max);
+        report.set("api.port_fallback", config.api.port_fallback);
+        let has_password = config.requirepass.is_some() || file.is_some() || env.is_some();
+        let is_remote = address.parse::<SocketAddr>().is_ok_and(|it| !it.ip().is_loopback());
+        if is_remote && has_password && config.client_tls.is_none() {
+            let line = "listen.api receives a password with every request, unencrypted: set \
+                        client_tls";
+            report.warnings.push(line.to_owned());
+        }
+    }
     report.with(|report| node_resources(report, config))
 }
 
