@@ -26,6 +26,7 @@ mod hints;
 mod homes;
 mod http_api;
 mod import;
+mod indexes;
 mod internal_ports;
 mod limits;
 mod link_ops;

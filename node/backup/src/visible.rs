@@ -66,13 +66,19 @@ pub fn keys(
     Ok(())
 }
 
-/// The function libraries and the settings of a group. Its database number is left 0.
+/// The function libraries, indexes and settings of a group. Its database number is left 0.
 pub fn definitions(rows: &dyn Rows) -> io::Result<Definitions> {
     let libraries =
         Bytes::from_static(&[DEFINITIONS, 1, 0])..Bytes::from_static(&[DEFINITIONS, 1, 1]);
     let libraries = rows.scan(libraries, false).map(|row| row.map(|(_, value)| value));
     let events = notify::read_setting(&View::new(rows, &mut Overlay::new()))?.flags;
-    Ok(Definitions { libraries: libraries.collect::<io::Result<_>>()?, events, database: 0 })
+    let indexes = View::new(rows, &mut Overlay::new()).catalog()?.as_ref().clone();
+    Ok(Definitions {
+        libraries: libraries.collect::<io::Result<_>>()?,
+        events,
+        database: 0,
+        indexes,
+    })
 }
 
 #[cfg(test)]

@@ -47,6 +47,7 @@ pub use commands::keys::range::fuzz::range_fuzz_target;
 pub use commands::keys::range::{RANGE_COUNT_MAX, RangeOptions, RangePage};
 pub use commands::keys::scan::{ScanCursor, ScanOptions, ScanPage, scan};
 pub use commands::keys::too_many_keys;
+pub use commands::search;
 pub use commands::shared::blocking::Awaited;
 pub use commands::streams::wait::{StreamTail, StreamWait};
 pub use commands::streams::{stream_entry_fields, stream_entry_id};
@@ -64,4 +65,5 @@ pub use merge::{CONFLICT_WINDOW_MS, Loser, LoserKind, Losers, remote, remote_sta
 pub use metered::{HELD_BYTES_MAX, MeteredRows};
 pub use txn::mix::Mix;
 pub use txn::scan_cursors::ScanMarks;
+pub use txn::secondary::{maintain_indexes, replace_indexes};
 pub use txn::{EvalContext, Txn};

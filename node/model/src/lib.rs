@@ -26,6 +26,7 @@ pub mod entry;
 mod floor;
 pub mod full_state;
 mod head;
+pub mod index;
 pub mod keys;
 mod message;
 mod row;

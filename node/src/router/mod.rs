@@ -36,6 +36,7 @@ mod replicas;
 mod routes;
 mod script_cache;
 mod scripts;
+mod search;
 mod shard_keys;
 mod split;
 #[cfg(test)]
@@ -394,6 +395,16 @@ impl Backend for Router {
         rights: Bytes,
     ) -> BoxFuture<'static, Result<Command, Reply>> {
         Box::pin(self.prepare(session, command, rights))
+    }
+
+    fn search(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+        rights: Bytes,
+    ) -> BoxFuture<'static, Reply> {
+        let executed = self.index_command(session, command, rights);
+        Box::pin(async move { executed.await.unwrap_or_else(|refused| refused) })
     }
 
     fn keyspace_events(

@@ -130,6 +130,11 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(futures::stream::empty())
     }
 
+    /// Executes an `FT.*` command. A search finds only keys that the encoded rights may read.
+    fn search(self: Arc<Self>, _: SessionView, _: Command, _: Bytes) -> BoxFuture<'static, Reply> {
+        Box::pin(async { Reply::error("ERR this server has no indexes") })
+    }
+
     /// Whether this node belongs to no cluster. The next three methods are then not called.
     fn is_standalone(&self) -> bool {
         true

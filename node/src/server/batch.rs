@@ -9,6 +9,7 @@
 mod admin;
 mod pushes;
 mod regions;
+mod search;
 
 use super::backend::{Door, SessionView};
 use super::blocked::{Ended, Patience};
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use flotilla_eval::StreamWait;
 use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::command::{
-    Command, CommandError, Id, Place, Spec, is_container, subcommand,
+    Command, CommandError, Family, Id, Place, Spec, is_container, subcommand,
 };
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
 use std::collections::VecDeque;
@@ -223,6 +224,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 return;
             }
             self.session.written.note_targets(&command);
+            if command.spec.family == Family::Search {
+                return Box::pin(self.search(command)).await;
+            }
             if alone && local::cluster::is_for_first_master(self.session, &command) {
                 return Box::pin(self.answer_at_first_master(command)).await;
             }

@@ -15,7 +15,9 @@ const FLAGS_OF_REDIS_7: &[&str] = &["cluster|myshardid", "waitaof"];
 
 /// Whether Redis 8 has a supported command or subcommand.
 fn is_in_redis8(name: &str) -> bool {
-    !BEYOND_REDIS_8.contains(&name.split_once('|').map_or(name, |(command, _)| command))
+    let command = name.split_once('|').map_or(name, |(command, _)| command);
+    // The `FT.*` commands belong to a module, which the tests do not load.
+    !BEYOND_REDIS_8.contains(&command) && !command.starts_with("ft.")
 }
 
 #[test]

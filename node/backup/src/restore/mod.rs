@@ -261,12 +261,13 @@ fn differences(Target { source, name, groups, routing, .. }: &Target) -> Vec<Str
     lines.into_iter().filter(|(holds, _)| *holds).map(|(_, line)| line).collect()
 }
 
-/// Whether a namespace has key rows or functions.
+/// Whether a namespace has key rows, functions or indexes.
 fn has_data(replay: &Replay, source: &Namespace) -> std::io::Result<bool> {
     for snapshot in &source.groups {
         let rows = replay.rows(snapshot.group);
         let first = rows.scan(keys::of_kind(keys::HEAD), false).next().transpose()?;
-        if first.is_some() || !visible::definitions(&rows)?.libraries.is_empty() {
+        let defined = visible::definitions(&rows)?;
+        if first.is_some() || !defined.libraries.is_empty() || !defined.indexes.indexes.is_empty() {
             return Ok(true);
         }
     }

@@ -183,6 +183,14 @@ impl Engine {
         }
         self.write_ranges(tablet, batch)
     }
+
+    /// Deletes the rows of all secondary indexes, which the group's leader then builds again.
+    pub fn delete_index_rows(&self, tablet: TabletId) -> Result<(), EngineError> {
+        let (from, to) = ([keys::INDEX_ENTRY], [keys::INDEX_DOCUMENT + 1]);
+        let mut batch = WriteBatch::default();
+        batch.delete_range_cf(self.data(), tablet.key(&from), tablet.key(&to));
+        self.write_ranges(tablet, batch)
+    }
 }
 
 fn options() -> Options {

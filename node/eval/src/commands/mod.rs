@@ -7,6 +7,7 @@ mod hashes;
 pub(crate) mod keys;
 pub(crate) mod lists;
 mod publish;
+pub mod search;
 mod sets;
 pub(crate) mod shared;
 pub(crate) mod streams;
@@ -77,10 +78,13 @@ fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         true => dispatch(txn, command),
         false => unchanged::watched(txn, command, dispatch),
     };
-    let outcome = within_limits(match txn.notifies() {
+    let mut outcome = within_limits(match txn.notifies() {
         false => execute(txn, command),
         true => events::notifying(txn, command, execute),
     });
+    if txn.has_touched_hashes() {
+        outcome = with_indexes(txn, outcome);
+    }
     let written = txn.view.log_bytes();
     let outcome = match written <= COMMAND_BYTES_MAX {
         true => outcome,
@@ -95,6 +99,13 @@ fn write(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         _ => txn.view.end_command(),
     }
     outcome
+}
+
+/// Updates the secondary indexes after a write that has succeeded.
+#[cold]
+fn with_indexes(txn: &mut Txn<'_>, outcome: Outcome) -> Outcome {
+    let reply = outcome?;
+    within_limits(txn.update_indexes().map(|()| reply).map_err(Stop::Io))
 }
 
 /// An entry holds a command whole, and a key stands in every row of its elements.
@@ -142,6 +153,7 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Family::Stream => streams::dispatch(txn, command),
         // Scripts are evaluated by the group's leader, which passes their inner commands here.
         Family::Scripting => Err(no_handler(command)),
+        Family::Search => search::dispatch(txn, command),
         Family::PubSub => publish::dispatch(txn, command),
         Family::Server | Family::Transaction | Family::Connection => Err(no_handler(command)),
     }

@@ -33,6 +33,7 @@ pub fn expire_due(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
         if key.head.expiry.is_some_and(|expiry| expiry.at == at) {
             crate::notify::expired::report(txn, &key.name);
             txn.delete(key);
+            txn.update_indexes()?;
             deleted += 1;
         } else {
             // No head says so; an index row alone must not stay in front of the others for ever.

@@ -35,6 +35,7 @@ pub fn expire_fields(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> 
             false => txn.drop_row(row),
         }
     }
+    txn.update_indexes()?;
     Ok(work.done)
 }
 

@@ -125,6 +125,7 @@ pub fn clean(
     cleaner.next_round();
     from.lapsed = cleaner.round(keys::expiries_until(now), from.lapsed.take())?;
     from.walking = cleaner.walking.take();
+    cleaner.txn.update_indexes()?;
     Ok(cleaner.done)
 }
 

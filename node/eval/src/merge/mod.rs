@@ -185,6 +185,7 @@ fn join_all<'e>(
             }
         }
     }
+    txn.update_indexes()?;
     Ok(judge.losers)
 }
 

@@ -67,6 +67,7 @@ pub fn cover(
         }
     }
     if let Some(next) = left {
+        txn.update_indexes()?;
         return Ok(Some((next, coverage.elements.start.clone())));
     }
     let (elements, left) = rows(txn, &coverage.elements, budget)?;
@@ -97,6 +98,7 @@ pub fn cover(
         }
         txn.save(key);
     }
+    txn.update_indexes()?;
     Ok(left.map(|next| (coverage.heads.end.clone(), next)))
 }
 

@@ -22,6 +22,8 @@ mod redis;
 mod reply_limits;
 mod sampling;
 mod scans;
+mod search;
+mod search_histories;
 mod sets;
 mod simulation;
 mod sizes;

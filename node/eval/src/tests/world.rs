@@ -149,6 +149,7 @@ impl World {
             txn = txn.with_marks(marks);
         }
         let done = act(&mut txn);
+        assert!(!txn.has_touched_hashes(), "every write ends by updating the indexes");
         let wrote = txn.wrote();
         self.needs_tick = txn.needs_tick();
         (self.rows_read, self.stepped) = (rows.read.get(), rows.stepped.get());

@@ -2,7 +2,8 @@
 
 use super::Txn;
 use crate::limits::step;
-use flotilla_model::keys;
+use flotilla_model::index::rows::State;
+use flotilla_model::{Parts, keys};
 use std::io;
 
 /// The last row kind that is reserved for indexes over keys.
@@ -17,6 +18,7 @@ impl Txn<'_> {
         debug_assert!(!self.is_synced(), "a synced key is deleted by a key tombstone");
         let indexes = keys::EXPIRY..=LAST_INDEX_KIND;
         // All reads come first, so that a failed one leaves nothing written.
+        let catalog = self.view.catalog()?;
         let mut found = Vec::new();
         for kind in [keys::HEAD, keys::ELEMENT].into_iter().chain(indexes) {
             let (rows, more) = step(self.view.scan(keys::of_kind(kind), false), FEW_ROWS)?;
@@ -31,6 +33,9 @@ impl Txn<'_> {
                     self.wrote = true;
                 }
             }
+        }
+        for index in &catalog.indexes {
+            self.put_row(State::row(index.id), State::EMPTY.encode(), Parts::NONE);
         }
         Ok(())
     }

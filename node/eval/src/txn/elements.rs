@@ -218,6 +218,9 @@ impl Txn<'_> {
             true => self.drop_row(row),
             false => self.put_row(row, encode_element(after), parts),
         }
+        if ty == Type::Hash {
+            self.touch_hash(key.slot, &key.name);
+        }
         if ty == Type::Hash && before.expires_ms() != after.expires_ms() {
             self.reindex_field(key, name, before.expires_ms(), after.expires_ms());
         }

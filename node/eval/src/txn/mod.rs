@@ -17,6 +17,7 @@ pub(crate) mod order;
 pub(crate) mod ranks;
 pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
+pub(crate) mod secondary;
 pub(crate) mod stream;
 
 use crate::limits::STEP_BYTES_MAX;
@@ -77,6 +78,8 @@ pub struct Txn<'a> {
     pub(crate) policy: &'a Policy,
     needs_tick: Cell<bool>,
     wrote: bool,
+    /// The hashes whose secondary index rows have yet to be updated.
+    touched: Vec<(Slot, Bytes)>,
     /// How often [`Txn::load`] missed a key, and found one.
     pub(crate) lookups: Cell<[u64; 2]>,
 }
@@ -94,6 +97,8 @@ pub(crate) struct Key {
     parts: Parts,
     /// Whether there is a head row.
     stored: bool,
+    /// Whether that row is the head of a hash.
+    was_hash: bool,
     /// The end that the expiry index has for it.
     indexed: u64,
     /// The time of its row in the index of hashes with expiring fields; 0 if it has none.
@@ -137,6 +142,7 @@ impl<'a> Txn<'a> {
             policy,
             needs_tick: Cell::new(false),
             wrote: false,
+            touched: Vec::new(),
             lookups: Cell::default(),
         }
     }
@@ -173,6 +179,7 @@ impl<'a> Txn<'a> {
     pub(crate) fn undo(&mut self) {
         self.view.undo_command();
         self.wrote = false;
+        self.touched.clear();
     }
 
     /// Whether the command wrote anything.
@@ -257,6 +264,7 @@ impl<'a> Txn<'a> {
             name,
             slot,
             fields_indexed: head.expiring.earliest_ms,
+            was_hash: head.ty() == Some(Type::Hash),
             head,
             ty: None,
             floor,
@@ -339,6 +347,9 @@ impl<'a> Txn<'a> {
             self.reindex_expiring(&mut key);
         }
         self.queue(&key);
+        if key.was_hash || key.head.ty() == Some(Type::Hash) {
+            self.touch_hash(key.slot, &key.name);
+        }
         let row = keys::head(key.slot, &key.name);
         self.put_row(row, encode_head(&key.head), key.parts);
     }
@@ -347,6 +358,9 @@ impl<'a> Txn<'a> {
     pub(crate) fn drop_head(&mut self, key: &Key) {
         self.reindex(key, 0);
         self.move_due_row(key, 0);
+        if key.was_hash {
+            self.touch_hash(key.slot, &key.name);
+        }
         self.drop_row(keys::head(key.slot, &key.name));
     }
 

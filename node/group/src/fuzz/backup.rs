@@ -13,7 +13,8 @@ pub(super) fn targets() -> Vec<Target> {
     let progress = Progress { source: 1, batches: 200, loading: true, ..Progress::default() };
     let items = vec![Item { name: "f".into(), value: "v".into(), expires_ms: 1 << 40 }];
     let pieces = vec![Piece { key: "k".into(), ty: Type::Hash, offset: 4, items, end: Some(0) }];
-    let definitions = Definitions { libraries: vec!["code".into()], events: 3, database: 1 };
+    let (libraries, indexes) = (vec!["code".into()], Default::default());
+    let definitions = Definitions { libraries, events: 3, database: 1, indexes };
     let steps = [
         Step::Hold(hold.clone()),
         Step::Release { archive: 5, dry_run: true },

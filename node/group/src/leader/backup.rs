@@ -182,7 +182,7 @@ impl Leader {
         Ok(None)
     }
 
-    /// Replaces the group's libraries and settings. Returns false if a library is not valid.
+    /// Replaces the group's libraries, settings and indexes. Returns false if a library is invalid.
     fn define(&mut self, rows: &dyn Rows, at: EvalContext, new: &Definitions) -> io::Result<bool> {
         let libraries: Result<Vec<_>, _> =
             new.libraries.iter().map(StoredLibrary::decode).collect();
@@ -192,6 +192,7 @@ impl Leader {
         libraries.iter().for_each(|library| library.write(&mut view));
         let events = KeyspaceEvents { flags: new.events, database: new.database, transfer: None };
         notify::write_setting(&mut self.txn(rows, at), events)?;
+        flotilla_eval::replace_indexes(&mut self.txn(rows, at), &new.indexes)?;
         Ok(true)
     }
 }

@@ -2,8 +2,8 @@
 //! through only while the group is open.
 //!
 //! Elsewhere than in the home, a write gets `-READONLY`. In a home that is not open yet it is left
-//! not applied, so that the router retries it. Reads, messages and function libraries are allowed
-//! everywhere, and so is a script up to its first write.
+//! not applied, so that the router retries it. Reads, messages, indexes and function libraries are
+//! allowed everywhere, and so is a script up to its first write.
 
 use super::blocking::{Told, WAIT_MAX, Wait};
 use super::{Leader, LeaderClock};
@@ -43,7 +43,8 @@ pub(super) enum Admission {
 }
 
 fn writes_keys(command: &Command) -> bool {
-    command.spec.flags.has(Flags::WRITE) && command.spec.family != Family::Scripting
+    let defines = command.spec.family == Family::Scripting || command.spec.id == Id::FtCreate;
+    command.spec.flags.has(Flags::WRITE) && !defines
 }
 
 fn may_write_keys(command: &Command) -> bool {

@@ -46,6 +46,8 @@ pub struct Upkeep {
     clean_more: bool,
     /// More keys have ended, or more can be collected, than one step may do: the next one should follow soon.
     pub pressing: bool,
+    /// Secondary indexes have work left, so the next step should follow soon too.
+    pub(crate) indexing: bool,
     /// The time until the next key expires, if `expired` events are published.
     pub(crate) next_expiry: Option<Duration>,
     from: CleanFrom,

@@ -13,6 +13,7 @@ pub(crate) mod backup;
 pub mod blocking;
 mod history;
 mod home;
+mod indexes;
 pub mod maintenance;
 #[cfg(test)]
 mod notify_tests;
@@ -475,6 +476,7 @@ impl Leader {
         self.run.overlay.watches.mute(false);
         self.close();
         done?;
+        self.maintain_indexes(rows, clock)?;
         self.rouse(rows, clock, false)
     }
 

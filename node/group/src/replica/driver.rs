@@ -297,7 +297,7 @@ impl Evaluator {
     /// The time until the next maintenance, unless it is the usual one.
     fn housekeeping_interval(&self) -> Option<Duration> {
         let upkeep = self.leader.as_ref().map(|leader| &leader.upkeep);
-        if upkeep.is_some_and(|upkeep| upkeep.pressing) {
+        if upkeep.is_some_and(|upkeep| upkeep.pressing || upkeep.indexing) {
             return Some(HOUSEKEEPING_INTERVAL_PRESSED);
         }
         let idle = self.is_idle().then_some(HOUSEKEEPING_INTERVAL_IDLE);

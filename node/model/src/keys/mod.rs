@@ -8,6 +8,7 @@
 //! | 0x31 `GARBAGE` index | HLC (8), slot, escaped key, [type, name] | GC scan position, or empty |
 //! | 0x32 `ORDER`, 0x33 `BLOCK` | see `order` | |
 //! | 0x34 `FIELD_EXPIRY`, 0x35 `FIELD_DUE` | see `fields` | |
+//! | 0x36 `INDEX_ENTRY`, 0x37 `INDEX_DOCUMENT` | see `index::rows` | |
 //! | 0x60 `CURSOR` | origin, source group | position in another cluster's log |
 //! | 0x61 `LINK_FLOOR` | peer cluster | position acknowledged by the peer |
 //! | 0x62 `RANGE_FLOOR` | reserved for key range deletes | |
@@ -25,6 +26,7 @@
 //! | 0x6F `RECEIPTS` | | ended histories and fast clocks of other clusters |
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
 //! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
+//! | 0x71, 3 | | the catalog of secondary indexes |
 //! | 0x72 | | the first expiry index row without an `expired` event |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
@@ -59,6 +61,10 @@ pub const BLOCK: u8 = 0x33;
 pub const FIELD_EXPIRY: u8 = 0x34;
 /// The hashes that have expiring fields, by their earliest expiry; local to each cluster.
 pub const FIELD_DUE: u8 = 0x35;
+/// The entries of secondary indexes; local to each cluster.
+pub const INDEX_ENTRY: u8 = 0x36;
+/// The documents and states of secondary indexes; local to each cluster.
+pub const INDEX_DOCUMENT: u8 = 0x37;
 /// Cursor rows.
 pub const CURSOR: u8 = 0x60;
 /// Link floor rows.

@@ -14,11 +14,13 @@ mod deleted;
 mod ends;
 pub mod gaps;
 pub mod hidden;
+mod indexes;
 mod undo;
 pub mod waited;
 pub mod watch;
 
 use crate::Parts;
+use crate::index::Catalog;
 use crate::message::{Audience, Message, MessageKind};
 use crate::view::hidden::HiddenRows;
 use crate::view::waited::Waited;
@@ -26,6 +28,7 @@ use crate::view::watch::Watches;
 use bytes::Bytes;
 use deleted::Deleted;
 use ends::Ends;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::iter::Peekable;
@@ -192,6 +195,7 @@ pub struct Overlay {
     bytes: usize,
     ends: Ends,
     undo: Undo,
+    catalog: OnceCell<Arc<Catalog>>,
     /// Which keys somebody wants to know the changes of: all that is written comes by here.
     pub watches: Watches,
     /// Which keys somebody waits for.

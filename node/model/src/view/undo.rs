@@ -96,6 +96,7 @@ impl View<'_> {
         changes.into_iter().rev().for_each(|change| self.overlay.take_back(change));
         self.overlay.entry.bytes = self.overlay.undo.entry_bytes;
         self.overlay.ends = Ends::default(); // a scan may have found rows gone that are there again
+        self.overlay.catalog.take();
         self.end_command();
     }
 

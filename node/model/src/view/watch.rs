@@ -193,6 +193,9 @@ impl Watches {
         if matches!(range.start.first(), Some(&(keys::ORDER | keys::BLOCK | keys::FIELD_EXPIRY))) {
             return; // it goes with its key's elements
         }
+        if matches!(range.start.first(), Some(&(keys::INDEX_ENTRY | keys::INDEX_DOCUMENT))) {
+            return; // dropping an index changes no key
+        }
         let own = keys::owner(&range.start).map(|name| 1 + name.len());
         let of_one_key = own.is_some_and(|len| {
             // Behind the last row of a key stands what begins as its rows do, with a higher last byte.

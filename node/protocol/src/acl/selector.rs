@@ -243,6 +243,14 @@ impl Selector {
         if (is_own(b"backup") && !on_all(false)) || (is_own(b"restore") && !on_all(true)) {
             return Err(Denied::Key(Bytes::from_static(b"*")));
         }
+        // DD deletes keys that the command does not name.
+        let is_dd = |word: &Bytes| word.eq_ignore_ascii_case(b"DD");
+        if command.spec.id == Id::FtDropIndex
+            && command.args[2..].iter().any(is_dd)
+            && !on_all(true)
+        {
+            return Err(Denied::Key(Bytes::from_static(b"*")));
+        }
         if self.keys.iter().any(|pattern| pattern.read && pattern.glob == "*") {
             return Ok(());
         }

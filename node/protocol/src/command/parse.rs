@@ -59,6 +59,13 @@ impl CommandError {
             let line = format!("ERR unknown command '{name}': {}", refused.why);
             return CommandError(Bytes::from(line));
         }
+        if name.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"ft.")) {
+            return CommandError(Bytes::from(format!(
+                "ERR unknown command '{}': it is not supported; the index commands are FT.CREATE, \
+                 FT.SEARCH, FT.INFO, FT._LIST and FT.DROPINDEX",
+                quoted(name, QUOTED_MAX).escape_ascii()
+            )));
+        }
         let mut line = b"ERR unknown command '".to_vec();
         line.extend_from_slice(quoted(name, QUOTED_MAX));
         line.extend_from_slice(b"', with args beginning with: ");

@@ -105,6 +105,7 @@ impl Spec {
         add(admin || sorts || matches!(self.id, Id::Info | Id::Keys | Id::Restore), "@dangerous");
         let in_bulk = matches!(self.id, Id::FlushDb | Id::FlushAll | Id::Migrate);
         add(in_bulk || self.id == Id::RestoreAsking, "@dangerous");
+        add(self.id == Id::FtDropIndex, "@dangerous");
         categories
     }
 }
@@ -354,6 +355,8 @@ pub enum Family {
     PubSub,
     /// Lua scripts and functions.
     Scripting,
+    /// Secondary indexes on hashes.
+    Search,
 }
 
 impl Family {
@@ -375,6 +378,7 @@ impl Family {
             Family::Stream => "stream",
             Family::PubSub => "pubsub",
             Family::Scripting => "scripting",
+            Family::Search => "search",
         }
     }
 }

@@ -45,6 +45,9 @@ const SCRIPT: Flags = SCRIPTING
     .and(Flags::MOVABLE_KEYS);
 const SCRIPT_RO: Flags = SCRIPT.and(Flags::READONLY);
 
+const INDEXES: Flags = Flags::NOSCRIPT.and(Flags::NO_MULTI).and(Flags::LEVEL_2);
+
+const OWN_INDEXES: &str = "indexes are not shipped: create them in each cluster";
 const SCRIPTED: &str = "its writes arrive elsewhere as one unit, and each is merged as if it came alone; what it checks holds in this cluster only";
 const LOCAL: &str = "reads what this cluster has merged so far";
 const LATER: &str = "the later write wins";
@@ -349,6 +352,12 @@ commands! {
     FcallRo "fcall_ro" -3 SCRIPT_RO, SCRIPT, Scripting, Group, No, "that of the function", LOCAL, "FCALL for a function with the flag no-writes.";
     Script "script" -2 Flags::LEVEL_2, NONE, Scripting, Connection, No, "O(N) of N bytes or digests", "each cluster has its own cache", "The cache of scripts.";
     Function "function" -2 SCRIPTING, NONE, Scripting, EveryGroup, No, "O(N) of N bytes in all libraries", "libraries are not shipped: load them in each cluster", "The function libraries of the namespace.";
+
+    FtCreate "ft.create" -2 GROW.and(INDEXES), NONE, Search, EveryGroup, No, "O(groups), then O(N) of N keys in the background", OWN_INDEXES, "Creates a secondary index on TAG and NUMERIC fields of hashes.";
+    FtDropIndex "ft.dropindex" -2 WRITE.and(INDEXES), NONE, Search, EveryGroup, No, "O(groups); with DD O(N) of N keys", "drops the index in this cluster only; DD deletes the hashes as DEL does", "Drops an index, and with DD its hashes.";
+    FtInfo "ft.info" 2 READ.and(INDEXES), NONE, Search, EveryGroup, No, "O(groups)", OWN_INDEXES, "The definition and size of an index, and how much of it is built.";
+    FtList "ft._list" 1 READ.and(INDEXES), NONE, Search, EveryGroup, No, "O(N) of N indexes", OWN_INDEXES, "The names of the namespace's indexes.";
+    FtSearch "ft.search" -3 READ.and(INDEXES), NONE, Search, EveryGroup, No, "O(N) of N matches for one or two fields; otherwise of N candidates", LOCAL, "The hashes that match a query on tags and numeric ranges, with SORTBY, LIMIT, RETURN, NOCONTENT, FILTER, INKEYS and PARAMS.";
 
     Ping "ping" -1 Flags::FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers PONG, or its argument.";
     Echo "echo" 2 ALWAYS_FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Answers its argument.";

@@ -70,7 +70,7 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
         if key.ty.is_some() {
             txn.delete(key);
         }
-        return Ok(());
+        return txn.update_indexes();
     }
     if key.ty.is_none() && piece.items.iter().all(|item| has_expired(item.expires_ms)) {
         return Ok(());
@@ -104,7 +104,7 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
         txn.set_expiry(&mut key, end);
     }
     txn.save(key);
-    Ok(())
+    txn.update_indexes()
 }
 
 /// Whether an unsynced group stores any key.

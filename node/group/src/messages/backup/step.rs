@@ -6,6 +6,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_eval::LIBRARIES_MAX;
 use flotilla_eval::load::{Item, Piece};
 use flotilla_model::Type;
+use flotilla_model::index::Catalog;
 
 /// What a restored group gets besides its keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -16,6 +17,8 @@ pub struct Definitions {
     pub events: u16,
     /// The database number in the channels of those events.
     pub database: u32,
+    /// The secondary indexes. They replace the group's indexes, and are built after the restore.
+    pub indexes: Catalog,
 }
 
 /// A step that a group's leader evaluates.
@@ -84,6 +87,7 @@ impl Step {
                 definitions.libraries.iter().for_each(|library| out.put_bytes(library));
                 out.put_u16(definitions.events);
                 out.put_u32(definitions.database);
+                out.put_bytes(&definitions.indexes.encode());
             }
             Step::Abort { attempt } => {
                 out.put_u8(6);
@@ -111,7 +115,8 @@ impl Step {
                 let libraries = (0..count).map(|_| input.bytes(usize::MAX));
                 let libraries = libraries.collect::<Result<_, _>>()?;
                 let (events, database) = (input.u16()?, input.u32()?);
-                let definitions = Definitions { libraries, events, database };
+                let indexes = Catalog::decode(&input.bytes(usize::MAX)?)?;
+                let definitions = Definitions { libraries, events, database, indexes };
                 Step::Commit { attempt, batches, definitions }
             }
             6 => Step::Abort { attempt: input.u64()? },

@@ -199,6 +199,10 @@ impl<'a> Plan<'a> {
         }
         let state = *state.borrow();
         engine.delete_slots(state.tablet, &unreadable.slots)?;
+        if unreadable.error.is_some() {
+            // They may be incomplete, or refer to keys that are lost.
+            engine.delete_index_rows(state.tablet)?;
+        }
         Ok(state.log_id)
     }
 }

@@ -1,0 +1,149 @@
+//! Parses `FT.SEARCH`.
+
+use super::query::{self, Query, Test};
+use super::words::{Words, error, keyword, quoted, unsupported};
+use bytes::Bytes;
+use flotilla_model::index::ATTRIBUTES_MAX;
+use flotilla_protocol::resp::Reply;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The offset of `LIMIT`, and its count.
+const RESULTS_MAX: usize = 1_000_000;
+/// Words after `RETURN`.
+const RETURNED_MAX: usize = 1024;
+/// Words after `PARAMS` and `INKEYS`.
+const LISTED_MAX: usize = 1 << 16;
+
+/// A parsed `FT.SEARCH`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Search {
+    pub(super) index: Bytes,
+    pub(super) query: Query,
+    /// `INKEYS`.
+    pub(super) keys: Option<BTreeSet<Bytes>>,
+    pub(super) content: Content,
+    pub(super) sort_by: Option<Bytes>,
+    pub(super) descending: bool,
+    pub(super) offset: usize,
+    pub(super) count: usize,
+}
+
+/// What the reply shows of a hash besides its key.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Content {
+    Nothing,
+    All,
+    /// Attributes or fields, each with its name in the reply.
+    Fields(Vec<(Bytes, Bytes)>),
+}
+
+impl Search {
+    /// Parses the arguments after the command's name.
+    pub(super) fn parse(args: &[Bytes]) -> Result<Search, Reply> {
+        let mut words = Words(args);
+        let (index, text) = (words.value("FT.SEARCH")?.clone(), words.value("FT.SEARCH")?);
+        let mut search = Search {
+            index,
+            query: Query::All,
+            keys: None,
+            content: Content::All,
+            sort_by: None,
+            descending: false,
+            offset: 0,
+            count: 10,
+        };
+        let (mut parameters, mut filters, mut no_content) = (BTreeMap::new(), Vec::new(), false);
+        while let Some(word) = words.pop() {
+            match keyword(word).as_str() {
+                "NOCONTENT" => no_content = true,
+                "PARAMS" => read_parameters(&mut words, &mut parameters)?,
+                "FILTER" if filters.len() < ATTRIBUTES_MAX => filters.push(filter(&mut words)?),
+                "FILTER" => return Err(error(format!("at most {ATTRIBUTES_MAX} FILTERs"))),
+                _ => search.read_option(word, &mut words)?,
+            }
+        }
+        if no_content {
+            search.content = Content::Nothing;
+        }
+        search.query = query::parse(text, &parameters)?;
+        if !filters.is_empty() {
+            filters.insert(0, search.query);
+            search.query = Query::And(filters);
+        }
+        Ok(search)
+    }
+
+    fn read_option(&mut self, word: &Bytes, words: &mut Words<'_>) -> Result<(), Reply> {
+        let option = keyword(word);
+        match option.as_str() {
+            "LIMIT" => {
+                self.offset = words.number(&option, RESULTS_MAX)?;
+                self.count = words.number(&option, RESULTS_MAX)?;
+            }
+            "SORTBY" => {
+                self.sort_by = Some(words.value(&option)?.clone());
+                self.descending = !words.skip("ASC") && words.skip("DESC");
+            }
+            "RETURN" => self.content = returned(Words(words.list(&option, RETURNED_MAX)?))?,
+            "INKEYS" => {
+                self.keys = Some(words.list(&option, LISTED_MAX)?.iter().cloned().collect())
+            }
+            "DIALECT" => {
+                if !matches!(&words.value(&option)?[..], [b'1'..=b'4']) {
+                    return Err(error("DIALECT needs a number from 1 to 4"));
+                }
+            }
+            // A search is bounded by its work rather than by a time.
+            "TIMEOUT" => drop(words.number(&option, u32::MAX as usize)?),
+            // The total is always exact, and the others affect only text fields.
+            "WITHCOUNT" | "VERBATIM" | "NOSTOPWORDS" => {}
+            "WITHSCORES" | "WITHPAYLOADS" | "WITHSORTKEYS" | "EXPLAINSCORE" | "GEOFILTER"
+            | "INFIELDS" | "SUMMARIZE" | "HIGHLIGHT" | "SLOP" | "INORDER" | "LANGUAGE"
+            | "EXPANDER" | "SCORER" | "PAYLOAD" | "WITHOUTCOUNT" => {
+                return Err(unsupported(&option));
+            }
+            _ => return Err(error(format!("unknown argument {} of FT.SEARCH", quoted(word)))),
+        }
+        Ok(())
+    }
+
+    /// How many of the first matches the reply can depend on.
+    pub(super) fn wanted(&self) -> usize {
+        if self.count == 0 { 0 } else { self.offset + self.count }
+    }
+}
+
+fn read_parameters(words: &mut Words<'_>, all: &mut BTreeMap<Bytes, Bytes>) -> Result<(), Reply> {
+    let given = words.list("PARAMS", LISTED_MAX)?;
+    if !given.len().is_multiple_of(2) {
+        return Err(error("PARAMS needs pairs of a name and a value"));
+    }
+    for pair in given.chunks_exact(2) {
+        if all.insert(pair[0].clone(), pair[1].clone()).is_some() {
+            return Err(error(format!("duplicate parameter {}", quoted(&pair[0]))));
+        }
+    }
+    Ok(())
+}
+
+/// `FILTER field min max`.
+fn filter(words: &mut Words<'_>) -> Result<Query, Reply> {
+    let name = words.value("FILTER")?.clone();
+    let mut bound = || {
+        let word = words.value("FILTER")?;
+        query::bound(word).ok_or_else(|| error(format!("FILTER: {} is not a number", quoted(word))))
+    };
+    Ok(Query::Field { name, offset: None, test: Test::Range(bound()?, bound()?) })
+}
+
+fn returned(mut words: Words<'_>) -> Result<Content, Reply> {
+    let mut fields: Vec<(Bytes, Bytes)> = Vec::new();
+    while let Some(field) = words.pop() {
+        let field = field.slice(usize::from(field.starts_with(b"@"))..);
+        let shown = if words.skip("AS") { words.value("AS")?.clone() } else { field.clone() };
+        if fields.iter().all(|(_, other)| *other != shown) {
+            fields.push((field, shown));
+        }
+    }
+    Ok(if fields.is_empty() { Content::Nothing } else { Content::Fields(fields) })
+}

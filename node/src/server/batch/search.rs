@@ -1,0 +1,28 @@
+//! Passes an `FT.*` command to the backend, together with the rights that limit its results.
+
+use super::Batch;
+use flotilla_protocol::command::Command;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
+    /// Answers such a command. Everything before it has been executed.
+    pub(super) async fn search(&mut self, command: Command) {
+        let writes = command.spec.is_write();
+        if writes {
+            self.owe();
+        }
+        let reply = match self.session.view() {
+            Err(reply) => reply,
+            Ok(view) => {
+                let rights = self.session.login.account().user.rights().to_wire();
+                let backend = self.session.shared.backend.clone();
+                let reply = backend.search(view, command.clone(), rights).await;
+                self.admit(reply, writes)
+            }
+        };
+        let took = self.started.elapsed();
+        self.session.shared.stats.answered(command.spec, &reply, took);
+        self.timed_until(&[command], took);
+        self.answer(reply);
+    }
+}
