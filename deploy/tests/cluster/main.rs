@@ -28,6 +28,7 @@ mod http_api;
 mod import;
 mod indexes;
 mod internal_ports;
+mod large_strings;
 mod limits;
 mod link_ops;
 mod lone_reads;

@@ -7,7 +7,7 @@ use flotilla_eval::notify;
 use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Overlay, Rows, View};
-use flotilla_model::{Type, decode_element_since, decode_head_since, synced};
+use flotilla_model::{Type, chunks, decode_element_since, decode_head_since, synced};
 use std::io;
 
 /// The [`weight`] of a piece, and of a batch of them, unless one item is heavier. A leader
@@ -38,7 +38,7 @@ pub fn keys(
         let mut piece = Piece { key: key.clone(), ty, offset: 0, items: Vec::new(), end: None };
         if ty == Type::String {
             let item = |value| Item { name: Bytes::new(), value, expires_ms: 0 };
-            piece.items.extend(head.string.value(floor).map(item));
+            piece.items.extend(chunks::read_string(rows, slot, &key, &head, floor)?.map(item));
         } else if head.claim.is_some_and(|claim| !floor.hides(claim.stamp)) {
             let range = keys::elements_of_type(slot, &key, ty);
             let (prefix, mut piece_weight) = (range.start.len(), 0);
@@ -166,6 +166,17 @@ mod tests {
                 source.line(&WRITES[write].replace('#', &number.to_string()));
                 source.wall_ms += number * 4;
             }
+            assert_same(&mut source, "k");
+        }
+    }
+
+    #[test]
+    fn a_large_string_is_restored_with_its_patches() {
+        for synced in [false, true] {
+            let mut source = Solo::new(synced);
+            source.line(&format!("SET k {} PX 9000", "x".repeat(200_000)));
+            source.transact(vec![], &["SETBIT k 4000000 1", "SETRANGE k 4094 patch"]);
+            source.line("APPEND k tail");
             assert_same(&mut source, "k");
         }
     }

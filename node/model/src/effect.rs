@@ -3,6 +3,7 @@
 //! An effect is a row reduced to the parts that an entry wrote. It carries state rather than
 //! differences, so applying it is a join, and applying it twice changes nothing.
 
+use crate::chunks::{self, Role, Version};
 use crate::element::Element;
 use crate::head::Head;
 use crate::keys::{self, RowKey};
@@ -10,7 +11,7 @@ use crate::row::{decode_element, decode_head, encode_element, encode_head};
 use crate::{Parts, Type};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
-use flotilla_topology::ids::Origin;
+use flotilla_topology::ids::{ClusterId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
@@ -25,7 +26,7 @@ pub enum Effect {
         /// The parts that were written, the rest empty.
         head: Head,
     },
-    /// On an element.
+    /// On an element or, with the type string, on a [chunk](Effect::chunk) of a large string.
     Element {
         slot: Slot,
         key: Bytes,
@@ -41,6 +42,7 @@ pub enum Effect {
 const KIND_HEAD: u8 = 1;
 const KIND_ELEMENT: u8 = 2;
 // Kind 3 is a `ShippedMessage`, and kind 4 a home statement (`sync::home` in the group crate).
+const KIND_CHUNK: u8 = 5;
 
 /// The effect of a row write in an entry of `origin`, or none if it was local upkeep. Parts or
 /// row kinds that this release cannot ship are an error: skipping them would lose the write.
@@ -66,17 +68,31 @@ pub fn effect_of(
             let element = cut_element(decode_element(row_value)?, origin, parts);
             (!element.is_empty()).then_some(Effect::Element { slot, key, ty, name, element })
         }
+        RowKey::Other { kind: keys::CHUNK } => {
+            let (slot, key, name) = chunks::decode_row(row_key)?;
+            Some(chunk_effect(slot, key, name, row_value.clone()))
+        }
         _ => return unknown("a kind of row that this release can ship"),
     })
 }
 
+/// A chunk has no timestamp of its own: it counts only with the metadata effect before it.
+fn chunk_effect(slot: Slot, key: Bytes, name: Bytes, chunk: Bytes) -> Effect {
+    Effect::Element { slot, key, ty: Type::String, name, element: Element::of(Stamp::ZERO, chunk) }
+}
+
 fn cut_head(head: Head, origin: Origin, parts: Parts) -> Head {
-    let Head { claim, floor, expiry, string, count: _, expiring: _, forgotten: _ } = head;
+    let role = if parts.contains(Parts::WHOLE) { Role::Whole } else { Role::Written };
+    let written = head.chunked().filter(|_| parts.contains(Parts::REGISTER));
+    let versions = written.map(|version| Version { role, ..*version }).into_iter().collect();
+    let Head { claim, floor, expiry, string, versions: _, count: _, expiring: _, forgotten: _ } =
+        head;
     Head {
         claim: claim.filter(|_| parts.contains(Parts::CLAIM)),
         floor: if parts.contains(Parts::FLOOR) { floor } else { Default::default() },
         expiry: expiry.filter(|_| parts.contains(Parts::EXPIRY)),
         string: cut_element(string, origin, parts),
+        versions,
         count: None,
         expiring: Default::default(),
         forgotten: 0,
@@ -107,14 +123,25 @@ impl Effect {
         }
     }
 
+    /// The origin, index and bytes of a chunk of a large string, if the effect is one.
+    pub fn chunk(&self) -> Option<(ClusterId, u32, &Bytes)> {
+        let Effect::Element { ty: Type::String, name, element, .. } = self else { return None };
+        let (origin, index) = chunks::parse_name(name)?;
+        let chunk = element.register.as_ref()?.value.as_ref()?;
+        (*element == Element::of(Stamp::ZERO, chunk.clone())).then_some((origin, index, chunk))
+    }
+
     /// The format level that a cluster needs in order to store it.
     pub fn level(&self) -> FormatLevel {
         let is_new = match self {
             Effect::Head { head, .. } => {
                 head.ty() == Some(Type::Stream)
                     || head.expiry.is_some_and(|it| it.ty == Type::Stream)
+                    || !head.versions.is_empty()
             }
-            Effect::Element { ty, element, .. } => *ty == Type::Stream || element.expires_ms() != 0,
+            Effect::Element { ty, element, .. } => {
+                matches!(ty, Type::Stream | Type::String) || element.expires_ms() != 0
+            }
         };
         if is_new { FormatLevel::TWO } else { FormatLevel::ONE }
     }
@@ -127,8 +154,16 @@ impl Effect {
         }
     }
 
-    /// Appends the form between clusters: kind, slot, key, [type, name,] row value.
+    /// Appends the form between clusters: kind, slot, key, an element's type and name or a chunk's
+    /// name, and the row value.
     pub fn to_wire(&self, out: &mut Encoder) {
+        if let Some((origin, index, chunk)) = self.chunk() {
+            out.put_u8(KIND_CHUNK);
+            out.put_slot(self.slot());
+            out.put_bytes(self.key());
+            out.put_raw(&chunks::name(origin, index));
+            return out.put_bytes(chunk);
+        }
         match self {
             Effect::Head { slot, key, head } => {
                 out.put_u8(KIND_HEAD);
@@ -166,6 +201,10 @@ impl Effect {
                 let name = input.bytes(usize::MAX)?;
                 let element = decode_element(&input.bytes(usize::MAX)?)?;
                 Ok(Effect::Element { slot, key, ty, name, element })
+            }
+            KIND_CHUNK => {
+                let name = chunks::name(ClusterId(input.u8()?), input.u32()?);
+                Ok(chunk_effect(slot, key, name.to_vec().into(), input.bytes(usize::MAX)?))
             }
             _ => Err(unknown),
         }

@@ -1,6 +1,7 @@
 //! Reads the full state of a group: whole rows, key by key with the metadata row first, from any
 //! position and in row ranges of any size.
 
+use crate::chunks;
 use crate::effect::Effect;
 use crate::head::Head;
 use crate::keys::{self, RowKey};
@@ -144,6 +145,7 @@ pub struct StretchRows {
 
 /// The rows of some slots, key by key.
 pub struct Units<'a> {
+    rows: &'a dyn Rows,
     heads: Peekable<RowIter<'a>>,
     elements: Peekable<RowIter<'a>>,
     /// What lapsed before is left out; only a flaw does that.
@@ -174,7 +176,7 @@ impl<'a> Units<'a> {
         let lapsed_at = flaws::has(Flaw::LapsedLeftOut).then_some(now_ms);
         let (heads, elements) = (heads.peekable(), elements.peekable());
         let unstamped = synced::unstamped(rows);
-        Units { heads, elements, lapsed_at, head: None, unstamped }
+        Units { rows, heads, elements, lapsed_at, head: None, unstamped }
     }
 
     /// The key part of a row behind its kind, for the order of rows of two kinds.
@@ -202,6 +204,7 @@ impl<'a> Units<'a> {
                 let mut head = decode_head_since(&row.1, since).map_err(corrupt)?;
                 head.count = None;
                 head.expiring = Default::default();
+                chunks::inline(self.rows, slot, &key, &mut head)?;
                 self.head = Some(head.clone());
                 if let Some(now) = self.lapsed_at {
                     head.string.trim(head.floor_at(now));

@@ -2,6 +2,7 @@
 
 use crate::element::Element;
 use crate::floor::Floor;
+use crate::version::Version;
 use crate::{Type, expiry_stamp};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::stamp::Stamp;
@@ -70,8 +71,11 @@ pub struct Head {
     pub floor: Floor,
     /// When the key ends.
     pub expiry: Option<Expiry>,
-    /// The value, if the type is string.
+    /// The value, if the type is string. Of a large string it holds only a summary: read values
+    /// with [`read_string`](crate::chunks::read_string).
     pub string: Element,
+    /// The stored versions of a large string, by origin. Local to each cluster: never joined.
+    pub versions: Vec<Version>,
     /// How many elements there are, if the type has elements.
     pub count: Option<Count>,
     /// The hash fields that have an expiry.
@@ -86,6 +90,18 @@ impl Head {
     /// Whether there is nothing in it.
     pub fn is_empty(&self) -> bool {
         *self == Head::default()
+    }
+
+    /// The version that the register holds, visible or not, if the value is stored in chunks.
+    #[inline]
+    pub fn chunked(&self) -> Option<&Version> {
+        self.versions.iter().find(|version| version.is_in(&self.string))
+    }
+
+    /// The same, unless `floor` hides it.
+    #[inline]
+    pub fn chunked_under(&self, floor: Floor) -> Option<&Version> {
+        self.chunked().filter(|version| !floor.hides(version.stamp))
     }
 
     /// The type of the key, visible or not.
@@ -176,7 +192,7 @@ impl Head {
         }
     }
 
-    /// The two states as one; the count and the summary of expiring fields stay this side's.
+    /// The two states as one. The count, the expiring fields and the versions stay this side's.
     pub fn join(mut self, other: Head) -> Head {
         self.floor = self.floor.max(other.floor);
         if let Some(claim) = other.claim {
@@ -230,12 +246,16 @@ impl Head {
         };
         let void = self.expiry.filter(|expiry| expiry.at == 0);
         let void = void.map(|expiry| expiry.stamp.max(expiry_stamp(expiry.low)));
-        floor.max(void).max(self.string.garbage())
+        let lost = self.versions.iter().filter_map(Version::lost_to).max();
+        floor.max(void).max(self.string.garbage()).max(lost)
     }
 
     /// Whether nothing is left but the claim, and what the group remembers too.
     pub fn is_bare(&self) -> bool {
-        self.floor.is_none() && self.expiry.is_none() && self.string.is_empty()
+        self.floor.is_none()
+            && self.expiry.is_none()
+            && self.string.is_empty()
+            && self.versions.is_empty()
     }
 
     /// The highest stamp in it.

@@ -20,6 +20,7 @@
 //!
 //! This code reads no clock and does no I/O. `eval` evaluates writes, and `engine` stores rows.
 
+pub mod chunks;
 mod effect;
 mod element;
 pub mod entry;
@@ -34,6 +35,7 @@ mod stability;
 pub mod synced;
 #[cfg(test)]
 pub(crate) mod tests;
+mod version;
 pub mod view;
 
 pub use effect::{Effect, effect_of};
@@ -56,7 +58,7 @@ use std::ops::{BitOr, BitOrAssign};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Type {
-    /// One value, in the head.
+    /// One value, in the metadata row or in [`chunks`].
     String = 1,
     /// Fields, an element each.
     Hash = 2,
@@ -131,8 +133,10 @@ impl Parts {
     pub const REGISTER: Parts = Parts(8);
     /// The sum of the entry's own origin.
     pub const SUM: Parts = Parts(16);
+    /// The entry has all chunks of a large string, rather than a patch.
+    pub const WHOLE: Parts = Parts(32);
     /// All parts that this release knows.
-    pub const ALL: Parts = Parts(31);
+    pub const ALL: Parts = Parts(63);
 
     /// Whether all of `other` is in here.
     pub fn contains(self, other: Parts) -> bool {
@@ -161,7 +165,7 @@ impl BitOrAssign for Parts {
 
 impl fmt::Debug for Parts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const NAMES: [&str; 5] = ["claim", "floor", "expiry", "register", "sum"];
+        const NAMES: [&str; 6] = ["claim", "floor", "expiry", "register", "sum", "whole"];
         let set = (0..NAMES.len()).filter(|bit| self.0 >> bit & 1 == 1).map(|bit| NAMES[bit]);
         f.debug_list().entries(set).finish()
     }

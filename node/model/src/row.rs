@@ -5,7 +5,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 1 | version |
-//! | 1 | type number, 0 for none; plus 128 with a GC horizon, plus 64 with expiring fields |
+//! | 1 | type number, 0 for none; plus 128 with a GC horizon, 64 with expiring fields, 32 with versions |
 //! | 1 | flags for the parts that follow, see [`head_flag`] |
 //! | 9 | type register's timestamp, if any: the *base*, which other timestamps may refer to |
 //! | 9 | key tombstone's timestamp, if there is one and it is not the base |
@@ -13,13 +13,14 @@
 //! | n | GC horizon (`forgotten`), if any (varint) |
 //! | n | expiring fields, if any: their number and the earliest expiry (varints) |
 //! | n | count: number (varint), form of its tombstone (1 byte), that timestamp if explicit |
+//! | n | versions of a large string, if any: their number, and for each its origin (1), length (4), checksum (8), role (1) and, if it has lost, its own and the winner's timestamp |
 //! | rest | the string's element |
 //!
 //! An element: a flag byte, see [`element_flag`]; the register's timestamp if it is not the base;
 //! its expiry, if any (varint); the counter totals (`Sum`) and the overwritten totals (`Reset`),
 //! each list preceded by its length; then the value up to the end of the row, without a length, so
 //! that it can share the row's buffer. An element row is a version byte followed by an element with
-//! base zero. Expiring fields need format level 2; a release at level 1 refuses both flags.
+//! base zero. Expiring fields and versions need format level 2; level 1 refuses their flags.
 //!
 //! In an unsynced namespace all timestamps are zero, so rows store none. If sync is enabled later,
 //! such rows are read with the timestamp of the enabling entry as their base, and are equivalent to
@@ -30,6 +31,7 @@ use crate::Type;
 use crate::element::{Element, Register, Reset, Sum};
 use crate::floor::Floor;
 use crate::head::{Claim, Count, ExpiringFields, Expiry, Head};
+use crate::version;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::stamp::Stamp;
@@ -41,6 +43,8 @@ const VERSION: u8 = 1;
 const FORGOTTEN: u8 = 128;
 /// Set in the type byte of a metadata row: the summary of expiring fields follows.
 const EXPIRING: u8 = 64;
+/// Set in the type byte of a metadata row: the versions of a large string follow.
+const VERSIONS: u8 = 32;
 
 /// Most sums or resets that one element may have: one per life of a cluster.
 const SLOTS_MAX: usize = 4096;
@@ -103,7 +107,8 @@ pub fn encode_head(head: &Head) -> Bytes {
     out.put_u8(VERSION);
     let forgotten = if head.forgotten == 0 { 0 } else { FORGOTTEN };
     let expiring = if head.expiring.count == 0 { 0 } else { EXPIRING };
-    out.put_u8(head.ty().map_or(0, Type::number) | forgotten | expiring);
+    let versions = if head.versions.is_empty() { 0 } else { VERSIONS };
+    out.put_u8(head.ty().map_or(0, Type::number) | forgotten | expiring | versions);
     out.put_u8(head_flags(head, base));
     if !base.is_zero() {
         out.put_stamp(base);
@@ -130,6 +135,9 @@ pub fn encode_head(head: &Head) -> Bytes {
     }
     if let Some(count) = &head.count {
         put_count(&mut out, count, head.floor);
+    }
+    if versions != 0 {
+        version::put_versions(&mut out, &head.versions);
     }
     put_element(&mut out, &head.string, base);
     out.into_bytes()
@@ -175,7 +183,7 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
     let first = input.u8()?;
-    let ty = match first & !(FORGOTTEN | EXPIRING) {
+    let ty = match first & !(FORGOTTEN | EXPIRING | VERSIONS) {
         0 => None,
         number => Some(type_of(&input, number)?),
     };
@@ -212,7 +220,13 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     if has(head_flag::COUNT) {
         head.count = Some(take_count(&mut input, head.floor)?);
     }
+    if first & VERSIONS != 0 {
+        head.versions = version::take_versions(&mut input)?;
+    }
     head.string = take_element(&mut input, base)?;
+    if first & VERSIONS != 0 && !version::link(&mut head.versions, &head.string) {
+        return Err(input.error("the summary of a large string"));
+    }
     Ok(head)
 }
 

@@ -96,6 +96,7 @@ pub(crate) fn heads() -> impl Strategy<Value = Head> {
         floor,
         expiry,
         string,
+        versions: Vec::new(),
         count: None,
         expiring: ExpiringFields::default(),
         forgotten,

@@ -209,6 +209,9 @@ impl Shipper {
                 self.detail =
                     format!("our timestamps are {ahead_ms} ms ahead of the receiver's clock");
             }
+            Event::Refused(reason) if reason.contains(flotilla_model::chunks::NO_BASE) => {
+                self.stop(LinkState::NeedsMerge, reason);
+            }
             Event::Refused(reason) => self.stop(LinkState::Refused, reason),
             Event::Tick => self.watch(now, actions),
         }

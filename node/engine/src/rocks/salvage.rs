@@ -16,7 +16,8 @@ use std::io;
 use std::path::Path;
 
 /// The kinds of rows whose keys continue with the slot.
-const BY_SLOT: [u8; 5] = [keys::HEAD, keys::ELEMENT, keys::ORDER, keys::BLOCK, keys::FIELD_EXPIRY];
+const BY_SLOT: [u8; 6] =
+    [keys::HEAD, keys::ELEMENT, keys::ORDER, keys::BLOCK, keys::FIELD_EXPIRY, keys::CHUNK];
 /// Rows are copied in batches of about this size.
 const COPY_BATCH_BYTES: usize = 1 << 20;
 const OPEN_FILES_MAX: i32 = 512;

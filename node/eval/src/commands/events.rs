@@ -48,7 +48,7 @@ fn probe(txn: &Txn<'_>, command: &Command) -> io::Result<Vec<Option<Bytes>>> {
         args[first..].iter().rev().step_by(step).map(|name| txn.field(&key, name)).collect()
     };
     match command.spec.id {
-        Id::SetBit | Id::BitField => Ok(vec![txn.load(&args[1])?.string()]),
+        Id::SetBit | Id::BitField => Ok(vec![txn.load(&args[1])?.string_or_summary()]),
         Id::Zadd | Id::ZincrBy => members(&args[1], 3, 2),
         Id::GeoAdd => members(&args[1], 4, 3),
         Id::Smove => members(&args[2], 3, 1),

@@ -46,7 +46,7 @@ fn probe(txn: &Txn<'_>, command: &Command, reach: Reach, name: &Bytes) -> io::Re
             let members = command.args[2..].iter();
             members.map(|member| txn.field(&key, member)).collect::<io::Result<_>>()?
         }
-        (Reach::String, _) => vec![key.string()],
+        (Reach::String, _) => vec![key.string_or_summary()],
         _ => Vec::new(),
     };
     Ok(Probe { ty: key.ty, values })

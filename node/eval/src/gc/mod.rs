@@ -313,6 +313,10 @@ impl Cleaner<'_, '_> {
         }
         let rules = self.rules;
         key.head.string.collect(|stamp| rules.stability.stable(stamp));
+        self.txn.retire_versions(&mut key);
+        self.txn.drop_versions(&mut key, |version| {
+            version.lost_to().is_some_and(|winner| rules.stability.stable(winner))
+        });
         if !key.head.floor.is_none() && self.stable(key.head.floor.stamp) {
             key.head.floor = Floor::NONE;
         }

@@ -10,7 +10,7 @@
 use crate::txn::mix::Mix;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
-use flotilla_model::{Element, Type, keys};
+use flotilla_model::{Element, Type, chunks, keys};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use std::io;
@@ -95,6 +95,11 @@ pub fn key_digests<'t>(
 fn of_key(txn: &Txn<'_>, key: &Key) -> io::Result<Option<u128>> {
     let mut sum = match key.ty {
         None => return Ok(None),
+        Some(Type::String) if key.chunked().is_some() => {
+            let mut head = key.head.clone();
+            chunks::inline(&txn.view, key.slot, &key.name, &mut head)?;
+            of_element(key, Type::String, b"", &head.string)
+        }
         Some(Type::String) => of_element(key, Type::String, b"", &key.head.string),
         Some(ty) => {
             let range = keys::elements_of_type(key.slot, &key.name, ty);

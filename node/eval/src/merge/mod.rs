@@ -21,12 +21,15 @@
 //! saw expire although their expiry had been renewed here.
 
 pub(crate) mod digest;
+pub(crate) mod large;
 pub(crate) mod rejoin;
 
+use crate::txn::strings::Chunk;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::{Closed, Effect, Element, Floor, Head, Sum, Type, expiry_stamp, keys};
 use flotilla_topology::stamp::Stamp;
+use std::collections::BTreeMap;
 use std::io;
 
 /// A value that is replaced by one of another cluster, stamped no more than this later, may have
@@ -150,28 +153,45 @@ pub fn remote_state<'e>(
     seen: &Closed,
 ) -> io::Result<Losers> {
     assert!(txn.is_synced(), "only synced namespaces take effects of other clusters");
-    if !txn.notifies() {
-        return join_all(txn, effects, seen);
-    }
     let effects: Vec<&Effect> = effects.into_iter().collect();
+    if !txn.notifies() {
+        return join_all(txn, &effects, seen);
+    }
     let before = crate::notify::merged::Before::of(txn, &effects)?;
-    let losers = join_all(txn, effects, seen)?;
+    let losers = join_all(txn, &effects, seen)?;
     before.report(txn)?;
     Ok(losers)
 }
 
-fn join_all<'e>(
+/// Joins all effects, or none if a patch lacks its base.
+fn join_all(txn: &mut Txn<'_>, effects: &[&Effect], seen: &Closed) -> io::Result<Losers> {
+    let chunks = large::chunks_by_head(effects);
+    if chunks.is_empty() {
+        return join_each(txn, effects, chunks, seen);
+    }
+    txn.view.begin_command();
+    let joined = join_each(txn, effects, chunks, seen);
+    match joined {
+        Ok(_) => txn.view.end_command(),
+        Err(_) => txn.undo(),
+    }
+    joined
+}
+
+fn join_each(
     txn: &mut Txn<'_>,
-    effects: impl IntoIterator<Item = &'e Effect>,
+    effects: &[&Effect],
+    mut chunks: BTreeMap<usize, Vec<Chunk>>,
     seen: &Closed,
 ) -> io::Result<Losers> {
     let mut judge = Judge { seen, losers: Losers::default() };
-    for effect in effects {
+    for (at, effect) in effects.iter().enumerate() {
         match effect {
             Effect::Head { slot, key, head } => {
                 let key = txn.load_unseen(*slot, key)?;
-                join_head(txn, key, head, &mut judge)?;
+                join_head(txn, key, head, chunks.remove(&at).unwrap_or_default(), &mut judge)?;
             }
+            Effect::Element { .. } if effect.chunk().is_some() => {}
             // A string's element is in its head; no release ships it as a row.
             Effect::Element { ty: Type::String, .. } => {
                 return Err(io::Error::new(
@@ -193,8 +213,11 @@ fn join_head(
     txn: &mut Txn<'_>,
     mut key: Key,
     theirs: &Head,
+    chunks: Vec<Chunk>,
     judge: &mut Judge<'_>,
 ) -> io::Result<()> {
+    let arrival = large::Arrival::of(txn, &mut key, theirs, chunks);
+    let theirs = arrival.as_ref().map_or(theirs, |arrival| &arrival.head);
     let (before, floor_before) = (key.head.clone(), key.floor);
     txn.join_head(&mut key, theirs.clone())?;
     judge.head_arrived(&key, theirs);
@@ -203,9 +226,14 @@ fn join_head(
         judge.renewal_lost(txn, &key, (&before, floor_before))?;
     }
     key.head.trim();
-    if key.head == before {
+    let converted = arrival.as_ref().is_some_and(|arrival| arrival.converted);
+    if let Some(arrival) = arrival {
+        arrival.store(txn, &mut key)?;
+    }
+    if key.head == before && !converted {
         return Ok(());
     }
+    large::convert(txn, &mut key);
     if judge.is_state() && key.head.is_bare() {
         // Of a full state it may be all that is left of the key: the cleaner will see.
         txn.queue_bare(&key)?;

@@ -40,7 +40,7 @@ fn visible(txn: &Txn<'_>, key: &Key, elements: &[(Type, &Bytes)]) -> io::Result<
     Ok(Visible {
         state: KeyState::of(txn, key)?,
         written: key.head.claim.map(|claim| claim.stamp),
-        string: key.string().map(checksum),
+        string: key.string_or_summary().map(checksum),
         elements: elements.iter().map(element).collect::<io::Result<_>>()?,
     })
 }

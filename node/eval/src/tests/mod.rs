@@ -12,6 +12,8 @@ mod field_expiry;
 mod field_payloads;
 mod geo;
 mod keyspace;
+mod large_string_merges;
+mod large_strings;
 mod lies;
 mod lists;
 mod merge_cases;

@@ -55,7 +55,8 @@ fn large_members_that_were_removed_are_collected_one_after_the_other() {
     let steps =
         in_steps(&mut world, MEMBER, |txn| crate::clean(txn, &mut from, &rules).unwrap().more);
     assert!(steps > 5, "{steps}");
-    assert_eq!(world.rows.len(), 12, "only strings are left");
+    let rows_per_string = 1 + MEMBER / flotilla_model::chunks::CHUNK_BYTES;
+    assert_eq!(world.rows.len(), 12 * rows_per_string, "only strings are left");
 }
 
 #[test]

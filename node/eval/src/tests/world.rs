@@ -13,6 +13,7 @@ use flotilla_model::{Effect, Parts, Synced, effect_of, keys};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
+use flotilla_topology::policy::Policy;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::cell::Cell;
@@ -77,6 +78,7 @@ pub(super) struct World {
     pub(super) forgotten_ms: u64,
     /// Where scans stand, if that is remembered.
     pub(super) marks: Option<ScanMarks>,
+    pub(super) policy: Policy,
     seq: u64,
     applied_ms: u64,
 }
@@ -100,6 +102,7 @@ impl World {
             chance: 0,
             forgotten_ms: 0,
             marks: None,
+            policy: Policy::UNRESTRICTED,
             seq: 0,
             applied_ms: 0,
         }
@@ -144,7 +147,8 @@ impl World {
         let context = self.context(self.clock.ms());
         let (read, stepped) = (Cell::new(0), Cell::new(0));
         let rows = Counted { rows: &self.rows, traces: &self.traces, read, stepped };
-        let mut txn = Txn::new(View::new(&rows, &mut self.overlay), context);
+        let mut txn =
+            Txn::new(View::new(&rows, &mut self.overlay), context).with_policy(&self.policy);
         if let Some(marks) = &self.marks {
             txn = txn.with_marks(marks);
         }
@@ -221,7 +225,7 @@ impl World {
     }
 
     /// Lets entries be applied until this many are in flight.
-    fn land(&mut self, in_flight: usize) {
+    pub(super) fn land(&mut self, in_flight: usize) {
         while self.in_flight.len() > in_flight {
             let Some((seq, batch)) = self.in_flight.pop_front() else { break };
             self.ranges_deleted += batch.range_deletes.len();

@@ -19,6 +19,7 @@ pub(crate) mod sample_index;
 pub(crate) mod scan_cursors;
 pub(crate) mod secondary;
 pub(crate) mod stream;
+pub(crate) mod strings;
 
 use crate::limits::STEP_BYTES_MAX;
 use crate::txn::order::order_of;
@@ -118,11 +119,6 @@ impl Key {
         if let Some(stamp) = earliest.filter(|_| self.head.ty() == Some(ty)) {
             self.head.forgot_nothing_since(stamp);
         }
-    }
-
-    /// The value, if it is a visible string.
-    pub(crate) fn string(&self) -> Option<Bytes> {
-        self.head.string.value(self.floor).filter(|_| self.ty == Some(Type::String))
     }
 }
 
@@ -341,6 +337,9 @@ impl<'a> Txn<'a> {
     /// Writes the head and its index row. Call it once, after the last change of the key.
     pub(crate) fn save(&mut self, mut key: Key) {
         key.head.trim();
+        if key.may_have_chunks() {
+            self.save_chunks(&mut key);
+        }
         let end = key.head.expiry.map_or(0, |expiry| expiry.at);
         self.reindex(&key, end);
         if key.fields_indexed != 0 || key.head.expiring.count != 0 {
@@ -443,6 +442,9 @@ impl<'a> Txn<'a> {
                 self.erase_rows(blocks, levels, few);
             }
             self.wrote = true;
+        }
+        if !key.head.versions.is_empty() {
+            self.drop_versions(key, |_| true);
         }
         key.head = Head::default();
         key.floor = Floor::NONE;
@@ -558,6 +560,11 @@ impl<'a> Txn<'a> {
 
     /// Writes a string's value over what the key has seen. Claim the key before.
     pub(crate) fn write_string(&mut self, key: &mut Key, value: Bytes) {
+        if !key.head.versions.is_empty() {
+            // Without timestamps, a value that equals the old summary would pass for the old version.
+            let own = self.context.origin.cluster;
+            self.drop_versions(key, |version| version.origin == own);
+        }
         key.head.string.write(self.stamp(), Some(value));
         key.parts |= Parts::REGISTER;
     }

@@ -4,6 +4,7 @@ use crate::inspect::digest::look::{Cell, Cells, Look};
 use crate::messages::sync::Vector;
 use crate::sync::full::import_request::{Heard, StateCut};
 use bytes::Bytes;
+use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::entry::Fence;
 use flotilla_model::full_state::{Resume, Stretch};
 use flotilla_model::{
@@ -134,6 +135,15 @@ pub fn heads() -> Vec<Head> {
     }
     heads.push(Head { floor: below, expiry: expiry(stamp(3, 2), other), ..Head::default() });
     heads.push(Head::default());
+    let (origin, len, checksum) = (ClusterId(1), 40_000, 77);
+    let version = Version { origin, stamp: stamp(5, 1), len, checksum, role: Role::Written };
+    let lost = Version { origin: ClusterId(2), role: Role::Lost(stamp(6, 1)), ..version };
+    heads.push(Head {
+        claim: claim(string),
+        string: Element::of(version.stamp, version.summary(b"first bytes")),
+        versions: vec![version, lost],
+        ..Head::default()
+    });
     heads
 }
 
@@ -149,5 +159,13 @@ pub fn effects() -> Vec<Effect> {
         name: Bytes::from_static(b"field"),
         element,
     };
-    heads().into_iter().map(of_head).chain(elements().into_iter().map(of_element)).collect()
+    let chunk = Effect::Element {
+        slot: SLOT,
+        key: key.clone(),
+        ty: Type::String,
+        name: chunks::name(ClusterId(1), 3).to_vec().into(),
+        element: Element::of(Stamp::ZERO, Bytes::from_static(b"chunk")),
+    };
+    let elements = elements().into_iter().map(of_element);
+    heads().into_iter().map(of_head).chain(elements).chain([chunk]).collect()
 }

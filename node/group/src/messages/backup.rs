@@ -26,7 +26,8 @@ const REASON_BYTES_MAX: usize = 4096;
 pub const DEFINITIONS: u8 = 0x71;
 /// The row kinds that a backup holds, in order. Indexes are derived again by a restore, and the
 /// state of links belongs to the cluster.
-pub const SAVED_KINDS: [u8; 4] = [keys::HEAD, keys::ELEMENT, keys::SYNCED, DEFINITIONS];
+pub const SAVED_KINDS: [u8; 5] =
+    [keys::HEAD, keys::ELEMENT, keys::CHUNK, keys::SYNCED, DEFINITIONS];
 
 /// A place in a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

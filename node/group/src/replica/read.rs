@@ -9,15 +9,18 @@
 use crate::context::eval_context;
 use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
 use crate::replica::{AppliedState, Group};
+use bytes::Bytes;
 use flotilla_engine::rows::{TabletRows, read_consistently};
 use flotilla_eval::{MeteredRows, Txn};
-use flotilla_model::Synced;
-use flotilla_model::view::{Overlay, Rows, View};
+use flotilla_model::view::{Overlay, RowIter, Rows, View};
+use flotilla_model::{Synced, keys};
 use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_raft::RaftRole;
 use flotilla_topology::stamp::Stamp;
+use std::cell::Cell;
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 /// A read was not answered.
@@ -44,11 +47,35 @@ fn stale_age_max(lease: Duration) -> Duration {
     STALE_AGE_MAX.max(lease * STALE_LEASES_MAX)
 }
 
-/// Whether a command reads one row.
+/// Whether a command reads one row, unless its key is a large string.
 fn is_of_one_row(command: &Command) -> bool {
     let family = command.spec.family;
     matches!(family, Family::String | Family::Bitmap | Family::HyperLogLog)
         && command.keys().count() == 1
+}
+
+/// Rows for commands that are expected to read one row each. It refuses chunks, which must be of the
+/// same moment as their metadata row.
+struct WithoutChunks {
+    rows: TabletRows,
+    refused: Cell<bool>,
+}
+
+impl WithoutChunks {
+    fn refuse<T>(&self) -> io::Result<T> {
+        self.refused.set(true);
+        Err(io::ErrorKind::Interrupted.into())
+    }
+}
+
+impl Rows for WithoutChunks {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        if key.first() == Some(&keys::CHUNK) { self.refuse() } else { self.rows.get(key) }
+    }
+
+    fn scan<'a>(&'a self, _range: Range<Bytes>, _reverse: bool) -> RowIter<'a> {
+        Box::new(std::iter::once(self.refuse()))
+    }
 }
 
 impl Group {
@@ -118,7 +145,11 @@ impl Group {
         if commands.iter().all(is_of_one_row) {
             // Before the switch one row says all that there is to say of its key.
             let rows = TabletRows::new(&self.engine, applied.tablet);
-            return self.evaluate_in(&rows, known, commands, applied, now_ms);
+            let rows = WithoutChunks { rows, refused: Cell::new(false) };
+            let replies = self.evaluate_in(&rows, known, commands, applied, now_ms);
+            if !rows.refused.get() {
+                return replies;
+            }
         }
         read_consistently(&self.engine, applied.tablet, |rows| {
             let synced = match known {

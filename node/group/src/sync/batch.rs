@@ -15,7 +15,7 @@ use crate::sync::{conflict_log, live_set, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{LoserKind, Txn};
+use flotilla_eval::{LoserKind, MissingBase, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Closed, Effect, Message, Parts, ShippedMessage, Synced, keys};
 use flotilla_topology::ids::{LogId, Origin};
@@ -110,7 +110,12 @@ pub(crate) fn evaluate_batch(
     if !flaws::has(Flaw::ClockBehind) {
         run.observe(highest.max(batch.closed));
     }
-    join(context, run, rows, wall_ms, &effects, &Closed::new())?;
+    match join(context, run, rows, wall_ms, &effects, &Closed::new()) {
+        Err(error) if MissingBase::caused(&error) => {
+            return Ok(Merge::Answer(Answer::Refused { reason: error.to_string() }));
+        }
+        joined => joined?,
+    }
     let to = Cursor {
         position: batch.to,
         closed: batch.closed,

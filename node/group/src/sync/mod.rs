@@ -10,6 +10,8 @@ pub mod full;
 pub mod history;
 pub mod home;
 pub mod incarnation;
+#[cfg(test)]
+mod large_string_tests;
 pub mod live_set;
 pub(crate) mod receipts;
 pub(crate) mod reconcile;

@@ -9,6 +9,7 @@
 //! | 0x32 `ORDER`, 0x33 `BLOCK` | see `order` | |
 //! | 0x34 `FIELD_EXPIRY`, 0x35 `FIELD_DUE` | see `fields` | |
 //! | 0x36 `INDEX_ENTRY`, 0x37 `INDEX_DOCUMENT` | see `index::rows` | |
+//! | 0x38 `CHUNK` | see `chunks` | part of a large string |
 //! | 0x60 `CURSOR` | origin, source group | position in another cluster's log |
 //! | 0x61 `LINK_FLOOR` | peer cluster | position acknowledged by the peer |
 //! | 0x62 `RANGE_FLOOR` | reserved for key range deletes | |
@@ -65,6 +66,8 @@ pub const FIELD_DUE: u8 = 0x35;
 pub const INDEX_ENTRY: u8 = 0x36;
 /// The documents and states of secondary indexes; local to each cluster.
 pub const INDEX_DOCUMENT: u8 = 0x37;
+/// The chunks of large strings.
+pub const CHUNK: u8 = 0x38;
 /// Cursor rows.
 pub const CURSOR: u8 = 0x60;
 /// Link floor rows.
@@ -341,7 +344,7 @@ pub fn decode(row: &[u8]) -> Result<RowKey, DecodeError> {
     })
 }
 
-fn unescape(input: &mut Decoder<'_>) -> Result<Bytes, DecodeError> {
+pub(crate) fn unescape(input: &mut Decoder<'_>) -> Result<Bytes, DecodeError> {
     let mut key = Vec::with_capacity(input.remaining());
     loop {
         let error = input.error("an escaped key");
@@ -408,7 +411,7 @@ pub fn elements(slot: Slot, key: &[u8]) -> Range<Bytes> {
 
 /// The rows of one kind whose slots are in `slots`, for kinds whose keys begin with the slot.
 pub fn of_slots(kind: u8, slots: SlotRange) -> Range<Bytes> {
-    let by_slot = matches!(kind, HEAD | ELEMENT | ORDER | BLOCK | FIELD_EXPIRY);
+    let by_slot = matches!(kind, HEAD | ELEMENT | ORDER | BLOCK | FIELD_EXPIRY | CHUNK);
     debug_assert!(by_slot, "kind {kind:#x} does not begin with a slot");
     let bound = |slot: u16| {
         let [high, low] = slot.to_be_bytes();

@@ -190,8 +190,11 @@ impl Watches {
         if self.is_empty() || self.muted {
             return;
         }
-        if matches!(range.start.first(), Some(&(keys::ORDER | keys::BLOCK | keys::FIELD_EXPIRY))) {
-            return; // it goes with its key's elements
+        if matches!(
+            range.start.first(),
+            Some(&(keys::ORDER | keys::BLOCK | keys::FIELD_EXPIRY | keys::CHUNK))
+        ) {
+            return; // it goes with its key's elements or metadata
         }
         if matches!(range.start.first(), Some(&(keys::INDEX_ENTRY | keys::INDEX_DOCUMENT))) {
             return; // dropping an index changes no key

@@ -203,3 +203,12 @@ fn who_was_served_asks_the_log_again_when_it_jumps() {
     assert_eq!(rig.step(Event::Jumped(id(90))), []);
     assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge, "no log goes back there");
 }
+
+#[test]
+fn a_patch_without_its_base_leads_to_a_full_sync() {
+    let mut rig = Rig::new();
+    rig.step(Event::LinkUp(id(0)));
+    rig.step(Event::Refused(format!("the receiver {}", flotilla_model::chunks::NO_BASE)));
+    rig.step(Event::LinkDown("closed".into()));
+    assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
+}

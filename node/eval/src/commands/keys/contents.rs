@@ -35,7 +35,7 @@ pub(crate) fn read(
     command: &str,
 ) -> Result<Contents, Stop> {
     let Some(ty) = key.ty.filter(|ty| *ty != Type::String) else {
-        return Ok(Contents::String(key.string().unwrap_or_default()));
+        return Ok(Contents::String(txn.string(key)?.unwrap_or_default()));
     };
     if ty == Type::Hash && key.head.expiring.count != 0 {
         return expiring_hash::read(txn, key, target, command);

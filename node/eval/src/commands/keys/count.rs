@@ -50,7 +50,7 @@ pub fn count_keys(txn: &Txn<'_>, from: Bytes) -> io::Result<(KeyTally, Option<By
         if visited >= STEP_KEYS || bytes >= STEP_BYTES {
             return Ok((tally, Some(keys::head(key.slot, &key.name))));
         }
-        bytes += key.name.len() + key.string().map_or(0, |value| value.len());
+        bytes += key.name.len() + key.string_or_summary().map_or(0, |value| value.len());
         if key.ty.is_some() {
             let expiry = key.head.deadline(txn.context.now_ms);
             tally.add(KeyTally {

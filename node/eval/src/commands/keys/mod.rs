@@ -182,8 +182,9 @@ pub(crate) fn object(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 fn encoding(txn: &Txn<'_>, key: &Key, ty: Type) -> Result<&'static str, Stop> {
     let (small, large, most) = match ty {
+        Type::String if key.chunked().is_some() => return Ok("raw"),
         Type::String => {
-            let value = key.string().unwrap_or_default();
+            let value = key.string_or_summary().unwrap_or_default();
             return Ok(match parse_integer(&value) {
                 Some(_) => "int",
                 None if value.len() <= EMBEDDED_BYTES_MAX => "embstr",

@@ -73,7 +73,7 @@ impl Pattern {
         let key =
             txn.load(&Bytes::from([before, element, behind].map(|part| &part[..]).concat()))?;
         Ok(match field {
-            None => key.string(),
+            None => txn.string(&key)?,
             Some(field) if key.ty == Some(Type::Hash) => txn.field(&key, field)?,
             Some(_) => None,
         })

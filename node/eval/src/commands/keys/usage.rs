@@ -1,4 +1,5 @@
-//! MEMORY USAGE: the bytes of a key's metadata and element rows, before compression.
+//! MEMORY USAGE: the bytes of a key's metadata and element rows, before compression. A large
+//! string counts with its full length, although chunks of zeros are not stored.
 
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::txn::Txn;
@@ -21,6 +22,7 @@ pub(crate) fn memory_usage(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = txn.load(name)?;
     let Some(ty) = key.ty else { return Ok(Reply::Null) };
     let mut bytes = (keys::head(key.slot, name).len() + encode_head(&key.head).len()) as u64;
+    bytes += key.chunked().map_or(0, |version| u64::from(version.len));
     let prefix = keys::element(key.slot, name, ty, b"").len();
     let (mut sampled, mut sampled_bytes) = (0, 0);
     // A stream's count is that of its entries, which sort after its other elements.

@@ -1,12 +1,16 @@
 //! BITFIELD and BITFIELD_RO: integers of 1 to 64 bits at any offset in a string.
 
-use super::bits::{bit_offset, up_to, write};
-use super::value_of;
+use super::bits::{bit_offset, len_for};
+use super::len_of;
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::txn::Txn;
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
 use flotilla_protocol::resp::Reply;
+use std::collections::BTreeMap;
+
+/// The bytes that 64 bits at any offset can span.
+const FIELD_BYTES_MAX: usize = 9;
 
 /// What becomes of a number that does not fit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,27 +176,28 @@ pub(crate) fn bitfield(txn: &mut Txn<'_>, args: &[Bytes], read_only: bool) -> Ou
         return Err(Stop::error(line.to_owned()));
     }
     let key = txn.load(&args[1])?;
-    let Some(last_bit) = last_bit else {
-        let value = value_of(&key)?.unwrap_or_default();
-        let get = |o: &Operation| Reply::Int(o.kind.load(&value, o.offset));
-        return Ok(Reply::Array(operations.iter().map(get).collect()));
-    };
-    let before = value_of(&key)?.map_or(0, |value| value.len());
-    let mut value = up_to(&key, last_bit)?;
-    // Room is made also for what then fails, as in Redis.
-    let mut changed = value.len() > before;
+    let before = len_of(&key)?.unwrap_or(0);
+    let len = last_bit.map_or(Ok(0), len_for)?;
+    // The bytes that the command has written, by offset.
+    let mut written: BTreeMap<usize, u8> = BTreeMap::new();
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {
         let Operation { what, kind, offset, overflow } = operation;
-        let old = kind.load(&value, offset);
+        let bytes = (offset >> 3) as usize..(operation.last_bit() >> 3) as usize + 1;
+        let (stored, mut field) = (txn.string_range(&key, bytes.clone())?, [0; FIELD_BYTES_MAX]);
+        field[..stored.len()].copy_from_slice(&stored);
+        for (at, byte) in written.range(bytes.clone()) {
+            field[at - bytes.start] = *byte;
+        }
+        let old = kind.load(&field, offset & 7);
         let new = match what {
             What::Get => Some(old),
             What::Set(number) => kind.fit(kind.given(number, overflow), overflow),
             What::IncrBy(amount) => kind.fit(i128::from(old) + i128::from(amount), overflow),
         };
         if let Some(new) = new.filter(|_| what != What::Get) {
-            kind.store(&mut value, offset, new);
-            changed = true;
+            kind.store(&mut field, offset & 7, new);
+            written.extend(bytes.zip(field));
         }
         replies.push(match (what, new) {
             (_, None) => Reply::Null,
@@ -200,8 +205,10 @@ pub(crate) fn bitfield(txn: &mut Txn<'_>, args: &[Bytes], read_only: bool) -> Ou
             (_, Some(_)) => Reply::Int(old),
         });
     }
-    if changed {
-        write(txn, key, value);
+    // The string grows also for an operation that then fails, as in Redis.
+    if len > before || !written.is_empty() {
+        let parts = written.iter().map(|(at, byte)| (*at, std::slice::from_ref(byte)));
+        txn.edit_string(key, len, parts)?;
     }
     Ok(Reply::Array(replies))
 }

@@ -3,16 +3,17 @@
 //! last-writer-wins.
 
 use super::ranges::range;
-use super::{replace, value_of};
+use super::{check_type, len_of, replace, value_of};
 use crate::commands::shared::args::{Outcome, ReadBudget, Stop, integer, is, no_handler};
 use crate::commands::strings::bitfield;
 use crate::limits::{BIT_OFFSET_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
-use flotilla_model::Type;
+use flotilla_model::chunks::CHUNK_BYTES;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
+use std::io;
 
 /// Executes a bitmap command.
 pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
@@ -42,29 +43,17 @@ pub(crate) fn bit_offset(arg: &[u8], width: Option<u32>) -> Result<u64, Stop> {
     if offset >> 3 >= BIT_OFFSET_BYTES_MAX { Err(wrong()) } else { Ok(offset) }
 }
 
-/// The value of a string key, with zeros up to the byte of this bit.
-pub(crate) fn up_to(key: &Key, bit: u64) -> Result<Vec<u8>, Stop> {
-    let old = value_of(key)?.unwrap_or_default();
+/// The length that a string needs to hold this bit.
+pub(crate) fn len_for(bit: u64) -> Result<usize, Stop> {
     let needed = usize::try_from(bit >> 3).map_or(usize::MAX, |byte| byte + 1);
-    if needed > VALUE_BYTES_MAX {
-        return Err(Stop::too_long());
-    }
-    let mut value = Vec::with_capacity(needed.max(old.len()));
-    value.extend_from_slice(&old);
-    value.resize(needed.max(old.len()), 0);
-    Ok(value)
+    if needed > VALUE_BYTES_MAX { Err(Stop::too_long()) } else { Ok(needed) }
 }
 
-/// Writes what the bits of a string key are now.
-pub(crate) fn write(txn: &mut Txn<'_>, mut key: Key, value: Vec<u8>) {
-    txn.claim(&mut key, Type::String);
-    txn.write_string(&mut key, Bytes::from(value));
-    txn.save(key);
-}
-
-fn bit_of(value: &[u8], offset: u64) -> bool {
-    let byte = usize::try_from(offset >> 3).ok().and_then(|at| value.get(at));
-    byte.is_some_and(|byte| byte >> (7 - (offset & 7)) & 1 == 1)
+/// The byte of a string key that holds this bit, and the bit's mask. Zeros follow the string's end.
+fn byte_of(txn: &Txn<'_>, key: &Key, bit: u64) -> Result<(u8, u8), Stop> {
+    check_type(key)?;
+    let at = (bit >> 3) as usize;
+    Ok((txn.string_range(key, at..at + 1)?.first().copied().unwrap_or(0), 0x80 >> (bit & 7)))
 }
 
 pub(crate) fn setbit(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
@@ -75,20 +64,17 @@ pub(crate) fn setbit(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         _ => return Err(wrong()),
     };
     let key = txn.load(&args[1])?;
-    let mut value = up_to(&key, offset)?;
-    let before = bit_of(&value, offset);
-    let mask = 1 << (7 - (offset & 7));
-    let byte = &mut value[(offset >> 3) as usize];
-    *byte = if on { *byte | mask } else { *byte & !mask };
-    write(txn, key, value);
-    Ok(Reply::Int(i64::from(before)))
+    let (old, mask) = byte_of(txn, &key, offset)?;
+    let (len, new) = (len_for(offset)?, if on { old | mask } else { old & !mask });
+    txn.edit_string(key, len, [(len - 1, &[new][..])])?;
+    Ok(Reply::Int(i64::from(old & mask != 0)))
 }
 
 pub(crate) fn getbit(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let offset = bit_offset(&args[2], None)?;
     let key = txn.load(&args[1])?;
-    let value = value_of(&key)?.unwrap_or_default();
-    Ok(Reply::Int(i64::from(bit_of(&value, offset))))
+    let (byte, mask) = byte_of(txn, &key, offset)?;
+    Ok(Reply::Int(i64::from(byte & mask != 0)))
 }
 
 /// Whether positions are those of bits, by the word that says so.
@@ -102,21 +88,26 @@ fn counts_bits(word: Option<&Bytes>) -> Result<bool, Stop> {
 }
 
 /// The bytes in which bits from `first` to `last` lie, the others in them put to `fill`.
-fn bits_between(value: &[u8], first: usize, last: usize, fill: bool) -> Vec<u8> {
-    let mut bytes = value[first / 8..=last / 8].to_vec();
+fn bits_between(
+    txn: &Txn<'_>,
+    key: &Key,
+    (first, last): (usize, usize),
+    fill: bool,
+) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::from(txn.string_range(key, first / 8..last / 8 + 1)?);
     let put = |byte: &mut u8, mask: u8| *byte = if fill { *byte | mask } else { *byte & !mask };
     let (before, behind) = (!(0xFF >> (first % 8)), 0x7F >> (last % 8));
     bytes.first_mut().into_iter().for_each(|byte| put(byte, before));
     bytes.last_mut().into_iter().for_each(|byte| put(byte, behind));
-    bytes
+    Ok(bytes)
 }
 
 pub(crate) fn bitcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = txn.load(&args[1])?;
-    let Some(value) = value_of(&key)? else { return Ok(Reply::Int(0)) };
+    let Some(bytes) = len_of(&key)? else { return Ok(Reply::Int(0)) };
     let count = |bytes: &[u8]| bytes.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
     if args.len() == 2 {
-        return Ok(Reply::Int(count(&value)));
+        return Ok(Reply::Int(count(&txn.string_range(&key, 0..bytes)?)));
     }
     if args.len() != 4 && args.len() != 5 {
         return Err(Stop::syntax());
@@ -126,11 +117,11 @@ pub(crate) fn bitcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         return Ok(Reply::Int(0)); // before the unit is looked at, as in Redis
     }
     let bits = counts_bits(args.get(4))?;
-    let len = if bits { value.len() * 8 } else { value.len() };
+    let len = if bits { bytes * 8 } else { bytes };
     Ok(Reply::Int(match range(start, end, len) {
         None => 0,
-        Some((start, end)) if bits => count(&bits_between(&value, start, end, false)),
-        Some((start, end)) => count(&value[start..=end]),
+        Some((start, end)) if bits => count(&bits_between(txn, &key, (start, end), false)?),
+        Some((start, end)) => count(&txn.string_range(&key, start..end + 1)?),
     }))
 }
 
@@ -142,20 +133,39 @@ fn first_bit(bytes: &[u8], set: bool) -> Option<usize> {
     Some(at * 8 + wanted.leading_zeros() as usize)
 }
 
+/// The position of the first such bit from `first` to `last`. It reads growing windows, so that the
+/// cost follows the distance to the bit.
+fn find_bit(
+    txn: &Txn<'_>,
+    key: &Key,
+    (mut first, last): (usize, usize),
+    set: bool,
+) -> io::Result<Option<usize>> {
+    let mut window_bits = 8 * CHUNK_BYTES;
+    while first <= last {
+        let end = last.min(first + window_bits);
+        if let Some(at) = first_bit(&bits_between(txn, key, (first, end), !set)?, set) {
+            return Ok(Some(first / 8 * 8 + at));
+        }
+        (first, window_bits) = (end + 1, window_bits * 4);
+    }
+    Ok(None)
+}
+
 pub(crate) fn bitpos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let set = match integer(&args[2])? {
         bit @ (0 | 1) => bit == 1,
         _ => return Err(Stop::error("ERR The bit argument must be 1 or 0.".to_owned())),
     };
     let key = txn.load(&args[1])?;
-    let Some(value) = value_of(&key)? else { return Ok(Reply::Int(if set { -1 } else { 0 })) };
+    let Some(bytes) = len_of(&key)? else { return Ok(Reply::Int(if set { -1 } else { 0 })) };
     if args.len() > 6 {
         return Err(Stop::syntax());
     }
     let start = args.get(3).map_or(Ok(0), |start| integer(start))?;
     let bits = counts_bits(args.get(5))?;
     let end = args.get(4).map(|end| integer(end)).transpose()?;
-    let len = if bits { value.len() * 8 } else { value.len() };
+    let len = if bits { bytes * 8 } else { bytes };
     let limit = len as i64;
     let from_end = |at: i64| if at < 0 { (limit + at).max(0) } else { at };
     let (start, last) = (from_end(start), from_end(end.unwrap_or(limit - 1)).min(limit - 1));
@@ -164,11 +174,10 @@ pub(crate) fn bitpos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     }
     let (start, last) = (start as usize, last as usize);
     let (first, last) = if bits { (start, last) } else { (start * 8, last * 8 + 7) };
-    let found = first_bit(&bits_between(&value, first, last, !set), set);
-    Ok(Reply::Int(match found {
-        Some(at) => (first / 8 * 8 + at) as i64,
+    Ok(Reply::Int(match find_bit(txn, &key, (first, last), set)? {
+        Some(at) => at as i64,
         // Behind the end zeros go on, unless the end was given.
-        None if !set && end.is_none() => value.len() as i64 * 8,
+        None if !set && end.is_none() => bytes as i64 * 8,
         None => -1,
     }))
 }
@@ -193,7 +202,7 @@ pub(crate) fn bitop(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let mut result: Option<Vec<u8>> = None;
     for name in &args[3..] {
         let key = txn.load(name)?;
-        let value = value_of(&key)?.unwrap_or_default();
+        let value = value_of(txn, &key)?.unwrap_or_default();
         budget.take(value.len())?;
         match &mut result {
             None if op == Op::Not => result = Some(value.iter().map(|byte| !byte).collect()),

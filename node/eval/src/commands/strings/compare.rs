@@ -81,7 +81,7 @@ pub fn is_met(txn: &Txn<'_>, condition: &Condition) -> io::Result<Result<bool, R
         Comparison::NotExists => return Ok(Ok(key.ty.is_none())),
         _ => {}
     }
-    let value = match value_of(&key) {
+    let value = match value_of(txn, &key) {
         Ok(value) => value,
         Err(Stop::Reply(reply)) => return Ok(Err(reply)),
         Err(Stop::Io(error)) => return Err(error),
@@ -123,7 +123,7 @@ pub(crate) fn cas(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     };
     let end = end_of(given, txn.context.now_ms, "cas")?;
     let key = txn.load(&args[1])?;
-    let Some(value) = value_of(&key)? else { return Ok(Reply::Int(NO_KEY)) };
+    let Some(value) = value_of(txn, &key)? else { return Ok(Reply::Int(NO_KEY)) };
     if value != args[2] {
         return Ok(Reply::Int(0));
     }
@@ -163,7 +163,7 @@ fn delete_if(
     fits: impl FnOnce(&Bytes) -> bool,
 ) -> Result<Option<bool>, Stop> {
     let key = txn.load(name)?;
-    let Some(value) = value_of(&key)? else { return Ok(None) };
+    let Some(value) = value_of(txn, &key)? else { return Ok(None) };
     let fits = fits(&value);
     if fits {
         txn.delete(key);

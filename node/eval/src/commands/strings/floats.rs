@@ -23,7 +23,7 @@ fn float(text: &[u8]) -> Result<LongDouble, Stop> {
 
 pub(crate) fn incrbyfloat(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let mut key = txn.load(&args[1])?;
-    let old = value_of(&key)?.map_or(Ok(LongDouble::ZERO), |value| float(&value))?;
+    let old = value_of(txn, &key)?.map_or(Ok(LongDouble::ZERO), |value| float(&value))?;
     let new = sum(old, float(&args[2])?)?;
     txn.claim(&mut key, Type::String);
     txn.write_string(&mut key, new.clone());

@@ -63,8 +63,8 @@ fn corrupted() -> Stop {
 }
 
 /// The sketch that a key holds, in either form.
-fn stored(key: &Key) -> Result<Option<Bytes>, Stop> {
-    value_of(key)?.map(checked).transpose()
+fn stored(txn: &Txn<'_>, key: &Key) -> Result<Option<Bytes>, Stop> {
+    value_of(txn, key)?.map(checked).transpose()
 }
 
 impl Sketch {
@@ -239,7 +239,7 @@ fn write(txn: &mut Txn<'_>, mut key: Key, sketch: Sketch) {
 
 pub(crate) fn pfadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = txn.load(&args[1])?;
-    let (mut sketch, mut changed) = match stored(&key)? {
+    let (mut sketch, mut changed) = match stored(txn, &key)? {
         Some(value) => (Sketch::read(&value)?, false),
         None => (Sketch::empty(), true),
     };
@@ -257,7 +257,7 @@ fn union(txn: &Txn<'_>, names: &[Bytes], command: &'static str) -> Result<Sketch
     let mut budget = ReadBudget::new(command);
     let mut union = Sketch::empty();
     for name in names {
-        if let Some(value) = stored(&txn.load(name)?)? {
+        if let Some(value) = stored(txn, &txn.load(name)?)? {
             budget.take(DENSE_BYTES.max(value.len()))?; // a sparse one costs as much time
             union.union(&Sketch::read(&value)?);
         }
@@ -269,7 +269,7 @@ pub(crate) fn pfcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let [_, name] = args else {
         return Ok(Reply::Int(union(txn, &args[1..], "pfcount")?.estimate()));
     };
-    let Some(value) = stored(&txn.load(name)?)? else { return Ok(Reply::Int(0)) };
+    let Some(value) = stored(txn, &txn.load(name)?)? else { return Ok(Reply::Int(0)) };
     match cached(&value) {
         Some(count) => Ok(Reply::Int(count)),
         None => Ok(Reply::Int(Sketch::read(&value)?.estimate())),

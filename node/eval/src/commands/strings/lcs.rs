@@ -50,7 +50,7 @@ pub(crate) fn lcs(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         let line = "ERR The specified keys must contain string values";
         return Err(Stop::error(line.to_owned()));
     }
-    let (a, b) = (a.string().unwrap_or_default(), b.string().unwrap_or_default());
+    let (a, b) = (txn.string(&a)?.unwrap_or_default(), txn.string(&b)?.unwrap_or_default());
     let options = options(&args[3..])?;
     let cells = (a.len() + 1).saturating_mul(b.len() + 1);
     if cells > TABLE_CELLS_MAX {

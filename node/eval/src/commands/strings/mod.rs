@@ -14,7 +14,7 @@ use super::shared::collection;
 use crate::commands::shared::args::no_handler;
 use crate::limits::VALUE_BYTES_MAX;
 use crate::txn::{Key, Txn};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_model::Type;
 use flotilla_protocol::command::{Command, Id};
@@ -53,12 +53,23 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     }
 }
 
-/// The value of a string key, or none; another type is an error.
-pub(crate) fn value_of(key: &Key) -> Result<Option<Bytes>, Stop> {
+fn check_type(key: &Key) -> Result<(), Stop> {
     match key.ty {
-        None | Some(Type::String) => Ok(key.string()),
+        None | Some(Type::String) => Ok(()),
         Some(_) => Err(Stop::wrong_type()),
     }
+}
+
+/// The value of a string key, or none; another type is an error.
+pub(crate) fn value_of(txn: &Txn<'_>, key: &Key) -> Result<Option<Bytes>, Stop> {
+    check_type(key)?;
+    Ok(txn.string(key)?)
+}
+
+/// The same for its length, which does not read a large value.
+pub(crate) fn len_of(key: &Key) -> Result<Option<usize>, Stop> {
+    check_type(key)?;
+    Ok(key.string_len())
 }
 
 /// Replaces whatever the key holds by a string without an expiry.
@@ -70,11 +81,11 @@ pub(crate) fn replace(txn: &mut Txn<'_>, key: &mut Key, value: &Bytes) {
 
 pub(crate) fn get(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = txn.load(&args[1])?;
-    Ok(Reply::bulk_or_null(value_of(&key)?))
+    Ok(Reply::bulk_or_null(value_of(txn, &key)?))
 }
 
 pub(crate) fn mget(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    let value = |name| Ok(Reply::bulk_or_null(txn.load(name)?.string()));
+    let value = |name| Ok(Reply::bulk_or_null(txn.string(&txn.load(name)?)?));
     collection::array(args[1..].iter().map(value))
 }
 
@@ -92,7 +103,7 @@ pub(crate) fn mset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 pub(crate) fn getset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let mut key = txn.load(&args[1])?;
-    let old = value_of(&key)?;
+    let old = value_of(txn, &key)?;
     replace(txn, &mut key, &args[2]);
     txn.save(key);
     Ok(Reply::bulk_or_null(old))
@@ -100,7 +111,7 @@ pub(crate) fn getset(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 pub(crate) fn getdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = txn.load(&args[1])?;
-    let old = value_of(&key)?;
+    let old = value_of(txn, &key)?;
     if old.is_some() {
         txn.delete(key);
     }
@@ -118,29 +129,25 @@ pub(crate) fn setnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 }
 
 pub(crate) fn append(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    let mut key = txn.load(&args[1])?;
-    let old = value_of(&key)?.unwrap_or_default();
-    if old.len() + args[2].len() > VALUE_BYTES_MAX {
+    let key = txn.load(&args[1])?;
+    let old = len_of(&key)?.unwrap_or(0);
+    let len = old + args[2].len();
+    if len > VALUE_BYTES_MAX {
         return Err(Stop::too_long());
     }
-    let mut value = BytesMut::with_capacity(old.len() + args[2].len());
-    value.extend_from_slice(&old);
-    value.extend_from_slice(&args[2]);
-    let len = value.len();
-    txn.claim(&mut key, Type::String);
-    txn.write_string(&mut key, value.freeze());
-    txn.save(key);
+    txn.edit_string(key, len, [(old, &args[2][..])])?;
     Ok(Reply::Int(len as i64))
 }
 
 pub(crate) fn strlen(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let key = txn.load(&args[1])?;
-    Ok(Reply::Int(value_of(&key)?.map_or(0, |value| value.len() as i64)))
+    Ok(Reply::Int(len_of(&key)?.unwrap_or(0) as i64))
 }
 
 pub(crate) fn incr(txn: &mut Txn<'_>, args: &[Bytes], amount: i64) -> Outcome {
     let mut key = txn.load(&args[1])?;
-    let old = match value_of(&key)? {
+    check_type(&key)?;
+    let old = match key.string_or_summary() {
         Some(value) => parse_integer(&value).ok_or_else(Stop::not_an_integer)?,
         None => 0,
     };

@@ -1,26 +1,22 @@
 //! Substring commands: GETRANGE (SUBSTR), SETRANGE.
 
-use super::value_of;
+use super::len_of;
 use crate::commands::shared::args::{Outcome, Stop, integer};
 use crate::limits::VALUE_BYTES_MAX;
 use crate::txn::Txn;
-use bytes::{Bytes, BytesMut};
-use flotilla_model::Type;
+use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 
 /// GETRANGE and SUBSTR, its old name.
 pub(crate) fn getrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
     let key = txn.load(&args[1])?;
-    let value = value_of(&key)?.unwrap_or_default();
-    Ok(Reply::Bulk(match range(start, end, value.len()) {
-        // A slice would keep the whole value alive until the reply is sent.
-        Some((start, end)) if end - start < value.len() / 2 => {
-            Bytes::copy_from_slice(&value[start..=end])
-        }
-        Some((start, end)) => value.slice(start..=end),
-        None => Bytes::new(),
-    }))
+    let len = len_of(&key)?.unwrap_or(0);
+    let Some((start, end)) = range(start, end, len) else { return Ok(Reply::Bulk(Bytes::new())) };
+    let part = txn.string_range(&key, start..end + 1)?;
+    // A slice would keep the whole metadata row alive until the reply is sent.
+    let is_small_slice = key.chunked().is_none() && part.len() <= len / 2;
+    Ok(Reply::Bulk(if is_small_slice { Bytes::copy_from_slice(&part) } else { part }))
 }
 
 /// First and last position that a range means in something of this length; none if it is empty.
@@ -38,21 +34,15 @@ pub(crate) fn range(start: i64, end: i64, len: usize) -> Option<(usize, usize)> 
 pub(crate) fn setrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let offset = usize::try_from(integer(&args[2])?)
         .map_err(|_| Stop::error("ERR offset is out of range".to_owned()))?;
-    let (mut key, part) = (txn.load(&args[1])?, &args[3]);
-    let old = value_of(&key)?.unwrap_or_default();
+    let (key, part) = (txn.load(&args[1])?, &args[3]);
+    let old = len_of(&key)?.unwrap_or(0);
     if part.is_empty() {
-        return Ok(Reply::Int(old.len() as i64));
+        return Ok(Reply::Int(old as i64));
     }
     let end = offset.saturating_add(part.len());
     if end > VALUE_BYTES_MAX {
         return Err(Stop::too_long());
     }
-    let mut value = BytesMut::zeroed(end.max(old.len()));
-    value[..old.len()].copy_from_slice(&old);
-    value[offset..end].copy_from_slice(part);
-    let len = value.len();
-    txn.claim(&mut key, Type::String);
-    txn.write_string(&mut key, value.freeze());
-    txn.save(key);
-    Ok(Reply::Int(len as i64))
+    txn.edit_string(key, end, [(offset, &part[..])])?;
+    Ok(Reply::Int(end.max(old) as i64))
 }

@@ -123,7 +123,7 @@ pub(crate) fn set(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let end = end_of(options.deadline, txn.context.now_ms, "set")?;
     let mut key = txn.load(&args[1])?;
     let reads = options.get || options.compare.is_some();
-    let old = if reads { value_of(&key)? } else { None };
+    let old = if reads { value_of(txn, &key)? } else { None };
     // What does not exist differs from every value.
     let differs =
         options.compare.is_some_and(|(equal, value)| (old.as_ref() == Some(value)) != equal);
@@ -187,7 +187,7 @@ pub(crate) fn setex(txn: &mut Txn<'_>, args: &[Bytes], unit: Unit, name: &str) -
 pub(crate) fn getex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let options = options(&args[2..], Which::GetEx)?;
     let mut key = txn.load(&args[1])?;
-    let Some(value) = value_of(&key)? else { return Ok(Reply::Null) };
+    let Some(value) = value_of(txn, &key)? else { return Ok(Reply::Null) };
     let now = txn.context.now_ms;
     let end = end_of(options.deadline, now, "getex")?;
     match (options.deadline, end) {

@@ -62,7 +62,7 @@ fn an_error_keeps_earlier_writes_and_a_broken_limit_does_not() {
         ("string.rep('x', 2^30)", "memory limit"),
         ("local function f() f() end f()", "stack overflow"),
         ("local t = {} t[1] = t return t", "nested more than"),
-        ("for i = 1, 3 do redis.call('setbit', i, 2^26, 1) end", "may write at most"),
+        ("for i = 1, 3 do redis.call('set', i, ('x'):rep(2^23)) end", "may write at most"),
     ] {
         let reply = eval(&mut solo, &format!("redis.call('set', 'a', 2) {rest}"), "0");
         assert!(reply.contains(wanted), "{rest}: {reply}");

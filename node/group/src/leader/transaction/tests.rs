@@ -64,17 +64,16 @@ fn a_transaction_that_is_too_large_writes_nothing() {
         solo.line(&format!("SET b {big}"));
         solo.line(&format!("SET c {big}"));
         let entries = solo.log.len();
-        let appends = ["SET first 1", "APPEND a y", "APPEND b y", "APPEND c y", "GET nokey"];
-        let reply = solo.transact(vec![], &appends);
+        let copies = ["SET first 1", "COPY a x", "COPY b y", "COPY c z", "GET nokey"];
+        let reply = solo.transact(vec![], &copies);
         assert!(reply.starts_with("-ERR not executed: a transaction may write"), "{reply}");
         let gets = vec!["GET a"; 7];
         let reply = solo.transact(vec![], &gets);
         assert!(reply.starts_with("-ERR not executed: the replies"), "{}", &reply[..60]);
         assert_eq!(solo.log.len(), entries, "no entry");
-        assert_eq!(solo.line("EXISTS first a b c"), ":3");
+        assert_eq!(solo.line("EXISTS first a b c x y z"), ":3");
         assert_eq!(solo.line("STRLEN a"), format!(":{}", 9 << 20));
-        let appends = ["APPEND a y", "APPEND b y"];
-        assert_eq!(solo.transact(vec![], &appends), "*2 :9437185 :9437185");
+        assert_eq!(solo.transact(vec![], &["COPY a x", "COPY b y"]), "*2 :1 :1");
     }
 }
 

@@ -96,7 +96,7 @@ pub(crate) fn range(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
     };
     let (mut page, mut bytes) = (RangePage { items: Vec::with_capacity(keys.len()), next }, 0);
     for key in keys {
-        let value = if options.with_values { key.string() } else { None };
+        let value = if options.with_values { txn.string(&key)? } else { None };
         let item = (key.name, value);
         bytes += item_bytes(&item);
         if bytes > PAGE_BYTES_MAX && !page.items.is_empty() {
