@@ -1,4 +1,4 @@
-//! Why a backup or a restore failed.
+//! Why a backup, a restore or an export failed.
 
 /// The result of this crate's operations.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -43,7 +43,7 @@ impl Error {
 }
 
 /// Runs work that computes or waits for the disk, without holding up other transfers.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await.map_err(|error| error.try_into_panic()) {
         Ok(value) => value,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),

@@ -60,12 +60,18 @@ pub(crate) fn sha256(file: &[u8]) -> String {
     digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-pub(crate) fn to_json(value: &impl Serialize) -> Bytes {
+/// A JSON file with a checksum.
+pub fn to_json(value: &impl Serialize) -> Bytes {
     let json = serde_json::to_vec_pretty(value).expect("all keys are strings");
     checked_json::add(&json).into()
 }
 
 pub(crate) fn from_json<T: DeserializeOwned>(file: &[u8]) -> Result<T, String> {
+    from_json_of(VERSION, file)
+}
+
+/// Reads a file of [`to_json`] whose member `format` must be `version`.
+pub fn from_json_of<T: DeserializeOwned>(version: u8, file: &[u8]) -> Result<T, String> {
     #[derive(Deserialize)]
     struct Versioned {
         format: u64,
@@ -74,8 +80,8 @@ pub(crate) fn from_json<T: DeserializeOwned>(file: &[u8]) -> Result<T, String> {
         return Err("it does not start with a checksum".to_owned());
     }
     let Versioned { format } = serde_json::from_slice(file).map_err(|error| error.to_string())?;
-    if format != u64::from(VERSION) {
-        return Err(format!("it has format {format}, and this release reads format {VERSION}"));
+    if format != u64::from(version) {
+        return Err(format!("it has format {format}, and this release reads format {version}"));
     }
     serde_json::from_slice(file).map_err(|error| error.to_string())
 }

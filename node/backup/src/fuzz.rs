@@ -43,7 +43,7 @@ pub fn targets() -> Vec<Target> {
 }
 
 /// Mutates the JSON, and gives it a valid checksum.
-fn json<T: Serialize + PartialEq + 'static>(
+pub fn json<T: Serialize + PartialEq + 'static>(
     name: &'static str,
     sample: T,
     decode: fn(&[u8]) -> Result<T, String>,

@@ -23,6 +23,10 @@ mod file;
 
 pub mod cluster;
 
+pub mod snapshots;
+
+pub mod log;
+
 pub mod manifest;
 
 pub mod base;
@@ -45,6 +49,7 @@ pub mod fuzz;
 #[cfg(test)]
 mod testing;
 
-pub use error::{Error, Result};
+pub use error::{Error, Result, blocking};
+pub use file::{from_json_of, to_json};
 pub use progress::{Phase, Report};
 pub use time::{format_time, parse_time};

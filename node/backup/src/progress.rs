@@ -9,6 +9,8 @@ pub enum Phase {
     Reading,
     /// Keys are written to the target. Their total is unknown.
     Loading,
+    /// Records are written to an export. Their total is unknown.
+    Exporting,
 }
 
 /// Receives the phase, the amount that is done in it, and the total if that is known.

@@ -1,7 +1,7 @@
 //! Rebuilds the rows of groups from a base and log segments, in a scratch RocksDB.
 //!
-//! [`Replay::to`] does all of it. A reader that follows an archive can instead load the base, and
-//! then look at [`Replay::rows`] before and after each entry that it applies.
+//! [`Replay::to`] does all of it, in a temporary directory. An export instead keeps a store with
+//! [`Replay::open`], and adds to it with [`Replay::commit`].
 
 use crate::archive::Segment;
 use crate::error::{Error, Result, blocking};
@@ -14,23 +14,32 @@ use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
 use futures::{StreamExt, stream};
 use rocksdb::{
-    DB, DBCompressionType, IteratorMode, Options, ReadOptions, WriteBatch, WriteOptions,
+    DB, DBCompressionType, DBRecoveryMode, IteratorMode, Options, ReadOptions, WriteBatch,
+    WriteOptions,
 };
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// The rows of some groups. The files are deleted with the last clone.
+/// The key of the note. Every row's key is longer.
+const NOTE: &[u8] = b"n";
+/// RocksDB's own log files that are kept. It starts one whenever it is opened.
+const INFO_LOGS_MAX: usize = 2;
+/// Table files that stay open, however large the store grows.
+const OPEN_FILES_MAX: i32 = 512;
+
+/// The rows of some groups.
 #[derive(Clone)]
 pub struct Replay(Arc<Scratch>);
 
 struct Scratch {
     db: DB,
-    /// After `db`, which must be closed first.
-    dir: TempDir,
+    dir: PathBuf,
+    /// Deletes the files of a temporary store. After `db`, which must be closed first.
+    _temporary: Option<TempDir>,
 }
 
 /// The rows of one group of a [`Replay`].
@@ -43,22 +52,47 @@ fn stored(group: GroupId, row: &[u8]) -> Vec<u8> {
     [&group.0.to_be_bytes()[..], row].concat()
 }
 
+fn add(batch: &mut WriteBatch, group: GroupId, op: RowOp) {
+    match op {
+        RowOp::Put { key, value, .. } => batch.put(stored(group, &key), value),
+        RowOp::Delete { key } => batch.delete(stored(group, &key)),
+        RowOp::DeleteRange { from, to } if from < to => {
+            batch.delete_range(stored(group, &from), stored(group, &to));
+        }
+        RowOp::DeleteRange { .. } | RowOp::Message(_) => {}
+    }
+}
+
+fn unusable(dir: &Path, error: &dyn std::fmt::Display) -> Error {
+    Error::Storage(format!("cannot use {} for a copy of the rows: {error}", dir.display()))
+}
+
 impl Replay {
-    /// An empty one, in a new private directory under `parent`.
+    /// An empty one, in a new private directory under `parent` that is deleted with the last clone.
     pub fn new(parent: &Path) -> Result<Replay> {
-        let failed = |error: &dyn std::fmt::Display| {
-            Error::Storage(format!("cannot use {} for scratch files: {error}", parent.display()))
-        };
         let mut builder = tempfile::Builder::new();
         builder
             .prefix("flotilla-restore-")
             .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-        let dir = builder.tempdir_in(parent).map_err(|error| failed(&error))?;
+        let dir = builder.tempdir_in(parent).map_err(|error| unusable(parent, &error))?;
+        Replay::at(dir.path().to_owned(), Some(dir))
+    }
+
+    /// Opens or creates one that stays in `dir`.
+    pub fn open(dir: &Path) -> Result<Replay> {
+        Replay::at(dir.to_owned(), None)
+    }
+
+    fn at(dir: PathBuf, temporary: Option<TempDir>) -> Result<Replay> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_compression_type(DBCompressionType::Lz4);
-        let db = DB::open(&options, dir.path()).map_err(|error| failed(&error))?;
-        Ok(Replay(Arc::new(Scratch { db, dir })))
+        options.set_keep_log_file_num(INFO_LOGS_MAX);
+        options.set_max_open_files(OPEN_FILES_MAX);
+        // A damaged WAL must not pass for a shorter one: files may depend on its last commits.
+        options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+        let db = DB::open(&options, &dir).map_err(|error| unusable(&dir, &error))?;
+        Ok(Replay(Arc::new(Scratch { db, dir, _temporary: temporary })))
     }
 
     /// The rows of a point. Every file that they depend on has been checked when this returns.
@@ -124,26 +158,43 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies operations to the rows of a group, in order. Blocks on the disk.
+    /// Applies operations to the rows of a group, in order. They are durable only after
+    /// [`Replay::flush`]. Blocks on the disk.
     pub fn apply(&self, group: GroupId, ops: impl IntoIterator<Item = RowOp>) -> Result<()> {
         let mut batch = WriteBatch::default();
-        for op in ops {
-            match op {
-                RowOp::Put { key, value, .. } => batch.put(stored(group, &key), value),
-                RowOp::Delete { key } => batch.delete(stored(group, &key)),
-                RowOp::DeleteRange { from, to } if from < to => {
-                    batch.delete_range(stored(group, &from), stored(group, &to));
-                }
-                RowOp::DeleteRange { .. } | RowOp::Message(_) => {}
-            }
-        }
+        ops.into_iter().for_each(|op| add(&mut batch, group, op));
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.0.db.write_opt(batch, &options).map_err(|error| self.failed(&error))
     }
 
+    /// Makes what was applied durable. Blocks on the disk.
+    pub fn flush(&self) -> Result<()> {
+        self.0.db.flush().map_err(|error| self.failed(&error))
+    }
+
+    /// Applies operations in order and replaces the note, atomically and durably. Blocks on the
+    /// disk.
+    pub fn commit(
+        &self,
+        ops: impl IntoIterator<Item = (GroupId, RowOp)>,
+        note: &[u8],
+    ) -> Result<()> {
+        let mut batch = WriteBatch::default();
+        ops.into_iter().for_each(|(group, op)| add(&mut batch, group, op));
+        batch.put(NOTE, note);
+        let mut options = WriteOptions::default();
+        options.set_sync(true);
+        self.0.db.write_opt(batch, &options).map_err(|error| self.failed(&error))
+    }
+
+    /// The note of the last commit.
+    pub fn note(&self) -> Result<Option<Vec<u8>>> {
+        self.0.db.get(NOTE).map_err(|error| self.failed(&error))
+    }
+
     pub(crate) fn failed(&self, error: &dyn std::fmt::Display) -> Error {
-        Error::Storage(format!("scratch store {}: {error}", self.0.dir.path().display()))
+        unusable(&self.0.dir, error)
     }
 
     /// The rows of a group. Reading them blocks on the disk.

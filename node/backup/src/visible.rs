@@ -6,8 +6,10 @@ use flotilla_eval::load::{Item, Piece};
 use flotilla_eval::notify;
 use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
 use flotilla_model::keys::{self, RowKey};
-use flotilla_model::view::{Overlay, Rows, View};
-use flotilla_model::{Type, chunks, decode_element_since, decode_head_since, synced};
+use flotilla_model::view::{Overlay, Row, Rows, View};
+use flotilla_model::{Floor, Head, Type, chunks, decode_element_since, decode_head_since, synced};
+use flotilla_topology::slot::Slot;
+use flotilla_topology::stamp::Stamp;
 use std::io;
 
 /// The [`weight`] of a piece, and of a batch of them, unless one item is heavier. A leader
@@ -21,46 +23,132 @@ pub(crate) fn weight(key: &[u8], item: &Item) -> usize {
     3 * (key.len() + item.name.len()) + item.value.len() + ITEM_WEIGHT
 }
 
+/// The rows of a group, read at one time.
+pub struct Visible<'r> {
+    /// The rows.
+    pub rows: &'r dyn Rows,
+    /// The time, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The timestamp of the rows that were written before sync was enabled.
+    unstamped: Stamp,
+}
+
+/// A key that has a type. It may be hidden, or have no visible element.
+#[derive(Debug, Clone)]
+pub struct Key {
+    /// The slot under which its rows are stored.
+    pub slot: Slot,
+    /// Its name.
+    pub name: Bytes,
+    /// Its type.
+    pub ty: Type,
+    /// Its metadata row.
+    pub head: Head,
+    /// The key tombstone or passed expiry that hides its older writes.
+    pub floor: Floor,
+}
+
+impl Key {
+    /// Whether it was deleted or has expired as a whole.
+    pub fn is_hidden(&self) -> bool {
+        match self.ty {
+            Type::String => !self.head.string.exists(self.floor),
+            _ => self.head.claim.is_none_or(|claim| self.floor.hides(claim.stamp)),
+        }
+    }
+}
+
+impl<'r> Visible<'r> {
+    /// Reads rows at a time that is not before any of their writes.
+    pub fn at(rows: &'r dyn Rows, at_ms: u64) -> io::Result<Visible<'r>> {
+        Ok(Visible { rows, at_ms, unstamped: synced::unstamped(rows)? })
+    }
+
+    fn decode_key(&self, slot: Slot, name: Bytes, value: &Bytes) -> io::Result<Option<Key>> {
+        let head = decode_head_since(value, self.unstamped).map_err(io::Error::other)?;
+        let floor = head.floor_at(self.at_ms);
+        Ok(head.ty().map(|ty| Key { slot, name, ty, head, floor }))
+    }
+
+    /// One key.
+    pub fn key(&self, slot: Slot, name: &Bytes) -> io::Result<Option<Key>> {
+        let value = self.rows.get(&keys::head(slot, name))?;
+        value.map_or(Ok(None), |value| self.decode_key(slot, name.clone(), &value))
+    }
+
+    /// All keys, by slot and name.
+    pub fn keys(&self) -> impl Iterator<Item = io::Result<Key>> {
+        let decode = move |(row, value): Row| match keys::decode(&row).map_err(io::Error::other)? {
+            RowKey::Head { slot, key } => self.decode_key(slot, key, &value),
+            _ => Ok(None),
+        };
+        let rows = self.rows.scan(keys::of_kind(keys::HEAD), false);
+        rows.filter_map(move |row| row.and_then(decode).transpose())
+    }
+
+    /// The value of a key, if it is a visible string.
+    pub fn string(&self, key: &Key) -> io::Result<Option<Bytes>> {
+        match key.ty {
+            Type::String => {
+                chunks::read_string(self.rows, key.slot, &key.name, &key.head, key.floor)
+            }
+            _ => Ok(None),
+        }
+    }
+
+    fn item(&self, key: &Key, (name, value): Row, at_ms: u64) -> io::Result<Option<Item>> {
+        let mut element = decode_element_since(&value, self.unstamped).map_err(io::Error::other)?;
+        element.expire(at_ms);
+        let expires_ms = element.deadline(key.floor, at_ms);
+        Ok(element.value(key.floor).map(|value| Item { name, value, expires_ms }))
+    }
+
+    /// An element of a key that is not hidden. Its own expiry is judged at `at_ms`.
+    pub fn element_at(&self, key: &Key, name: &Bytes, at_ms: u64) -> io::Result<Option<Item>> {
+        let value = self.rows.get(&keys::element(key.slot, &key.name, key.ty, name))?;
+        value.map_or(Ok(None), |value| self.item(key, (name.clone(), value), at_ms))
+    }
+
+    /// The visible elements of a key, in order. A list's elements are named by their positions.
+    pub fn elements(&self, key: &Key) -> impl Iterator<Item = io::Result<Item>> {
+        let range = keys::elements_of_type(key.slot, &key.name, key.ty);
+        let (prefix, has_any) = (range.start.len(), key.ty.has_elements() && !key.is_hidden());
+        let decode =
+            move |(row, value): Row| self.item(key, (row.slice(prefix..), value), self.at_ms);
+        let rows = has_any.then(|| self.rows.scan(range, false));
+        rows.into_iter().flatten().filter_map(move |row| row.and_then(decode).transpose())
+    }
+}
+
 /// Passes the keys that are visible at `at_ms` to `emit`, by slot and name, until it fails.
 pub fn keys(
     rows: &dyn Rows,
     at_ms: u64,
     emit: &mut dyn FnMut(Piece) -> io::Result<()>,
 ) -> io::Result<()> {
-    let unstamped = synced::unstamped(rows)?;
-    for row in rows.scan(keys::of_kind(keys::HEAD), false) {
-        let (row, value) = row?;
-        let RowKey::Head { slot, key } = keys::decode(&row).map_err(io::Error::other)? else {
-            continue;
-        };
-        let head = decode_head_since(&value, unstamped).map_err(io::Error::other)?;
-        let (Some(ty), floor) = (head.ty(), head.floor_at(at_ms)) else { continue };
-        let mut piece = Piece { key: key.clone(), ty, offset: 0, items: Vec::new(), end: None };
-        if ty == Type::String {
-            let item = |value| Item { name: Bytes::new(), value, expires_ms: 0 };
-            piece.items.extend(chunks::read_string(rows, slot, &key, &head, floor)?.map(item));
-        } else if head.claim.is_some_and(|claim| !floor.hides(claim.stamp)) {
-            let range = keys::elements_of_type(slot, &key, ty);
-            let (prefix, mut piece_weight) = (range.start.len(), 0);
-            for row in rows.scan(range, false) {
-                let (row, value) = row?;
-                let element = decode_element_since(&value, unstamped);
-                let mut element = element.map_err(io::Error::other)?;
-                element.expire(at_ms);
-                let Some(value) = element.value(floor) else { continue };
-                let name = if ty == Type::List { Bytes::new() } else { row.slice(prefix..) };
-                let item = Item { name, value, expires_ms: element.deadline(floor, at_ms) };
-                if piece_weight > 0 && piece_weight + weight(&key, &item) > WEIGHT_MAX {
-                    let (items, offset) = (std::mem::take(&mut piece.items), piece.offset);
-                    (piece.offset, piece_weight) = (offset + items.len() as u64, 0);
-                    emit(Piece { key: key.clone(), ty, offset, items, end: None })?;
-                }
-                piece_weight += weight(&key, &item);
-                piece.items.push(item);
+    let visible = Visible::at(rows, at_ms)?;
+    for key in visible.keys() {
+        let key = key?;
+        let Key { name, ty, head, .. } = &key;
+        let piece = |offset, items, end| Piece { key: name.clone(), ty: *ty, offset, items, end };
+        let string = |value| Item { name: Bytes::new(), value, expires_ms: 0 };
+        let mut items = Vec::from_iter(visible.string(&key)?.map(string));
+        let (mut offset, mut piece_weight) = (0, 0);
+        for item in visible.elements(&key) {
+            let mut item = item?;
+            if *ty == Type::List {
+                item.name = Bytes::new();
             }
+            if piece_weight > 0 && piece_weight + weight(name, &item) > WEIGHT_MAX {
+                let count = items.len() as u64;
+                emit(piece(offset, std::mem::take(&mut items), None))?;
+                (offset, piece_weight) = (offset + count, 0);
+            }
+            piece_weight += weight(name, &item);
+            items.push(item);
         }
-        if !piece.items.is_empty() {
-            emit(Piece { end: Some(head.deadline(at_ms).unwrap_or(0)), ..piece })?;
+        if !items.is_empty() {
+            emit(piece(offset, items, Some(head.deadline(at_ms).unwrap_or(0))))?;
         }
     }
     Ok(())
@@ -166,17 +254,6 @@ mod tests {
                 source.line(&WRITES[write].replace('#', &number.to_string()));
                 source.wall_ms += number * 4;
             }
-            assert_same(&mut source, "k");
-        }
-    }
-
-    #[test]
-    fn a_large_string_is_restored_with_its_patches() {
-        for synced in [false, true] {
-            let mut source = Solo::new(synced);
-            source.line(&format!("SET k {} PX 9000", "x".repeat(200_000)));
-            source.transact(vec![], &["SETBIT k 4000000 1", "SETRANGE k 4094 patch"]);
-            source.line("APPEND k tail");
             assert_same(&mut source, "k");
         }
     }

@@ -1,5 +1,6 @@
-//! What archives mean for a node: the log that it retains for them, and their state in its report
-//! and metrics. All of it comes from replicated rows, so it survives restarts and leader changes.
+//! What archives and exports mean for a node: the log that it retains for them, and their state in
+//! its report and metrics. All of it comes from replicated rows, so it survives restarts and leader
+//! changes.
 
 use crate::process::backlog::Backlog;
 use flotilla_base::clock;
@@ -50,6 +51,7 @@ pub(super) fn statuses(groups: &[Arc<Group>]) -> Vec<ArchiveStatus> {
         lag_max_seconds: hold.lag_max_ms as f64 / 1e3,
         gaps: hold.gaps,
         needs_base: hold.needs_base,
+        export: hold.export,
     }))
 }
 
@@ -60,7 +62,12 @@ pub(super) fn restoring(groups: &[Arc<Group>]) -> Vec<GroupId> {
 }
 
 pub(super) fn set_gauges(groups: &[Arc<Group>]) {
-    let all = statuses(groups);
+    let (exports, all): (Vec<_>, Vec<_>) = statuses(groups).into_iter().partition(|it| it.export);
+    let lag = exports.iter().map(|export| export.lag_seconds).fold(0.0, f64::max);
+    let gaps: u64 = exports.iter().map(|export| export.gaps).sum();
+    metrics::gauge!("flotilla_exports").set(exports.len() as f64);
+    metrics::gauge!("flotilla_export_lag_seconds").set(lag);
+    metrics::gauge!("flotilla_export_gaps").set(gaps as f64);
     let lag = all.iter().map(|archive| archive.lag_seconds).fold(0.0, f64::max);
     let gaps: u64 = all.iter().map(|archive| archive.gaps).sum();
     let without_base = all.iter().filter(|archive| archive.needs_base).count();

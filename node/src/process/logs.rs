@@ -174,7 +174,7 @@ impl Stores {
         let lags = group.raft.lags();
         let floors = [
             (upkeep::link_floor(&self.places, group)?, "a linked cluster"),
-            (archives::floor(group)?, "an archive"),
+            (archives::floor(group)?, "an archive or an export"),
             (lags.log, "a lagging replica or syncer"),
             (lags.snapshot, "a replica that is receiving a snapshot"),
         ];

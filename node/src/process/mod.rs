@@ -205,7 +205,9 @@ impl Node {
         };
         let mut own_pd = None;
         if standalone {
-            let map = standalone::map(&config, &addresses, identity.partitions());
+            let mut map = standalone::map(&config, &addresses, identity.partitions());
+            // Exports tell standalone nodes apart by it, as these share one cluster id and name.
+            map.directories.insert(config.name.clone(), identity.directory);
             integrity.admit_added(standalone::database_replicas()).map_err(|source| {
                 StartError::Directory { dir: config.dir.display().to_string(), source }
             })?;

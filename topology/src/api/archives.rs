@@ -1,4 +1,4 @@
-//! The state of continuous archives, as group leaders record it.
+//! The state of continuous archives and exports, as group leaders record it.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,9 @@ pub struct ArchiveStatus {
     pub gaps: u64,
     /// Its newest entries cannot be restored until a base is complete.
     pub needs_base: bool,
+    /// It is an export, whose base is a snapshot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub export: bool,
 }
 
 impl ArchiveStatus {

@@ -1,19 +1,18 @@
 //! The process that writes an archive: it polls all groups in rounds, and takes bases meanwhile.
 
 use super::catalog::{Base, CATALOG, Catalog, ChainState};
-use super::poll::{GROUP_TIMEOUT, Polled, poll};
 use super::segment::{Part, Segment};
-use crate::cluster::{self, Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::cluster::{self, Cluster};
 use crate::error::{Error, Result, blocking};
+use crate::log::{self, GROUP_TIMEOUT, POLLS_AT_ONCE, Tail, Warnings};
 use crate::manifest::Manifest;
 use crate::store::Store;
 use crate::time::format_time;
 use crate::{base, file};
 use flotilla_base::clock::wall_ms;
-use flotilla_group::messages::backup::{Answer, Hold, LABEL_BYTES_MAX, Step};
+use flotilla_group::messages::backup::{Hold, Step};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
-use flotilla_topology::ids::GroupId;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,16 +20,8 @@ use tokio::sync::mpsc;
 
 /// A segment is closed at this many bytes of entries.
 const SEGMENT_BYTES: usize = 16 << 20;
-/// Groups that are polled at the same time, each with up to 4 MiB.
-const POLLS_AT_ONCE: usize = 16;
-/// How often the holds are moved. Each is a log entry.
-const HOLD_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the map is fetched, to find new and dropped namespaces.
-const MAP_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a base that failed.
 const BASE_RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// A failure that persists is logged this often.
-const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The settings of an archive's writer.
 #[derive(Debug, Clone)]
@@ -65,32 +56,14 @@ pub async fn follow(
         bases,
         base: BaseState::Idle { not_before: Instant::now() },
         holds_moved: None,
-        warned: None,
-    };
-    let watch_map = async {
-        loop {
-            tokio::time::sleep(MAP_INTERVAL).await;
-            cluster.refresh().await;
-        }
+        warnings: Warnings::default(),
     };
     tokio::select! {
         ended = writer.run(stop) => ended?,
         () = run_tasks(cluster, store, queued, taken) => {}
-        () = watch_map => {}
+        () = cluster.watch_map() => {}
     }
     Ok(writer.catalog)
-}
-
-/// Removes an archive's holds from all groups. Returns how many groups had one.
-pub async fn release(cluster: &Cluster, archive: u64, dry_run: bool) -> Result<usize> {
-    let map = cluster.map();
-    let steps = map
-        .groups
-        .iter()
-        .map(|it| cluster.step(it.id, Step::Release { archive, dry_run }, LEADER_TIMEOUT));
-    let answers: Vec<Answer> =
-        stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).try_collect().await?;
-    Ok(answers.iter().filter(|answer| **answer == Answer::Done).count())
 }
 
 /// Reads or creates the catalog, and makes this process its writer.
@@ -195,7 +168,7 @@ struct Writer<'a> {
     base: BaseState,
     /// When the holds were last moved; `None` if they are to be moved in the next round.
     holds_moved: Option<Instant>,
-    warned: Option<Instant>,
+    warnings: Warnings,
 }
 
 impl Writer<'_> {
@@ -211,7 +184,7 @@ impl Writer<'_> {
                 Ok(false) => self.options.interval,
                 Err(error @ (Error::Refused(_) | Error::Damaged { .. })) => return Err(error),
                 Err(error) => {
-                    self.warn(&error);
+                    self.warnings.retrying(&error);
                     self.options.interval
                 }
             };
@@ -223,13 +196,6 @@ impl Writer<'_> {
         }
         self.holds_moved = None;
         self.round(failed).await.map(drop)
-    }
-
-    fn warn(&mut self, error: &Error) {
-        if self.warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-            self.warned = Some(Instant::now());
-            tracing::warn!(%error, "the archive is falling behind; retrying");
-        }
     }
 
     /// Returns whether a group has more entries at once.
@@ -268,17 +234,9 @@ impl Writer<'_> {
         self.store.write(CATALOG, file::to_json(&self.catalog)).await
     }
 
-    fn hold(&self, index: u64, complete_ms: u64, needs_base: bool) -> Step {
-        let location = self.store.location();
-        Step::Hold(Hold {
-            archive: self.catalog.id,
-            label: location[..location.floor_char_boundary(LABEL_BYTES_MAX)].to_owned(),
-            index,
-            complete_ms,
-            lag_max_ms: u64::try_from(self.options.lag_max.as_millis()).unwrap_or(u64::MAX),
-            gaps: self.catalog.gaps_total,
-            needs_base,
-        })
+    fn new_hold(&self) -> Hold {
+        let hold = log::new_hold(self.catalog.id, self.store.location(), self.options.lag_max);
+        Hold { gaps: self.catalog.gaps_total, ..hold }
     }
 
     /// Gives each archived group an open chain, and ends the others. Returns whether a chain was
@@ -301,26 +259,25 @@ impl Writer<'_> {
                 .await;
             self.catalog.end_chain(chain.id, ChainState::Dropped, wall_ms());
         }
-        let hold = self.hold(0, wall_ms(), true);
-        let starts = wanted.into_iter().map(|(group, name)| {
-            let step = cluster.step(group, hold.clone(), GROUP_TIMEOUT);
-            async move { (group, name, step.await) }
-        });
-        let answers: Vec<_> = stream::iter(starts).buffered(GROUPS_AT_ONCE).collect().await;
+        let groups: Vec<_> = wanted.keys().copied().collect();
+        let answers = log::hold(cluster, &groups, &self.new_hold(), GROUP_TIMEOUT).await;
         let (mut started, mut is_whole) = (false, true);
-        for (group, name, answer) in answers {
+        // A new archive that the cluster refuses will not work later either.
+        if self.catalog.last_chain == 0
+            && let Some(Err(error)) = answers.iter().find(|it| matches!(it, Err(Error::Refused(_))))
+        {
+            // If this fails, the status reports the holds as late.
+            let _ = log::release(cluster, archive, false).await;
+            return Err(error.clone());
+        }
+        for ((group, name), answer) in wanted.into_iter().zip(answers) {
             match answer {
-                Ok(Answer::At(position)) => {
+                Ok(position) => {
                     self.catalog.start_chain(group, name, position);
                     started = true;
                 }
-                Ok(_) => return Err(unexpected()),
-                // A new archive that the cluster refuses will not work later either.
-                Err(error @ Error::Refused(_)) if self.catalog.last_chain == 0 => {
-                    return Err(error);
-                }
                 Err(error) => {
-                    self.warn(&error);
+                    self.warnings.retrying(&error);
                     is_whole = false;
                 }
             }
@@ -378,17 +335,18 @@ impl Writer<'_> {
     async fn poll_all(&mut self) -> Result<bool> {
         let (cluster, archive) = (self.cluster, self.catalog.id);
         let chains: Vec<_> = self.catalog.open_chains().cloned().collect();
-        let polls =
-            chains.iter().map(|chain| async move { (chain, poll(cluster, archive, chain).await) });
+        let polls = chains.iter().map(|chain| async move {
+            (chain, log::poll(cluster, (archive, chain.group), chain.end(), GROUP_TIMEOUT).await)
+        });
         let mut polls = stream::iter(polls).buffer_unordered(POLLS_AT_ONCE);
         let (mut parts, mut pending_bytes, mut any_more) = (Vec::new(), 0, false);
         while let Some((chain, polled)) = polls.next().await {
             match polled {
-                Ok(Polled::Part { part, bytes, more }) => {
-                    parts.push(part);
+                Ok(Some(Tail { end, entries, bytes, more })) => {
+                    parts.push(Part { chain: chain.id, end, entries });
                     (pending_bytes, any_more) = (pending_bytes + bytes, any_more || more);
                 }
-                Ok(Polled::Gap) => {
+                Ok(None) => {
                     tracing::error!(
                         group = %chain.group, namespace = chain.namespace,
                         since = format_time(chain.complete_ms),
@@ -397,7 +355,7 @@ impl Writer<'_> {
                     self.catalog.end_chain(chain.id, ChainState::Broken, wall_ms());
                     any_more = true;
                 }
-                Err(error) => self.warn(&error),
+                Err(error) => self.warnings.retrying(&error),
             }
             if pending_bytes >= SEGMENT_BYTES {
                 self.store_parts(std::mem::take(&mut parts)).await?;
@@ -430,18 +388,16 @@ impl Writer<'_> {
 
     /// Lets the groups purge what the stored catalog lists, and reports the lag to them.
     async fn move_holds(&mut self) {
-        let interval = HOLD_INTERVAL.min(self.options.lag_max / 4);
+        let interval = log::hold_interval(self.options.lag_max);
         if self.holds_moved.is_some_and(|at| at.elapsed() < interval) {
             return;
         }
-        let hold = |it: &super::Chain| -> (GroupId, Step) {
-            (it.group, self.hold(it.last.index, it.complete_ms, !self.catalog.has_base_for(it)))
-        };
-        let holds: Vec<_> = self.catalog.open_chains().map(hold).collect();
-        let steps =
-            holds.into_iter().map(|(group, step)| self.cluster.step(group, step, GROUP_TIMEOUT));
-        // A hold that is not moved only retains more of the log, until the next time.
-        stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).count().await;
+        let holds = self.catalog.open_chains().map(|chain| {
+            let (index, complete_ms) = (chain.last.index, chain.complete_ms);
+            let needs_base = !self.catalog.has_base_for(chain);
+            (chain.group, Hold { index, complete_ms, needs_base, ..self.new_hold() })
+        });
+        log::move_holds(self.cluster, holds.collect()).await;
         self.holds_moved = Some(Instant::now());
     }
 }

@@ -14,9 +14,8 @@
 
 mod catalog;
 mod follow;
-mod poll;
 mod segment;
 
 pub use catalog::{Base, Catalog, Chain, ChainState, Gap};
-pub use follow::{Options, follow, release};
+pub use follow::{Options, follow};
 pub use segment::{Part, Segment};

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long a group may be without a leader before a backup or a restore gives up.
-pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+pub const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Groups that are sent small requests at the same time.
 pub(crate) const GROUPS_AT_ONCE: usize = 32;
 /// How long a node may take to answer. A leader gives up on a write before that.
@@ -35,6 +35,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ATTEMPTS_PER_MAP: usize = 10;
 /// How long such a request waits for the map: groups serve without PD.
 const MAP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a follower fetches the map, to find moved replicas and new or dropped namespaces.
+const MAP_INTERVAL: Duration = Duration::from_secs(1);
 
 enum Route {
     Members { pd: PdClient, tls: Tls, clients: Mutex<BTreeMap<String, Client>> },
@@ -106,9 +108,17 @@ impl Cluster {
     }
 
     /// Fetches the map again, and keeps the old one if that fails.
-    pub(crate) async fn refresh(&self) {
+    pub async fn refresh(&self) {
         if let Ok(Ok(map)) = tokio::time::timeout(MAP_TIMEOUT, self.route.fetch_map()).await {
             *self.map.lock() = Arc::new(map);
+        }
+    }
+
+    /// Keeps the map current. It never returns.
+    pub async fn watch_map(&self) {
+        loop {
+            tokio::time::sleep(MAP_INTERVAL).await;
+            self.refresh().await;
         }
     }
 
@@ -221,7 +231,7 @@ impl Cluster {
 }
 
 /// The groups of a namespace, in the order of their slots.
-pub(crate) fn groups_of<'m>(map: &'m ClusterMap, namespace: &NamespaceInfo) -> Vec<&'m GroupInfo> {
+pub fn groups_of<'m>(map: &'m ClusterMap, namespace: &NamespaceInfo) -> Vec<&'m GroupInfo> {
     let mut groups: Vec<_> = map.groups.iter().filter(|it| it.namespace == namespace.id).collect();
     groups.sort_by_key(|group| group.slots.first);
     groups

@@ -92,8 +92,8 @@ impl Leader {
             1..=HOLDS_MAX => view.put(row, Hold::encode_all(&holds), Parts::NONE),
             _ => {
                 return refused(format!(
-                    "at most {HOLDS_MAX} archives may follow a namespace: end one with `flotilla \
-                     backup --release ID`"
+                    "at most {HOLDS_MAX} archives and exports may follow a namespace: `flotilla \
+                     status` lists them, and `--release ID` ends one"
                 ));
             }
         }

@@ -1,4 +1,5 @@
-//! Archives and unfinished restores in the status. Groups store both, and their leaders report them.
+//! Archives, exports and unfinished restores in the status. Groups store them, and their leaders
+//! report them.
 
 use crate::state::State;
 use flotilla_topology::api::{ArchiveStatus, NodeReport};
@@ -33,11 +34,13 @@ impl State {
 }
 
 fn named(archive: &ArchiveStatus) -> String {
-    format!("archive {} at {:?}", archive.id, archive.location)
+    let kind = if archive.export { "export" } else { "archive" };
+    format!("{kind} {} at {:?}", archive.id, archive.location)
 }
 
 fn notice(archive: &ArchiveStatus) -> String {
     let state = match archive.needs_base {
+        true if archive.export => "is taking a snapshot".to_owned(),
         true => "is taking a base".to_owned(),
         false => format!("is at most {:.0} s behind", archive.lag_seconds.ceil()),
     };
@@ -45,21 +48,21 @@ fn notice(archive: &ArchiveStatus) -> String {
 }
 
 fn problem(archive: &ArchiveStatus) -> Option<String> {
+    let (command, remedy) = match archive.export {
+        true => ("export", "its files are out of date until its new snapshot is complete"),
+        false => ("backup", "later writes can be restored once its new base is complete"),
+    };
     if archive.lag_seconds > archive.lag_max_seconds {
         return Some(format!(
-            "{} is {:.0} s behind: check its `flotilla backup --follow`, or end it with `flotilla \
-             backup --release {}`",
+            "{} is {:.0} s behind: check its `flotilla {command} --follow`, or end it with \
+             `flotilla {command} --release {}`",
             named(archive),
             archive.lag_seconds,
             archive.id
         ));
     }
-    (archive.needs_base && archive.gaps > 0).then(|| {
-        format!(
-            "{} has a gap: later writes can be restored once its new base is complete",
-            named(archive)
-        )
-    })
+    let has_gap = archive.needs_base && archive.gaps > 0;
+    has_gap.then(|| format!("{} has a gap: {remedy}", named(archive)))
 }
 
 #[cfg(test)]
@@ -75,11 +78,14 @@ mod tests {
             lag_max_seconds: 120.0,
             gaps,
             needs_base,
+            export: false,
         };
         assert_eq!(problem(&archive(9.0, 0, true)), None);
         assert_eq!(problem(&archive(9.0, 1, false)), None);
         assert!(problem(&archive(9.0, 1, true)).unwrap().contains("has a gap"));
         let both = ArchiveStatus::combine([archive(1.0, 0, false), archive(121.0, 0, false)]);
         assert!(problem(&both[0]).unwrap().contains(r#""/b\n" is 121 s behind"#));
+        let export = ArchiveStatus { export: true, ..archive(121.0, 0, false) };
+        assert!(problem(&export).unwrap().ends_with("`flotilla export --release 0a`"));
     }
 }

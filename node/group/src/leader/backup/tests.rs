@@ -96,11 +96,11 @@ fn a_key_that_expires_between_its_pieces_is_gone_as_a_whole() {
 fn the_number_of_holds_is_limited() {
     let mut solo = Solo::new(true);
     let hold = |archive| Step::Hold(Hold { archive, ..Hold::default() });
-    for archive in [1, 2, 3, 4, 4] {
+    for archive in (1..=8).chain([8]) {
         assert_eq!(step(&mut solo, hold(archive)), Answer::Done);
     }
-    assert!(is_refused(step(&mut solo, hold(5)), "at most 4"));
-    for archive in 1..=4 {
+    assert!(is_refused(step(&mut solo, hold(9)), "at most 8"));
+    for archive in 1..=8 {
         assert_eq!(step(&mut solo, Step::Release { archive, dry_run: false }), Answer::Done);
     }
     assert_eq!(step(&mut solo, Step::Release { archive: 1, dry_run: false }), Answer::Gone);

@@ -11,13 +11,13 @@ use flotilla_model::view::Rows;
 use std::io;
 
 const VERSION: u8 = 1;
-/// Archives that may follow one group.
-pub const HOLDS_MAX: usize = 4;
+/// Archives and exports that may follow one group.
+pub const HOLDS_MAX: usize = 8;
 /// The longest label of an archive.
 pub const LABEL_BYTES_MAX: usize = 256;
 
-/// How far an archive has stored a group's log. Every replica retains the rest, within the backlog
-/// budget.
+/// How far an archive or an export has stored a group's log. Every replica retains the rest, within
+/// the backlog budget.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hold {
     /// The archive's random id.
@@ -34,6 +34,8 @@ pub struct Hold {
     pub gaps: u64,
     /// It has no base yet from which this group's current log continues.
     pub needs_base: bool,
+    /// It belongs to an export, not to an archive.
+    pub export: bool,
 }
 
 impl Hold {
@@ -47,6 +49,7 @@ impl Hold {
             out.put_varint(number);
         }
         out.put_bool(self.needs_base);
+        out.put_bool(self.export);
     }
 
     pub(super) fn take(input: &mut Decoder<'_>) -> Result<Hold, DecodeError> {
@@ -58,6 +61,7 @@ impl Hold {
             lag_max_ms: input.varint()?,
             gaps: input.varint()?,
             needs_base: input.bool()?,
+            export: input.bool()?,
         })
     }
 
@@ -164,9 +168,10 @@ mod tests {
             lag_max_ms: 4,
             gaps: 5,
             needs_base: true,
+            export: false,
         };
         let bytes = Hold::encode_all(std::slice::from_ref(&hold));
-        assert_eq!(bytes, b"\x01\x01\0\0\0\0\0\0\0\x09\x01d\x02\x03\x04\x05\x01"[..]);
+        assert_eq!(bytes, b"\x01\x01\0\0\0\0\0\0\0\x09\x01d\x02\x03\x04\x05\x01\0"[..]);
         assert_eq!(Hold::decode_all(&bytes), Ok(vec![hold]));
         let progress =
             Progress { source: 1, at_ms: 2, attempt: 3, batches: 4, checksum: 5, loading: true };

@@ -1,0 +1,243 @@
+//! Follows the committed log of a group, for archives and exports.
+//!
+//! A follower is no member of the group. It pulls applied entries at its own pace, and stores a
+//! [`Hold`] in the group, from which on all replicas retain their logs within the backlog budget.
+
+use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::error::{Error, Result};
+use flotilla_base::codec::DecodeError;
+use flotilla_group::messages::backup::{
+    Answer, Call, Hold, LABEL_BYTES_MAX, Position, SAVED_KINDS, Step,
+};
+use flotilla_model::entry::{Entry, RowOp};
+use flotilla_raft::log::{Record, RecordKind};
+use flotilla_topology::ids::{GroupId, LogId};
+use futures::{StreamExt, TryStreamExt, stream};
+use std::time::{Duration, Instant};
+
+/// A group without a leader holds up a round for about this long.
+pub const GROUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Groups that are polled at the same time.
+pub const POLLS_AT_ONCE: usize = 16;
+/// How often holds are moved. Each move is a log entry.
+const HOLD_INTERVAL: Duration = Duration::from_secs(10);
+/// A failure that persists is logged this often.
+const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// One poll reads about so many bytes at most.
+const POLL_BYTES: usize = 4 << 20;
+/// No entry is larger: it must fit a message between replicas.
+const ENTRY_BYTES_MAX: usize = flotilla_net::transport::PAYLOAD_BYTES_MAX;
+
+/// Consecutive entries of a group's log.
+#[derive(Debug, Clone, Default)]
+pub struct Tail {
+    /// The position after them.
+    pub end: Position,
+    /// Those that took effect on rows that a backup holds, with their log indexes. Their
+    /// operations on other rows, and their messages, are left out.
+    pub entries: Vec<(u64, Entry)>,
+    /// The bytes of all of them in the log.
+    pub bytes: usize,
+    /// Whether the group has more.
+    pub more: bool,
+}
+
+/// Reads the entries after a position, for the follower with this id. `None` is a gap: no replica
+/// has the next entry any more, or the group lacks the follower's hold.
+pub async fn poll(
+    cluster: &Cluster,
+    (follower, group): (u64, GroupId),
+    from: Position,
+    timeout: Duration,
+) -> Result<Option<Tail>> {
+    let mut tail = Tail { end: from, ..Tail::default() };
+    loop {
+        let fetched = fetch(cluster, (follower, group), tail.end.log_id, timeout).await;
+        // What was read before a failure is kept. The next poll meets the failure again.
+        let (records, complete_ms) = match fetched {
+            Ok(Some(fetched)) => fetched,
+            _ if tail.more => return Ok(Some(tail)),
+            Ok(None) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        for record in &records {
+            if record.id.index != tail.end.log_id.index + 1 {
+                return Err(unexpected());
+            }
+            take(&mut tail, record).map_err(|error| {
+                Error::Refused(format!("entry {} of group {group}: {error}", record.id))
+            })?;
+        }
+        tail.end.time_ms = tail.end.time_ms.max(complete_ms);
+        tail.more = complete_ms == 0 && !records.is_empty();
+        if !tail.more || tail.bytes >= POLL_BYTES {
+            return Ok(Some(tail));
+        }
+    }
+}
+
+/// The entries after a position, and the time that they complete or 0; `None` if there is a gap.
+async fn fetch(
+    cluster: &Cluster,
+    (archive, group): (u64, GroupId),
+    after: LogId,
+    timeout: Duration,
+) -> Result<Option<(Vec<Record>, u64)>> {
+    let call = |offset, any_replica| Call::Log { archive, group, after, offset, any_replica };
+    let (mut answer, mut node) = cluster.at_leader(group, &call(0, false), timeout).await?;
+    // A leader that has started from a snapshot lacks entries that older replicas still hold.
+    let mut others = cluster.replicas(group).into_iter();
+    while answer == Answer::Gone {
+        let Some(other) = others.next() else { return Ok(None) };
+        if let Ok(found) = cluster.call(&other, &call(0, true)).await
+            && matches!(&found, Answer::Log { records, .. } if !records.is_empty())
+        {
+            (answer, node) = (found, other);
+        }
+    }
+    let mut start = Vec::new();
+    loop {
+        let Answer::Log { mut records, partial, complete_ms } = answer else {
+            return Err(Error::Unreachable(format!("node {node} stopped sending a large entry")));
+        };
+        if let Some(first) = records.first_mut().filter(|_| partial || !start.is_empty()) {
+            start.extend_from_slice(&first.payload);
+            if !partial {
+                first.payload = std::mem::take(&mut start).into();
+            }
+        }
+        if !partial {
+            return Ok(Some((records, complete_ms)));
+        } else if records.is_empty() || start.len() > ENTRY_BYTES_MAX {
+            return Err(unexpected());
+        }
+        answer = cluster.call(&node, &call(start.len() as u64, true)).await?;
+    }
+}
+
+/// Adds the next record of the log to a tail, by the same sequence guard as a replica.
+fn take(tail: &mut Tail, record: &Record) -> std::result::Result<(), DecodeError> {
+    let Tail { end, entries, bytes, .. } = tail;
+    *bytes += record.bytes();
+    match record.kind {
+        RecordKind::Membership => {}
+        RecordKind::Blank => end.guard.blank(record.id.term),
+        RecordKind::Normal => {
+            let mut entry = Entry::decode(&record.payload)?;
+            if end.guard.admit(record.id.term, entry.header.evaluation) {
+                // The group's clock never falls, so no later entry has an earlier millisecond.
+                end.time_ms = end.time_ms.max(entry.header.clock.ms().saturating_sub(1));
+                entry.ops.retain(is_saved);
+                if !entry.ops.is_empty() {
+                    entries.push((record.id.index, entry));
+                }
+            }
+        }
+    }
+    end.log_id = record.id;
+    Ok(())
+}
+
+fn is_saved(op: &RowOp) -> bool {
+    match op {
+        RowOp::Put { key, .. } | RowOp::Delete { key } => {
+            key.first().is_some_and(|kind| SAVED_KINDS.contains(kind))
+        }
+        RowOp::DeleteRange { .. } => true,
+        RowOp::Message(_) => false,
+    }
+}
+
+/// A follower's hold at the start of the log, which [`hold`] creates.
+pub fn new_hold(follower: u64, location: &str, lag_max: Duration) -> Hold {
+    Hold {
+        archive: follower,
+        label: location[..location.floor_char_boundary(LABEL_BYTES_MAX)].to_owned(),
+        complete_ms: flotilla_base::clock::wall_ms(),
+        lag_max_ms: u64::try_from(lag_max.as_millis()).unwrap_or(u64::MAX),
+        needs_base: true,
+        ..Hold::default()
+    }
+}
+
+/// Creates a hold in each group. Returns the positions from which on their logs are retained.
+pub async fn hold(
+    cluster: &Cluster,
+    groups: &[GroupId],
+    hold: &Hold,
+    timeout: Duration,
+) -> Vec<Result<Position>> {
+    let steps = groups.iter().map(|group| async move {
+        match cluster.step(*group, Step::Hold(hold.clone()), timeout).await? {
+            Answer::At(position) => Ok(position),
+            _ => Err(unexpected()),
+        }
+    });
+    stream::iter(steps).buffered(GROUPS_AT_ONCE).collect().await
+}
+
+/// The time between two calls of [`move_holds`], which also report the follower's lag.
+pub fn hold_interval(lag_max: Duration) -> Duration {
+    HOLD_INTERVAL.min(lag_max / 4)
+}
+
+/// Lets groups purge their logs up to these holds.
+pub async fn move_holds(cluster: &Cluster, holds: Vec<(GroupId, Hold)>) {
+    let steps =
+        holds.into_iter().map(|(group, hold)| cluster.step(group, Step::Hold(hold), GROUP_TIMEOUT));
+    // A hold that is not moved only retains more of the log, until the next time.
+    stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).count().await;
+}
+
+/// Removes a follower's holds from all groups. Returns how many groups had one.
+pub async fn release(cluster: &Cluster, archive: u64, dry_run: bool) -> Result<usize> {
+    let map = cluster.map();
+    let steps = map
+        .groups
+        .iter()
+        .map(|it| cluster.step(it.id, Step::Release { archive, dry_run }, LEADER_TIMEOUT));
+    let answers: Vec<Answer> =
+        stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).try_collect().await?;
+    Ok(answers.iter().filter(|answer| **answer == Answer::Done).count())
+}
+
+/// Logs the failures that a follower retries, at a limited rate.
+#[derive(Debug, Default)]
+pub struct Warnings {
+    last: Option<Instant>,
+}
+
+impl Warnings {
+    /// Logs a failure, unless another one was logged lately.
+    pub fn retrying(&mut self, error: &Error) {
+        if self.last.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            self.last = Some(Instant::now());
+            tracing::warn!(%error, "falling behind the log; retrying");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_group::testing::Solo;
+
+    #[test]
+    fn only_entries_that_took_effect_on_saved_rows_are_archived() {
+        let mut solo = Solo::new(false);
+        for line in ["SET a 1 PX 5000", "PUBLISH news hi", "SET b 2"] {
+            solo.line(line);
+        }
+        let mut tail = Tail::default();
+        let [first, message, last] = &solo.log[..] else { panic!("{:?}", solo.log) };
+        // The early copy of the last entry is out of sequence.
+        let entries = [None, Some(first), Some(last), Some(message), Some(last)];
+        for (index, entry) in (1..).zip(entries) {
+            let kind = if entry.is_some() { RecordKind::Normal } else { RecordKind::Blank };
+            let payload = entry.map(Entry::encode).unwrap_or_default();
+            take(&mut tail, &Record { id: LogId { term: 1, index }, kind, payload }).unwrap();
+        }
+        let kept: Vec<_> = tail.entries.iter().map(|(index, it)| (*index, it.ops.len())).collect();
+        assert_eq!((kept, tail.end.log_id.index), (vec![(2, 1), (5, 1)], 5));
+    }
+}

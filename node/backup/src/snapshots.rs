@@ -1,0 +1,152 @@
+//! Takes a snapshot of each of some groups at its leader, and reads its rows.
+//!
+//! All snapshots are taken before any is read, so their times are close together however long the
+//! reading takes. Nothing is written to the cluster.
+
+use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::error::{Error, Result};
+use crate::progress::{Phase, Report};
+use bytes::Bytes;
+use flotilla_group::messages::backup::{Answer, Call, Position};
+use flotilla_model::view::Row;
+use flotilla_topology::api::{GroupInfo, NamespaceInfo};
+use flotilla_topology::ids::GroupId;
+use futures::{StreamExt, TryStreamExt, future, stream};
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Groups that are copied at the same time.
+const COPIES_AT_ONCE: usize = 4;
+/// Snapshots that are taken of one group, if its nodes keep failing.
+const SNAPSHOTS_MAX: usize = 4;
+/// A node releases a snapshot that is not renewed for a minute.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Passes a snapshot of each group to `copy`, and returns its results. If a node fails meanwhile,
+/// `copy` is called again with a new snapshot of that group. `id` is a random number.
+pub async fn copy_all<T>(
+    cluster: &Cluster,
+    (id, groups): (u64, &[(&NamespaceInfo, &GroupInfo)]),
+    report: Report<'_>,
+    copy: impl AsyncFn(&GroupInfo, Reader<'_>) -> Result<T>,
+) -> Result<BTreeMap<GroupId, T>> {
+    let (open, rows) = Default::default();
+    let session = Session { cluster, id, report, open, rows };
+    let copied = tokio::select! {
+        copied = session.copy_all(groups, &copy) => copied,
+        () = session.keep_renewing() => unreachable!("it renews for ever"),
+    };
+    let left: Vec<GroupId> = session.open.borrow().keys().copied().collect();
+    stream::iter(left).for_each_concurrent(GROUPS_AT_ONCE, |group| session.close(group)).await;
+    copied
+}
+
+/// Reads the rows of one snapshot, in order.
+pub struct Reader<'s> {
+    /// Where in the group's log the snapshot was taken.
+    pub position: Position,
+    session: &'s Session<'s>,
+    group: GroupId,
+    node: String,
+    /// The key of the next row; `None` after the last.
+    from: Option<Bytes>,
+}
+
+impl Reader<'_> {
+    /// About a mebibyte of further rows; `None` after the last.
+    pub async fn next_rows(&mut self) -> Result<Option<Vec<Row>>> {
+        let Some(from) = self.from.take() else { return Ok(None) };
+        let (session, node) = (self.session, &self.node);
+        let call = Call::Rows { session: session.id, group: self.group, from };
+        match session.cluster.call(node, &call).await? {
+            Answer::Rows { rows, next } => {
+                self.from = next;
+                session.rows.set(session.rows.get() + rows.len() as u64);
+                (session.report)(Phase::Copying, session.rows.get(), None);
+                Ok(Some(rows))
+            }
+            Answer::Gone => Err(Error::Unreachable(format!("node {node} has lost the snapshot"))),
+            _ => Err(unexpected()),
+        }
+    }
+}
+
+struct Session<'a> {
+    cluster: &'a Cluster,
+    id: u64,
+    report: Report<'a>,
+    /// The node and the position of each snapshot that is open.
+    open: RefCell<BTreeMap<GroupId, (String, Position)>>,
+    rows: Cell<u64>,
+}
+
+fn in_namespace(namespace: &NamespaceInfo, error: Error) -> Error {
+    error.within(&format!("cannot copy namespace `{}`: ", namespace.spec.name), "")
+}
+
+impl Session<'_> {
+    async fn copy_all<T>(
+        &self,
+        groups: &[(&NamespaceInfo, &GroupInfo)],
+        copy: &impl AsyncFn(&GroupInfo, Reader<'_>) -> Result<T>,
+    ) -> Result<BTreeMap<GroupId, T>> {
+        let opened = stream::iter(groups).map(|(namespace, group)| async move {
+            self.open(group.id).await.map_err(|error| in_namespace(namespace, error))
+        });
+        opened.buffer_unordered(GROUPS_AT_ONCE).try_collect::<()>().await?;
+        let copied = stream::iter(groups).map(|(namespace, group)| async move {
+            let copied = self.copy(group, copy).await;
+            Ok::<_, Error>((group.id, copied.map_err(|error| in_namespace(namespace, error))?))
+        });
+        copied.buffer_unordered(COPIES_AT_ONCE).try_collect().await
+    }
+
+    async fn open(&self, group: GroupId) -> Result<()> {
+        let call = Call::Open { session: self.id, group };
+        let (answer, node) = self.cluster.at_leader(group, &call, LEADER_TIMEOUT).await?;
+        let Answer::At(position) = answer else { return Err(unexpected()) };
+        self.open.borrow_mut().insert(group, (node, position));
+        Ok(())
+    }
+
+    async fn close(&self, group: GroupId) {
+        let Some((node, _)) = self.open.borrow_mut().remove(&group) else { return };
+        // If this fails, the node releases the snapshot by itself.
+        let _ = self.cluster.call(&node, &Call::Close { session: self.id, group }).await;
+    }
+
+    async fn keep_renewing(&self) {
+        let call = Call::Renew { session: self.id };
+        loop {
+            tokio::time::sleep(RENEW_INTERVAL).await;
+            let nodes: BTreeSet<String> =
+                self.open.borrow().values().map(|it| it.0.clone()).collect();
+            // A snapshot that is lost is taken again when its turn comes.
+            let calls = future::join_all(nodes.iter().map(|node| self.cluster.call(node, &call)));
+            let _ = tokio::time::timeout(RENEW_INTERVAL, calls).await;
+        }
+    }
+
+    async fn copy<T>(
+        &self,
+        info: &GroupInfo,
+        copy: &impl AsyncFn(&GroupInfo, Reader<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let (group, mut taken) = (info.id, 1);
+        loop {
+            let (node, position) = self.open.borrow()[&group].clone();
+            let reader = Reader { position, session: self, group, node, from: Some(Bytes::new()) };
+            let copied = copy(info, reader).await;
+            self.close(group).await;
+            match copied {
+                Err(Error::Unreachable(why)) if taken < SNAPSHOTS_MAX => {
+                    tracing::warn!(%group, why, "taking another snapshot");
+                    taken += 1;
+                    self.open(group).await?;
+                }
+                copied => return copied,
+            }
+        }
+    }
+}
