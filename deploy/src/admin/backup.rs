@@ -4,7 +4,7 @@ pub mod access;
 
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
-use access::{Bars, Connection, S3Args, exit};
+use access::{Bars, Common, Pace, S3Args, exit};
 use clap::{ArgGroup, Args};
 use flotilla_backup::archive::{self, Options};
 use flotilla_backup::cluster::{self, Cluster};
@@ -12,15 +12,12 @@ use flotilla_backup::inspect::{self, Summary};
 use flotilla_backup::manifest::Manifest;
 use flotilla_backup::point::Source;
 use flotilla_backup::store::Store;
-use flotilla_backup::{Error, base};
+use flotilla_backup::{Error, base, log};
 use flotilla_topology::database::join_names;
 use humantime::parse_duration;
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
-
-/// The shortest `--interval`. Each round asks every group and writes the catalog.
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Arguments of `flotilla backup`.
 #[derive(Debug, Args)]
@@ -43,35 +40,22 @@ pub struct BackupArgs {
     /// Keep running, and write a continuous archive from which any time can be restored.
     #[arg(long, requires = "out", conflicts_with = "verify")]
     pub follow: bool,
-    /// How often an archive stores new writes.
-    #[arg(long, default_value = "1s", value_parser = parse_duration, requires = "follow")]
-    interval: Duration,
+    #[command(flatten)]
+    pace: Pace,
     /// How often an archive takes a new base. A restore replays the log since the last one.
     #[arg(long, default_value = "24h", value_parser = parse_duration, requires = "follow")]
     base_every: Duration,
     /// Delete what is needed only to restore times older than this. Default: delete nothing.
     #[arg(long, value_parser = parse_duration, requires = "follow")]
     keep: Option<Duration>,
-    /// The lag of an archive from which `flotilla status` reports a problem.
-    #[arg(long, default_value = "2m", value_parser = parse_duration, requires = "follow")]
-    max_lag: Duration,
     /// Stop retaining logs for the archive with this id, after its writer has stopped for good.
-    #[arg(long, value_name = "ID", group = "what", value_parser = archive_id,
+    #[arg(long, value_name = "ID", group = "what", value_parser = access::follower_id,
         conflicts_with_all = ["out", "verify", "list"])]
     release: Option<u64>,
-    /// Print as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     s3: S3Args,
     #[command(flatten)]
-    connection: Connection,
-}
-
-fn archive_id(text: &str) -> Result<u64, String> {
-    let hint =
-        "expected an archive's id, as `flotilla status` and `flotilla backup --list` show it";
-    u64::from_str_radix(text, 16).map_err(|_| hint.to_owned())
+    common: Common,
 }
 
 /// Runs `flotilla backup`.
@@ -133,8 +117,8 @@ async fn existing(
 }
 
 async fn back_up(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
-    let cluster = args.connection.open(false).await?;
-    if args.connection.dry_run() {
+    let cluster = args.common.open(false).await?;
+    if args.common.dry_run() {
         return dry_run(args, &cluster, out).await;
     }
     cluster::select(&cluster.map(), &args.namespace).map_err(exit)?;
@@ -155,7 +139,7 @@ async fn dry_run(args: &BackupArgs, cluster: &Cluster, out: &str) -> anyhow::Res
         changed = args.follow || existing(cluster, &store, &args.namespace).await?.is_none();
     }
     let names: Vec<&str> = chosen.iter().map(|it| it.spec.name.as_str()).collect();
-    if args.json {
+    if args.common.json {
         let plan =
             json!({ "changed": changed, "dry_run": true, "location": out, "namespaces": names });
         println!("{plan:#}");
@@ -169,53 +153,33 @@ async fn dry_run(args: &BackupArgs, cluster: &Cluster, out: &str) -> anyhow::Res
 }
 
 async fn follow(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
-    if args.interval < INTERVAL_MIN || args.interval > args.max_lag / 2 {
-        return Err(Exit::usage(
-            "--interval must be at least 100ms, and at most half of --max-lag",
-        ));
-    }
-    let mut stop = Stop::listen()?;
-    let cluster = args.connection.open(false).await?;
-    if args.connection.dry_run() {
+    args.pace.check()?;
+    let stop = Stop::listen()?;
+    let cluster = args.common.open(false).await?;
+    if args.common.dry_run() {
         return dry_run(args, &cluster, out).await;
     }
     cluster::select(&cluster.map(), &args.namespace).map_err(exit)?;
     let store = args.s3.open(out, true)?;
     let options = Options {
         namespaces: args.namespace.clone(),
-        interval: args.interval,
+        interval: args.pace.interval,
         base_every: args.base_every,
         keep: args.keep,
-        lag_max: args.max_lag,
+        lag_max: args.pace.max_lag,
     };
     tracing::info!(cluster = cluster.map().name, location = store.location(), "archiving");
-    let (stopping, stopped) = tokio::sync::oneshot::channel::<()>();
-    let signals = async {
-        stop.asked().await;
-        drop(stopping);
-        stop.asked().await;
-    };
-    tokio::select! {
-        ended = archive::follow(&cluster, &store, &options, async { drop(stopped.await) }) => {
-            ended.map_err(exit)?;
-        }
-        () = signals => return Err(access::interrupted("")),
-    }
+    access::until_signalled(stop, async |stopped| {
+        archive::follow(&cluster, &store, &options, async { drop(stopped.await) }).await
+    })
+    .await?;
     show(args, &store, true).await
 }
 
 async fn release(args: &BackupArgs, archive: u64) -> anyhow::Result<()> {
-    let cluster = args.connection.open(false).await?;
-    let dry_run = args.connection.dry_run();
-    let groups = archive::release(&cluster, archive, dry_run).await.map_err(exit)?;
-    if args.json {
-        println!("{:#}", json!({ "changed": groups > 0, "dry_run": dry_run, "groups": groups }));
-    } else if groups == 0 {
-        println!("no group retains its log for archive {archive:016x}: nothing changes");
-    } else {
-        let line = format!("{groups} groups stop retaining their logs for archive {archive:016x}");
-        crate::admin::link::print_plan(&[line], !dry_run);
-    }
+    let cluster = args.common.open(false).await?;
+    let groups = log::release(&cluster, archive, args.common.dry_run()).await.map_err(exit)?;
+    args.common.print_release("archive", archive, groups);
     Ok(())
 }
 
@@ -231,7 +195,7 @@ async fn show(args: &BackupArgs, store: &Store, changed: bool) -> anyhow::Result
         Ok::<_, Error>((inspect::describe(store, &source).await?, verified))
     };
     let (summary, verified) = inspected.await.map_err(exit)?;
-    if args.json {
+    if args.common.json {
         let mut all = serde_json::to_value(&summary)?;
         (all["changed"], all["location"]) = (changed.into(), store.location().into());
         all["verified"] = verified.is_some().into();

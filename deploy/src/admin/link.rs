@@ -252,6 +252,16 @@ pub async fn call(
 }
 
 impl Operator {
+    /// Unless `--cluster` is given, selects the `known` cluster if the state file lists it, or else
+    /// the first one of a demo.
+    pub fn prefer(&mut self, known: Option<&str>) {
+        let file = StateFile::chosen(self.state.as_ref()).map(|file| StateFile::load(&file));
+        let (Some(Ok(file)), None) = (file, &self.cluster) else { return };
+        let listed = file.clusters.iter().find(|cluster| Some(&*cluster.name) == known);
+        let chosen = listed.or(file.clusters.first().filter(|_| file.demo.is_some()));
+        self.cluster = chosen.map(|cluster| cluster.name.clone());
+    }
+
     /// The addresses of the PDs to ask, the certificate to ask with, and the hints for their
     /// answers. The cluster is the one that `--cluster` names, or the only one besides `peer`.
     pub fn find(&self, peer: Option<&str>) -> anyhow::Result<(Vec<String>, ClientFiles, Hints)> {

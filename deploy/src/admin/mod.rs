@@ -4,6 +4,7 @@ pub mod backup;
 pub mod census;
 pub mod cert;
 pub mod config;
+pub mod export;
 pub mod find;
 pub mod fresh;
 pub mod hints;

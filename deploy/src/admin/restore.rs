@@ -1,19 +1,15 @@
 //! `flotilla restore`: loads a backup or an archive into empty namespaces, or undoes a restore that
 //! has not finished.
 
-use crate::admin::backup::access::{self, Bars, Connection, S3Args, exit};
+use crate::admin::backup::access::{self, Bars, Common, S3Args, exit};
 use crate::admin::link::print_plan;
-use crate::serve;
 use clap::Args;
 use flotilla_backup::parse_time;
 use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-/// How long an interrupted restore waits for the thread that then deletes the scratch files.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 const ADVICE: &str =
     ": repeat the command to resume, or undo it with `flotilla restore --rollback`";
 
@@ -44,32 +40,26 @@ pub struct RestoreArgs {
     /// given by --into or --namespace, or in all.
     #[arg(long, conflicts_with_all = ["at", "partitions"])]
     rollback: bool,
-    /// Print as JSON.
-    #[arg(long)]
-    json: bool,
     #[command(flatten)]
     s3: S3Args,
     #[command(flatten)]
-    connection: Connection,
+    common: Common,
 }
 
 /// Runs `flotilla restore`.
 pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
-    let runtime = serve::runtime(None)?;
-    let done = runtime.block_on(async {
+    access::run_with_rows(async {
         match args.from.as_ref().filter(|_| !args.rollback) {
             Some(from) => access::interruptible(load(&args, from), ADVICE).await,
             None => roll_back(&args).await,
         }
-    });
-    runtime.shutdown_timeout(CLEANUP_TIMEOUT);
-    done.map(|()| ExitCode::SUCCESS)
+    })
 }
 
 async fn load(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
     let store = args.s3.open(from, false)?;
-    let cluster = args.connection.open(true).await?;
-    let dry_run = args.connection.dry_run();
+    let cluster = args.common.open(true).await?;
+    let dry_run = args.common.dry_run();
     let request = Request {
         namespaces: args.namespace.clone(),
         into: args.into.clone(),
@@ -84,7 +74,7 @@ async fn load(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
     drop(bars);
     let changed = restored.namespaces.iter().any(|namespace| namespace.action.loads());
     restored.warnings.iter().for_each(|line| eprintln!("warning: {line}"));
-    if args.json {
+    if args.common.json {
         let mut all = serde_json::to_value(&restored)?;
         (all["changed"], all["dry_run"]) = (changed.into(), dry_run.into());
         println!("{all:#}");
@@ -118,9 +108,9 @@ fn line(namespace: &RestoredNamespace, dry_run: bool) -> String {
 }
 
 async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
-    let cluster = args.connection.open(true).await?;
+    let cluster = args.common.open(true).await?;
     let names = if args.into.is_some() { args.into.as_slice() } else { &args.namespace };
-    let dry_run = args.connection.dry_run();
+    let dry_run = args.common.dry_run();
     let undone = restore::roll_back(&cluster, names, dry_run).await.map_err(exit)?;
     for it in undone.iter().filter(|it| it.finished_groups > 0) {
         eprintln!(
@@ -128,7 +118,7 @@ async fn roll_back(args: &RestoreArgs) -> anyhow::Result<()> {
             it.finished_groups, it.namespace
         );
     }
-    if args.json {
+    if args.common.json {
         let changed = !undone.is_empty();
         println!("{:#}", json!({ "changed": changed, "dry_run": dry_run, "namespaces": undone }));
     } else if undone.is_empty() {

@@ -5,7 +5,7 @@ mod lenient;
 
 use crate::admin::home;
 use crate::admin::operations;
-use crate::admin::{backup, restore};
+use crate::admin::{backup, export, restore};
 use crate::admin::{census, cert, lag, link, member, namespace, status, topology, user, verify};
 #[cfg(feature = "lab")]
 use crate::lab::{bench, chaos, fuzz, simulate};
@@ -69,6 +69,8 @@ pub enum Command {
     Backup(Box<backup::BackupArgs>),
     /// Restore a backup, or an archive up to a time.
     Restore(Box<restore::RestoreArgs>),
+    /// Write a namespace and its changes as JSON Lines or Parquet, with DuckDB views.
+    Export(Box<export::ExportArgs>),
     /// Check that clusters hold the same data.
     Verify(verify::VerifyArgs),
     /// Count live rows and rows that await garbage collection.
@@ -132,6 +134,7 @@ impl Command {
         match self {
             Command::Node(_) | Command::Pd(_) | Command::Syncer(_) => Kind::Server,
             Command::Backup(args) if args.follow => Kind::Server,
+            Command::Export(args) if args.follow => Kind::Server,
             _ => Kind::Command,
         }
     }
@@ -153,6 +156,7 @@ impl Command {
             Command::User(args) => user::run(args),
             Command::Backup(args) => backup::run(*args),
             Command::Restore(args) => restore::run(*args),
+            Command::Export(args) => export::run(*args),
             Command::Verify(args) => verify::run(args),
             Command::Census(args) => census::run(args),
             Command::Import(args) => crate::admin::import::run(&args),

@@ -35,6 +35,7 @@ pub struct FuzzArgs {
 pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
     let mut targets = flotilla_import::fuzz::targets();
     targets.extend(flotilla_node::api::fuzz::targets());
+    targets.extend(flotilla_export::fuzz::targets());
     let fuzzer = match fuzz::fuzzer_with(targets) {
         Ok(fuzzer) => fuzzer,
         Err(finding) => return Ok(told(&finding)),

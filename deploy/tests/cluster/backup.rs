@@ -1,8 +1,9 @@
-//! `flotilla backup` and `flotilla restore`, with real processes.
+//! `flotilla backup`, `restore` and `export`, with real processes.
 
 mod archive;
 mod bad_input;
 mod data;
+mod export;
 mod s3;
 
 use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, said};

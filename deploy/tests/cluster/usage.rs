@@ -63,6 +63,8 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         (&["backup", "--out", &missing, "--node", &nobody], 3),
         (&["backup", "--verify", &missing], 2),
         (&["restore", "--from", "gs://bucket", "--node", &nobody], 2),
+        (&["export", "--out", &missing, "--format", "csv", "--node", &nobody], 2),
+        (&["export", "--out", &missing, "--node", &nobody], 3),
         (&["link"], 2),
         (&["link", "list", "--pd", &nobody], 3),
         (&["link", "list"], 2),
@@ -109,7 +111,7 @@ fn help_lists_each_subcommand_under_its_heading() {
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
         Operating status lag link member namespace operations switchover failover failback \
-        user backup restore verify census import cert config topology completions man \
+        user backup restore export verify census import cert config topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }

@@ -19,7 +19,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/group", "base net raft model engine protocol script eval"),
     ("node/backup", "base net raft model engine protocol eval group"),
     ("node/import", "base net model protocol eval"),
-    ("node/export", "base net raft model engine protocol eval group backup"),
+    ("node/export", "base model eval group backup"),
     ("node", "base net raft model engine protocol script eval group"),
     ("syncer", "base net raft model engine protocol script eval group backup"),
     ("pd", "base net"),

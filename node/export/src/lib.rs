@@ -1,1 +1,36 @@
 //! Exports of a namespace and of its changes, as JSON Lines or Parquet.
+//!
+//! The log holds rows, and what clients see of a row depends on other rows. An exporter therefore
+//! keeps a copy of all rows, and compares what is visible before and after each entry:
+//!
+//! ```text
+//! snapshots, log entries -> copy of the rows -> records -> files in DIR/data -> DIR/view.sql
+//! ```
+//!
+//! `docs/export.md` has the guarantees and the formats. The modules are listed from the bottom up.
+
+mod record;
+
+mod changes;
+
+mod format;
+
+mod files;
+
+mod view;
+
+mod directory;
+
+mod output;
+
+mod run;
+
+#[cfg(feature = "lab")]
+pub mod fuzz;
+
+#[cfg(test)]
+mod testing;
+
+pub use directory::{Export, Request};
+pub use format::Format;
+pub use run::{Options, Summary, export, release};

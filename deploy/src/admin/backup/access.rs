@@ -1,7 +1,7 @@
-//! What `flotilla backup` and `flotilla restore` share: how they reach a cluster or a standalone
-//! node and a location, and how they report progress and errors.
+//! What `flotilla backup`, `restore` and `export` share: how they reach a cluster or a standalone
+//! node and a location, how they follow logs, and how they report progress and errors.
 
-use crate::admin::link::Operator;
+use crate::admin::link::{Operator, print_plan};
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -12,14 +12,27 @@ use flotilla_backup::store::{Access, Store};
 use flotilla_backup::{Error, Phase};
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
+use humantime::parse_duration;
+use serde_json::json;
 use std::cell::RefCell;
 use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::sync::oneshot;
 
-/// How to reach a cluster, or a standalone node.
+/// The shortest `--interval`. Each round asks every group and writes a file.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// How long an interrupted command waits for the thread that then closes its RocksDB.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How to reach a cluster or a standalone node, and how to print the result.
 #[derive(Debug, Args)]
-pub struct Connection {
+pub struct Common {
+    /// Print as JSON.
+    #[arg(long)]
+    pub json: bool,
     #[command(flatten)]
-    operator: Operator,
+    pub operator: Operator,
     /// Plain Redis port (`host:port`) of a standalone node, instead of a cluster.
     #[arg(long, value_name = "ADDR", conflicts_with_all = ["state", "cluster", "pd_rpc"])]
     node: Option<String>,
@@ -40,12 +53,12 @@ pub struct Connection {
     tls_key: Option<PathBuf>,
 }
 
-impl Connection {
+impl Common {
     pub fn dry_run(&self) -> bool {
         self.operator.dry_run
     }
 
-    /// Connects, for a restore or for a backup.
+    /// Connects, for a restore or for reading.
     pub async fn open(&self, restores: bool) -> anyhow::Result<Cluster> {
         let Some(address) = self.node.clone() else {
             let (pds, files, _) = self.operator.find(None)?;
@@ -62,6 +75,49 @@ impl Connection {
         let tls = self.tls_ca.clone().map(|ca| NodeTls { ca, client });
         Cluster::standalone(Login { address, user, tls, restores }).await.map_err(exit)
     }
+
+    /// Prints the result of `--release` for an archive or an export.
+    pub fn print_release(&self, kind: &str, id: u64, groups: usize) {
+        let dry_run = self.dry_run();
+        if self.json {
+            println!(
+                "{:#}",
+                json!({ "changed": groups > 0, "dry_run": dry_run, "groups": groups })
+            );
+        } else if groups == 0 {
+            println!("no group retains its log for {kind} {id:016x}: nothing changes");
+        } else {
+            let line = format!("{groups} groups stop retaining their logs for {kind} {id:016x}");
+            print_plan(&[line], !dry_run);
+        }
+    }
+}
+
+/// The options of `--follow`.
+#[derive(Debug, Args)]
+pub struct Pace {
+    /// How often new writes are stored.
+    #[arg(long, default_value = "1s", value_parser = parse_duration, requires = "follow")]
+    pub interval: Duration,
+    /// The lag from which `flotilla status` reports a problem.
+    #[arg(long, default_value = "2m", value_parser = parse_duration, requires = "follow")]
+    pub max_lag: Duration,
+}
+
+impl Pace {
+    pub fn check(&self) -> anyhow::Result<()> {
+        if self.interval < INTERVAL_MIN || self.interval > self.max_lag / 2 {
+            return Err(Exit::usage(
+                "--interval must be at least 100ms, and at most half of --max-lag",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Reads the id of an archive or an export.
+pub fn follower_id(text: &str) -> Result<u64, &'static str> {
+    u64::from_str_radix(text, 16).map_err(|_| "expected an id as `flotilla status` shows it")
 }
 
 /// Connects to a cluster through the RPC ports of its PDs.
@@ -122,6 +178,32 @@ pub async fn interruptible(
     }
 }
 
+/// Runs a follower. The first signal completes the future that it is given, and a second one
+/// interrupts it.
+pub async fn until_signalled<T>(
+    mut stop: Stop,
+    follow: impl AsyncFnOnce(oneshot::Receiver<()>) -> Result<T, Error>,
+) -> anyhow::Result<T> {
+    let (stopping, stopped) = oneshot::channel();
+    let signals = async {
+        stop.asked().await;
+        drop(stopping);
+        stop.asked().await;
+    };
+    tokio::select! {
+        ended = follow(stopped) => ended.map_err(exit),
+        () = signals => Err(interrupted("")),
+    }
+}
+
+/// Runs a command that keeps rows in a RocksDB, which must be closed before the process exits.
+pub fn run_with_rows(work: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<ExitCode> {
+    let runtime = crate::serve::runtime(None)?;
+    let done = runtime.block_on(work);
+    runtime.shutdown_timeout(CLEANUP_TIMEOUT);
+    done.map(|()| ExitCode::SUCCESS)
+}
+
 /// One progress bar for each phase.
 #[derive(Default)]
 pub struct Bars(RefCell<Option<(Phase, Progress)>>);
@@ -134,6 +216,7 @@ impl Bars {
             Phase::Copying => ("copying", "rows"),
             Phase::Reading => ("checking", "files"),
             Phase::Loading => ("loading", "keys"),
+            Phase::Exporting => ("exporting", "records"),
         };
         let (_, bar) = shown.get_or_insert_with(|| (phase, Progress::start(label, unit)));
         bar.update(done, total, "");

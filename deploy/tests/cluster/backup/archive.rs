@@ -5,14 +5,17 @@ use super::{Node, files, json, path, refused, select};
 use crate::harness::{Demo, Process, alone, eventually, flotilla, metric, said};
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
+use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 /// A time after every write that was acknowledged so far, and before any later one.
 pub fn moment() -> u64 {
-    let now_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
-    std::thread::sleep(Duration::from_millis(2));
-    now_ms
+    let now_ms = || SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let moment = now_ms();
+    eventually("the millisecond has passed", || {
+        (now_ms() > moment).then_some(moment).ok_or("".into())
+    })
 }
 
 /// Waits until the newest base of an archive can restore a time, and returns the archive's summary.
@@ -27,11 +30,11 @@ pub fn wait_until_restorable(list: impl Fn() -> std::process::Output, at_ms: u64
     })
 }
 
-fn caught_up(archive: &str) -> Json {
+pub fn caught_up(archive: &str) -> Json {
     wait_until_restorable(|| flotilla(&["backup", "--list", archive, "--json"]), moment())
 }
 
-fn follow(archive: &str, options: &[&str]) -> Process {
+pub fn follow(archive: &str, options: &[&str]) -> Process {
     let args = [&["backup", "--follow", "--interval", "100ms", "--out", archive], options].concat();
     Process::start(&args, Path::new(&format!("{archive}.log")))
 }
@@ -86,11 +89,44 @@ fn a_restore_to_just_before_a_flush_has_every_earlier_write() {
 }
 
 impl Demo {
-    fn archive_status_shows(&self, text: &str, exit_code: i32) {
+    pub fn archive_status_shows(&self, text: &str, exit_code: i32) {
         eventually(&format!("the status shows `{text}`"), || {
             let output = self.tool(&["status"]);
             let shown = output.status.code() == Some(exit_code) && said(&output).contains(text);
             if shown { Ok(()) } else { Err(said(&output)) }
+        });
+    }
+
+    /// Lowers the backlog budget of the cluster `east`, and writes until every replica of a group
+    /// has purged entries that are newer than the call.
+    pub fn exceed_the_backlog_budget(&self) {
+        let pd = self.cluster("east")["pd"][0]["name"].as_str().unwrap().to_owned();
+        let config = self.config(&pd);
+        let mut settings: toml::Table = std::fs::read_to_string(&config).unwrap().parse().unwrap();
+        settings.insert("backlog_budget_bytes".into(), toml::Value::Integer(64 << 20));
+        std::fs::write(&config, settings.to_string()).unwrap();
+        self.ctl(&["kill", &pd]);
+        self.ctl(&["restart", &pd]);
+        // The indexes of each group's replicas in the plan of a subcommand.
+        let indexes = |subcommand: &str, field: &str| {
+            let output = self.tool(&["namespace", subcommand, "default", "--dry-run", "--json"]);
+            if !output.status.success() {
+                return Err(said(&output));
+            }
+            let mut groups: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+            for replica in json(output)["replicas"].as_array().unwrap() {
+                let group = groups.entry(replica["group"].as_u64().unwrap()).or_default();
+                group.push(replica[field].as_u64().unwrap());
+            }
+            Ok(groups)
+        };
+        let applied = eventually("all replicas answer", || indexes("snapshot", "after"));
+        let (mut redis, value) = (self.redis("east", 0), "x".repeat(1 << 20));
+        eventually("the log is purged", || {
+            (0..8).try_for_each(|_| redis.try_call(&["SET", "big", &value]).map(drop))?;
+            let purged = indexes("purge-log", "before")?;
+            let is_past = |group: &u64| purged[group].iter().min() > applied[group].iter().max();
+            purged.keys().any(is_past).then_some(()).ok_or(format!("{purged:?}"))
         });
     }
 
@@ -146,20 +182,8 @@ fn an_archive_survives_failures_and_records_a_gap_beyond_the_backlog_budget() {
     assert_eq!(caught_up(&archive)["gaps"], serde_json::json!([]));
 
     archiver.kill();
-    let config = demo.config(&name("pd", 0));
-    let mut settings: toml::Table = std::fs::read_to_string(&config).unwrap().parse().unwrap();
-    settings.insert("backlog_budget_bytes".into(), toml::Value::Integer(64 << 20));
-    std::fs::write(&config, settings.to_string()).unwrap();
-    demo.ctl(&["kill", &name("pd", 0)]);
-    demo.ctl(&["restart", &name("pd", 0)]);
-    let (mut redis, value, lost) = (demo.redis("east", 0), "x".repeat(1 << 20), moment());
-    // A node samples the size of its log once a second, and purges in steps of 16 MiB.
-    for _ in 0..12 {
-        (0..10)
-            .for_each(|_| drop(eventually("a write", || redis.try_call(&["SET", "big", &value]))));
-        std::thread::sleep(Duration::from_secs(1));
-    }
-    std::thread::sleep(Duration::from_secs(3));
+    let lost = moment();
+    demo.exceed_the_backlog_budget();
     archiver = follow(&archive, &options);
     demo.restores_the_present(&archive, "second");
     let summary = caught_up(&archive);

@@ -1,0 +1,227 @@
+use super::*;
+use crate::testing::seeded;
+use flotilla_group::testing::Solo;
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+
+/// The value and the expiry of each element.
+type Elements = BTreeMap<Bytes, (Option<Bytes>, Option<u64>)>;
+/// The type, the expiry, the value and the elements of each key.
+type Keys = BTreeMap<Bytes, (Type, Option<u64>, Vec<u8>, Elements)>;
+
+/// A reader of records, as `docs/export.md` describes one.
+fn read(records: &[Record], now_ms: u64) -> Keys {
+    let mut keys = Keys::new();
+    for Record { op, key, element, value, expires_ms } in records.iter().cloned() {
+        let Some((name, ty)) = key else {
+            keys.clear();
+            continue;
+        };
+        if op == Op::Set {
+            keys.insert(name, (ty, expires_ms, value.unwrap_or_default().into(), Elements::new()));
+            continue;
+        }
+        let (known, expiry, string, elements) = keys.get_mut(&name).expect("the key was set");
+        assert_eq!(*known, ty);
+        match op {
+            Op::Expire => *expiry = expires_ms,
+            Op::Put => drop(elements.insert(element.unwrap(), (value, expires_ms))),
+            Op::Remove => drop(elements.remove(&element.unwrap())),
+            Op::Patch => {
+                let start: usize = std::str::from_utf8(&element.unwrap()).unwrap().parse().unwrap();
+                let value = value.unwrap();
+                string.splice(start..string.len().min(start + value.len()), value);
+            }
+            _ => drop(keys.remove(&name)),
+        }
+    }
+    let lives = |expiry: &Option<u64>| expiry.is_none_or(|ms| ms > now_ms);
+    keys.retain(|_, (ty, expiry, _, elements)| {
+        elements.retain(|_, (_, expiry)| lives(expiry));
+        lives(expiry) && (matches!(ty, Type::String | Type::Stream) || !elements.is_empty())
+    });
+    keys
+}
+
+/// Follows the log of a group.
+#[derive(Default)]
+struct Follower {
+    rows: BTreeMap<Bytes, Bytes>,
+    entries: usize,
+    clock_ms: u64,
+    records: Vec<Record>,
+}
+
+impl Follower {
+    /// Returns the new records.
+    fn follow(&mut self, solo: &Solo) -> &[Record] {
+        let known = self.records.len();
+        for logged in &solo.log[self.entries..] {
+            self.clock_ms = self.clock_ms.max(logged.header.clock.ms());
+            let mut emit = |record| {
+                self.records.push(record);
+                Ok(())
+            };
+            entry((&self.rows, SlotRange::ALL), (&logged.ops, self.clock_ms), &mut emit).unwrap();
+            let mut overlay = Overlay::new();
+            apply(&mut View::new(&self.rows, &mut overlay), &logged.ops);
+            overlay.finish().apply_to(&mut self.rows);
+        }
+        self.entries = solo.log.len();
+        &self.records[known..]
+    }
+
+    fn snapshot(&self, at_ms: u64) -> Vec<Record> {
+        let mut records = Vec::new();
+        let mut emit = |record| {
+            records.push(record);
+            Ok(())
+        };
+        snapshot(&self.rows, at_ms, &mut emit).unwrap();
+        records
+    }
+}
+
+const WRITES: [&str; 30] = [
+    "SET k #",
+    "SET k # PX 2#",
+    "INCRBY k #",
+    "SETRANGE k #9000 x#",
+    "SETRANGE k 9#000 y#",
+    "APPEND k #",
+    "DEL k",
+    "RENAME k other",
+    "RENAME other k",
+    "PEXPIRE k 2#",
+    "PERSIST k",
+    "HSET k # v#",
+    "HSET other # w",
+    "HINCRBY k # 5",
+    "HDEL k #",
+    "HPEXPIRE k 2# FIELDS 1 #",
+    "HPERSIST k FIELDS 1 #",
+    "RPUSH k # x",
+    "LINSERT k BEFORE x #",
+    "LPOP k 2",
+    "SADD k #",
+    "SREM k #",
+    "SUNIONSTORE k k other",
+    "ZADD k -#.5 #",
+    "ZPOPMIN k",
+    "XADD k * f #",
+    "XTRIM k MAXLEN #",
+    "XGROUP CREATE k g 0 MKSTREAM",
+    "XREADGROUP GROUP g c# COUNT 1 STREAMS k >",
+    "XGROUP DESTROY k g",
+];
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    #[test]
+    fn the_changes_add_up_to_a_snapshot(
+        synced: bool,
+        steps in prop::collection::vec((0..WRITES.len() + 1, 0..3u64, any::<bool>()), 1..40),
+    ) {
+        let (mut solo, mut follower) = (Solo::new(synced), Follower::default());
+        for (write, number, takes_snapshot) in steps {
+            match WRITES.get(write) {
+                Some(write) => drop(solo.line(&write.replace('#', &number.to_string()))),
+                None => drop(solo.exec(vec![flotilla_eval::FlushStep::default().command()])),
+            }
+            follower.follow(&solo);
+            solo.wall_ms += number * 4;
+            let (now_ms, snapshot) = (solo.wall_ms, follower.snapshot(solo.wall_ms));
+            let keys = read(&follower.records, now_ms);
+            prop_assert_eq!(&keys, &read(&snapshot, now_ms));
+            let ty = keys.get(&b"k"[..]).map_or("none", |key| key.0.name());
+            prop_assert_eq!(solo.line("TYPE k"), format!("+{ty}"));
+            if takes_snapshot && number == 2 {
+                follower.follow(&solo);
+                (follower.records, follower.clock_ms) = (snapshot, now_ms);
+            }
+        }
+    }
+}
+
+/// The records of a command, one line each.
+fn records_of(solo: &mut Solo, follower: &mut Follower, line: &str) -> Vec<String> {
+    solo.line(line);
+    let show = |Record { op, element, value, expires_ms, .. }: &Record| {
+        let text = |bytes: &Bytes| match bytes.len() {
+            0..64 => String::from_utf8_lossy(bytes).into_owned(),
+            length => format!("({length})"),
+        };
+        let parts = [element.as_ref().map(text), value.as_ref().map(text)];
+        let parts = parts.into_iter().chain([expires_ms.map(|ms| format!("@{ms}"))]).flatten();
+        parts.fold(format!("{op:?}"), |all, part| format!("{all} {part}"))
+    };
+    follower.follow(solo).iter().map(show).collect()
+}
+
+#[test]
+fn a_small_change_of_a_large_key_has_a_small_record() {
+    for synced in [false, true] {
+        let (mut solo, mut follower) = (Solo::new(synced), Follower::default());
+        let mut check = |line: &str, expected: &[&str]| {
+            assert_eq!(records_of(&mut solo, &mut follower, line), expected, "{line}");
+        };
+        check("HSET k a 1 b 2", &["Set", "Put a 1", "Put b 2"]);
+        check("HINCRBY k a 1", &["Put a 2"]);
+        check("HSET k a 2", &[]);
+        check("HPEXPIREAT k 5000 FIELDS 1 a", &["Put a 2 @5000"]);
+        check("HDEL k b", &["Remove b"]);
+        check("PEXPIREAT k 9000", &["Expire @9000"]);
+        check("HDEL k a", &["Delete"]);
+        check("ZADD z inf m 1e300 n", &["Set", "Put m inf", "Put n 1e300"]);
+        check("XADD s 1-1 f v f \0", &["Set", r#"Put 1-1 [["f","v"],["f",{"base64":"AA=="}]]"#]);
+        check("SETRANGE big 99999 x", &["Set (100000)"]);
+        check("SETBIT big 40000 1", &["Patch 4096 (4096)"]);
+        check("SETRANGE big 102400 y", &["Patch 98304 (4096)", "Patch 102400 y"]);
+        check("PEXPIREAT big 9000", &["Expire @9000"]);
+        check("SET big small", &["Set small"]);
+    }
+}
+
+#[test]
+fn a_range_delete_replaces_only_what_it_covers() {
+    let (mut solo, mut follower) = (Solo::new(false), Follower::default());
+    let members: Vec<String> = (0..3000).map(|n| format!("m{n}")).collect();
+    let fill = format!("SADD k {}", members.join(" "));
+    for line in [&fill, "SADD one m7", "XADD s 1-1 f v", "XGROUP CREATE s g 0"] {
+        records_of(&mut solo, &mut follower, line);
+    }
+    for line in ["XREADGROUP GROUP g c STREAMS s >", "XGROUP DESTROY s g"] {
+        assert!(records_of(&mut solo, &mut follower, line).is_empty(), "{line}");
+    }
+    assert_eq!(records_of(&mut solo, &mut follower, "SINTERSTORE k k one"), ["Set", "Put m7"]);
+    records_of(&mut solo, &mut follower, &format!("MSET {} v", members.join(" v ")));
+    solo.exec(vec![flotilla_eval::FlushStep::default().command()]);
+    assert_eq!(follower.follow(&solo), [Record::CLEAR]);
+}
+
+#[test]
+fn a_late_merge_brings_back_a_key_that_had_expired() {
+    let (mut here, mut there) = (Solo::new(true), Solo::new(true));
+    let mut follower = Follower::default();
+    for line in ["HSET k a 1 b 2", "PEXPIREAT k 2000"] {
+        here.line(line);
+        there.line(line);
+    }
+    there.wall_ms = 1_500;
+    there.line("PERSIST k");
+    here.wall_ms = 3_000;
+    follower.follow(&here);
+    assert_eq!(read(&follower.records, here.wall_ms), Keys::new());
+    (follower.records, follower.clock_ms) = (follower.snapshot(here.wall_ms), here.wall_ms);
+    let mut effects = there.shipped(there.log.last().unwrap());
+    for effect in &mut effects {
+        if let flotilla_model::Effect::Head { head, .. } = effect {
+            head.expiry.as_mut().unwrap().stamp.cluster = flotilla_topology::ids::ClusterId(2);
+        }
+    }
+    here.merge(0, &effects);
+    assert_eq!(here.line("HLEN k"), ":2");
+    follower.follow(&here);
+    assert_eq!(read(&follower.records, here.wall_ms)[&b"k"[..]].3.len(), 2);
+}

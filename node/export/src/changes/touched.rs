@@ -1,0 +1,77 @@
+//! Finds the keys, elements and chunks that the operations of an entry touch.
+
+use bytes::Bytes;
+use flotilla_model::entry::RowOp;
+use flotilla_model::keys::{self, RowKey};
+use flotilla_model::view::Rows;
+use flotilla_model::{Type, chunks};
+use flotilla_topology::slot::{Slot, SlotRange};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+
+/// The rows of one key that an entry puts or deletes one by one.
+#[derive(Default)]
+pub(super) struct KeyRows {
+    pub(super) elements: BTreeSet<(Type, Bytes)>,
+    pub(super) chunks: BTreeSet<Bytes>,
+}
+
+#[derive(Default)]
+pub(super) struct Touched {
+    pub(super) keys: BTreeMap<(Slot, Bytes), KeyRows>,
+    pub(super) ranges: Vec<Range<Bytes>>,
+}
+
+impl Touched {
+    /// `None` if the entry affects every key: it deletes them all, or it enables sync, which gives
+    /// timestamps to all rows.
+    pub(super) fn by(
+        ops: &[RowOp],
+        rows: &dyn Rows,
+        slots: SlotRange,
+    ) -> io::Result<Option<Touched>> {
+        let mut touched = Touched::default();
+        for op in ops {
+            match op {
+                RowOp::Put { key, .. } | RowOp::Delete { key } => {
+                    if key[..] == [keys::SYNCED] {
+                        return Ok(None);
+                    }
+                    touched.add(key)?;
+                }
+                RowOp::DeleteRange { from, to } => {
+                    let heads = keys::of_slots(keys::HEAD, slots);
+                    if *from <= heads.start && heads.end <= *to {
+                        return Ok(None);
+                    }
+                    let part = heads.start.max(from.clone())..heads.end.min(to.clone());
+                    if !part.is_empty() {
+                        rows.scan(part, false).try_for_each(|row| touched.add(&row?.0))?;
+                    }
+                    // A command that deletes a range of a key's rows also writes its metadata row.
+                    touched.ranges.push(from.clone()..to.clone());
+                }
+                RowOp::Message(_) => {}
+            }
+        }
+        Ok(Some(touched))
+    }
+
+    fn add(&mut self, row: &[u8]) -> io::Result<()> {
+        match keys::decode(row).map_err(io::Error::other)? {
+            RowKey::Head { slot, key } => {
+                self.keys.entry((slot, key)).or_default();
+            }
+            RowKey::Element { slot, key, ty, name } => {
+                self.keys.entry((slot, key)).or_default().elements.insert((ty, name));
+            }
+            _ if row.first() == Some(&keys::CHUNK) => {
+                let (slot, key, name) = chunks::decode_row(row).map_err(io::Error::other)?;
+                self.keys.entry((slot, key)).or_default().chunks.insert(name);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,72 @@
+use super::*;
+use flotilla_group::messages::backup::Position;
+use flotilla_group::testing::{GROUP, Solo};
+use flotilla_topology::ids::LogId;
+use flotilla_topology::slot::SlotRange;
+
+fn open(dir: &Path) -> Output {
+    Output::open(Arc::new(Directory::lock(dir).unwrap()), Format::Jsonl, Arc::default()).unwrap()
+}
+
+/// An output with the snapshot of an empty group.
+fn start(dir: &Path) -> Output {
+    let (mut output, cursor) = (open(dir), Cursor::new(SlotRange::ALL, Position::default(), 0));
+    output.snapshot([(GROUP, cursor)].into(), false).unwrap();
+    output
+}
+
+fn write(output: &mut Output, solo: &mut Solo, line: &str) {
+    solo.line(line);
+    let index = solo.log.len() as u64;
+    let end = Position { log_id: LogId { term: 1, index }, ..Position::default() };
+    let entries = vec![(index, solo.log.last().unwrap().clone())];
+    output.changes(vec![(GROUP, Tail { end, entries, ..Tail::default() })]).unwrap();
+}
+
+/// The first and the last record of each data file.
+fn ranges(output: &Output) -> Vec<(u64, u64)> {
+    let files = files_in(&output.dir.data(), Format::Jsonl).unwrap();
+    let mut ranges: Vec<_> = files.iter().map(|(name, _)| (name.first, name.last)).collect();
+    ranges.sort_unstable();
+    ranges
+}
+
+#[test]
+fn after_a_crash_a_file_is_published_only_if_its_rows_were_committed() {
+    let (dir, mut solo) = (tempfile::tempdir().unwrap(), Solo::new(false));
+    let mut output = start(dir.path());
+    write(&mut output, &mut solo, "HSET k a 1");
+    let (work, data, state) = (output.dir.work(), output.dir.data(), output.state.clone());
+    drop(output);
+    let committed = Name { first: 2, last: 3, snapshot: false, format: Format::Jsonl };
+    rename(&data.join(committed.to_string()), &work, committed).unwrap();
+    fs::write(work.join(Name { first: 4, last: 9, ..committed }.to_string()), "lost").unwrap();
+    let mut output = open(dir.path());
+    assert_eq!(output.state, state);
+    write(&mut output, &mut solo, "HSET k b 2");
+    assert_eq!(ranges(&output), [(1, 1), (2, 3), (4, 4)]);
+    assert_eq!(files_in(&work, Format::Jsonl), Ok(Vec::new()));
+}
+
+#[test]
+fn changes_outlive_a_merge_and_a_lost_copy_of_the_rows_but_not_a_compaction() {
+    let (dir, mut solo) = (tempfile::tempdir().unwrap(), Solo::new(false));
+    let mut output = start(dir.path());
+    let tidy = |output: &mut Output| {
+        while output.tidy(3).unwrap().is_some() {
+            output.delete_at = Some(Instant::now());
+        }
+        ranges(output)
+    };
+    ["SET a 1", "SET b 2"].iter().for_each(|line| write(&mut output, &mut solo, line));
+    assert_eq!(tidy(&mut output), [(1, 1), (2, 2), (3, 3)]);
+    write(&mut output, &mut solo, "DEL a");
+    assert_eq!(tidy(&mut output), [(1, 1), (2, 4)]);
+    drop(output);
+    Directory::lock(dir.path()).unwrap().drop_rows().unwrap();
+    let mut output = start(dir.path());
+    assert_eq!(tidy(&mut output), [(1, 1), (2, 4), (5, 5)]);
+    let cursors = std::mem::take(&mut output.state.groups);
+    output.snapshot(cursors, true).unwrap();
+    assert_eq!(tidy(&mut output), [(6, 6)]);
+}
