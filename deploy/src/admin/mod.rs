@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod census;
 pub mod cert;
+pub mod clean;
 pub mod config;
 pub mod export;
 pub mod find;

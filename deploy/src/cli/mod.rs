@@ -65,6 +65,8 @@ pub enum Command {
     Failback(home::FailbackArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
+    /// Delete keys by prefix, key range or time range.
+    Clean(Box<crate::admin::clean::CleanArgs>),
     /// Take a backup, write a continuous archive, or verify either.
     Backup(Box<backup::BackupArgs>),
     /// Restore a backup, or an archive up to a time.
@@ -154,6 +156,7 @@ impl Command {
             Command::Failover(args) => home::failover(args),
             Command::Failback(args) => home::failback(args),
             Command::User(args) => user::run(args),
+            Command::Clean(args) => crate::admin::clean::run(&args),
             Command::Backup(args) => backup::run(*args),
             Command::Restore(args) => restore::run(*args),
             Command::Export(args) => export::run(*args),

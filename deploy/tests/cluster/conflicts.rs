@@ -38,7 +38,7 @@ fn node(demo: &Demo, cluster: &str, name: &Json) -> Json {
 }
 
 /// Asks a node of east for digests, as the command line does.
-fn digests<T: Outcome>(demo: &Demo, node: &Json, call: &DigestCall) -> Result<T, String> {
+pub fn digests<T: Outcome>(demo: &Demo, node: &Json, call: &DigestCall) -> Result<T, String> {
     let east = demo.cluster("east");
     let path = |key: &str| east["client"][key].as_str().expect("a file").into();
     let files = TlsFiles { ca: path("ca"), cert: path("cert"), key: path("key") };

@@ -65,6 +65,9 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         (&["restore", "--from", "gs://bucket", "--node", &nobody], 2),
         (&["export", "--out", &missing, "--format", "csv", "--node", &nobody], 2),
         (&["export", "--out", &missing, "--node", &nobody], 3),
+        (&["clean", "--node", &nobody], 2),
+        (&["clean", "--prefix", "", "--node", &nobody], 2),
+        (&["clean", "--prefix", "p", "--node", &nobody], 3),
         (&["link"], 2),
         (&["link", "list", "--pd", &nobody], 3),
         (&["link", "list"], 2),
@@ -111,7 +114,7 @@ fn help_lists_each_subcommand_under_its_heading() {
     let words: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer \
         Operating status lag link member namespace operations switchover failover failback \
-        user backup restore export verify census import cert config topology completions man \
+        user clean backup restore export verify census import cert config topology completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
 }

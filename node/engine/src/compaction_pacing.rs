@@ -3,7 +3,7 @@
 //!
 //! A compaction at full speed takes a third of a CPU for seconds, whatever its nice value, and
 //! requests queue meanwhile. One that is always slow stalls bulk loads. The rate of RocksDB's
-//! limiter cannot be changed at run time, so a compaction filter that keeps every row sleeps
+//! limiter cannot be changed at run time, so the compaction filter (`expiry_filter`) sleeps
 //! between rows instead.
 
 use rocksdb::CompactionDecision;

@@ -29,6 +29,8 @@ pub mod write_behind;
 
 mod compaction_pacing;
 
+mod expiry_filter;
+
 pub mod throttle;
 
 pub mod tuning;

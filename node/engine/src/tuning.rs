@@ -1,6 +1,6 @@
 //! RocksDB configuration: sizes, levels, filters and background threads.
 
-use crate::compaction_pacing::Rests;
+use crate::expiry_filter::Filters;
 use flotilla_base::threads::set_nice;
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, Env, Options};
 
@@ -142,7 +142,7 @@ impl EngineConfig {
     /// Filters and indexes are in partitions: that of a whole file takes a mebibyte and more, and a
     /// cache that cannot hold those of all files would read and check one for each missing row
     /// (57 % of a node's CPU with 128 MiB of memory and a gibibyte of rows).
-    pub(crate) fn family_options(&self, cache: &Cache, rests: &Rests) -> Options {
+    pub(crate) fn family_options(&self, cache: &Cache, filters: &Filters) -> Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(cache);
         table.set_bloom_filter(10.0, false);
@@ -158,7 +158,7 @@ impl EngineConfig {
         let mut options = options.expect("RocksDB knows the option");
         options.set_ttl(FILE_AGE_MAX_SECONDS);
         options.set_block_based_table_factory(&table);
-        options.set_compaction_filter_factory(rests.clone());
+        options.set_compaction_filter_factory(filters.clone());
         options.set_compression_type(DBCompressionType::Lz4);
         options.set_write_buffer_size(self.write_buffer_bytes);
         options.set_max_write_buffer_number(WRITE_BUFFERS.stall);
@@ -183,7 +183,7 @@ pub(crate) fn pressure(level0_files: u64, unflushed: u64, scarce: bool) -> f64 {
     level0(scarce).pressure(level0_files).max(WRITE_BUFFERS.pressure(unflushed))
 }
 
-/// How many times as long as it has worked a compaction [rests](Rests), with so many files in level 0 and a `backlog` of
+/// How many times as long as it has worked a compaction rests, with so many files in level 0 and a `backlog` of
 /// so many write buffers. In a `hurry` to free space it does not rest.
 pub(crate) fn rest_stints(level0_files: u64, backlog: u64, hurry: bool) -> u32 {
     if hurry || backlog > REST_BACKLOG_MAX {

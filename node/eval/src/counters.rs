@@ -17,7 +17,8 @@ impl Counter {
         self.0.store(0, Relaxed);
     }
 
-    pub(crate) fn add(&self, count: u64) {
+    /// Raises the count.
+    pub fn add(&self, count: u64) {
         if count > 0 {
             self.0.fetch_add(count, Relaxed);
         }

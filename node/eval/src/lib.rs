@@ -29,6 +29,10 @@ pub mod notify;
 mod tests;
 mod txn;
 
+pub use commands::keys::bulk_clean::CleanStep;
+#[cfg(feature = "lab")]
+pub use commands::keys::bulk_clean::options::fuzz_target as clean_fuzz_target;
+pub use commands::keys::bulk_clean::options::{BulkClean, CleanCursor};
 pub use commands::keys::conflicts::{CONFLICTS_MAX, ConflictOptions, LoserRow, newest_conflicts};
 pub use commands::keys::count::{KeyTally, count_keys};
 #[cfg(feature = "lab")]
@@ -55,6 +59,7 @@ pub use commands::strings::compare::{Comparison, Condition, end_of_key, is_met, 
 pub use commands::{command, too_large};
 pub use gc::expire::expire_due;
 pub use gc::fields::expire_fields;
+pub use gc::horizon::advance_horizon;
 pub use gc::{CleanFrom, CleanRules, Cleaned, clean, garbage_waits};
 pub use limits::CHANNEL_BYTES_MAX;
 pub use limits::DueOutcome;

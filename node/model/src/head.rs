@@ -109,6 +109,11 @@ impl Head {
         self.claim.map(|claim| claim.ty)
     }
 
+    /// Whether the key is a string that is stored in this row alone.
+    pub fn is_plain_string(&self) -> bool {
+        self.ty() == Some(Type::String) && self.versions.is_empty()
+    }
+
     /// The expiry, unless it was set on another type or before a delete.
     pub fn standing_expiry(&self) -> Option<&Expiry> {
         let ty = self.ty()?;

@@ -29,6 +29,7 @@ pub mod full_state;
 mod head;
 pub mod index;
 pub mod keys;
+pub mod local_expiry;
 mod message;
 mod row;
 mod stability;

@@ -230,6 +230,15 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     Ok(head)
 }
 
+/// The expiry time in the metadata row of an unsynced string that has no other rows. `None` for
+/// any other row, including one with a flag that is not known here. Does not copy the value.
+pub(crate) fn plain_string_expiry(row: &[u8]) -> Option<u64> {
+    let flags = head_flag::EXPIRY | head_flag::EXPIRY_AT_BASE;
+    let mut input = Decoder::new(row.strip_prefix(&[VERSION, Type::String.number(), flags])?);
+    let (at, _low) = (input.varint().ok()?, input.varint().ok()?);
+    (input.u8().ok()? == element_flag::REGISTER | element_flag::AT_BASE).then_some(at)
+}
+
 /// Reads a varint that a flag announced. Zero is encoded by leaving the flag unset.
 fn positive(input: &mut Decoder<'_>, expected: &'static str) -> Result<u64, DecodeError> {
     let zero = input.error(expected);

@@ -11,6 +11,7 @@ mod groups;
 mod host;
 mod identity;
 mod integrity;
+mod local_expiry;
 mod logs;
 mod report;
 mod security;

@@ -73,6 +73,7 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
             keeper.places.hub.trim(now);
             keeper.places.backups.trim(now);
             archives::set_gauges(&groups);
+            super::local_expiry::follow(&keeper.engine, &groups);
             let retains = |it: &&Arc<Group>| it.synced().is_on() || it.applied().backup.archived;
             let sharers = groups.iter().filter(retains).count() as u64;
             let budget = keeper.places.map().map(|map| map.backlog).unwrap_or_default();

@@ -16,7 +16,7 @@ use futures::{StreamExt, stream};
 use std::sync::Arc;
 
 /// Groups that are flushed at the same time: all databases, or as many partitions.
-const GROUPS_AT_ONCE: usize = 16;
+pub(super) const GROUPS_AT_ONCE: usize = 16;
 
 /// How the flush of one group ended.
 struct Flushed {

@@ -50,6 +50,9 @@ impl Router {
             Id::Flotilla if super::range::is_range(command) => {
                 either(self.range(session, map, command, limits).await)
             }
+            Id::Flotilla if command.is_clean() => {
+                either(self.clean(session, map, command, limits.deadline()).await)
+            }
             Id::DbSize => self.db_size(session, map, command, limits).await,
             Id::Flotilla => self.conflicts(session, map, command, limits).await,
             Id::Function => self.function(session, map, command, limits).await,

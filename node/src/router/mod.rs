@@ -18,6 +18,7 @@
 
 mod backup;
 mod barrier;
+mod clean;
 mod count;
 mod events;
 mod exec;

@@ -227,6 +227,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if command.spec.family == Family::Search {
                 return Box::pin(self.search(command)).await;
             }
+            if command.is_clean() {
+                self.owe(); // its container counts as a read
+            }
             if alone && local::cluster::is_for_first_master(self.session, &command) {
                 return Box::pin(self.answer_at_first_master(command)).await;
             }

@@ -19,6 +19,7 @@ pub mod salvage;
 pub use damage::is_damage;
 
 use crate::compaction_pacing::Rests;
+use crate::expiry_filter::{Filters, Horizons};
 use crate::meta::GroupMeta;
 use crate::row_cache::RowCache;
 use crate::tablet::TabletId;
@@ -83,6 +84,7 @@ pub struct Engine {
     /// See [`Engine::damage`].
     damage: std::sync::OnceLock<String>,
     rests: Rests,
+    horizons: Horizons,
     /// What the stage may hold goes by it.
     write_buffer_bytes: usize,
     /// A thread writes what the stage has gathered.
@@ -100,9 +102,9 @@ impl Engine {
         start_compaction_threads();
         let config = config.out_of_step();
         let cache = Cache::new_lru_cache(config.block_cache_bytes);
-        let rests = Rests::default();
+        let filters = Filters::default();
         let families = [DATA, META]
-            .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache, &rests)));
+            .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache, &filters)));
         let db =
             DB::open_cf_descriptors(&config.store_options(), dir, families).map_err(|error| {
                 // RocksDB has no kind for it, and names the lock's file in other errors, too.
@@ -119,7 +121,8 @@ impl Engine {
             rows,
             stage: Stage::default(),
             damage: std::sync::OnceLock::new(),
-            rests,
+            rests: filters.rests,
+            horizons: filters.horizons,
             throttle: Throttle::new(config.write_buffer_bytes),
             write_buffer_bytes: config.write_buffer_bytes,
             settling: AtomicBool::new(false),

@@ -1,16 +1,21 @@
 //! Frees the space of deleted data: feeds the [`Ledger`] from the write path, deletes the files of
-//! dropped tablets, and runs the range compactions that the [`Planner`] chooses.
+//! dropped tablets, and runs the range compactions that the [`Planner`] chooses. Strings that
+//! expire locally are garbage too (`expired`).
 //!
 //! Nothing here changes what a read returns. The write path only takes the lock of [`Accounts`],
 //! which is never held during I/O.
 
+mod expired;
+
 use super::{DATA, Engine, EngineError};
-use crate::garbage::{Ledger, Probes, SECTION_BYTES, SLOT_BYTES, Sample, range_of};
+use crate::garbage::{Entry, Ledger, Probes, SECTION_BYTES, SLOT_BYTES, Sample, range_of};
 use crate::reclaim_plan::{File, Load, Plan, Planner};
 use crate::tablet::{Change, TabletId};
+use expired::{Expired, merged};
 use flotilla_base::threads::may_block;
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadOptions, WriteBatch};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -78,6 +83,9 @@ struct Activity {
 /// What carries over from one step to the next.
 struct Progress {
     plan: Option<Plan>,
+    expired: Expired,
+    /// The entries of the ledger of expired strings that the plan covers.
+    planned_expired: Vec<Entry>,
     planned_at: Instant,
     allowance_bytes: u64,
     /// Garbage bytes plus tombstones at the previous step.
@@ -91,6 +99,8 @@ pub(super) struct Reclaimer {
     /// Whether a delete has entered the write-behind buffer since the previous step.
     deleted: AtomicBool,
     accounts: Mutex<Accounts>,
+    /// The tablets that expire locally, each with its count of newly expired strings.
+    local_tablets: Mutex<BTreeMap<TabletId, u64>>,
     rows_written: AtomicU64,
     reclaimed_bytes: AtomicU64,
     activity: Mutex<Activity>,
@@ -111,12 +121,15 @@ impl Default for Reclaimer {
                 dropped: Vec::new(),
                 stored: Vec::new(),
             }),
+            local_tablets: Mutex::default(),
             rows_written: AtomicU64::new(0),
             reclaimed_bytes: AtomicU64::new(0),
             deleted: AtomicBool::new(false),
             activity: Mutex::new(Activity { rows: 0, at: now, is_busy: false }),
             progress: Mutex::new(Progress {
                 plan: None,
+                expired: Expired::default(),
+                planned_expired: Vec::new(),
                 planned_at: now,
                 allowance_bytes: ALLOWANCE_BYTES_MAX,
                 garbage: 0,
@@ -269,7 +282,9 @@ impl Engine {
     ) -> Result<(), EngineError> {
         self.settle_garbage(progress, now)?;
         self.delete_dropped_files()?;
-        let total = self.reclaimer.accounts.lock().ledger.total();
+        self.follow_horizons(&mut progress.expired)?;
+        let deleted = self.reclaimer.accounts.lock().ledger.total();
+        let total = deleted.plus(progress.expired.ledger.total());
         metrics::gauge!("flotilla_storage_garbage_bytes").set(total.bytes as f64);
         let garbage = total.bytes.saturating_add(total.tombstones);
         let before = std::mem::replace(&mut progress.garbage, garbage);
@@ -296,6 +311,7 @@ impl Engine {
         }
         if plan.slices.is_empty() && !self.reclaimer.stopped.load(Ordering::SeqCst) {
             self.reclaimer.accounts.lock().ledger.subtract(&plan.entries);
+            progress.expired.ledger.subtract(&progress.planned_expired);
             self.reclaimer.reclaimed_bytes.fetch_add(plan.garbage_bytes, Ordering::Relaxed);
             progress.plan = None;
         }
@@ -321,7 +337,9 @@ impl Engine {
         let earned = (waited.as_secs_f64() * ALLOWANCE_BYTES_PER_SECOND) as u64;
         progress.allowance_bytes = (progress.allowance_bytes + earned).min(ALLOWANCE_BYTES_MAX);
         self.store_ledger()?;
-        let entries = self.reclaimer.accounts.lock().ledger.notable();
+        let mut deleted = self.reclaimer.accounts.lock().ledger.notable();
+        let mut expired = progress.expired.ledger.notable();
+        let entries = merged(&deleted, &expired);
         if !entries.is_empty() {
             let planner = Planner {
                 files: &self.files()?,
@@ -332,8 +350,17 @@ impl Engine {
             };
             progress.plan = planner.plan(&entries);
         }
-        if let Some(plan) = &progress.plan {
+        if let Some(plan) = &mut progress.plan {
             progress.allowance_bytes -= plan.unpaid_bytes;
+            let is_covered = |(prefix, _): &Entry| {
+                plan.entries.binary_search_by(|(covered, _)| covered.cmp(prefix)).is_ok()
+            };
+            deleted.retain(is_covered);
+            expired.retain(is_covered);
+            (plan.entries, progress.planned_expired) = (deleted, expired);
+            if !progress.planned_expired.is_empty() {
+                self.flush_horizons(&progress.expired)?;
+            }
         } else if load != Load::Busy
             && self.property("rocksdb.num-deletes-active-mem-table") >= FLUSH_TOMBSTONES
             // One more file in level 0 brings its next compaction closer by a write buffer.

@@ -143,6 +143,9 @@ fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         {
             keys::range::range(txn, &command.args)
         }
+        Family::Server if command.is_clean() => {
+            keys::bulk_clean::clean_step(txn, &command.args, false)
+        }
         // `FLOTILLA CONFLICTS` goes to every group, and each answers for its own slots.
         Family::Server if command.spec.id == Id::Flotilla => {
             keys::conflicts::conflicts(txn, &command.args)

@@ -2,7 +2,7 @@
 //!
 //! An expired key is invisible immediately. This module reclaims its space, through the log so that
 //! replicas stay identical. In a synced namespace, expired rows stay until every cluster has seen
-//! them expire.
+//! them expire. Strings under the `local` expiration policy are left to `horizon`.
 
 use super::fields::expire_fields;
 use crate::limits::DueOutcome;

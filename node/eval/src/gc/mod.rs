@@ -20,6 +20,7 @@
 
 pub(crate) mod expire;
 pub(crate) mod fields;
+pub(crate) mod horizon;
 
 use crate::limits::{STEP_BYTES_MAX, step};
 use crate::txn::{Key, Txn, corrupt};

@@ -3,7 +3,8 @@
 //! An unsynced group reports a key when it deletes it. A synced group writes nothing when a key
 //! expires, so its leader walks the expiry index, and stores how far it has come in a *mark*: the
 //! first index row that is not reported. A write to a key that neither has reached reports the
-//! expiry itself, and leaves the key in a state that is not reported again.
+//! expiry itself, and leaves the key in a state that is not reported again. For strings that expire
+//! locally, the horizon serves as the mark.
 
 use super::Class;
 use crate::limits::{DueOutcome, step};
@@ -11,7 +12,8 @@ use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::Parts;
 use flotilla_model::keys::{self, RowKey};
-use flotilla_topology::policy::KeyspaceEvents;
+use flotilla_model::local_expiry::{self, Horizon};
+use flotilla_topology::policy::{Expiration, KeyspaceEvents};
 use std::io;
 
 const MARK: Bytes = Bytes::from_static(&[0x72]);
@@ -58,6 +60,10 @@ pub(crate) fn is_unreported(txn: &Txn<'_>, key: &Key) -> io::Result<bool> {
         return Ok(false);
     }
     let Some(at) = expired_at(txn, key)? else { return Ok(false) };
+    if txn.expires_locally(&key.head) {
+        let row = local_expiry::index_row(at, key.slot, &key.name);
+        return Ok(row >= Horizon::read(&txn.view)?.next);
+    }
     let row = keys::expiry(at, key.slot, &key.name);
     Ok(!txn.is_synced() || txn.view.get(&MARK)?.is_none_or(|mark| row >= mark))
 }
@@ -91,6 +97,20 @@ pub fn report_expired(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome>
 
 /// When the next key expires, in milliseconds since 1970.
 pub fn next_expiry_ms(txn: &Txn<'_>) -> io::Result<Option<u64>> {
+    Ok([next_indexed_ms(txn)?, next_local_ms(txn)?].into_iter().flatten().min())
+}
+
+fn next_local_ms(txn: &Txn<'_>) -> io::Result<Option<u64>> {
+    if txn.policy.options.expiration != Expiration::Local {
+        return Ok(None);
+    }
+    let all = keys::of_kind(local_expiry::INDEX);
+    let later = local_expiry::index_after(txn.context.now_ms)..all.end.clone();
+    let first = txn.view.scan_part(all, later, false).next().transpose()?;
+    first.map(|(row, _)| Ok(local_expiry::decode_index_row(&row).map_err(corrupt)?.0)).transpose()
+}
+
+fn next_indexed_ms(txn: &Txn<'_>) -> io::Result<Option<u64>> {
     let all = keys::of_kind(keys::EXPIRY);
     let later = keys::expiries_until(txn.context.now_ms).end..all.end.clone();
     let Some((row, _)) = txn.view.scan_part(all, later, false).next().transpose()? else {

@@ -2,6 +2,7 @@
 //! convergence simulation of several clusters.
 
 mod blocking;
+mod bulk_clean;
 mod cases;
 mod conflicts;
 mod costs;

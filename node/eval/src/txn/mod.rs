@@ -11,6 +11,7 @@
 
 mod clear;
 pub(crate) mod elements;
+mod expiry_index;
 pub(crate) mod field_expiry;
 pub(crate) mod mix;
 pub(crate) mod order;
@@ -102,6 +103,8 @@ pub(crate) struct Key {
     was_hash: bool,
     /// The end that the expiry index has for it.
     indexed: u64,
+    /// Whether that is the index of strings that expire locally.
+    indexed_locally: bool,
     /// The time of its row in the index of hashes with expiring fields; 0 if it has none.
     fields_indexed: u64,
     /// The field with the earliest expiry was changed, so the next one must be looked up.
@@ -261,6 +264,7 @@ impl<'a> Txn<'a> {
             slot,
             fields_indexed: head.expiring.earliest_ms,
             was_hash: head.ty() == Some(Type::Hash),
+            indexed_locally: indexed != 0 && self.expires_locally(&head),
             head,
             ty: None,
             floor,
@@ -387,20 +391,6 @@ impl<'a> Txn<'a> {
             self.put_row(row, Bytes::new(), Parts::NONE);
         }
         Ok(())
-    }
-
-    /// Keeps the invariant: a key is in the expiry index iff its head has an expiry with an end.
-    fn reindex(&mut self, key: &Key, end: u64) {
-        if key.indexed == end {
-            return;
-        }
-        if key.indexed != 0 {
-            self.drop_row(keys::expiry(key.indexed, key.slot, &key.name));
-        }
-        if end != 0 {
-            let row = keys::expiry(end, key.slot, &key.name);
-            self.put_row(row, Bytes::new(), Parts::NONE);
-        }
     }
 
     /// Deletes a key that exists.

@@ -1,6 +1,7 @@
 //! Fuzz targets for the node's formats. A module with private decoders lists its own targets.
 
 mod backup;
+mod expiry;
 mod feed;
 mod history;
 mod home;
@@ -33,6 +34,7 @@ pub fn targets() -> Vec<Target> {
     all.extend([commands(), replies(), requests(), flotilla_eval::fuzz_target()]);
     all.extend(flotilla_eval::search::fuzz::targets());
     all.extend(crate::fuzz::messages::targets());
+    all.extend(expiry::targets());
     all.extend(history::targets());
     all.extend(marks::targets());
     all.extend(home::targets());

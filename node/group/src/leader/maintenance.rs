@@ -5,6 +5,10 @@
 //! second while garbage awaits collection, or when an entry with effects has advanced its
 //! timestamps or version vector since the last tick. Ticks from other clusters do not count, or two
 //! clusters would trigger each other forever. Otherwise it ticks every 30 seconds.
+//!
+//! Under the `local` expiration policy, a tick that follows the expiry of strings also carries the
+//! horizon up to which replicas drop them. There is at most one a second, and none while nothing
+//! expires.
 
 use crate::context::{GroupContext, eval_context};
 use crate::leader::LeaderClock;
@@ -17,6 +21,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{CleanFrom, CleanRules, EvalContext, Txn, notify};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
+use flotilla_topology::policy::Expiration;
 use std::io;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -65,6 +70,9 @@ impl Upkeep {
         self.next_expiry = next_expiry(context, run, rows, clock)?;
         if !run.synced(context, rows)?.is_on() {
             self.pressing = expire_due(context, run, rows, clock)?;
+            if run.policy.options.expiration == Expiration::Local {
+                self.advance_horizon(context, run, rows, clock)?;
+            }
             return Ok(());
         }
         let due = |at: Option<Instant>, interval| at.is_none_or(|at| clock.now >= at + interval);
@@ -83,6 +91,29 @@ impl Upkeep {
         } else if self.clean_more || due(self.cleaned, CLEAN_INTERVAL) {
             self.cleaned = Some(clock.now);
             self.clean(context, run, rows, clock)?;
+        }
+        Ok(())
+    }
+
+    /// Lets the replicas drop the strings that have expired.
+    fn advance_horizon(
+        &mut self,
+        context: &GroupContext,
+        run: &mut Run,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+    ) -> io::Result<()> {
+        let is_due = self.ticked.is_none_or(|at| clock.now >= at + TICK_INTERVAL);
+        if !is_due && !notify::reports_expiry(run.policy.events) {
+            return Ok(());
+        }
+        self.ticked = Some(clock.now);
+        let at = now(context, run, rows, clock)?;
+        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+        self.pressing |= flotilla_eval::advance_horizon(&mut txn, EXPIRE_BATCH)?.more;
+        if txn.wrote() {
+            // A dropped string must have expired for every later leader too.
+            run.observe(at.stamp);
         }
         Ok(())
     }
@@ -190,7 +221,8 @@ fn next_expiry(
         return Ok(None);
     }
     let at = now(context, run, rows, clock)?;
-    let next = notify::next_expiry_ms(&Txn::new(View::new(rows, &mut run.overlay), at))?;
+    let txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+    let next = notify::next_expiry_ms(&txn)?;
     Ok(next.map(|ms| Duration::from_millis(ms.saturating_sub(at.now_ms))))
 }
 

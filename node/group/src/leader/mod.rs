@@ -14,6 +14,8 @@ pub mod blocking;
 mod history;
 mod home;
 mod indexes;
+#[cfg(test)]
+mod local_expiry_tests;
 pub mod maintenance;
 #[cfg(test)]
 mod notify_tests;

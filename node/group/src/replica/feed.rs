@@ -13,9 +13,11 @@ use crate::replica::ring::Ring;
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
 use flotilla_model::keys::{self, RowKey};
+use flotilla_model::local_expiry::{decode_index_row, index_after};
 use flotilla_model::view::Rows;
 use flotilla_model::{Audience, Message, MessageKind};
 use flotilla_topology::api::ForcedRecovery;
+use flotilla_topology::policy::Expiration;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -200,6 +202,22 @@ fn expired_keys(rows: &dyn Rows, from_ms: u64, to_ms: u64, room: &mut usize) -> 
     Some(expired)
 }
 
+/// The same for strings that expire locally.
+fn expired_strings(
+    rows: &dyn Rows,
+    from_ms: u64,
+    to_ms: u64,
+    room: &mut usize,
+) -> Option<Vec<Bytes>> {
+    let rows = rows.scan(index_after(from_ms)..index_after(to_ms), false).enumerate();
+    rows.map(|(count, row)| {
+        let (row, _) = row.ok().filter(|_| count < EXPIRED_KEYS_MAX)?;
+        *room = room.checked_sub(row.len())?;
+        Some(decode_index_row(&row).ok()?.2)
+    })
+    .collect()
+}
+
 /// Connects a group to its node's subscribers. It is empty until [`Group::attach_feed`].
 #[derive(Debug, Default)]
 pub(crate) struct Messaging(OnceLock<(Arc<Feed>, Arc<dyn Audience>)>);
@@ -251,6 +269,14 @@ impl Group {
             // An unsynced group deletes expired keys through its log; a synced one writes nothing.
             if self.synced().is_on() {
                 match expired_keys(&self.rows(), cursor.keys_ms, now_ms, room) {
+                    Some(expired) => page.keys.extend(expired),
+                    None => page.keys_lost = true,
+                }
+            } else if self.policy.get().options.expiration == Expiration::Local {
+                let expired = expired_strings(&self.rows(), cursor.keys_ms, now_ms, room);
+                // Checked after the scan, since compactions drop index rows too.
+                let is_complete = self.engine.drops_expired_until(applied.tablet) <= cursor.keys_ms;
+                match expired.filter(|_| is_complete) {
                     Some(expired) => page.keys.extend(expired),
                     None => page.keys_lost = true,
                 }

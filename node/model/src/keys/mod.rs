@@ -10,6 +10,7 @@
 //! | 0x34 `FIELD_EXPIRY`, 0x35 `FIELD_DUE` | see `fields` | |
 //! | 0x36 `INDEX_ENTRY`, 0x37 `INDEX_DOCUMENT` | see `index::rows` | |
 //! | 0x38 `CHUNK` | see `chunks` | part of a large string |
+//! | 0x3A, 0x76 | see `local_expiry` | |
 //! | 0x60 `CURSOR` | origin, source group | position in another cluster's log |
 //! | 0x61 `LINK_FLOOR` | peer cluster | position acknowledged by the peer |
 //! | 0x62 `RANGE_FLOOR` | reserved for key range deletes | |

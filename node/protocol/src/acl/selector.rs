@@ -251,6 +251,9 @@ impl Selector {
         {
             return Err(Denied::Key(Bytes::from_static(b"*")));
         }
+        if command.is_clean() {
+            return self.check_clean(&command.args[2..]);
+        }
         if self.keys.iter().any(|pattern| pattern.read && pattern.glob == "*") {
             return Ok(());
         }
@@ -265,6 +268,21 @@ impl Selector {
             return Err(Denied::Key(Bytes::from_static(b"*")));
         }
         sort_pattern(command).map_or(Ok(()), |option| Err(Denied::SortOption(option)))
+    }
+
+    /// A clean needs one pattern that allows writing every key under its prefix.
+    fn check_clean(&self, args: &[Bytes]) -> Result<(), Denied> {
+        let prefix: &[u8] = match args {
+            [word, prefix, ..] if word.eq_ignore_ascii_case(b"PREFIX") => prefix,
+            _ => b"",
+        };
+        let covers = |KeyPattern { glob, write, .. }: &KeyPattern| {
+            *write && (glob == "*" || glob_covers(glob.as_bytes(), prefix))
+        };
+        match self.keys.iter().any(covers) {
+            true => Ok(()),
+            false => Err(Denied::Key([prefix, b"*"].concat().into())),
+        }
     }
 
     pub(super) fn allows_key(&self, key: &[u8], access: KeyAccess) -> bool {

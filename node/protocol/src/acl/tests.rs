@@ -280,3 +280,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_clean_is_dangerous_and_needs_the_right_to_write_its_whole_prefix() {
+    let all = "flotilla clean allkeys";
+    for rules in ["~* +@keyspace", "~* +@write", "%W~* +flotilla|clean"] {
+        assert_rights(rules, all, "");
+    }
+    for rules in ["~* +@read", "~* +@all -@dangerous", "%R~* +@all", "~?* +@all"] {
+        assert_rights(rules, "", all);
+    }
+    assert_rights(
+        "+@all ~job:* ~t?:* ~exact ~star\\* %R~log:*",
+        "flotilla clean prefix job:, FLOTILLA CLEAN PREFIX job:7 DRYRUN, flotilla clean prefix t1:",
+        "flotilla clean prefix job, flotilla clean prefix exact, flotilla clean prefix star*, \
+         flotilla clean prefix log:, flotilla clean allkeys job:, flotilla clean prefix",
+    );
+}

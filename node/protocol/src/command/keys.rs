@@ -120,6 +120,11 @@ impl Command {
         self.spec.id == Id::Copy && self.args[3..].iter().any(|arg| arg.eq_ignore_ascii_case(b"DB"))
     }
 
+    /// Whether it is `FLOTILLA CLEAN`.
+    pub fn is_clean(&self) -> bool {
+        self.spec.id == Id::Flotilla && self.args[1].eq_ignore_ascii_case(b"CLEAN")
+    }
+
     /// Whether the router executes it across groups, alone and after all commands before it.
     #[inline]
     pub fn spans_groups(&self) -> bool {

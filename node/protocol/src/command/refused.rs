@@ -64,6 +64,7 @@ pub const BEYOND_REDIS: &[&str] = &[
     "flotilla",
     "flotilla|after",
     "flotilla|backup",
+    "flotilla|clean",
     "flotilla|conflicts",
     "flotilla|help",
     "flotilla|range",

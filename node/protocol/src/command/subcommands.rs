@@ -46,14 +46,14 @@ impl Subcommand {
     /// Access control categories, as COMMAND shows them.
     pub fn categories(&self) -> Vec<&'static str> {
         let all = [
-            ("@keyspace", self.container == Id::Object),
+            ("@keyspace", self.container == Id::Object || self.full_name == "flotilla|clean"),
             ("@write", self.flags.has(Flags::WRITE)),
             ("@read", self.flags.has(Flags::READONLY)),
             ("@pubsub", self.flags.has(Flags::PUBSUB)),
             ("@stream", matches!(self.container, Id::Xgroup | Id::Xinfo)),
             ("@admin", self.flags.has(Flags::ADMIN)),
             ("@slow", true),
-            ("@dangerous", self.flags.has(Flags::ADMIN)),
+            ("@dangerous", self.flags.has(Flags::ADMIN) || self.full_name == "flotilla|clean"),
             ("@connection", matches!(self.container, Id::Client | Id::Command)),
             ("@connection", matches!(self.full_name, "flotilla|after" | "flotilla|token")),
             ("@scripting", matches!(self.container, Id::Script | Id::Function)),
@@ -196,6 +196,7 @@ subcommands! {
 
     Flotilla "flotilla|after" 4 Flags::NOSCRIPT, "token timeout: waits until this cluster has the writes of a token.";
     Flotilla "flotilla|backup" -3 ADMIN, "A request of `flotilla backup` to a standalone node. Needs the right to read all keys.";
+    Flotilla "flotilla|clean" -3 Flags::WRITE.and(Flags::NOSCRIPT), "PREFIX prefix or ALLKEYS, then [FROM name] [TO name] [TIME start end [FIELD n] [SEPARATOR c]] [WRITTEN start end] [DRYRUN] [CURSOR cursor]: deletes the selected keys as DEL does, and counts them.";
     Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;
     Flotilla "flotilla|range" -3 Flags::READONLY, "prefix [AFTER key] [FROM a] [TO b] [COUNT n] [TYPE type] [REV] [WITHVALUES]: a page of the keys under a prefix that fixes their slot, in key order.";

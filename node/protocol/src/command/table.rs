@@ -388,7 +388,7 @@ commands! {
     LastSave "lastsave" 1 ALWAYS_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "The time up to which acknowledged writes are on disk, which is now.";
     Lolwut "lolwut" -1 READ_FAST, NONE, Server, Connection, No, "O(1)", SERVER, "The version, without a drawing.";
     Asking "asking" 1 Flags::FAST, NONE, Connection, Connection, No, "O(1)", NOTHING, "Changes nothing, because no slot is ever being imported (cluster port).";
-    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "CONFLICTS lists the writes that lost when this cluster merged, and another cluster may know of others; a token is valid in every linked cluster", "Flotilla's own subcommands.";
+    Flotilla "flotilla" -2 READ, NONE, Server, EveryGroup, No, "O(N) of N conflicts remembered by each group", "CONFLICTS lists the writes that lost when this cluster merged, and another cluster may know of others; a token is valid in every linked cluster; CLEAN is a DEL of each key", "Flotilla's own subcommands.";
     Cluster "cluster" -2 Flags::NONE, NONE, Server, Connection, No, "O(N) of N nodes", SERVER, "Which nodes serve the slots of the namespace (cluster port).";
 }
 

@@ -255,3 +255,5 @@ fn stopping_abandons_the_compaction_and_the_next_start_resumes_it() {
     store.pass(15, ROOMY);
     assert_eq!(entries(&store), 100_000);
 }
+
+mod local_expiry;

@@ -51,6 +51,9 @@ impl FlushStep {
 pub(crate) fn flush_step(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let from = match args {
         [_, word, from] if is(word, FROM) => from.clone(),
+        [_, word, ..] if is(word, "CLEAN") => {
+            return super::bulk_clean::clean_step(txn, args, true);
+        }
         _ => {
             let line = "ERR 'flushdb' cannot be part of a transaction or script: call it outside";
             return Err(Stop::error(line.to_owned()));

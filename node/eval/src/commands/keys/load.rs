@@ -107,9 +107,15 @@ pub fn write(txn: &mut Txn<'_>, piece: &Piece) -> io::Result<()> {
     txn.update_indexes()
 }
 
-/// Whether an unsynced group stores any key.
+/// Whether an unsynced group stores any key other than an expired string.
 pub fn has_keys(txn: &Txn<'_>) -> io::Result<bool> {
-    Ok(txn.view.scan(keys::of_kind(keys::HEAD), false).next().transpose()?.is_some())
+    for row in txn.view.scan(keys::of_kind(keys::HEAD), false) {
+        let (row, value) = row?;
+        if !flotilla_model::local_expiry::is_disposable(&row, &value, txn.context.now_ms) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Deletes all keys of an unsynced group.

@@ -1,5 +1,6 @@
 //! Commands on keys of any type.
 
+pub(crate) mod bulk_clean;
 pub(crate) mod conflicts;
 pub(crate) mod contents;
 pub(crate) mod count;

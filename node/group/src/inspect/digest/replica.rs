@@ -1,4 +1,5 @@
 //! The digest of one replica at one log position: all its rows and the rest of its applied state.
+//! It leaves out the expired strings that replicas drop at different times (`local_expiry`).
 
 use super::{put_sum, take_sum};
 use crate::messages::sync::Outcome;
@@ -8,6 +9,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_eval::Mix;
+use flotilla_model::local_expiry::{Horizon, is_disposable};
 use flotilla_model::view::Rows;
 use flotilla_topology::ids::LogId;
 use std::io;
@@ -56,9 +58,13 @@ fn replica_state(rows: &dyn Rows, meta: &GroupMeta) -> io::Result<ReplicaState> 
     state.put_stamp(meta.own);
     mixes.iter_mut().for_each(|mix| mix.bytes(state.as_slice()));
     let mut count = 0;
+    let horizon_ms = Horizon::read(rows)?.ms();
     let all = Bytes::from_static(&[0])..Bytes::from_static(&[KINDS_END]);
     for row in rows.scan(all, false) {
         let (key, value) = row?;
+        if is_disposable(&key, &value, horizon_ms) {
+            continue;
+        }
         for mix in &mut mixes {
             mix.bytes(&key);
             mix.bytes(&value);

@@ -1,0 +1,254 @@
+//! `flotilla clean`: deletes keys by prefix, key range and time range.
+//!
+//! It is a Redis client, so a node's users and TLS apply. It sends `FLOTILLA CLEAN` step by step,
+//! so it can show progress, and the clean stops when the command does.
+
+use crate::admin::link::{self, Operator};
+use crate::exit::{self, Exit};
+use crate::progress::Progress;
+use crate::serve;
+use bytes::Bytes;
+use clap::{ArgGroup, Args};
+use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
+use flotilla_import::{Access, Endpoint, Error, Session};
+use flotilla_topology::database::DEFAULT_NAMESPACE;
+use flotilla_topology::slot::SLOT_COUNT;
+use humantime::parse_duration;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Arguments of `flotilla clean`.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("keys").required(true).args(["prefix", "all_keys"])))]
+#[command(group(ArgGroup::new("times").multiple(true).args(["since", "before", "older_than"])))]
+pub struct CleanArgs {
+    /// The namespace, or the number of a database.
+    #[arg(long, value_name = "NAME", default_value = DEFAULT_NAMESPACE)]
+    namespace: String,
+    /// Select the keys that start with this text. It is not a pattern, and must not be empty.
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<OsString>,
+    /// Select keys with any prefix.
+    #[arg(long)]
+    all_keys: bool,
+    /// Only keys whose name after the prefix sorts at or after this text, byte by byte.
+    #[arg(long, value_name = "TEXT")]
+    from: Option<OsString>,
+    /// Only keys whose name after the prefix sorts before this text.
+    #[arg(long, value_name = "TEXT")]
+    to: Option<OsString>,
+    /// Only keys with this time or a later one in their name: ISO 8601 or a Unix time.
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Only keys with an earlier time than this in their name.
+    #[arg(long, value_name = "TIME")]
+    before: Option<String>,
+    /// As --before, counted back from now: for example 12h or 30d.
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "before")]
+    older_than: Option<Duration>,
+    /// The field after the prefix that starts with the time. Default: 1.
+    #[arg(long, value_name = "N", requires = "times")]
+    field: Option<u16>,
+    /// The character between fields. Default: a colon.
+    #[arg(long, value_name = "CHAR", requires = "times")]
+    separator: Option<OsString>,
+    /// Use the time of a key's last write instead of a time in its name. Synced namespaces only.
+    #[arg(long, requires = "times", conflicts_with_all = ["field", "separator"])]
+    written: bool,
+    /// Print the result as JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    operator: Operator,
+    /// Plain Redis port (`host:port`) of a node, instead of asking PD for one.
+    #[arg(long, value_name = "ADDR", conflicts_with_all = ["state", "cluster", "pd_rpc"])]
+    node: Option<String>,
+    /// The user to log in as. Default: `default`.
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    user: Option<String>,
+    /// A file with one line: the password for the Redis port.
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Use TLS towards the Redis port, and trust the authorities in this file.
+    #[arg(long, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+    /// Client certificate for the Redis port.
+    #[arg(long, value_name = "FILE", requires_all = ["tls_ca", "tls_key"])]
+    tls_cert: Option<PathBuf>,
+    /// Private key for --tls-cert.
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+}
+
+impl CleanArgs {
+    /// The selection, as the arguments of `FLOTILLA CLEAN` at the time `now_ms`.
+    fn selection(&self, now_ms: u64) -> Result<BulkClean, String> {
+        let mut words: Vec<OsString> =
+            self.all_keys.then(|| "ALLKEYS".into()).into_iter().collect();
+        let field = self.field.map(|field| field.to_string().into());
+        for (option, value) in [
+            ("PREFIX", &self.prefix),
+            ("FROM", &self.from),
+            ("TO", &self.to),
+            ("FIELD", &field),
+            ("SEPARATOR", &self.separator),
+        ] {
+            words.extend(value.iter().flat_map(|value| [option.into(), value.clone()]));
+        }
+        let before = self.before.clone().or(self.older_than.map(|age| {
+            let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            flotilla_backup::format_time(now_ms.saturating_sub(age_ms))
+        }));
+        if self.since.is_some() || before.is_some() {
+            let option = if self.written { "WRITTEN" } else { "TIME" };
+            let since = self.since.as_deref().unwrap_or("-inf");
+            words.extend([option, since, before.as_deref().unwrap_or("+inf")].map(OsString::from));
+        }
+        words.extend(self.operator.dry_run.then(|| "DRYRUN".into()));
+        let words: Vec<Bytes> = words.into_iter().map(|word| word.into_vec().into()).collect();
+        BulkClean::parse(&words)
+    }
+
+    /// The plain ports to try: that of --node, or those of the cluster's live nodes.
+    fn addresses(&self) -> anyhow::Result<Vec<String>> {
+        if let Some(node) = &self.node {
+            return Ok(vec![node.clone()]);
+        }
+        let (pds, files, _) = self.operator.find(None)?;
+        let nodes = serve::block_on(link::status(pds, files))?.map.nodes;
+        Ok(nodes.into_iter().filter(|node| node.alive).map(|node| node.addresses.resp).collect())
+    }
+
+    fn connect(&self) -> anyhow::Result<Session> {
+        let read = |file: &PathBuf| match std::fs::read_to_string(file) {
+            Ok(text) => Ok(Vec::from(text.trim_end_matches(['\r', '\n']))),
+            Err(error) => Err(Exit::usage(format!("cannot read {}: {error}", file.display()))),
+        };
+        let access = Access {
+            password: self.password_file.as_ref().map(read).transpose()?,
+            ca: self.tls_ca.clone(),
+            identity: self.tls_cert.clone().zip(self.tls_key.clone()),
+        };
+        let scheme = if access.ca.is_some() { "rediss" } else { "redis" };
+        let namespace = if self.namespace == DEFAULT_NAMESPACE { "0" } else { &self.namespace };
+        let mut failure = Error::Unavailable("the cluster has no live node".to_owned());
+        for address in self.addresses()? {
+            // A path would look as if it chose the database, and the clean would run in another.
+            if address.contains(['/', '@']) {
+                return Err(Exit::usage("--node takes host:port; use --namespace and --user"));
+            }
+            let endpoint = Endpoint::parse(&format!("{scheme}://{address}"), &access);
+            match endpoint.and_then(|it| Session::open(it, self.user.as_deref(), namespace)) {
+                Ok(session) => return Ok(session),
+                Err(error @ Error::Unavailable(_)) => failure = error,
+                Err(error) => return Err(exit_of(&error, "")),
+            }
+        }
+        Err(exit_of(&failure, ""))
+    }
+}
+
+fn exit_of(error: &Error, advice: &str) -> anyhow::Error {
+    let code = match error {
+        Error::Usage(_) => exit::USAGE,
+        Error::Unavailable(_) => exit::CANNOT_CONNECT,
+        Error::StillWritten(_) | Error::Failed(_) => exit::FAILED,
+    };
+    Exit::error(code, format!("{error}{advice}"))
+}
+
+/// Executes all steps, and returns their sum.
+fn walk(session: &mut Session, clean: &BulkClean) -> anyhow::Result<CleanStep> {
+    let progress = Progress::start(if clean.dry_run { "counting" } else { "deleting" }, "keys");
+    let mut total = CleanStep { next: Some(CleanCursor::default()), ..CleanStep::default() };
+    while let Some(cursor) = total.next.take() {
+        let reply = session.call(&["FLOTILLA", "CLEAN"], &clean.arguments_at(&cursor));
+        let reply = reply.map_err(|error| match total.matched {
+            deleted @ 1.. if !clean.dry_run => {
+                exit_of(&error, &format!("; {deleted} keys were deleted: run the command again"))
+            }
+            _ => exit_of(&error, ""),
+        })?;
+        let Some(step) = CleanStep::from_reply(&reply) else {
+            anyhow::bail!("unexpected reply from the node: check that it runs the same version");
+        };
+        total.matched += step.matched;
+        total.untimed += step.untimed;
+        total.next = step.next;
+        if let Some(next) = &total.next {
+            progress.update(total.matched, None, &format!("slot {} of {SLOT_COUNT}", next.slot));
+        }
+    }
+    Ok(total)
+}
+
+/// Runs `flotilla clean`.
+pub fn run(args: &CleanArgs) -> anyhow::Result<ExitCode> {
+    let clean = args.selection(flotilla_base::clock::wall_ms()).map_err(Exit::usage)?;
+    let CleanStep { matched, untimed, .. } = walk(&mut args.connect()?, &clean)?;
+    if args.json {
+        let report = serde_json::json!({
+            "namespace": args.namespace,
+            "dry_run": clean.dry_run,
+            "matched": matched,
+            "deleted": if clean.dry_run { 0 } else { matched },
+            "without_time": untimed,
+        });
+        println!("{}", serde_json::to_string_pretty(&report)?);
+        return Ok(ExitCode::SUCCESS);
+    }
+    match clean.dry_run {
+        true => println!("would delete {matched} keys; dry run: nothing was changed"),
+        false => println!("deleted {matched} keys"),
+    }
+    if untimed > 0 {
+        let field = args.field.unwrap_or(1);
+        println!("kept {untimed} keys that have no time in field {field} after the prefix");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: CleanArgs,
+    }
+
+    fn selection(line: &str) -> Option<String> {
+        let line = Line::try_parse_from(["clean"].into_iter().chain(line.split(' '))).ok()?;
+        Some(line.args.selection(1_700_000_000_000).ok()?.to_string().replace('\'', ""))
+    }
+
+    #[test]
+    fn flags_become_the_arguments_of_the_command() {
+        for (line, words) in [
+            ("--prefix p --to b --dry-run", "PREFIX p TO b DRYRUN"),
+            ("--all-keys --since 2026-03-01 --field 2", "ALLKEYS FIELD 2 TIME 2026-03-01 +inf"),
+            (
+                "--prefix p --older-than 1h --written",
+                "PREFIX p WRITTEN -inf 2023-11-14T21:13:20.000Z",
+            ),
+        ] {
+            assert_eq!(selection(line).as_deref(), Some(words), "{line}");
+        }
+        for bad in [
+            "--dry-run",
+            "--prefix=",
+            "--prefix --dry-run",
+            "--prefix p --all-keys",
+            "--prefix p --written",
+            "--prefix p --before=",
+            "--prefix p --before 0 --older-than 1h",
+        ] {
+            assert_eq!(selection(bad), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! `FLOTILLA CLEAN` and `flotilla clean`.
+
+use crate::expiry::{keys_from, pipeline};
+use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, said};
+use crate::pubsub::Listener;
+use serde_json::Value as Json;
+use std::time::Instant;
+
+/// 2023-11-14T22:13:20Z.
+const START: u64 = 1_700_000_000;
+
+fn ask(redis: &mut Redis, line: &str) -> String {
+    match redis.try_call(&line.split(' ').collect::<Vec<_>>()) {
+        Ok(reply) => crate::harness::show(&reply),
+        Err(error) => error,
+    }
+}
+
+fn set_all(address: &str, count: u64, name: impl Fn(u64) -> String) {
+    pipeline(address, "0", 0..count, |number| vec!["SET".into(), name(number).into(), "v".into()]);
+}
+
+#[test]
+fn a_standalone_node_cleans_by_prefix_key_range_and_time() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let (dir, port) = (temp.path().join("node").display().to_string(), free_ports(4).to_string());
+    let args = ["node", "--standalone", "--partitions", "4", "--dir", &dir, "--port", &port];
+    let _node = Process::start(&args, &temp.path().join("output"));
+    let address = format!("127.0.0.1:{port}");
+    let mut redis = Redis::new(&address);
+    redis.becomes(&["DBSIZE"], "0");
+    set_all(&address, 6000, |number| format!("cpu:web{}:{}", number % 2, START + number / 2));
+    ask(&mut redis, "MSET cpu v cpu; v cpu:web0:latest v");
+    for (line, reply) in [
+        ("FLOTILLA CLEAN PREFIX cpu: DRYRUN", "6001"),
+        ("FLOTILLA CLEAN PREFIX ", "ERR the prefix is empty"),
+        ("FLOTILLA CLEAN PREFIX cpu: TIME 0 yesterday", "ERR 'yesterday' is not a time"),
+        ("FLOTILLA CLEAN PREFIX cpu: WRITTEN 0 +inf", "ERR WRITTEN needs a synced namespace"),
+        ("FLUSHDB CLEAN ALLKEYS CURSOR 0", "ERR syntax error"),
+        ("EVAL return(redis.call('flotilla','clean','allkeys')) 0", "ERR This Redis command is"),
+        ("MULTI", "OK"),
+        ("FLOTILLA CLEAN ALLKEYS", "ERR 'flotilla' cannot be part of a transaction"),
+        ("DISCARD", "OK"),
+        ("DBSIZE", "6003"),
+        ("FLOTILLA CLEAN PREFIX cpu:web0: FROM 1700000010 TO 1700000020", "10"),
+        ("FLOTILLA CLEAN PREFIX cpu: TIME -inf 2023-11-14T22:14:20Z FIELD 2", "110"),
+        ("EXISTS cpu:web1:1700000059 cpu:web1:1700000060", "1"),
+    ] {
+        let found = ask(&mut redis, line);
+        assert!(found == reply || reply.starts_with("ERR") && found.starts_with(reply), "{found}");
+    }
+    watches_and_subscribers_see_the_deletes(&address);
+    users_clean_only_their_own_keys(&address, &temp.path().join("password"));
+
+    let line =
+        ["clean", "--node", &address, "--prefix", "cpu:", "--older-than", "30d", "--field=2"];
+    let counted = flotilla(&[&line[..], &["--dry-run", "--json"]].concat());
+    let report: Json = serde_json::from_slice(&counted.stdout).expect("JSON");
+    let counts = ["matched", "deleted", "without_time"].map(|field| report[field].as_u64());
+    assert_eq!(counts, [Some(5880), Some(0), Some(1)], "{}", said(&counted));
+    let deleted = said(&flotilla(&line));
+    assert!(deleted.contains("deleted 5880 keys\nkept 1 keys that have no time"), "{deleted}");
+    assert_eq!(ask(&mut redis, "EXISTS cpu cpu; cpu:web0:latest"), "3");
+    assert_eq!(ask(&mut redis, "FLOTILLA CLEAN ALLKEYS"), "3");
+}
+
+fn watches_and_subscribers_see_the_deletes(address: &str) {
+    let (mut redis, mut watcher) = (Redis::new(address), Redis::new(address));
+    ask(&mut redis, "HSET job:1 f v");
+    ask(&mut redis, "CONFIG SET notify-keyspace-events Eg");
+    let mut subscriber = Listener::subscribed(address, "SUBSCRIBE __keyevent@0__:del");
+    ask(&mut watcher, "WATCH job:1");
+    assert_eq!(ask(&mut redis, "FLOTILLA CLEAN PREFIX job:"), "1");
+    assert!(subscriber.frame().ends_with("job:1"));
+    let replies = ["MULTI", "SET job:1 v", "EXEC"].map(|line| ask(&mut watcher, line));
+    assert_eq!(replies[2], "nil");
+}
+
+fn users_clean_only_their_own_keys(address: &str, file: &std::path::Path) {
+    let mut redis = Redis::new(address);
+    assert_eq!(ask(&mut redis, "ACL SETUSER jobs on >secret ~job:* +flotilla|clean"), "OK");
+    ask(&mut redis, "SET job:2 v");
+    std::fs::write(file, "secret\n").unwrap();
+    let login = ["--node", address, "--user", "jobs", "--password-file", file.to_str().unwrap()];
+    let clean = |prefix| flotilla(&[&["clean", "--prefix", prefix][..], &login].concat());
+    let refused = clean("cpu:");
+    assert!(refused.status.code() == Some(1) && said(&refused).contains("NOPERM"), "{refused:?}");
+    assert!(ask(&mut redis, "ACL LOG 1").contains("cpu:*"));
+    assert!(said(&clean("job:")).contains("deleted 1 keys"));
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_clean_of_a_million_keys_spares_their_neighbours_and_both_regions_end_equal() {
+    const NEIGHBOURS: u64 = 10_000;
+    let (_alone, keys) = (alone(), keys_from("FLOTILLA_CLEAN_KEYS"));
+    let demo = Demo::start(&["--nodes", "1", "--rtt", "10ms"]);
+    let address = demo.cluster("east")["nodes"][0]["resp"].as_str().unwrap().to_owned();
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    east.becomes(&["DBSIZE"], "0");
+    // The times just outside the range, and the prefixes that sort next to the cleaned one.
+    let neighbour = |number: u64| match (number % 4, number / 4) {
+        (0, step) => format!("cpu:{}", START - 1 - step),
+        (1, step) => format!("cpu:{}", START + keys + step),
+        (2, step) => format!("cpu9{}", START + step),
+        (_, step) => format!("cpu;{}", START + step),
+    };
+    set_all(&address, NEIGHBOURS, neighbour);
+    set_all(&address, keys, |number| format!("cpu:{}", START + number));
+    let arrives = |east: &mut Redis, west: &mut Redis| {
+        let token = east.call(&["FLOTILLA", "TOKEN"]);
+        eventually("west has it", || west.try_call(&["FLOTILLA", "AFTER", &token, "5000"]));
+    };
+    east.call(&["DEL", "none"]);
+    arrives(&mut east, &mut west);
+
+    let (since, before) = (START.to_string(), (START + keys).to_string());
+    let line = ["clean", "--prefix", "cpu:", "--since", &since, "--before", &before];
+    let start = Instant::now();
+    let counted = demo.does(&[&line[..], &["--cluster", "west", "--dry-run"]].concat());
+    assert!(counted.starts_with(&format!("would delete {keys} keys")), "{counted}");
+    let (dry_run, start) = (start.elapsed(), Instant::now());
+    let deleted = demo.does(&[&line[..], &["--cluster", "east"]].concat());
+    assert_eq!(deleted, format!("deleted {keys} keys\n"));
+    let cleaned = start.elapsed();
+    arrives(&mut east, &mut west);
+    println!(
+        "{keys} keys: dry run {dry_run:.1?}, clean {cleaned:.1?}, gone in both regions after {:.1?}",
+        start.elapsed()
+    );
+    let mut expected: Vec<_> = (0..NEIGHBOURS).map(neighbour).collect();
+    expected.sort();
+    for redis in [&mut east, &mut west] {
+        let mut left: Vec<_> = redis.call(&["KEYS", "*"]).split(' ').map(String::from).collect();
+        left.sort();
+        assert!(left == expected, "{} keys are left", left.len());
+    }
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn only_the_home_cleans_and_a_token_covers_the_deletes() {
+    let _alone = alone();
+    let demo = Demo::start(&["--nodes", "1", "--rtt", "10ms"]);
+    for cluster in ["east", "west"] {
+        let options = ["--synced", "--home", "east", "--replicas", "1", "--cluster", cluster];
+        demo.does(&[&["namespace", "create", "jobs"][..], &options].concat());
+    }
+    let connect = |cluster| {
+        let mut redis = demo.redis(cluster, 0);
+        redis.becomes(&["SELECT", "jobs"], "OK");
+        redis
+    };
+    let (mut east, mut west) = (connect("east"), connect("west"));
+    east.becomes(&["SET", "job:old", "v"], "OK");
+    west.becomes(&["DBSIZE"], "1");
+    let between = flotilla_base::clock::wall_ms();
+    east.call(&["SET", "job:new", "v"]);
+    west.becomes(&["DBSIZE"], "2");
+    let line = format!("FLOTILLA CLEAN PREFIX job: WRITTEN -inf {between}");
+    assert!(ask(&mut west, &line).starts_with("READONLY"));
+    assert_eq!(ask(&mut west, &format!("{line} DRYRUN")), "1");
+    // This connection has written nothing else.
+    let mut cleaner = connect("east");
+    assert_eq!(ask(&mut cleaner, &line), "1");
+    west.call(&["FLOTILLA", "AFTER", &cleaner.call(&["FLOTILLA", "TOKEN"]), "9000"]);
+    assert_eq!(west.call(&["KEYS", "*"]), "job:new");
+    demo.stop();
+}

@@ -1,0 +1,102 @@
+//! `FLOTILLA CLEAN`: sends steps to each group that can hold the selected keys.
+//!
+//! Each key is deleted at some moment between the call and the reply. As in `flush`, a step with
+//! an unknown outcome is not repeated.
+
+use crate::router::Router;
+use crate::router::flush::GROUPS_AT_ONCE;
+use crate::router::split::group_of;
+use crate::server::{Deadline, RunLimits, SessionView, unknown_outcome};
+use flotilla_eval::admission::require_level_2;
+use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::{ClusterMap, GroupInfo};
+use futures::{StreamExt, stream};
+use std::sync::Arc;
+
+/// What all steps of one command have in common.
+#[derive(Clone, Copy)]
+struct Request<'r> {
+    session: SessionView,
+    map: &'r ClusterMap,
+    clean: &'r BulkClean,
+    deadline: Option<Deadline>,
+}
+
+impl Router {
+    /// Executes `FLOTILLA CLEAN`: all of it, or one step if it has a cursor.
+    pub(super) async fn clean(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        command: &Command,
+        deadline: Option<Deadline>,
+    ) -> Result<Reply, Reply> {
+        let clean = BulkClean::parse(&command.args[2..]);
+        let clean = &clean.map_err(|why| Reply::error(format!("ERR {why}")))?;
+        let policy = self.places.policy(map, session.namespace);
+        require_level_2(&policy, "flotilla|clean", false)?;
+        let info = map.namespaces.iter().find(|info| info.id == session.namespace);
+        clean.check_synced(info.is_some_and(|info| info.spec.synced))?;
+        let start = clean.cursor.clone().unwrap_or_default();
+        if !clean.dry_run && start == CleanCursor::default() {
+            let namespace = info.map(|info| info.spec.name.as_str());
+            tracing::info!(namespace, selection = %clean, "starting a bulk clean");
+        }
+        let request = Request { session, map, clean, deadline };
+        let slot = policy.options.routing.slot_of_prefix(&clean.prefix);
+        if clean.cursor.is_some() {
+            let first = CleanCursor { slot: slot.unwrap_or_default(), ..CleanCursor::default() };
+            return self.clean_step(request, &start.max(first)).await;
+        }
+        let groups = map.groups.iter().filter(|group| {
+            group.namespace == session.namespace
+                && slot.is_none_or(|slot| group.slots.contains(slot))
+        });
+        let walks: Vec<_> = groups.map(|group| self.clean_group(request, group)).collect();
+        let all: Vec<_> = stream::iter(walks).buffer_unordered(GROUPS_AT_ONCE).collect().await;
+        let matched: u64 = all.iter().map(|(matched, _)| matched).sum();
+        let failures = all.into_iter().filter_map(|(_, failure)| failure);
+        match failures.max_by_key(Reply::may_have_written) {
+            None => Ok(Reply::Int(matched as i64)),
+            Some(failure) if clean.dry_run || matched == 0 || failure.may_have_written() => {
+                Err(failure)
+            }
+            Some(_) => Err(unknown_outcome(
+                "UNKNOWN outcome: some keys were deleted, but a group did not finish; repeat the \
+                 command",
+            )),
+        }
+    }
+
+    /// The number of keys that matched, and the failure that ended the walk early.
+    async fn clean_group(
+        self: &Arc<Self>,
+        request: Request<'_>,
+        group: &GroupInfo,
+    ) -> (u64, Option<Reply>) {
+        let mut next = Some(CleanCursor { slot: group.slots.first, ..CleanCursor::default() });
+        let mut matched = 0;
+        while let Some(cursor) = next.filter(|cursor| group.slots.contains(cursor.slot)) {
+            let (Ok(reply) | Err(reply)) = self.clean_step(request, &cursor).await;
+            let Some(step) = CleanStep::from_reply(&reply) else { return (matched, Some(reply)) };
+            matched += step.matched;
+            next = step.next;
+        }
+        (matched, None)
+    }
+
+    async fn clean_step(
+        self: &Arc<Self>,
+        Request { session, map, clean, deadline }: Request<'_>,
+        cursor: &CleanCursor,
+    ) -> Result<Reply, Reply> {
+        let group = group_of(map, session.namespace, cursor.slot)?;
+        let commands = [clean.step_at(cursor)];
+        self.admit(session.namespace, &commands[0])?;
+        let limits = RunLimits::new(&commands, session.reply_bytes_max, None, deadline);
+        let reply = self.execute_in_group(session, map, group, &commands, &limits).await.pop();
+        reply.ok_or_else(|| Reply::error("ERR the group returned no reply"))
+    }
+}
