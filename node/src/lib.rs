@@ -37,4 +37,4 @@ mod compat;
 #[doc(hidden)]
 pub use compat::*;
 pub use config::{Config, ConfigError};
-pub use process::{Node, Repair, StartError, repair};
+pub use process::{Embedding, Node, Repair, StartError, repair};

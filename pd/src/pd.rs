@@ -12,7 +12,7 @@ use crate::store::embedded::EmbeddedStore;
 use crate::store::etcd::EtcdStore;
 use crate::web::Web;
 use flotilla_base::config::ConfigError;
-use flotilla_net::http::{Http, ready_route};
+use flotilla_net::http::{Http, install_metrics, ready_route};
 use flotilla_net::tls::{Tls, TlsError};
 use flotilla_net::transport::Server;
 use flotilla_topology::api::ClusterMap;
@@ -71,7 +71,7 @@ pub enum StartError {
 /// A running PD. Dropping it stops it without ceremony.
 pub struct Pd {
     rpc: Server,
-    http: Http,
+    http: Option<Http>,
     recorder: Arc<Recorder>,
     /// Taken when it ended: a task can be awaited once.
     driver: Option<JoinHandle<Result<(), Fatal>>>,
@@ -82,6 +82,13 @@ pub struct Pd {
 impl Pd {
     /// Starts a PD. With the embedded store it leads when this returns; with etcd it may follow.
     pub async fn start(config: Config) -> Result<Pd, StartError> {
+        install_metrics();
+        Pd::start_embedded(config, true).await
+    }
+
+    /// As [`Pd::start`], inside another program: installs no metrics recorder, and opens
+    /// `listen.http` only `with_http`.
+    pub async fn start_embedded(config: Config, with_http: bool) -> Result<Pd, StartError> {
         config.validate()?;
         let settings = config.settings()?;
         let tls = Tls::load(&config.tls)?;
@@ -116,7 +123,10 @@ impl Pd {
         let rpc = Server::serve(listener, &tls, welcome, service).map_err(listen)?;
         let shared = config.store != StoreConfig::Embedded;
         let heartbeat = Heartbeat::new(door.clone(), tls.clone(), shared);
-        let http = open_http(&config, &door, &tls, &recorder, Arc::clone(&heartbeat)).await?;
+        let http = match with_http {
+            true => Some(open_http(&config, &door, &tls, &recorder, Arc::clone(&heartbeat)).await?),
+            false => None,
+        };
         tokio::spawn(stop.clone().run_until_cancelled_owned(heartbeat.run()));
         let mut pd = Pd {
             rpc,
@@ -140,9 +150,9 @@ impl Pd {
         self.rpc.local_addr()
     }
 
-    /// Where the page is.
+    /// Where the page is; `0.0.0.0:0` if this PD has no HTTP port.
     pub fn http_addr(&self) -> SocketAddr {
-        self.http.local_addr()
+        self.http.as_ref().map_or(SocketAddr::from(([0; 4], 0)), Http::local_addr)
     }
 
     /// Waits until this PD cannot go on, and says why; never returns otherwise. The process should
@@ -168,7 +178,9 @@ impl Pd {
             tracing::error!("{fatal}");
         }
         self.rpc.shutdown().await;
-        self.http.shutdown().await;
+        if let Some(http) = self.http {
+            http.shutdown().await;
+        }
         self.recorder.save().await;
     }
 
@@ -249,7 +261,7 @@ async fn open_http(
     let well = Arc::clone(&web);
     let address = &config.listen.http;
     let routes = web.router().merge(ready_route(move || heartbeat.readiness()));
-    let http = Http::bind(address, move || well.health(), routes).await;
+    let http = Http::bind_embedded(address, move || well.health(), routes).await;
     http.map_err(|source| StartError::Listen {
         key: "listen.http",
         address: address.clone(),

@@ -73,6 +73,12 @@ pub fn install_metrics() -> PrometheusHandle {
         .clone()
 }
 
+/// Empties the histograms of [`install_metrics`] into their sums, if it was called. An HTTP port
+/// does that by itself; a process without one must, or their memory grows.
+pub fn drain_histograms() {
+    METRICS.get().into_iter().for_each(PrometheusHandle::run_upkeep);
+}
+
 /// The health status of a process.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct Health {
@@ -121,16 +127,26 @@ impl Http {
         health: impl Fn() -> Health + Send + Sync + 'static,
         extra: Router,
     ) -> io::Result<Http> {
-        let handle = install_metrics();
+        install_metrics();
+        Http::bind_embedded(addr, health, extra).await
+    }
+
+    /// As [`Http::bind`], but installs no metrics recorder, which is the program's choice.
+    /// `/metrics` answers 404 until the program calls [`install_metrics`].
+    pub async fn bind_embedded(
+        addr: impl ToSocketAddrs,
+        health: impl Fn() -> Health + Send + Sync + 'static,
+        extra: Router,
+    ) -> io::Result<Http> {
         let listener = TcpListener::bind(addr).await?;
         let local_addr = listener.local_addr()?;
         let health: HealthOf = Arc::new(health);
         let router = Router::new()
-            .route("/metrics", get(metrics_text).with_state(handle.clone()))
+            .route("/metrics", get(metrics_text))
             .route("/health", get(health_json).with_state(health))
             .merge(extra);
         let stop = CancellationToken::new();
-        let server = tokio::spawn(serve(Limited::new(listener), router, handle, stop.clone()));
+        let server = tokio::spawn(serve(Limited::new(listener), router, stop.clone()));
         Ok(Http { local_addr, stop, server })
     }
 
@@ -152,19 +168,14 @@ impl Drop for Http {
     }
 }
 
-async fn serve(
-    listener: Limited,
-    router: Router,
-    handle: PrometheusHandle,
-    stop: CancellationToken,
-) {
+async fn serve(listener: Limited, router: Router, stop: CancellationToken) {
     let upkeep = async {
         let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
         // The first warning came when the certificate was read.
         let mut days = tokio::time::interval_at(Instant::now() + WARN_INTERVAL, WARN_INTERVAL);
         loop {
             tokio::select! {
-                _ = ticks.tick() => handle.run_upkeep(),
+                _ = ticks.tick() => drain_histograms(),
                 _ = days.tick() => expiry::warn(),
             }
         }
@@ -183,12 +194,13 @@ struct Scrape {
     deprecated: Option<bool>,
 }
 
-async fn metrics_text(
-    State(handle): State<PrometheusHandle>,
-    Query(scrape): Query<Scrape>,
-) -> Response {
+async fn metrics_text(Query(scrape): Query<Scrape>) -> Response {
+    let Some(handle) = METRICS.get() else {
+        let line = "this program has not called `install_metrics`\n";
+        return (StatusCode::NOT_FOUND, line).into_response();
+    };
     let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
-    (kind, exposition::render(&handle, scrape.deprecated.unwrap_or(true))).into_response()
+    (kind, exposition::render(handle, scrape.deprecated.unwrap_or(true))).into_response()
 }
 
 async fn health_json(State(health): State<HealthOf>) -> Response {
@@ -349,7 +361,7 @@ mod tests {
         let (router, stop) =
             (Router::new().route("/", get(|| async { "here" })), CancellationToken::new());
         let limited = Limited { idle_max, ..Limited::new(listener) };
-        let server = tokio::spawn(serve(limited, router, install_metrics(), stop.clone()));
+        let server = tokio::spawn(serve(limited, router, stop.clone()));
         let http = Http { local_addr, stop, server };
         let mut silent = Vec::new();
         for _ in 0..CONNECTIONS_MAX {

@@ -15,6 +15,7 @@ mod recovery;
 mod tests;
 
 use crate::config::Config;
+use crate::process::embedding::Exit;
 use crate::process::integrity::Integrity;
 use crate::router::Places;
 use flotilla_engine::rocks::Engine;
@@ -46,10 +47,6 @@ const PARKED_ROUNDS: u32 = 8;
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
 /// Stamps of other clusters that run further ahead of our clock are parked.
 const MAX_SKEW_MS: u64 = 500;
-/// Exit code of a node one of whose groups stopped itself.
-const EXIT_GROUP_STOPPED: i32 = 1;
-/// Exit code when the cluster begins another life.
-const EXIT_OTHER_LIFE: i32 = 1;
 /// How long a replica may take to say how far it is, before its group's leadership goes to it.
 const APPLIED_DEADLINE: Duration = Duration::from_millis(500);
 /// Who takes longer than this to apply what this replica has applied is not handed a leadership.
@@ -69,7 +66,9 @@ pub struct GroupKeeper {
     pub integrity: OnceLock<Arc<Integrity>>,
     /// What the node observes about its own health.
     pub monitor: super::report::Monitor,
-    raft: RaftGroups,
+    /// Ends the node after a fatal error.
+    pub(super) exit: Exit,
+    pub(super) raft: RaftGroups,
     raft_runtime: Handle,
     settings: Settings,
     transfers: parking_lot::Mutex<BTreeMap<GroupId, Instant>>,
@@ -108,6 +107,7 @@ impl GroupKeeper {
             logs,
             integrity: OnceLock::new(),
             monitor: Default::default(),
+            exit: Exit::default(),
             raft,
             raft_runtime,
             settings,
@@ -147,7 +147,7 @@ impl GroupKeeper {
 
     async fn reconcile(&self, map: &ClusterMap) {
         self.map_epoch.store(map.epoch.0, Ordering::SeqCst);
-        self.mind_life(map);
+        self.mind_life(map).await;
         self.follow_level().await;
         self.reconcile_but(map, |_| false).await;
         self.drop_gone(map).await;
@@ -183,7 +183,7 @@ impl GroupKeeper {
                         not_started.insert(info.id);
                     }
                 }
-                (Some(_), Some(group)) if group.is_stopped() => self.give_up(&group),
+                (Some(_), Some(group)) if group.is_stopped() => self.give_up(&group).await,
                 (Some(_), Some(group)) if group.leads() => led.push((info, group)),
                 // Who leads next waits anew before it hands over: the node that the map prefers may be
                 // the one that has just handed over to it, since it is about to stop.
@@ -273,7 +273,7 @@ impl GroupKeeper {
 
     /// Groups carry the life of their cluster in everything they write, so a new life begins with new
     /// processes; a supervisor starts them again.
-    fn mind_life(&self, map: &ClusterMap) {
+    async fn mind_life(&self, map: &ClusterMap) {
         let former = |group: &Arc<Group>| group.context.origin.incarnation < map.incarnation;
         if self.places.groups().iter().any(former) && !self.stopping.load(Ordering::SeqCst) {
             let life = map.incarnation;
@@ -281,20 +281,20 @@ impl GroupKeeper {
                 %life,
                 "the cluster's incarnation was raised: the node is exiting, restart it"
             );
-            std::process::exit(EXIT_OTHER_LIFE);
+            self.exit.now(format!("the cluster's incarnation was raised to {life}")).await;
         }
     }
 
     /// A group stops itself when it cannot write its log or apply an entry. Going on without it would
     /// hide that; a supervisor that starts the process again makes it try again.
-    fn give_up(&self, group: &Group) {
+    async fn give_up(&self, group: &Group) {
         if !self.stopping.load(Ordering::SeqCst) && self.damage().is_none() {
             let id = group.context.group;
             tracing::error!(
                 group = %id,
                 "the group stopped after a fatal error (see above): the node is exiting"
             );
-            std::process::exit(EXIT_GROUP_STOPPED);
+            self.exit.now(format!("group {id} stopped after a fatal error")).await;
         }
     }
 

@@ -6,6 +6,7 @@ mod archives;
 mod backlog;
 mod disk;
 mod drain;
+mod embedding;
 mod group_metrics;
 mod groups;
 mod host;
@@ -18,6 +19,7 @@ mod security;
 mod standalone;
 mod upkeep;
 
+pub use embedding::Embedding;
 pub use integrity::repair::{Repair, repair};
 
 use crate::config::Config;
@@ -50,6 +52,9 @@ use tokio_util::sync::CancellationToken;
 /// How long clients' running commands may take to end when the node stops. What changes something may take until its
 /// leader must have answered ([`FORWARD_DEADLINE`]).
 const CLIENT_GRACE: Duration = Duration::from_secs(2);
+
+/// The address that a node publishes for a port that it has not opened.
+const CLOSED: &str = "0.0.0.0:0";
 
 /// A node cannot start; one line that says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -136,9 +141,17 @@ impl Node {
     /// Starts a member of a cluster, or a node that needs nothing else. Returns once it listens;
     /// groups follow as the map names them.
     pub async fn start(config: Config, standalone: bool) -> Result<Node, StartError> {
-        config.validate(standalone)?;
         // Before anything counts: handles of metrics that are taken earlier count nowhere.
         flotilla_net::http::install_metrics();
+        Node::start_in(config, standalone, None).await
+    }
+
+    async fn start_in(
+        config: Config,
+        standalone: bool,
+        embedding: Option<&Embedding>,
+    ) -> Result<Node, StartError> {
+        config.validate(standalone)?;
         host::warn_about_the_machine();
         let (config, open_files) = host::fit(config);
         let partitions =
@@ -150,7 +163,10 @@ impl Node {
         // Under the lock of the directory, which keeps `flotilla user --dir` out.
         let users = security::open_users(&config, tls.as_ref()).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
-        let threads = NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?;
+        let threads = match embedding {
+            Some(embedding) => embedding.threads(),
+            None => NodeThreads::start(config.command_threads()).map_err(StartError::Threads)?,
+        };
         let raft_handle = threads.raft();
         logs.call_back_on(&raft_handle);
         let places = Places::new(
@@ -187,6 +203,9 @@ impl Node {
         raft.park_idle(&raft_handle, stop.clone());
         let keeper = GroupKeeper::new(&config, places.clone(), raft, engine, logs, raft_handle);
         keeper.integrity.get_or_init(|| integrity.clone());
+        if let Some(embedding) = embedding {
+            embedding.attach(&keeper, &integrity);
+        }
         keeper.keep_format(config.dir.clone(), identity.level()).await;
         integrity.clone().scrub(places.clone(), stop.clone());
         let health = keeper.clone();
@@ -194,15 +213,12 @@ impl Node {
         let routes =
             flotilla_net::http::ready_route(move || ready.readiness()).merge(api_port.routes());
         let routes = routes.merge(report::availability::routes(keeper.clone(), stop.clone()));
-        let http =
-            Http::bind(&listen.http, move || health.health(), routes).await.map_err(|source| {
-                StartError::Listen { address: listen.http.clone(), what: "http", source }
-            })?;
+        let http = bind_http(&listen.http, health, routes).await?;
         let addresses = NodeAddresses {
             resp,
             cluster_resp,
             rpc: rpc_address,
-            http: http.local_addr().to_string(),
+            http: http.as_ref().map_or(CLOSED.to_owned(), |http| http.local_addr().to_string()),
         };
         let mut own_pd = None;
         if standalone {
@@ -217,6 +233,7 @@ impl Node {
             let info = node_info(&config, &addresses);
             let cache = config.dir.join("map.json");
             let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
+            let pd = pd.with_own_process_id();
             security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
             own_pd = Some(pd.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;
@@ -228,17 +245,7 @@ impl Node {
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"
         );
-        Ok(Node {
-            addresses,
-            keeper,
-            integrity,
-            server,
-            access,
-            rpc,
-            http: Some(http),
-            stop,
-            threads,
-        })
+        Ok(Node { addresses, keeper, integrity, server, access, rpc, http, stop, threads })
     }
 
     /// The addresses that the node listens on.
@@ -334,10 +341,25 @@ async fn listen_on(server: &Server, door: Door, address: &str) -> Result<String,
         Door::Plain => "resp",
         Door::Cluster => "cluster_resp",
     };
+    if address.is_empty() {
+        return Ok(CLOSED.to_owned());
+    }
     match server.listen(door, address).await {
         Ok(local) => Ok(local.to_string()),
         Err(source) => Err(StartError::Listen { address: address.to_owned(), what, source }),
     }
+}
+
+async fn bind_http(
+    address: &str,
+    keeper: Arc<GroupKeeper>,
+    routes: axum::Router,
+) -> Result<Option<Http>, StartError> {
+    if address.is_empty() {
+        return Ok(None);
+    }
+    let failed = |source| StartError::Listen { address: address.to_owned(), what: "http", source };
+    Http::bind_embedded(address, move || keeper.health(), routes).await.map(Some).map_err(failed)
 }
 
 async fn listen_as_replica(

@@ -170,11 +170,15 @@ impl GroupKeeper {
 
     /// The answer of `/ready`: whether this node can serve every key now, with current replicas.
     pub fn readiness(&self) -> Health {
-        let map = self.places.map();
-        let observed = self.monitor.sampled(&self.places);
-        let reasons = reasons_not_ready(&self.places.node, map.as_deref(), &observed);
+        let reasons = self.reasons_not_ready();
         let details = serde_json::json!({ "node": self.places.node, "reasons": reasons });
         Health::new(reasons.is_empty(), details)
+    }
+
+    /// The reasons of [`GroupKeeper::readiness`].
+    pub(super) fn reasons_not_ready(&self) -> Vec<String> {
+        let map = self.places.map();
+        reasons_not_ready(&self.places.node, map.as_deref(), &self.monitor.sampled(&self.places))
     }
 }
 

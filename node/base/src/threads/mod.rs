@@ -23,6 +23,8 @@ enum Layout {
     Turns(Arc<Turns>),
     /// Commands run on the runtime that started the node.
     Apart(RaftThreads, Handle),
+    /// The runtimes for Raft and for commands belong to the caller.
+    Borrowed(Handle, Handle),
 }
 
 impl NodeThreads {
@@ -37,11 +39,18 @@ impl NodeThreads {
         }))
     }
 
+    /// Starts no threads: Raft runs on `raft`, and commands on the current runtime. Every task of
+    /// the node then ends with these two runtimes.
+    pub fn borrowed(raft: Handle) -> NodeThreads {
+        NodeThreads(Layout::Borrowed(raft, Handle::current()))
+    }
+
     /// For Raft. What runs there must not block.
     pub fn raft(&self) -> Handle {
         match &self.0 {
             Layout::Turns(turns) => turns.handle.clone(),
             Layout::Apart(raft, _) => raft.handle(),
+            Layout::Borrowed(raft, _) => raft.clone(),
         }
     }
 
@@ -60,7 +69,9 @@ impl NodeThreads {
             Layout::Turns(turns) => {
                 Workers { runtime: turns.handle.clone(), turns: Some(turns.clone()) }
             }
-            Layout::Apart(_, runtime) => Workers { runtime: runtime.clone(), turns: None },
+            Layout::Apart(_, runtime) | Layout::Borrowed(_, runtime) => {
+                Workers { runtime: runtime.clone(), turns: None }
+            }
         }
     }
 }

@@ -59,7 +59,11 @@ const MAP_FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// Tells this process from another one under the same name, and from the one before it. Never 0, and exact in
 /// JSON numbers of any reader.
-static PROCESS: LazyLock<u64> = LazyLock::new(|| (rand::random::<u64>() >> 11) | 1);
+static PROCESS: LazyLock<u64> = LazyLock::new(random_process);
+
+fn random_process() -> u64 {
+    (rand::random::<u64>() >> 11) | 1
+}
 
 /// Why PD did not do it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -93,6 +97,7 @@ impl Drop for Watcher {
 
 struct Core {
     tls: Tls,
+    process: u64,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
     /// What the map in the file tells. Held while one is written: two would write the same file, and the older one
@@ -123,6 +128,7 @@ impl PdClient {
         let clients = addrs.iter().map(|addr| dial(addr.clone(), &tls)).collect();
         let core = Core {
             tls,
+            process: *PROCESS,
             pds: Mutex::new(Pds { configured: addrs, clients }),
             map_file: None,
             kept: tokio::sync::Mutex::default(),
@@ -154,6 +160,18 @@ impl PdClient {
             Err(error) => tracing::warn!("cannot use the map in {}: {error}", file.display()),
         }
         core.map_file = Some(file);
+        self
+    }
+
+    /// Appears to PD as a process of its own, so that PD can tell apart two nodes that one program
+    /// starts under the same name.
+    ///
+    /// # Panics
+    /// If the client was cloned already.
+    #[must_use]
+    pub fn with_own_process_id(mut self) -> PdClient {
+        let core = Arc::get_mut(&mut self.core).expect("the id is set before cloning");
+        core.process = random_process();
         self
     }
 
@@ -216,7 +234,7 @@ impl Core {
         };
         let call = PdCall {
             seen_epoch: self.seen_epoch(),
-            process: *PROCESS,
+            process: self.process,
             certificate_seconds_left: crate::tls::certificate_seconds_left(),
             level: FormatLevel::CURRENT,
             request,

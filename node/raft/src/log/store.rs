@@ -173,6 +173,12 @@ impl LogStore {
         });
     }
 
+    /// Has a failed write call `report` instead of aborting the process. Nothing is written or
+    /// confirmed afterwards, so the caller must stop every group and drop the store.
+    pub fn on_failure(&self, report: impl Fn(&str) + Send + Sync + 'static) {
+        self.shared.on_failure.get_or_init(|| Box::new(report));
+    }
+
     /// The log of a group: what is there of it, or an empty one.
     pub fn group(&self, group: GroupId) -> Result<GroupLog, LogError> {
         let mut groups = self.groups.lock();

@@ -6,7 +6,8 @@
 //! the appends that all groups made until then share a sync.
 //!
 //! Any failure here exits the process, because callers rely on ordering and durability guarantees
-//! that could not be restored.
+//! that could not be restored. In an embedded node the writer reports it instead, and neither
+//! writes nor confirms anything afterwards.
 
 use super::check::corrupt;
 use super::files::{Engine, LAST_READ};
@@ -19,6 +20,7 @@ use flotilla_topology::ids::{GroupId, LogId};
 use parking_lot::{Condvar, Mutex};
 use raft_engine::{Command, LogBatch};
 use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -71,6 +73,9 @@ impl Job {
     }
 }
 
+/// Receives the reason why the log cannot be written.
+pub(super) type OnFailure = Box<dyn Fn(&str) + Send + Sync>;
+
 /// What the writer shares with those who feed it.
 pub(super) struct Shared {
     pub(super) config: LogConfig,
@@ -89,6 +94,8 @@ pub(super) struct Shared {
     pub(super) in_the_way: Mutex<Vec<GroupId>>,
     /// See `LogStore::call_back_on`. It holds a batch for each append that somebody waits for, at most.
     pub(super) callbacks: Mutex<Option<mpsc::UnboundedSender<Vec<Flushed>>>>,
+    /// See `LogStore::on_failure`.
+    pub(super) on_failure: OnceLock<OnFailure>,
     queue: Mutex<Queue>,
     wake: Condvar,
     room: Semaphore,
@@ -123,6 +130,7 @@ impl Shared {
             kept_bytes: AtomicU64::new(0),
             in_the_way: Mutex::default(),
             callbacks: Mutex::default(),
+            on_failure: OnceLock::new(),
             queue: Mutex::default(),
             wake: Condvar::new(),
             room: Semaphore::new(room_total as usize),
@@ -205,6 +213,20 @@ impl Shared {
         self.wake.notify_all();
     }
 
+    /// Ends the process, or reports the failure and returns once the store is closed.
+    fn fail(&self, reason: &str) {
+        let Some(report) = self.on_failure.get() else { stop_process(reason) };
+        report(reason);
+        let mut queue = self.queue.lock();
+        while !queue.closed {
+            self.wake.wait(&mut queue);
+        }
+        // A job refers to this struct through its group.
+        let unwritten = std::mem::take(&mut queue.jobs);
+        drop(queue);
+        drop(unwritten);
+    }
+
     /// The next batch of jobs; `None` when closed and done.
     fn take(&self) -> Option<Vec<Job>> {
         let mut queue = self.queue.lock();
@@ -226,17 +248,6 @@ impl Shared {
     }
 }
 
-/// Ends the process when the writer panics: everybody else would wait for it for ever.
-struct AbortOnPanic;
-
-impl Drop for AbortOnPanic {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            stop_process("the log writer panicked");
-        }
-    }
-}
-
 fn stop_process(reason: &str) -> ! {
     tracing::error!(reason, "stopping this process: its log can no longer be trusted");
     eprintln!("flotilla: {reason}; stopping this process: its log can no longer be trusted");
@@ -245,31 +256,33 @@ fn stop_process(reason: &str) -> ! {
 
 /// Body of the thread.
 pub(super) fn run(engine: &Engine, shared: &Shared) {
-    let _guard = AbortOnPanic;
     if !set_nice(NICE) {
         tracing::debug!("the log writer runs at normal priority: raising it was not permitted");
     }
-    while let Some(jobs) = shared.take() {
-        write(engine, shared, jobs);
+    while let Some(mut jobs) = shared.take() {
+        // The engine panics when a sync fails. The jobs outlive the failure, so that no caller
+        // takes a dropped callback for a finished write.
+        let written = catch_unwind(AssertUnwindSafe(|| write(engine, shared, &mut jobs)));
+        if let Err(reason) = written.unwrap_or_else(|_| Err("the log writer panicked".to_owned())) {
+            return shared.fail(&reason);
+        }
     }
 }
 
-fn write(engine: &Engine, shared: &Shared, mut jobs: Vec<Job>) {
+fn write(engine: &Engine, shared: &Shared, jobs: &mut Vec<Job>) -> Result<(), String> {
     let mut batch = LogBatch::with_capacity(jobs.len() * 2);
     let mut must_sync = false;
     let mut entries = 0;
     let mut written: Vec<Option<(u64, u64)>> = Vec::with_capacity(jobs.len());
-    for job in &mut jobs {
+    for job in jobs.iter_mut() {
         must_sync |= !matches!(job.work, Work::Truncate { .. } | Work::Purge(_));
-        written.push(add(&mut batch, job, &mut entries));
+        written.push(add(&mut batch, job, &mut entries)?);
     }
     let start = Instant::now();
     // Also a batch that nothing waits for is synced, which is free with direct I/O. Only the last
     // batch can then be torn, so a broken batch before a valid one is known to be damage.
-    let bytes = match engine.write(&mut batch, true) {
-        Ok(bytes) => bytes,
-        Err(error) => stop_process(&format!("writing the log failed: {error}")),
-    };
+    let bytes = engine.write(&mut batch, true);
+    let bytes = bytes.map_err(|error| format!("writing the log failed: {error}"))?;
     if must_sync {
         shared.syncs.fetch_add(1, Ordering::Relaxed);
         metrics::counter!("flotilla_log_syncs_total").increment(1);
@@ -278,7 +291,7 @@ fn write(engine: &Engine, shared: &Shared, mut jobs: Vec<Job>) {
     }
     metrics::counter!("flotilla_log_bytes_total").increment(bytes as u64);
     let mut callbacks = Vec::with_capacity(jobs.len());
-    for (job, written) in jobs.into_iter().zip(written) {
+    for (job, written) in jobs.drain(..).zip(written) {
         if let Some((era, index)) = written {
             job.group.mark_written(era, index);
         }
@@ -286,40 +299,45 @@ fn write(engine: &Engine, shared: &Shared, mut jobs: Vec<Job>) {
         callbacks.extend(job.flushed);
     }
     shared.call_back(callbacks);
+    Ok(())
 }
 
 /// Adds a job to the batch. For an append: its era and last index.
-fn add(batch: &mut LogBatch, job: &mut Job, entries: &mut usize) -> Option<(u64, u64)> {
+fn add(
+    batch: &mut LogBatch,
+    job: &mut Job,
+    entries: &mut usize,
+) -> Result<Option<(u64, u64)>, String> {
     let id = job.group.engine_id();
     let put = |batch: &mut LogBatch, key: &[u8], value: Vec<u8>| {
-        if let Err(error) = batch.put(id, key.to_vec(), value) {
-            stop_process(&format!("the log engine rejected a key: {error}"));
-        }
+        let put = batch.put(id, key.to_vec(), value);
+        put.map_err(|error| format!("the log engine rejected a key: {error}"))
     };
     match &mut job.work {
         Work::Append { records, era } => {
             let stored: Vec<Stored> =
                 std::mem::take(records).into_iter().map(Stored::from).collect();
-            let last = stored.last()?.record.id.index;
+            let Some(last) = stored.last().map(|last| last.record.id.index) else {
+                return Ok(None);
+            };
             *entries += stored.len();
-            if let Err(error) = batch.add_entries::<StoredIndex>(id, &stored) {
-                stop_process(&format!("the log engine rejected entries: {error}"));
-            }
+            let added = batch.add_entries::<StoredIndex>(id, &stored);
+            added.map_err(|error| format!("the log engine rejected entries: {error}"))?;
             if job.group.cut.swap(false, Ordering::Relaxed) {
-                put(batch, KEY_CUT, NO_CUT.to_be_bytes().to_vec());
+                put(batch, KEY_CUT, NO_CUT.to_be_bytes().to_vec())?;
             }
-            return Some((*era, last));
+            return Ok(Some((*era, last)));
         }
-        Work::Vote(vote) => put(batch, KEY_VOTE, vote.to_vec()),
+        Work::Vote(vote) => put(batch, KEY_VOTE, vote.to_vec())?,
         Work::Truncate { after } => {
             job.group.cut.store(true, Ordering::Relaxed);
-            put(batch, KEY_CUT, after.to_be_bytes().to_vec());
+            put(batch, KEY_CUT, after.to_be_bytes().to_vec())?;
         }
         Work::Purge(upto) => {
-            put(batch, KEY_PURGED, super::group::encode_log_id(*upto));
+            put(batch, KEY_PURGED, super::group::encode_log_id(*upto))?;
             batch.add_command(id, Command::Compact { index: upto.index + 1 });
         }
         Work::Forget => batch.add_command(id, Command::Clean),
     }
-    None
+    Ok(None)
 }

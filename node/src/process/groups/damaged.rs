@@ -1,6 +1,6 @@
 //! Stops all replicas of the node when its stores turn out to be damaged: see `integrity`.
 
-use super::{EXIT_GROUP_STOPPED, GroupKeeper};
+use super::GroupKeeper;
 use flotilla_topology::ids::ReplicaId;
 
 impl GroupKeeper {
@@ -24,7 +24,7 @@ impl GroupKeeper {
         futures::future::join_all(groups.iter().map(|group| self.end_group(group))).await;
         if let Err(error) = integrity.record(cause) {
             tracing::error!(%error, cause, "storage failed: the node is exiting, restart it");
-            std::process::exit(EXIT_GROUP_STOPPED);
+            self.exit.now(format!("storage failed: {cause}: {error}")).await;
         }
         true
     }

@@ -23,8 +23,6 @@ const FORMER_MAX: Duration = Duration::from_secs(5);
 const FORMER_PAUSE: Duration = Duration::from_millis(250);
 /// How long a node that stops tries to say so. PD notices without it.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
-/// Exit code of a node whose name is another process's.
-const EXIT_NAME_TAKEN: i32 = 1;
 
 /// Registers at PD and follows its map until `stop`. Returns once PD has answered, or at once with
 /// the last map if PD is not reachable and this node has been here before.
@@ -79,7 +77,7 @@ pub async fn join(
             tracing::error!(
                 "this node is exiting because another process has taken its name: {reason}"
             );
-            std::process::exit(EXIT_NAME_TAKEN);
+            keeper.exit.now(format!("another process has taken its name: {reason}")).await;
         }
     });
     Ok(())
