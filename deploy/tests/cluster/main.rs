@@ -31,6 +31,7 @@ mod import;
 mod indexes;
 mod internal_ports;
 mod large_strings;
+mod library;
 mod limits;
 mod link_ops;
 mod lone_reads;

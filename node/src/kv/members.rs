@@ -302,6 +302,8 @@ fn check_joining(map: &ClusterMap, node: &str, endpoint: Option<&str>) -> Result
 fn concerns(kind: &OperationKind, node: &str) -> bool {
     match kind {
         OperationKind::Drain { node: name } | OperationKind::Rebuild { node: name } => name == node,
+        // A namespace that gets more replicas may be filling the node.
+        OperationKind::Alter { .. } => true,
         kind => *kind == OperationKind::Rebalance,
     }
 }
