@@ -46,6 +46,8 @@ pub struct Upkeep {
     /// There are other live clusters.
     linked: bool,
     ticked: Option<Instant>,
+    /// The previous step did nothing but tick, so this one must collect.
+    ticked_alone: bool,
     cleaned: Option<Instant>,
     /// The cleaner has not come to the end of what it looks at.
     clean_more: bool,
@@ -78,12 +80,19 @@ impl Upkeep {
         let due = |at: Option<Instant>, interval| at.is_none_or(|at| clock.now >= at + interval);
         let busy = self.waits || self.moved;
         let interval = if busy { TICK_INTERVAL } else { TICK_INTERVAL_IDLE };
+        let may_tick_alone = !std::mem::take(&mut self.ticked_alone);
         // First, by what the cleaner said last: one that always finds something may not keep others
         // from hearing how far this group is.
         if self.linked && due(self.ticked, interval) {
             self.ticked = Some(clock.now);
             self.moved = false;
             tick(run, clock);
+            // With collected rows in its entry, a tick counts as a write that peers lack. After a
+            // mass delete, clusters could then not be compared until the collection has ended.
+            if may_tick_alone && self.clean_more && self.pressing {
+                self.ticked_alone = true;
+                return Ok(());
+            }
         }
         // The collector removes the index rows by which expired keys are found.
         if report_expired(context, run, rows, clock)? {
