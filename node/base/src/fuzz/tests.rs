@@ -15,9 +15,12 @@ fn found_in(decode: fn(&Bytes) -> Result<u8, DecodeError>, encode: fn(&u8) -> By
     let finding = fuzzer.run(1, 0..100_000).unwrap_err();
     let (seed, iteration) = finding.at.unwrap();
     let again = fuzzer.run(seed, iteration..iteration + 1).unwrap_err();
-    assert_eq!(again, finding, "one iteration shows it again");
+    // A fault may name a measured time, which varies.
+    let kind = |finding: &Finding| finding.fault.replace(|it: char| it.is_ascii_digit(), "");
+    assert_eq!((again.at, &again.input), (finding.at, &finding.input));
+    assert_eq!(kind(&again), kind(&finding), "one iteration shows it again");
     let replayed = fuzzer.replay("wrong", finding.input.clone()).unwrap().unwrap_err();
-    assert_eq!(replayed.fault, finding.fault, "its bytes alone too");
+    assert_eq!(kind(&replayed), kind(&finding), "its bytes alone too");
     assert_eq!(finding.target, "wrong");
     finding
 }
