@@ -259,6 +259,17 @@ mod tests {
     }
 
     #[test]
+    fn a_large_string_is_restored_with_its_patches() {
+        for synced in [false, true] {
+            let mut source = Solo::new(synced);
+            source.line(&format!("SET k {} PX 9000", "x".repeat(200_000)));
+            source.transact(vec![], &["SETBIT k 4000000 1", "SETRANGE k 4094 patch"]);
+            source.line("APPEND k tail");
+            assert_same(&mut source, "k");
+        }
+    }
+
+    #[test]
     fn keys_of_several_pieces_keep_their_order_groups_and_expiry() {
         let mut source = Solo::new(false);
         let padding = "x".repeat(40_000);
