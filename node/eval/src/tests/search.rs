@@ -124,6 +124,21 @@ fn searches_filter_sort_page_and_project() {
 }
 
 #[test]
+fn hashes_with_the_same_number_of_other_fields_are_returned_whole() {
+    for synced in [false, true] {
+        let mut world = World::new(1, synced);
+        world.ft("FT.CREATE i SCHEMA b TAG a TAG a AS again NUMERIC");
+        for fields in ["1 b 1 a 2", "2 a 3 c 4", "3 a 5 c 6", "4 a 7 b 8 c 9", "5 a 0 b 1 c 2 d 3"]
+        {
+            world.cmd(&format!("HSET {fields}"));
+        }
+        world.cmd("HPEXPIREAT 5 50 FIELDS 1 b");
+        let expected = "[5 1 {a=2 b=1} 2 {a=3 c=4} 3 {a=5 c=6} 4 {a=7 b=8 c=9} 5 {a=0 c=2 d=3}]";
+        assert_eq!(world.at(50).ft("FT.SEARCH i *"), expected);
+    }
+}
+
+#[test]
 fn dropping_an_index_leaves_no_row_and_with_dd_none_of_its_hashes() {
     for (synced, option, left) in [(false, "", "3"), (false, " DD", "2"), (true, " DD", "2")] {
         let mut world = shop(synced);

@@ -4,14 +4,14 @@
 //! A hash that is volatile, oversized or deferred is checked against its own rows, as any read of
 //! it would see them. All others are decided by index rows alone.
 
+use super::content::Loader;
 use super::cursor::{Candidate, Cursor, Step};
 use super::filter::{Condition, Filter};
 use super::hits::{Hit, Hits};
-use super::options::{Content, Search};
+use super::options::Search;
 use super::plan::{self, Repeats, Source};
 use super::words::{error, quoted};
 use crate::commands::shared::args::Stop;
-use crate::commands::shared::collection::Budget;
 use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::index::rows::{self, List, State};
@@ -67,9 +67,9 @@ pub(super) fn search(
     let (total, mut hits) = (searcher.total, searcher.hits.finish());
     // A namespace's only group knows which hits the offset skips.
     let skipped = if txn.context.slots == SlotRange::ALL { search.offset } else { 0 };
-    let mut budget = Budget::reply();
+    let mut loader = Loader::new(txn, &index.definition, &search.content);
     for hit in hits.iter_mut().skip(skipped) {
-        hit.content = content(txn, index, &search.content, &hit.key, &mut budget)?;
+        hit.content = loader.load(&hit.key)?;
     }
     Ok((total, hits))
 }
@@ -81,42 +81,6 @@ fn sort_attribute(index: &Index, name: &[u8]) -> Result<usize, Stop> {
     let unknown =
         || error(format!("field {} in SORTBY is not in the index's schema", quoted(name)));
     position.map(usize::from).ok_or_else(|| Stop::Reply(unknown()))
-}
-
-fn content(
-    txn: &Txn<'_>,
-    index: &Index,
-    wanted: &Content,
-    name: &Bytes,
-    budget: &mut Budget,
-) -> Result<Reply, Stop> {
-    let mut pairs = Vec::new();
-    let mut add = |name: Bytes, value: Bytes| -> Result<(), Stop> {
-        budget.take(name.len())?;
-        budget.take(value.len())?;
-        pairs.push((Reply::Bulk(name), Reply::Bulk(value)));
-        Ok(())
-    };
-    match wanted {
-        Content::Nothing => return Ok(Reply::Null),
-        Content::All => {
-            for field in txn.fields(&txn.load(name)?) {
-                let (name, value) = field?;
-                add(name, value)?;
-            }
-        }
-        Content::Fields(fields) => {
-            let (key, attributes) = (txn.load(name)?, &index.definition.attributes);
-            for (name, shown) in fields {
-                let field =
-                    attributes.iter().find(|it| it.name == *name).map_or(name, |it| &it.field);
-                if let Some(value) = txn.field(&key, field)? {
-                    add(shown.clone(), value)?;
-                }
-            }
-        }
-    }
-    Ok(Reply::Map(pairs))
 }
 
 fn too_expensive() -> Stop {

@@ -7,9 +7,11 @@
 //! * Parsing: `schema` (`FT.CREATE`), `options` (`FT.SEARCH`), `query`, and `words` under them.
 //! * In a group: `call`; `filter` binds a query to an index, `plan` chooses the lists to read,
 //!   `cursor` reads them, and `execute` checks, counts and orders what they yield.
+//!   `content` loads the fields of the page.
 //! * `txn::secondary` maintains the index rows.
 
 mod call;
+mod content;
 mod cursor;
 mod execute;
 mod filter;
