@@ -15,6 +15,8 @@
 //!
 //! 4. A fenced cluster that has not stated the current assignment is *cut off*. Full syncs with it
 //!    are refused on both sides until it has discarded its data.
+//! 5. The receiver of a full sync takes over the sender's cut-off marks. It gets data that went on
+//!    without those writes, and may outlive the sender.
 
 mod record;
 
@@ -33,7 +35,7 @@ use flotilla_topology::api::{CutOff, Discard, GroupHome, Home};
 use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// The last row kind that is reserved for indexes over keys.
@@ -145,6 +147,17 @@ pub(crate) fn settle(
     now_ms: u64,
     seen: Option<&Statement>,
 ) -> io::Result<()> {
+    settle_inheriting(view, context, now_ms, seen, &BTreeMap::new())
+}
+
+/// As [`settle`], and applies rule 5 to the marks of a full sync's sender.
+fn settle_inheriting(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    now_ms: u64,
+    seen: Option<&Statement>,
+    marks: &BTreeMap<ClusterId, u64>,
+) -> io::Result<()> {
     let (known, own) = (HomeRow::read(view)?, context.origin);
     let first = || seen.map(|seen| HomeRow::new(seen.clone(), own.incarnation));
     let Some(mut row) = known.clone().or_else(first) else { return Ok(()) };
@@ -156,6 +169,10 @@ pub(crate) fn settle(
         row.incarnation = own.incarnation;
         row.cut_off.clear();
         row.judged.clear();
+    }
+    for (cluster, at_ms) in marks.iter().filter(|(cluster, _)| **cluster != own.cluster) {
+        let mark = row.cut_off.entry(*cluster).or_default();
+        *mark = (*mark).max(*at_ms);
     }
     if let Some(peers) = Peers::read(view, context, row.statement.home)? {
         row.follow(&peers, own, now_ms);
@@ -216,7 +233,8 @@ pub(crate) fn open_full_sync(
         let first = || HomeRow::new(theirs.statement.clone(), context.origin.incarnation);
         HomeRow { discarded_ms: cut_off_ms.max(now_ms), ..ours.unwrap_or_else(first) }.write(view);
     }
-    settle(view, context, now_ms, Some(&theirs.statement)).map(|()| None)
+    settle_inheriting(view, context, now_ms, Some(&theirs.statement), &theirs.cut_off)?;
+    Ok(None)
 }
 
 /// A full sync has finished, and its cursor is recorded.
