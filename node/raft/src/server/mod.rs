@@ -245,11 +245,13 @@ impl Door {
             return Err((reply, error));
         }
         open.next += 1;
-        open.queue.try_send((request, reply)).map_err(|error| {
+        let sent = open.queue.try_send((request, reply));
+        // An append that races with the stream's end stays in the channel, unanswered, for as long
+        // as the sender exists.
+        if sent.is_err() || open.queue.is_closed() {
             *slot = None;
-            let (_, reply) = error.into_inner();
-            (reply, "this append stream has ended".to_owned())
-        })
+        }
+        sent.map_err(|error| (error.into_inner().1, "this append stream has ended".to_owned()))
     }
 
     /// Has the library answer an append that is of no stream here.
