@@ -146,6 +146,9 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
+        if std::thread::panicking() {
+            show_end_of(&self.log);
+        }
     }
 }
 
@@ -318,15 +321,17 @@ impl Drop for Demo {
             return;
         }
         let Ok(logs) = std::fs::read_dir(self.dir.path().join("demo/logs")) else { return };
-        for log in logs.flatten() {
-            let text = std::fs::read(log.path()).unwrap_or_default();
-            let text = String::from_utf8_lossy(&text);
-            let lines: Vec<&str> = text.lines().rev().take(TOLD_LINES).collect();
-            eprintln!("--- {}", log.file_name().to_string_lossy());
-            for line in lines.iter().rev() {
-                eprintln!("{}", line.chars().take(TOLD_WIDTH).collect::<String>());
-            }
-        }
+        logs.flatten().for_each(|log| show_end_of(&log.path()));
+    }
+}
+
+fn show_end_of(log: &Path) {
+    let text = std::fs::read(log).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    let lines: Vec<&str> = text.lines().rev().take(TOLD_LINES).collect();
+    eprintln!("--- {}", log.file_name().unwrap_or_default().to_string_lossy());
+    for line in lines.iter().rev() {
+        eprintln!("{}", line.chars().take(TOLD_WIDTH).collect::<String>());
     }
 }
 

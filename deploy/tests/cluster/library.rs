@@ -182,6 +182,11 @@ fn a_project_outside_the_checkout_builds_the_library_example_and_runs_three_node
     assert_eq!(call(&http[1], "/prefix?prefix=", None)["items"], json!([["a", "4"], ["b", "5"]]));
     assert_eq!(call(&http[2], "/members", None).as_array().unwrap().len(), 3);
     assert_eq!(call(&http[1], "/join", Some(json!({"name": "n3"})))["state"], "active");
+    // This is a debug build, so OpenRaft checks its assertions. A longer log makes new leaders
+    // search for their followers' match points.
+    for number in 0..100 {
+        call(&http[0], "/set", Some(json!({"key": "k", "value": number.to_string()})));
+    }
     for down in 0..3 {
         processes[down].kill();
         let value = format!("without n{}", down + 1);

@@ -100,8 +100,7 @@ impl<T> Drop for Answer<T> {
 
 pub(crate) type AnswerSender = mpsc::UnboundedSender<(u64, Option<ClientWriteResult<C>>)>;
 
-/// OpenRaft's limit on the entries of a probe or an append: in effect none, so that every probe
-/// covers the end of the log (see `network::match_point`). `storage` limits what is really sent.
+/// OpenRaft's limit on the entries of an append: in effect none. `storage` limits what is sent.
 const PAYLOAD_ENTRIES_MAX: u64 = 1 << 48;
 
 /// Our settings in the library's words.
