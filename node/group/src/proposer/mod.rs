@@ -20,11 +20,11 @@ use flotilla_model::entry::{Entry, Evaluation, Fence, Header, RowOp};
 use flotilla_model::keys::HOME;
 use flotilla_model::view::{Batch, Overlay, Rows, View};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::ids::{LogId, Origin};
+use flotilla_topology::ids::{GroupId, LogId, Origin};
 use flotilla_topology::policy::Policy;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -139,6 +139,10 @@ pub struct Run {
     forgotten_ms: Option<u64>,
     /// What is known of it, see [`Run::synced`].
     pub(crate) synced: Option<Synced>,
+    /// Source groups with a cursor that are known not to be superseded, with their slots. Finding
+    /// that out scans the cursor rows, which flushes the write-behind buffer and is too slow for
+    /// every batch. Whatever may add a cursor row clears this.
+    pub(crate) current_sources: BTreeMap<(Origin, GroupId), SlotRange>,
     /// A copy of the leader's policy. Its level is the version of the entries.
     pub(crate) policy: Policy,
 }
@@ -166,6 +170,7 @@ impl Run {
             stopped: false,
             forgotten_ms: None,
             synced: None,
+            current_sources: BTreeMap::new(),
             policy: Policy::UNRESTRICTED,
         }
     }

@@ -58,13 +58,10 @@ pub(crate) fn evaluate_batch(
 ) -> io::Result<Merge> {
     let source = (batch.origin, batch.source_group);
     let key = keys::cursor(batch.origin, batch.source_group);
-    let never = refusal(context, run.synced(context, rows)?, batch.origin, batch.source_slots);
-    let view = View::new(rows, &mut run.overlay);
-    if let Some(reason) = never
-        .map_or_else(|| live_set::refusal(&view, source, batch.source_slots), |n| Ok(Some(n)))?
-    {
+    if let Some(reason) = source_refusal(context, run, rows, batch)? {
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
+    let view = View::new(rows, &mut run.overlay);
     let mut ahead_ms = batch.closed.hlc.ms().saturating_sub(wall_ms);
     let stored = view.get(&key)?.map(|value| Cursor::decode(&value)).transpose();
     let cursor = stored.map_err(io::Error::other)?;
@@ -124,6 +121,9 @@ pub(crate) fn evaluate_batch(
     };
     let next = advanced(cursor.clone(), to);
     let (first, now_ms) = (cursor.is_none(), run.clock_at(wall_ms).ms());
+    if first {
+        run.current_sources.clear();
+    }
     let mut view = View::new(rows, &mut run.overlay);
     receipts::cursor_moved(&mut view, source, cursor.as_ref(), &next)?;
     if first {
@@ -139,6 +139,31 @@ pub(crate) fn evaluate_batch(
         home::stated(&mut view, context, now_ms, source, statement)?;
     }
     Ok(Merge::Entry { cursor: next.position, first: lowest, last: highest.max(batch.closed) })
+}
+
+/// Why nothing is taken from the group that sent this batch.
+fn source_refusal(
+    context: &GroupContext,
+    run: &mut Run,
+    rows: &dyn Rows,
+    batch: &RemoteBatch,
+) -> io::Result<Option<String>> {
+    let (source, slots) = ((batch.origin, batch.source_group), batch.source_slots);
+    if let Some(reason) = refusal(context, run.synced(context, rows)?, batch.origin, slots) {
+        return Ok(Some(reason));
+    }
+    let view = View::new(rows, &mut run.overlay);
+    if let Some(reason) = live_set::fenced(&view, batch.origin)? {
+        return Ok(Some(reason));
+    }
+    if run.current_sources.get(&source) == Some(&slots) {
+        return Ok(None);
+    }
+    let reason = live_set::superseded(&view, source, slots)?;
+    if reason.is_none() && view.get(&keys::cursor(source.0, source.1))?.is_some() {
+        run.current_sources.insert(source, slots);
+    }
+    Ok(reason)
 }
 
 /// The last home statement among shipped effects.

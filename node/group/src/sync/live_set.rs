@@ -162,9 +162,17 @@ fn combined(a: &Closed, b: &Closed) -> Closed {
 /// Why nothing of a group that has some slots of ours is taken; none if it is.
 pub fn refusal(
     view: &View<'_>,
-    (origin, group): SourceGroup,
+    source: SourceGroup,
     slots: SlotRange,
 ) -> io::Result<Option<String>> {
+    match fenced(view, source.0)? {
+        None => superseded(view, source, slots),
+        refused => Ok(refused),
+    }
+}
+
+/// The refusal for an incarnation that is fenced, or once was.
+pub(crate) fn fenced(view: &View<'_>, origin: Origin) -> io::Result<Option<String>> {
     let set = LiveSet::read(view)?.unwrap_or_default();
     if set.fenced.contains(&origin.cluster) {
         let line = "this cluster has fenced yours: yours must rejoin (flotilla link return)";
@@ -177,6 +185,16 @@ pub fn refusal(
         );
         return Ok(Some(line));
     }
+    Ok(None)
+}
+
+/// The refusal for a source group whose slots a later group or incarnation has taken over. Only a
+/// new cursor row can change the answer.
+pub(crate) fn superseded(
+    view: &View<'_>,
+    (origin, group): SourceGroup,
+    slots: SlotRange,
+) -> io::Result<Option<String>> {
     let last = Origin { incarnation: Incarnation(u32::MAX), ..origin };
     let next = GroupId(group.0.saturating_add(1));
     let later = keys::cursor(origin, next)..keys::cursor(last, GroupId(u32::MAX));

@@ -78,6 +78,7 @@ pub(crate) fn evaluate(
             }
         }
         StateStep::Close { origin, group } => {
+            run.current_sources.clear();
             let (row, now_ms) = (keys::merge(*origin, *group), run.clock_at(wall_ms).ms());
             let mut view = View::new(rows, &mut run.overlay);
             let Some(open) = read_open(&view, *origin, *group)?.filter(|o| o.id == request.id)

@@ -185,3 +185,20 @@ fn the_row_is_bounded_and_its_bytes_are_pinned() {
     let hex: String = unseal(&bytes).unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, "0101020101000000000000000500000000000000090102010000000000000007");
 }
+
+#[test]
+fn a_source_that_was_accepted_is_refused_once_a_later_one_has_its_slots() {
+    let rejoined = Origin { incarnation: Incarnation(2), ..WEST };
+    let successors = [
+        RemoteBatch { origin: rejoined, ..batch(1, 30) },
+        RemoteBatch { source_group: GroupId(9), ..batch(1, 30) },
+    ];
+    for successor in successors {
+        let mut solo = group();
+        for next in [batch(1, 10), batch(1, 20), successor, batch(1, 40)] {
+            receive(&mut solo, next);
+        }
+        let cursors = cursor::read_all(&solo.rows).unwrap();
+        assert_eq!((cursors.len(), cursors[&(WEST, GROUP)].position.index), (2, 20));
+    }
+}
