@@ -17,6 +17,7 @@ use flotilla_net::tls::{Tls, TlsError};
 use flotilla_net::transport::Server;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{Identity, Role};
+use futures::future::BoxFuture;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,6 +90,15 @@ impl Pd {
     /// As [`Pd::start`], inside another program: installs no metrics recorder, and opens
     /// `listen.http` only `with_http`.
     pub async fn start_embedded(config: Config, with_http: bool) -> Result<Pd, StartError> {
+        Pd::open_boxed(config, with_http).await
+    }
+
+    /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
+    fn open_boxed(config: Config, with_http: bool) -> BoxFuture<'static, Result<Pd, StartError>> {
+        Box::pin(Pd::open(config, with_http))
+    }
+
+    async fn open(config: Config, with_http: bool) -> Result<Pd, StartError> {
         config.validate()?;
         let settings = config.settings()?;
         let tls = Tls::load(&config.tls)?;

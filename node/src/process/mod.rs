@@ -42,6 +42,7 @@ use flotilla_raft::log::LogError;
 use flotilla_raft::{Pace, RaftGroups};
 use flotilla_topology::api::{NodeAddresses, NodeInfo};
 use flotilla_topology::ids::Role;
+use futures::future::BoxFuture;
 use identity::IdentityError;
 use std::io;
 use std::sync::Arc;
@@ -146,7 +147,16 @@ impl Node {
         Node::start_in(config, standalone, None).await
     }
 
-    async fn start_in(
+    /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
+    fn start_in(
+        config: Config,
+        standalone: bool,
+        embedding: Option<&Embedding>,
+    ) -> BoxFuture<'_, Result<Node, StartError>> {
+        Box::pin(Node::open(config, standalone, embedding))
+    }
+
+    async fn open(
         config: Config,
         standalone: bool,
         embedding: Option<&Embedding>,
@@ -271,7 +281,16 @@ impl Node {
 
     /// Leaves in good order: takes no more commands, hands its leaderships over, makes what it
     /// applied durable, stops.
-    pub async fn shutdown(mut self) {
+    pub async fn shutdown(self) {
+        self.close_boxed().await;
+    }
+
+    /// Boxed for the same reason as [`Node::start_in`].
+    fn close_boxed(self) -> BoxFuture<'static, ()> {
+        Box::pin(self.close())
+    }
+
+    async fn close(mut self) {
         self.keeper.monitor.note_stopping();
         self.keeper.hand_over().await;
         let commands = self.server.shutdown(CLIENT_GRACE, FORWARD_DEADLINE);

@@ -37,6 +37,7 @@ use flotilla_topology::api::{
     Assignment, ClusterMap, LinkStatus, PdRequest, PdResponse, SyncerInfo,
 };
 use flotilla_topology::ids::{GroupId, Identity, Origin, Role};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use std::collections::BTreeMap;
@@ -99,6 +100,15 @@ struct KeptTenure {
 impl Syncer {
     /// Starts the syncer. It serves once PD has registered it, and retries until then.
     pub async fn start(config: Config) -> Result<Syncer, StartError> {
+        Syncer::open_boxed(config).await
+    }
+
+    /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
+    fn open_boxed(config: Config) -> BoxFuture<'static, Result<Syncer, StartError>> {
+        Box::pin(Syncer::open(config))
+    }
+
+    async fn open(config: Config) -> Result<Syncer, StartError> {
         let tls = Tls::load(&config.tls)?;
         check_identity(&config, tls.identity())?;
         flotilla_net::http::install_metrics();
