@@ -106,6 +106,9 @@ async fn existing(
         Some(Source::Backup(it)) if (it.cluster, &it.cluster_name) != (map.cluster, &map.name) => {
             "a backup of another cluster"
         }
+        Some(Source::Backup(it)) if it.standalone != cluster.standalone_directory() => {
+            "a backup of another node"
+        }
         Some(Source::Backup(manifest)) => {
             if chosen.iter().all(|wanted| manifest.namespaces.iter().any(|it| it.id == wanted.id)) {
                 return Ok(Some(manifest));

@@ -46,6 +46,7 @@ pub async fn take(
         id,
         cluster: map.cluster,
         cluster_name: map.name.clone(),
+        standalone: cluster.standalone_directory(),
         incarnation: map.incarnation,
         namespaces: namespaces.iter().map(describe).collect(),
     };

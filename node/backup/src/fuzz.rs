@@ -75,6 +75,7 @@ fn sample_manifest() -> Manifest {
         id: 7,
         cluster: ClusterId(1),
         cluster_name: "east".into(),
+        standalone: Some(1 << 50),
         incarnation: Incarnation(1),
         namespaces: vec![namespace],
     }

@@ -28,6 +28,10 @@ pub struct Manifest {
     pub cluster: ClusterId,
     /// Its name.
     pub cluster_name: String,
+    /// The random number of the data directory of a standalone node. All of those have one cluster
+    /// id and name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standalone: Option<u64>,
     /// Its incarnation then.
     pub incarnation: Incarnation,
     /// The namespaces that were backed up.

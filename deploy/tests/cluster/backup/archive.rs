@@ -74,6 +74,7 @@ fn a_restore_to_just_before_a_flush_has_every_earlier_write() {
     assert!(archiver.terminate().success(), "{}", archiver.output());
     let other = Node::start(&["--partitions", "3"]);
     let mut restored = other.database("0");
+    refused(other.tool(&["backup", "--follow", "--out", &archive]), "the archive of another node");
     json(other.tool(&["restore", "--from", &archive]));
     assert_same(&contents(&mut restored), &latest);
     assert_same(&contents(&mut other.database("1")), &expected);

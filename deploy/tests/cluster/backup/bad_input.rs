@@ -67,6 +67,7 @@ fn a_damaged_backup_is_refused_and_an_interrupted_restore_resumes_or_rolls_back(
     let expected = contents(&mut source);
     json(node.tool(&["backup", "--out", &backup, "--namespace", "0"]));
     refused(node.tool(&["backup", "--out", &backup]), "holds a backup of other namespaces");
+    refused(Node::ready().tool(&["backup", "--out", &backup]), "a backup of another node");
     refused(node.tool(&["restore", "--from", &backup, "--at", "5"]), "needs an archive");
 
     for file in files(Path::new(&backup)) {

@@ -29,6 +29,10 @@ pub struct Catalog {
     pub cluster: ClusterId,
     /// Its name.
     pub cluster_name: String,
+    /// The random number of the data directory of a standalone node. All of those have one cluster
+    /// id and name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standalone: Option<u64>,
     /// The number of the newest segment; 0 before the first.
     pub last_segment: u64,
     /// The id of the newest chain.
@@ -139,6 +143,7 @@ impl Catalog {
             writer: 0,
             cluster: map.cluster,
             cluster_name: map.name.clone(),
+            standalone: None,
             last_segment: 0,
             last_chain: 0,
             chains: Vec::new(),

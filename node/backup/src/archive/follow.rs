@@ -51,7 +51,7 @@ pub async fn follow(
         cluster,
         store,
         options,
-        catalog: take_over(store, &cluster.map()).await?,
+        catalog: take_over(store, cluster).await?,
         tasks,
         bases,
         base: BaseState::Idle { not_before: Instant::now() },
@@ -67,8 +67,9 @@ pub async fn follow(
 }
 
 /// Reads or creates the catalog, and makes this process its writer.
-async fn take_over(store: &Store, map: &ClusterMap) -> Result<Catalog> {
-    let location = store.location();
+async fn take_over(store: &Store, cluster: &Cluster) -> Result<Catalog> {
+    let (location, map) = (store.location(), cluster.map());
+    let standalone = cluster.standalone_directory();
     if Manifest::find(store).await?.is_some() {
         return Err(Error::Refused(format!("{location} holds a backup: choose another location")));
     }
@@ -77,8 +78,11 @@ async fn take_over(store: &Store, map: &ClusterMap) -> Result<Catalog> {
             let name = catalog.cluster_name;
             return Err(Error::Refused(format!("{location} is the archive of cluster {name:?}")));
         }
+        Some(catalog) if catalog.standalone != standalone => {
+            return Err(Error::Refused(format!("{location} is the archive of another node")));
+        }
         Some(catalog) => catalog,
-        None => Catalog::new(rand::random(), map),
+        None => Catalog { standalone, ..Catalog::new(rand::random(), &map) },
     };
     catalog.writer = rand::random();
     adopt_segments(store, &mut catalog).await?;

@@ -122,6 +122,11 @@ impl Cluster {
         }
     }
 
+    /// The random number of a standalone node's data directory, which tells it from other ones.
+    pub fn standalone_directory(&self) -> Option<u64> {
+        self.map().directories.values().copied().next().filter(|_| self.is_standalone())
+    }
+
     pub(crate) fn is_standalone(&self) -> bool {
         matches!(self.route, Route::Standalone(_))
     }
