@@ -4,7 +4,7 @@
 //! export.json   the export's id, format, cluster and namespace
 //! view.sql      DuckDB views
 //! data/         complete data files, which never change
-//! .work/        the lock, the copy of the rows, and the file that is being written
+//! .work/        the lock, the copy of the rows or its last `seq`, and the file being written
 //! ```
 
 use crate::format::Format;

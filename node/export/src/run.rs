@@ -114,7 +114,7 @@ pub async fn export(
     let summary = exporter.summary(first_seq);
     drop(exporter);
     if !summary.follows {
-        blocking(move || dir.drop_rows()).await?;
+        blocking(move || crate::output::drop_rows(&dir)).await?;
     }
     Ok(summary)
 }
@@ -126,7 +126,7 @@ pub async fn release(cluster: &Cluster, dir: &Path, dry_run: bool) -> Result<(u6
     let export = Export::find(dir)?.ok_or_else(missing)?;
     export.check_cluster(&cluster.map(), dir)?;
     let locked = (!dry_run).then(|| Directory::lock(dir)).transpose()?;
-    locked.iter().try_for_each(Directory::drop_rows)?;
+    locked.iter().try_for_each(crate::output::drop_rows)?;
     Ok((export.id, log::release(cluster, export.id, dry_run).await?))
 }
 

@@ -34,6 +34,9 @@ use std::time::{Duration, Instant};
 /// How long a replaced file stays. A reader that is listing the directory then cannot miss both it
 /// and its replacement.
 const DELETE_DELAY: Duration = Duration::from_secs(2);
+/// Holds the last sequence number while there is no copy of the rows. The data files cannot,
+/// because a consumer may delete them.
+const LAST_SEQ: &str = "last_seq";
 
 /// What another thread can see of a file that is being written, and how it stops that.
 #[derive(Debug, Default)]
@@ -89,6 +92,29 @@ impl Draft<'_> {
     }
 }
 
+/// Deletes the copy of the rows, and keeps its last sequence number unless the copy is damaged.
+pub(crate) fn drop_rows(dir: &Directory) -> Result<()> {
+    let read = || -> Option<State> {
+        let note = Replay::open(&dir.rows()).ok()?.note().ok()??;
+        from_json_of(VERSION, &note).ok()
+    };
+    if let Some(state) = dir.rows().exists().then(read).flatten() {
+        let path = dir.work().join(LAST_SEQ);
+        flotilla_base::files::replace(&path, state.last_seq.to_string().as_bytes())
+            .map_err(failed(&path))?;
+    }
+    dir.drop_rows()
+}
+
+fn kept_last_seq(work: &Path) -> std::result::Result<u64, String> {
+    let unreadable = |why: &dyn std::fmt::Display| format!("cannot read {LAST_SEQ}: {why}");
+    match fs::read_to_string(work.join(LAST_SEQ)) {
+        Ok(text) => text.parse().map_err(|error| unreadable(&error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
 /// Moves a file into a directory, durably.
 fn rename(from: &Path, dir: &Path, name: Name) -> io::Result<()> {
     fs::rename(from, dir.join(name.to_string()))?;
@@ -126,7 +152,10 @@ impl Output {
         let state = match rows.note()? {
             Some(note) => from_json_of(VERSION, &note)
                 .map_err(|why| advise(format!("cannot read the export's state: {why}")))?,
-            None => State { format: VERSION, ..State::default() },
+            None => {
+                let last_seq = kept_last_seq(&work).map_err(advise)?;
+                State { format: VERSION, last_seq, ..State::default() }
+            }
         };
         let mut output =
             Output { rows, state, dir, format, activity, unmerged: 0, delete_at: None };

@@ -70,3 +70,17 @@ fn changes_outlive_a_merge_and_a_lost_copy_of_the_rows_but_not_a_compaction() {
     output.snapshot(cursors, true).unwrap();
     assert_eq!(tidy(&mut output), [(6, 6)]);
 }
+
+#[test]
+fn sequence_numbers_go_on_when_the_rows_and_the_files_are_gone() {
+    let (dir, mut solo) = (tempfile::tempdir().unwrap(), Solo::new(false));
+    let mut output = start(dir.path());
+    write(&mut output, &mut solo, "SET a 1");
+    let data = output.dir.data();
+    drop(output);
+    for _ in 0..2 {
+        drop_rows(&Directory::lock(dir.path()).unwrap()).unwrap();
+    }
+    fs::remove_dir_all(data).unwrap();
+    assert_eq!(ranges(&start(dir.path())), [(3, 3)]);
+}
