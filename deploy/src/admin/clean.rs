@@ -133,7 +133,8 @@ impl CleanArgs {
             identity: self.tls_cert.clone().zip(self.tls_key.clone()),
         };
         let scheme = if access.ca.is_some() { "rediss" } else { "redis" };
-        let namespace = if self.namespace == DEFAULT_NAMESPACE { "0" } else { &self.namespace };
+        // By name, because `0` means the user's default namespace, which may be another one.
+        let namespace = if self.namespace == "0" { DEFAULT_NAMESPACE } else { &self.namespace };
         let mut failure = Error::Unavailable("the cluster has no live node".to_owned());
         for address in self.addresses()? {
             // A path would look as if it chose the database, and the clean would run in another.

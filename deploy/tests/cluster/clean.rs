@@ -79,7 +79,9 @@ fn watches_and_subscribers_see_the_deletes(address: &str) {
 
 fn users_clean_only_their_own_keys(address: &str, file: &std::path::Path) {
     let mut redis = Redis::new(address);
-    assert_eq!(ask(&mut redis, "ACL SETUSER jobs on >secret ~job:* +flotilla|clean"), "OK");
+    // The command must not clean the user's default namespace in place of `default`.
+    let user = "ACL SETUSER jobs on >secret ~job:* +select +flotilla|clean default-namespace=7";
+    assert_eq!(ask(&mut redis, user), "OK");
     ask(&mut redis, "SET job:2 v");
     std::fs::write(file, "secret\n").unwrap();
     let login = ["--node", address, "--user", "jobs", "--password-file", file.to_str().unwrap()];

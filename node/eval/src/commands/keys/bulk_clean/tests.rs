@@ -59,6 +59,7 @@ fn ids_compact_dates_and_impossible_dates_are_not_times() {
         "2100-02-29",
         "2026-03-01T24:00",
         "2026-03-01T140500",
+        "2026-03-01T14-15-00",
         "2026-03-01T14:05+25:00",
     ] {
         assert_eq!(leading_time(text.as_bytes()), None, "{text}");

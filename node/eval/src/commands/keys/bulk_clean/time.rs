@@ -83,6 +83,10 @@ impl<'t> Input<'t> {
         let midnight = days_since_1970(year, month, day)? * 86_400 * NANOS_PER_SECOND;
         let Some(hour) = self.two_digits_after(b"Tt ") else { return Some(midnight) };
         let minute = self.two_digits_after(b":");
+        // In `T14-15-00` the hyphens stand for colons: it is not 14:00 in the zone -15.
+        if minute.is_none() && Input(self.0).two_digits_after(b"-").is_some() {
+            return None;
+        }
         let second = minute.and_then(|_| self.two_digits_after(b":"));
         let fraction = second.map_or(0, |_| self.fraction());
         let (minute, second) = (minute.unwrap_or(0), second.unwrap_or(0));
