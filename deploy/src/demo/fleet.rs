@@ -26,6 +26,8 @@ use tokio::sync::mpsc;
 
 /// How often it is asked whether all is at rest. Heartbeats come twice a second.
 const SETTLE_PERIOD: Duration = Duration::from_millis(100);
+/// How long a start waits for the heartbeats that show all replicas as caught up.
+const REPORTS_PATIENCE: Duration = Duration::from_secs(3);
 /// How long a process may take to leave before it is killed.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -161,6 +163,18 @@ impl Fleet {
                 let line = format!("not ready after {patience:?}: {}", missing.join("; "));
                 return Err(Exit::error(exit::TIMED_OUT, line));
             }
+            tokio::time::sleep(SETTLE_PERIOD).await;
+        }
+    }
+
+    /// Waits until PD has heard that every replica is caught up, so that `flotilla status` reports
+    /// no problem that is only a late heartbeat. A real problem ends the wait after a few seconds.
+    pub async fn wait_for_replica_reports(&self) {
+        let is_waiting = |status: &ClusterStatus| {
+            status.health.as_ref().is_some_and(|health| !health.unready_replicas.is_empty())
+        };
+        let deadline = Instant::now() + REPORTS_PATIENCE;
+        while Instant::now() < deadline && self.statuses().await.iter().any(is_waiting) {
             tokio::time::sleep(SETTLE_PERIOD).await;
         }
     }

@@ -239,8 +239,13 @@ async fn wait_ready(
     deaths: &mut mpsc::Receiver<Death>,
     screen: &Screen,
 ) -> anyhow::Result<()> {
+    let ready = async {
+        fleet.settled(START_PATIENCE).await?;
+        fleet.wait_for_replica_reports().await;
+        Ok(())
+    };
     tokio::select! {
-        settled = fleet.settled(START_PATIENCE) => settled,
+        ready = ready => ready,
         Some(death) = deaths.recv() => {
             let said = last_lines(&death.log);
             screen.say(&said);
