@@ -14,20 +14,6 @@ fn run(command: &mut Command) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Waits until PD has no leader left to move. A move changes the shards under a cluster client.
-fn wait_for_preferred_leaders(demo: &Demo) {
-    eventually("each group has its preferred leader", || {
-        let output = demo.tool(&["status", "--json"]).stdout;
-        let status: serde_json::Value =
-            serde_json::from_slice(&output).map_err(|error| error.to_string())?;
-        let groups = status["clusters"][0]["map"]["groups"].as_array().ok_or("no groups")?;
-        match groups.iter().find(|group| group["leader"]["node"] != group["preferred_leader"]) {
-            Some(group) => Err(group.to_string()),
-            None => Ok(()),
-        }
-    });
-}
-
 /// Waits until all three nodes lead groups, and every node shows that.
 fn wait_for_three_masters(addresses: &[String]) {
     eventually("leaders are spread over all nodes", || {
@@ -53,7 +39,7 @@ fn cluster_clients_see_each_key_once_and_read_from_replicas_and_wait_counts_them
     let nodes = demo.cluster("east")["nodes"].clone();
     let address = |node: usize| nodes[node]["cluster_resp"].as_str().unwrap().to_owned();
     let addresses = [0, 1, 2].map(address);
-    wait_for_preferred_leaders(&demo);
+    demo.wait_for_preferred_leaders(); // a move changes the shards under a cluster client
     wait_for_three_masters(&addresses);
     let mut plain = demo.redis("east", 0);
     for key in 0..KEYS {

@@ -51,6 +51,7 @@ pub fn leader_of(demo: &Demo, cluster: &str, key: &str) -> usize {
 fn waiting_through_any_node_outlives_leaders() {
     let _alone = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
+    demo.wait_for_preferred_leaders(); // a move changes which node answers MOVED
     demo.redis("east", 0).becomes(&["DEL", "q"], "0");
     served_through_any_node(&demo);
     moved_at_the_cluster_door(&demo);

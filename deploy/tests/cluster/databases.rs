@@ -12,7 +12,7 @@ fn select(demo: &Demo, cluster: &str, node: usize, namespace: &str) -> Redis {
 fn the_demo_replicates_colocated_databases_and_their_flushes() {
     let _alone = alone();
     let demo = Demo::start_colocated(&["--rtt", "10ms"]);
-    let status = demo.does(&["status"]);
+    let status = demo.does(&["status", "--wait"]);
     let databases = "namespaces 1-15: 1 group of 3 replicas, synced, colocated";
     assert!(status.contains(databases), "{status}");
     transactions_over_many_slots_arrive_whole(&demo);

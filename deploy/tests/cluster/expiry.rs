@@ -142,12 +142,19 @@ fn strings_that_expire_locally_vanish_at_once_and_each_replica_frees_their_space
     let series = Series::start("local", "1", "3");
     let mut redis = series.redis(1);
     redis.call(&["SET", "later", "v", "EX", "1000"]);
-    redis.call(&["HSET", "hash", "old", "v"]);
-    let at_ms = wall_ms() + 3000;
-    redis.call(&["PEXPIREAT", "hash", &at_ms.to_string()]);
-    series.fill(1000, 2000, at_ms);
-    assert_eq!(redis.call(&["PEXPIRETIME", "sample:7"]), (at_ms + 7).to_string());
-    assert_eq!(redis.call(&["PERSIST", "sample:8"]), "1");
+    let at_ms = eventually("the keys are written before they expire", || {
+        redis.call(&["HSET", "hash", "old", "v"]);
+        let at_ms = wall_ms() + 3000;
+        redis.call(&["PEXPIREAT", "hash", &at_ms.to_string()]);
+        series.fill(1000, 2000, at_ms);
+        let expiry = redis.call(&["PEXPIRETIME", "sample:7"]);
+        let persisted = redis.call(&["PERSIST", "sample:8"]);
+        if wall_ms() >= at_ms {
+            return Err("too late".to_owned());
+        }
+        assert_eq!((expiry, &*persisted), ((at_ms + 7).to_string(), "1"));
+        Ok(at_ms)
+    });
     sleep_until(at_ms + 1000);
     for node in 0..3 {
         let mut redis = series.redis(node);

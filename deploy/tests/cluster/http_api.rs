@@ -142,6 +142,7 @@ fn every_node_of_the_demo_serves_the_api() {
     let _alone = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
     let [first, second, third] = [0, 1, 2].map(|node| demo.api("east", node));
+    demo.wait_for_preferred_leaders(); // `/metrics` names no leader during a move
     python("data", &[&first, &second, &third]);
     assert!(demo.process.output().contains(&format!("curl '{first}/get?key=hello'")));
     python("partitions", &[&second]);

@@ -172,6 +172,7 @@ fn users_reach_all_nodes_and_an_operator_can_change_them_without_a_login() {
     assert!(succeeds(&set).contains("is set"));
     app.becomes(&["GET", "other"], "nil");
     assert!(app.try_call(&["SET", "other", "v"]).unwrap_err().starts_with("NOPERM"));
+    demo.wait_healthy();
     let mut shown = vec![demo.does(&["status", "--json"]), demo.does(&["user", "list", "--json"])];
     shown.extend(demo.pids().iter().map(|(name, _)| demo.log(name)));
     assert!(shown.iter().all(|text| !text.contains(HASH)));

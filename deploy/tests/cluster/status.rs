@@ -49,6 +49,19 @@ impl Demo {
         self.does(&["status", "--wait", "--timeout", "300s"]);
     }
 
+    /// Waits until the first cluster's PD has no leader left to move.
+    pub fn wait_for_preferred_leaders(&self) {
+        eventually("each group has its preferred leader", || {
+            let output = self.tool(&["status", "--json"]).stdout;
+            let status: Json = serde_json::from_slice(&output).map_err(|it| it.to_string())?;
+            let groups = status["clusters"][0]["map"]["groups"].as_array().ok_or("no groups")?;
+            match groups.iter().find(|it| it["leader"]["node"] != it["preferred_leader"]) {
+                Some(group) => Err(group.to_string()),
+                None => Ok(()),
+            }
+        });
+    }
+
     /// The output of `flotilla status`, if it reports a problem with these words.
     fn status_shows(&self, words: &str) -> Result<String, String> {
         let output = self.tool(&["status"]);
@@ -140,6 +153,7 @@ fn leaders_move_to_the_datacenter_that_both_others_reach() {
         led if led.iter().all(|led| *led >= 1.0) => Ok(()),
         led => Err(format!("{led:?}")),
     };
+    demo.wait_for_preferred_leaders();
     eventually("every node leads", spread);
     demo.ctl(&["cut", "west", "north"]);
     demo.ctl(&["cut", "north", "west"]);

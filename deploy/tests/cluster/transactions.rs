@@ -6,6 +6,7 @@ use crate::harness::{Demo, Redis, alone};
 fn transactions_are_all_or_nothing_through_any_node() {
     let _alone = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
+    demo.wait_for_preferred_leaders(); // a move between WATCH and EXEC aborts the transaction
     let cluster = demo.cluster("east");
     let redis = |node: usize| Redis::new(cluster["nodes"][node]["resp"].as_str().expect("one"));
     for (here, there) in [(0, 1), (1, 2), (2, 0)] {
