@@ -7,9 +7,9 @@
 //! entry. These are ordinary appends, and OpenRaft gets the member's real response: after a
 //! conflict it goes on with its own search.
 //!
-//! The response reaches beyond OpenRaft's probe, which covers only a few entries. The pinned version
-//! records it as the match point, but has a debug assertion against it. Builds with debug assertions
-//! therefore make no guesses.
+//! The response reaches beyond OpenRaft's probe, which covers only a few entries. The pinned
+//! version records it as the match point, but has a debug assertion against it. Builds with debug
+//! assertions therefore make no guesses.
 
 use crate::config::C;
 use crate::convert;
