@@ -409,13 +409,6 @@ mod tests {
 
     const SEEDS: u64 = 200;
 
-    /// The new home is fenced too, after a third cluster has rejoined from it.
-    #[test]
-    fn cut_off_writes_stay_out_when_the_cluster_that_cut_them_off_is_lost() {
-        let tally = run(19_884, None, None).unwrap();
-        assert!(tally.cut_off > 0 && tally.failbacks > 1, "{tally:?}");
-    }
-
     #[test]
     fn one_cluster_writes_at_a_time_and_no_write_is_lost() {
         let tallies = Mutex::new(Vec::new());

@@ -2,6 +2,7 @@ use super::*;
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
 use crate::messages::sync::{RemoteBatch, RemoteEffect};
+use crate::sync::full::import_request::StateCut;
 use crate::sync::live_set::LiveSet;
 use crate::testing::{GROUP, HOME, Solo, command, words};
 use flotilla_model::entry::Fence;
@@ -160,4 +161,27 @@ fn consumer_groups_work_with_a_home_and_their_state_is_shipped() {
     let next = second.line("XREADGROUP GROUP g bob STREAMS s >");
     assert!(next.contains("3-1") && !next.contains("2-1"), "{next}");
     assert_eq!(second.line("XACK s g 1-1 2-1 3-1"), ":2");
+}
+
+#[test]
+fn a_cut_off_mark_from_a_full_sync_outlives_the_cluster_that_sent_it() {
+    // This group takes the fenced cluster 2 for the home, and so would not cut it off by itself.
+    let mut solo = Solo::linked(&[2, 3]);
+    solo.assign(4, 2);
+    solo.set_peers(2, &[3], &[2]);
+    assert!(solo.cut_off().is_empty());
+    let refusal = |solo: &mut Solo, cluster: u8, row: HomeRow| {
+        let origin = Origin { cluster: ClusterId(cluster), ..HOME };
+        let cut = StateCut { origin, home: Some(Box::new(row)), ..crate::fuzz::sample::cut() };
+        let mut view = View::new(&solo.rows, &mut solo.leader.run.overlay);
+        crate::sync::home::open_full_sync(&mut view, &solo.leader.context, 100, &cut).unwrap()
+    };
+    let mut successor = HomeRow::new(statement(3, 3), HOME.incarnation);
+    successor.cut_off.insert(ClusterId(2), 50);
+    assert_eq!(refusal(&mut solo, 3, successor), None);
+    assert_eq!(solo.cut_off(), [ClusterId(2)]);
+
+    let former = HomeRow::new(statement(4, 2), HOME.incarnation);
+    assert!(refusal(&mut solo, 2, former.clone()).unwrap().contains("flotilla failback"));
+    assert_eq!(refusal(&mut solo, 2, HomeRow { discarded_ms: 50, ..former }), None);
 }
