@@ -31,12 +31,18 @@ pub struct FuzzArgs {
     replay: Option<String>,
 }
 
-/// Runs `flotilla fuzz`.
-pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
+/// A fuzzer for the formats of all crates.
+fn fuzzer() -> Result<Fuzzer, Finding> {
     let mut targets = flotilla_import::fuzz::targets();
     targets.extend(flotilla_node::api::fuzz::targets());
     targets.extend(flotilla_export::fuzz::targets());
-    let fuzzer = match fuzz::fuzzer_with(targets) {
+    targets.extend(flotilla_backup::fuzz::targets());
+    fuzz::fuzzer_with(targets)
+}
+
+/// Runs `flotilla fuzz`.
+pub fn run(args: FuzzArgs) -> anyhow::Result<ExitCode> {
+    let fuzzer = match fuzzer() {
         Ok(fuzzer) => fuzzer,
         Err(finding) => return Ok(told(&finding)),
     };
@@ -150,8 +156,7 @@ mod tests {
     fn as_many_inputs_are_run_as_were_asked_for() {
         let args =
             FuzzArgs { seconds: 0, iterations: Some(25_001), seed: 3, first: 7, replay: None };
-        let fuzzer = fuzz::fuzzer_with(flotilla_import::fuzz::targets())
-            .unwrap_or_else(|finding| panic!("{finding}"));
+        let fuzzer = fuzzer().unwrap_or_else(|finding| panic!("{finding}"));
         let (report, finding) = search(&fuzzer, &args);
         assert_eq!((report.inputs(), finding), (25_001, None));
     }

@@ -21,7 +21,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("deploy/import", "base net model protocol eval"),
     ("deploy/export", "base model eval group backup"),
     ("node", "base net raft model engine protocol script eval group"),
-    ("syncer", "base net raft model engine protocol script eval group backup"),
+    ("syncer", "base net raft model engine protocol script eval group"),
     ("pd", "base net"),
     ("node/embedded", "base net protocol node pd"),
     ("chaos", "net"),

@@ -35,7 +35,6 @@ pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
     let mut all = vec![messages(), batches(), packed_batches(), merges(), audits()];
     all.extend(more);
     all.extend(flotilla_group::fuzz::targets());
-    all.extend(flotilla_backup::fuzz::targets());
     Fuzzer::new(all)
 }
 
