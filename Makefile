@@ -1,23 +1,26 @@
 # `make demo` runs the product and `make test` checks it; both install what they need. Everything is
-# built into a target directory in the user's cache, so that a second checkout does not compile
-# RocksDB again.
+# built into a target directory in the user's cache, which all checkouts share.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/flotilla/target
-# With the profile of `make profile`, if there is one for this compiler: 13 to 30 % more SETs and GETs.
-RELEASE := --release --locked $(shell .ci/profile flags '$(CARGO_TARGET_DIR)')
-CARGO_FLAGS := $(RELEASE) --workspace
-QUICK := $(RELEASE) --config .ci/quick.toml
-# Without the feature `lab`, which --workspace would turn on again.
-PACKAGED := $(RELEASE) -p flotilla --no-default-features
+# Where the checked build gets RocksDB: prebuilt or source. Optimised builds always use source.
+ROCKSDB ?= prebuilt
+# The checked build: lightly optimised, with debug assertions and overflow checks.
+CHECKED := --locked --config '$(CARGO_TARGET_DIR)/rocksdb-$(ROCKSDB).toml'
+CHECKED_BINARY := $(CARGO_TARGET_DIR)/debug/flotilla
+# The optimised build, with the PGO profile of `make profile` if there is one for this compiler.
+RELEASE = --release --locked --config '$(CARGO_TARGET_DIR)/rocksdb-source.toml' \
+	$(shell .ci/profile flags '$(CARGO_TARGET_DIR)')
 BINARY := $(CARGO_TARGET_DIR)/release/flotilla
-export FLOTILLA_BIN := $(BINARY)
+# Without the feature `lab`, which --workspace would turn on again.
+PACKAGED := -p flotilla --no-default-features
 # Most tests wait for timers and sockets more than they compute.
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 4)))
 
+BUILD_ARGS ?=
 DEMO_ARGS ?=
 BENCH_ARGS ?= --rounds 3 --scripts --sections all --setups pair,large,mesh
 MINUTES ?= 30
@@ -31,7 +34,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources build check quick package demo test test-extra test-slow bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked check quick package demo test test-extra test-slow bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -47,37 +50,46 @@ setup-test: ## also installs the servers (apt) and client libraries (pip, npm) t
 sources:
 	@.ci/checkout '$(CARGO_TARGET_DIR)'
 
-build: setup sources ## builds everything; the last line is the path of the flotilla binary
-	cargo build $(CARGO_FLAGS)
+rocksdb-prebuilt rocksdb-source: rocksdb-%: setup
+	@.ci/rocksdb $* '$(CARGO_TARGET_DIR)/$@.toml'
+
+build: rocksdb-source sources ## makes the optimised build; the last line is the path of the binary
+	cargo build $(RELEASE) --workspace
 	@echo $(BINARY)
 
-demo: build ## runs two datacenters on this machine, with clients, live lag and a dashboard
-	@$(BINARY) demo --load $(DEMO_ARGS)
+# Naming a test makes Cargo choose the features of `make test`, which then reuses this build.
+build-checked: rocksdb-$(ROCKSDB) sources ## makes the checked build of the demo and the tests
+	cargo build $(CHECKED) --workspace --lib --bins --test project $(BUILD_ARGS)
+	@echo $(CHECKED_BINARY)
 
-check: setup sources ## edit loop: clippy, incrementally
-	cargo clippy $(QUICK) --workspace --all-targets -- -D warnings
+demo: build-checked ## runs two datacenters on this machine, with clients, live lag and a dashboard
+	@$(CHECKED_BINARY) demo --load $(DEMO_ARGS)
 
-quick: setup-test sources ## edit loop: runs the tests whose names contain T; P=node/eval selects a crate
-	@.ci/quick '$(T)' '$(P)' $(QUICK)
+check: rocksdb-$(ROCKSDB) sources ## edit loop: clippy
+	cargo clippy $(CHECKED) --workspace --all-targets -- -D warnings
 
-package: setup sources ## builds a tarball and a .deb in dist/
+quick: setup-test rocksdb-$(ROCKSDB) sources ## edit loop: runs the tests whose names contain T; P=node/eval selects a crate
+	@.ci/quick '$(T)' '$(P)' $(CHECKED)
+
+package: rocksdb-source sources ## builds a tarball and a .deb in dist/
 	@command -v dpkg-shlibdeps >/dev/null || .ci/setup dpkg-dev
-	cargo build $(PACKAGED)
+	cargo build $(RELEASE) $(PACKAGED)
 	@rm -f dist/flotilla*.tar.gz dist/flotilla*.deb
 	@.ci/package $(BINARY) dist
 
-test: lint ## checks formatting and lints, and runs all tests
-	cargo test $(CARGO_FLAGS) --no-fail-fast
+test: lint ## checks formatting and lints, and runs all but the slow tests
+	cargo test $(CHECKED) --workspace --no-fail-fast
 
 test-extra: test-slow package ## slow checks: test-slow, and the demo runs from the tarball and from the .deb
+	cargo clippy $(CHECKED) $(PACKAGED) -- -D warnings
 	.ci/test-package dist
 
-test-slow: setup-test sources ## the slow end-to-end tests; T=name selects some (one of them needs root)
+test-slow: setup-test rocksdb-$(ROCKSDB) sources ## the slow end-to-end tests; T=name selects some (some need root)
 	@./.ci/setup-redis8
 	@./.ci/setup-seaweedfs
 	@./.ci/setup-valkey
 	@./.ci/setup-helm
-	cargo test $(CARGO_FLAGS) --test cluster -- --ignored $(T)
+	cargo test $(CHECKED) --workspace --test cluster -- --ignored $(T)
 
 bench: build ## benchmarks one cluster, links and stretched mode, each beside a control; see BENCH_ARGS
 	@./.ci/setup test
@@ -135,7 +147,7 @@ fuzz: build ## feeds corrupted input to every decoder for FUZZ_SECONDS, from SEE
 
 redis-py-suite: build ## runs redis-py's own tests against a node (pip; SUITE_ARGS="-k NAME")
 	@./.ci/setup-redis-py-suite
-	@python3 deploy/tests/clients/redis_py_suite/run.py $(SUITE_ARGS)
+	@FLOTILLA_BIN=$(BINARY) python3 deploy/tests/clients/redis_py_suite/run.py $(SUITE_ARGS)
 
 instructions: build ## counts a node's instructions per SET and GET, by thread (valgrind)
 	@command -v callgrind_control >/dev/null || .ci/setup valgrind
@@ -147,13 +159,11 @@ profile: setup ## records the PGO profile; commit .ci/rustc-*.profdata.gz
 fmt: ## formats the code
 	cargo fmt --all
 
-lint: setup-test sources ## checks formatting, and runs the linters, the type checkers and rustdoc
+lint: setup-test check ## checks formatting, and runs the linters, the type checkers and rustdoc
 	cargo fmt --all --check
 	shellcheck .ci/lint-scripts .ci/package .ci/quick .ci/released-binary .ci/setup-frameworks \
 		.ci/setup-helm .ci/setup-redis8 .ci/setup-seaweedfs .ci/setup-valkey .ci/test-package
-	shellcheck .ci/lint-deploy .ci/setup-ansible .ci/setup-sshd deploy/tests/playbooks/boot.sh
+	shellcheck .ci/rocksdb .ci/lint-deploy .ci/setup-ansible .ci/setup-sshd deploy/tests/playbooks/boot.sh
 	.ci/lint-scripts
 	.ci/lint-deploy
-	cargo clippy $(CARGO_FLAGS) --all-targets -- -D warnings
-	cargo clippy $(PACKAGED) -- -D warnings
-	RUSTDOCFLAGS="-D warnings" cargo doc $(CARGO_FLAGS) --no-deps
+	RUSTDOCFLAGS="-D warnings" cargo doc $(CHECKED) --workspace --no-deps
