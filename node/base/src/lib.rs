@@ -2,6 +2,7 @@
 //! pools, durable file writes and configuration loading. The feature `lab` adds the fuzz runner and
 //! turns on the injected bugs of [`flaws`].
 
+pub mod backoff;
 pub mod cgroup;
 pub mod checked_json;
 pub mod clock;
