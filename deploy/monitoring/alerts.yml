@@ -1,4 +1,4 @@
-# Prometheus alert rules. Every target needs the label `cluster`: see docs/alerts.md.
+# Prometheus alert rules. Every target needs the label `cluster`: see docs/operate/alerts.md.
 groups:
   - name: flotilla
     rules:
@@ -8,28 +8,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer scrapes."
-          runbook: docs/alerts.md#flotillaprocessdown
+          runbook: docs/operate/alerts.md#flotillaprocessdown
       - alert: FlotillaNodeNotReady
         expr: flotilla_node_ready == 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} cannot serve every key."
-          runbook: docs/alerts.md#flotillanodenotready
+          runbook: docs/operate/alerts.md#flotillanodenotready
       - alert: FlotillaGroupsWithoutLeader
         expr: flotilla_groups_without_leader > 0
         for: 30s
         labels: {severity: critical}
         annotations:
           summary: "Node {{ $labels.instance }} has groups without a leader."
-          runbook: docs/alerts.md#flotillagroupswithoutleader
+          runbook: docs/operate/alerts.md#flotillagroupswithoutleader
       - alert: FlotillaUnderReplicated
         expr: flotilla_pd_groups_under_replicated > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.cluster }} has groups with a missing or lagging replica."
-          runbook: docs/alerts.md#flotillaunderreplicated
+          runbook: docs/operate/alerts.md#flotillaunderreplicated
       - alert: FlotillaFrequentElections
         expr: >-
           increase(flotilla_raft_leader_changes_total[15m]) / on (cluster, instance) count by
@@ -38,35 +38,35 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The groups on {{ $labels.instance }} change leaders often."
-          runbook: docs/alerts.md#flotillafrequentelections
+          runbook: docs/operate/alerts.md#flotillafrequentelections
       - alert: FlotillaNoPdLeader
         expr: sum by (cluster) (flotilla_pd_leads) == 0
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: "No PD leads cluster {{ $labels.cluster }}."
-          runbook: docs/alerts.md#flotillanopdleader
+          runbook: docs/operate/alerts.md#flotillanopdleader
       - alert: FlotillaPdReportsProblems
         expr: flotilla_pd_problems > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Cluster {{ $labels.cluster }} is not healthy."
-          runbook: docs/alerts.md#flotillapdreportsproblems
+          runbook: docs/operate/alerts.md#flotillapdreportsproblems
       - alert: FlotillaPeerBehind
         expr: max by (cluster, peer) (flotilla_node_link_lag_seconds) > 10
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.peer }} lacks writes of {{ $labels.cluster }} that are over 10 s old."
-          runbook: docs/alerts.md#flotillapeerbehind
+          runbook: docs/operate/alerts.md#flotillapeerbehind
       - alert: FlotillaLinkStopped
         expr: min by (cluster, peer) (flotilla_link_live) == 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "The link from {{ $labels.cluster }} to {{ $labels.peer }} has stopped."
-          runbook: docs/alerts.md#flotillalinkstopped
+          runbook: docs/operate/alerts.md#flotillalinkstopped
       - alert: FlotillaBacklogNearLimit
         expr: >-
           max by (cluster, instance) (flotilla_backlog_bytes) / on (cluster, instance)
@@ -75,33 +75,33 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A backlog on {{ $labels.instance }} is over 80% of its budget."
-          runbook: docs/alerts.md#flotillabacklognearlimit
+          runbook: docs/operate/alerts.md#flotillabacklognearlimit
       - alert: FlotillaClustersDiffer
         expr: sum by (cluster, peer) (flotilla_link_different_slots > 0)
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.cluster }} and {{ $labels.peer }} hold different data."
-          runbook: docs/alerts.md#flotillaclustersdiffer
+          runbook: docs/operate/alerts.md#flotillaclustersdiffer
       - alert: FlotillaAntiEntropyOverdue
         expr: max by (cluster, peer) (flotilla_link_audit_age_seconds) > 4 * 3600
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.cluster }} has not compared its data with {{ $labels.peer }} for four hours."
-          runbook: docs/alerts.md#flotillaantientropyoverdue
+          runbook: docs/operate/alerts.md#flotillaantientropyoverdue
       - alert: FlotillaArchiveBehind
         expr: max by (cluster) (flotilla_archive_lag_seconds) > 300
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "An archive of {{ $labels.cluster }} lacks writes that are over 5 minutes old."
-          runbook: docs/alerts.md#flotillaarchivebehind
+          runbook: docs/operate/alerts.md#flotillaarchivebehind
       - alert: FlotillaStorageDamaged
         expr: flotilla_storage_damaged == 1
         labels: {severity: critical}
         annotations:
           summary: "The storage of {{ $labels.instance }} is damaged."
-          runbook: docs/alerts.md#flotillastoragedamaged
+          runbook: docs/operate/alerts.md#flotillastoragedamaged
       - alert: FlotillaDiskFillingUp
         expr: >-
           flotilla_disk_free_bytes < 2 * flotilla_disk_reserve_bytes or
@@ -110,27 +110,27 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, or will be within four hours."
-          runbook: docs/alerts.md#flotilladiskfillingup
+          runbook: docs/operate/alerts.md#flotilladiskfillingup
       - alert: FlotillaWritesThrottled
         expr: flotilla_storage_pressure > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} throttles writes."
-          runbook: docs/alerts.md#flotillawritesthrottled
+          runbook: docs/operate/alerts.md#flotillawritesthrottled
       - alert: FlotillaCertificateExpires
         expr: flotilla_certificate_seconds_left < 30 * 86400
         labels: {severity: warning}
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 30 days."
-          runbook: docs/alerts.md#flotillacertificateexpires
+          runbook: docs/operate/alerts.md#flotillacertificateexpires
       - alert: FlotillaCertificateReloadFails
         expr: flotilla_certificate_reload_failing == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot use its new certificate files."
-          runbook: docs/alerts.md#flotillacertificatereloadfails
+          runbook: docs/operate/alerts.md#flotillacertificatereloadfails
       - alert: FlotillaClockAhead
         expr: >-
           max by (cluster, instance) (flotilla_clock_ahead_seconds and flotilla_group_leads == 1)
@@ -139,10 +139,10 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The clock of {{ $labels.instance }} runs ahead."
-          runbook: docs/alerts.md#flotillaclockahead
+          runbook: docs/operate/alerts.md#flotillaclockahead
       - alert: FlotillaClockJumped
         expr: flotilla_clock_jump_ignored_seconds > 0
         labels: {severity: critical}
         annotations:
           summary: "The clock of {{ $labels.instance }} has jumped ahead."
-          runbook: docs/alerts.md#flotillaclockjumped
+          runbook: docs/operate/alerts.md#flotillaclockjumped

@@ -13,7 +13,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1, job: flotilla}
             exp_annotations:
               summary: "n1 does not answer scrapes."
-              runbook: docs/alerts.md#flotillaprocessdown
+              runbook: docs/operate/alerts.md#flotillaprocessdown
   - interval: 1m
     input_series:
       - series: 'up{cluster="a",instance="n1",job="flotilla"}'
@@ -31,7 +31,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "Node n1 cannot serve every key."
-              runbook: docs/alerts.md#flotillanodenotready
+              runbook: docs/operate/alerts.md#flotillanodenotready
   - interval: 1m
     input_series:
       - series: 'flotilla_node_ready{cluster="a",instance="n1"}'
@@ -49,7 +49,7 @@ tests:
           - exp_labels: {severity: critical, cluster: a, instance: n1}
             exp_annotations:
               summary: "Node n1 has groups without a leader."
-              runbook: docs/alerts.md#flotillagroupswithoutleader
+              runbook: docs/operate/alerts.md#flotillagroupswithoutleader
   - interval: 1m
     input_series:
       - series: 'flotilla_groups_without_leader{cluster="a",instance="n1"}'
@@ -67,7 +67,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "Cluster a has groups with a missing or lagging replica."
-              runbook: docs/alerts.md#flotillaunderreplicated
+              runbook: docs/operate/alerts.md#flotillaunderreplicated
   - interval: 1m
     input_series:
       - series: 'flotilla_pd_groups_under_replicated{cluster="a",instance="n1"}'
@@ -87,7 +87,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "The groups on n1 change leaders often."
-              runbook: docs/alerts.md#flotillafrequentelections
+              runbook: docs/operate/alerts.md#flotillafrequentelections
   - interval: 1m
     input_series:
       - series: 'flotilla_raft_leader_changes_total{cluster="a",instance="n1"}'
@@ -107,7 +107,7 @@ tests:
           - exp_labels: {severity: critical, cluster: a}
             exp_annotations:
               summary: "No PD leads cluster a."
-              runbook: docs/alerts.md#flotillanopdleader
+              runbook: docs/operate/alerts.md#flotillanopdleader
   - interval: 1m
     input_series:
       - series: 'flotilla_pd_leads{cluster="a",instance="n1"}'
@@ -125,7 +125,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "Cluster a is not healthy."
-              runbook: docs/alerts.md#flotillapdreportsproblems
+              runbook: docs/operate/alerts.md#flotillapdreportsproblems
   - interval: 1m
     input_series:
       - series: 'flotilla_pd_problems{cluster="a",instance="n1"}'
@@ -143,7 +143,7 @@ tests:
           - exp_labels: {severity: critical, cluster: a, peer: b}
             exp_annotations:
               summary: "b lacks writes of a that are over 10 s old."
-              runbook: docs/alerts.md#flotillapeerbehind
+              runbook: docs/operate/alerts.md#flotillapeerbehind
   - interval: 1m
     input_series:
       - series: 'flotilla_node_link_lag_seconds{cluster="a",instance="n1",peer="b"}'
@@ -161,7 +161,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, peer: b}
             exp_annotations:
               summary: "The link from a to b has stopped."
-              runbook: docs/alerts.md#flotillalinkstopped
+              runbook: docs/operate/alerts.md#flotillalinkstopped
   - interval: 1m
     input_series:
       - series: 'flotilla_link_live{cluster="a",instance="n1",peer="b",group="1"}'
@@ -181,7 +181,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "A backlog on n1 is over 80% of its budget."
-              runbook: docs/alerts.md#flotillabacklognearlimit
+              runbook: docs/operate/alerts.md#flotillabacklognearlimit
   - interval: 1m
     input_series:
       - series: 'flotilla_backlog_bytes{cluster="a",instance="n1",group="1"}'
@@ -201,7 +201,7 @@ tests:
           - exp_labels: {severity: critical, cluster: a, peer: b}
             exp_annotations:
               summary: "a and b hold different data."
-              runbook: docs/alerts.md#flotillaclustersdiffer
+              runbook: docs/operate/alerts.md#flotillaclustersdiffer
   - interval: 1m
     input_series:
       - series: 'flotilla_link_different_slots{cluster="a",instance="n1",peer="b",group="1"}'
@@ -219,7 +219,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, peer: b}
             exp_annotations:
               summary: "a has not compared its data with b for four hours."
-              runbook: docs/alerts.md#flotillaantientropyoverdue
+              runbook: docs/operate/alerts.md#flotillaantientropyoverdue
   - interval: 1m
     input_series:
       - series: 'flotilla_link_audit_age_seconds{cluster="a",instance="n1",peer="b",group="1"}'
@@ -237,7 +237,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a}
             exp_annotations:
               summary: "An archive of a lacks writes that are over 5 minutes old."
-              runbook: docs/alerts.md#flotillaarchivebehind
+              runbook: docs/operate/alerts.md#flotillaarchivebehind
   - interval: 1m
     input_series:
       - series: 'flotilla_archive_lag_seconds{cluster="a",instance="n1"}'
@@ -255,7 +255,7 @@ tests:
           - exp_labels: {severity: critical, cluster: a, instance: n1}
             exp_annotations:
               summary: "The storage of n1 is damaged."
-              runbook: docs/alerts.md#flotillastoragedamaged
+              runbook: docs/operate/alerts.md#flotillastoragedamaged
   - interval: 1m
     input_series:
       - series: 'flotilla_storage_damaged{cluster="a",instance="n1"}'
@@ -275,7 +275,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "The disk of n1 is nearly full, or will be within four hours."
-              runbook: docs/alerts.md#flotilladiskfillingup
+              runbook: docs/operate/alerts.md#flotilladiskfillingup
   - interval: 1m
     input_series:
       - series: 'flotilla_disk_free_bytes{cluster="a",instance="n1"}'
@@ -295,7 +295,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "n1 throttles writes."
-              runbook: docs/alerts.md#flotillawritesthrottled
+              runbook: docs/operate/alerts.md#flotillawritesthrottled
   - interval: 1m
     input_series:
       - series: 'flotilla_storage_pressure{cluster="a",instance="n1"}'
@@ -313,7 +313,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "A certificate of n1 expires within 30 days."
-              runbook: docs/alerts.md#flotillacertificateexpires
+              runbook: docs/operate/alerts.md#flotillacertificateexpires
   - interval: 1m
     input_series:
       - series: 'flotilla_certificate_seconds_left{cluster="a",instance="n1"}'
@@ -331,7 +331,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "n1 cannot use its new certificate files."
-              runbook: docs/alerts.md#flotillacertificatereloadfails
+              runbook: docs/operate/alerts.md#flotillacertificatereloadfails
   - interval: 1m
     input_series:
       - series: 'flotilla_certificate_reload_failing{cluster="a",instance="n1"}'
@@ -351,7 +351,7 @@ tests:
           - exp_labels: {severity: warning, cluster: a, instance: n1}
             exp_annotations:
               summary: "The clock of n1 runs ahead."
-              runbook: docs/alerts.md#flotillaclockahead
+              runbook: docs/operate/alerts.md#flotillaclockahead
   - interval: 1m
     input_series:
       - series: 'flotilla_clock_ahead_seconds{cluster="a",instance="n1",group="1"}'
@@ -371,7 +371,7 @@ tests:
           - exp_labels: {severity: critical, cluster: a, instance: n1}
             exp_annotations:
               summary: "The clock of n1 has jumped ahead."
-              runbook: docs/alerts.md#flotillaclockjumped
+              runbook: docs/operate/alerts.md#flotillaclockjumped
   - interval: 1m
     input_series:
       - series: 'flotilla_clock_jump_ignored_seconds{cluster="a",instance="n1"}'

@@ -1,4 +1,4 @@
-//! Process exit codes, which scripts rely on. Documented in `docs/cli.md`.
+//! Process exit codes, which scripts rely on. Documented in `docs/reference/cli.md`.
 
 use std::process::ExitCode;
 

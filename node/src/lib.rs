@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Start a [`Node`] from a [`Config`]. The layers below this crate are crates of their own;
-//! `docs/architecture.md` lists them.
+//! `docs/internals/architecture.md` lists them.
 
 #[warn(missing_docs)]
 pub mod config;

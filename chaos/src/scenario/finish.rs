@@ -140,7 +140,7 @@ impl Trial<'_> {
             self.report.violations.extend(converge::check(&read));
             merged.extend(read.into_iter().next().filter(|_| is_shared).unwrap_or_default().1);
         }
-        // A fenced cluster loses some of its writes; see docs/guarantees.md.
+        // A fenced cluster loses some of its writes; see docs/concepts/guarantees.md.
         if !self.fenced {
             let histories: Vec<History> =
                 ran.iter().map(|(_, _, shared)| shared.history()).collect();

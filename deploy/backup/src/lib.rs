@@ -8,7 +8,7 @@
 //! restore  base + segments -> scratch store -> visible keys -> the target's leaders
 //! ```
 //!
-//! `docs/backup.md` has the guarantees, and `docs/storage.md` the formats. The modules are listed
+//! `docs/operate/backup.md` has the guarantees, and `docs/internals/storage.md` the formats. The modules are listed
 //! from the bottom up.
 
 mod error;

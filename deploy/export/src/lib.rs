@@ -7,7 +7,7 @@
 //! snapshots, log entries -> copy of the rows -> records -> files in DIR/data -> DIR/view.sql
 //! ```
 //!
-//! `docs/export.md` has the guarantees and the formats. The modules are listed from the bottom up.
+//! `docs/operate/export.md` has the guarantees and the formats. The modules are listed from the bottom up.
 
 mod record;
 

@@ -1,4 +1,4 @@
-# One release is one cluster. docs/kubernetes.md explains the steps.
+# One release is one cluster. docs/operate/kubernetes.md explains the steps.
 
 image:
   repository: flotilla # built from deploy/Dockerfile

@@ -1,7 +1,7 @@
 //! Gives every metric its HELP text. The manual is the only source of these texts, and a test
 //! checks that it lists every metric.
 
-const MANUAL: &str = include_str!("../../../docs/metrics.md");
+const MANUAL: &str = include_str!("../../../docs/reference/metrics.md");
 
 /// Starts collecting metrics, each with its description.
 pub fn install() {

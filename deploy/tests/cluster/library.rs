@@ -66,7 +66,7 @@ fn built_rocksdb(version: &str) -> PathBuf {
 fn build_outside(work: &Path) -> PathBuf {
     let repository = empty_dir(work.join("repository"));
     let commit = commit_checkout(&repository);
-    let manual = fs::read_to_string("../docs/library.md").unwrap();
+    let manual = fs::read_to_string("../docs/reference/library.md").unwrap();
     let tables = manual.split("```toml\n").find(|block| block.starts_with("[dependencies]"));
     let tables = tables.unwrap().split("```").next().unwrap();
     let tables = tables.replace("<repository URL>", &format!("file://{}", repository.display()));

@@ -79,12 +79,12 @@ fn alert_rules_pass_their_tests_and_have_runbooks_and_real_metrics() {
     assert!(output.status.success(), "{}", said(&output));
 
     let (rules, tests) = (read("monitoring/alerts.yml"), read("monitoring/alerts_test.yml"));
-    let (runbooks, manual) = (read("../docs/alerts.md"), read("../docs/metrics.md"));
+    let (runbooks, manual) = (read("../docs/operate/alerts.md"), read("../docs/reference/metrics.md"));
     let alerts: BTreeSet<_> = rules.lines().filter_map(|it| it.split("- alert: ").nth(1)).collect();
     let sections: BTreeSet<_> = runbooks.lines().filter_map(|it| it.strip_prefix("### ")).collect();
     assert_eq!(alerts, sections);
     for alert in alerts {
-        assert!(rules.contains(&format!("runbook: docs/alerts.md#{}\n", alert.to_lowercase())));
+        assert!(rules.contains(&format!("runbook: docs/operate/alerts.md#{}\n", alert.to_lowercase())));
         assert!(tests.contains(&format!("alertname: {alert}\n")), "{alert} has no test");
     }
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');

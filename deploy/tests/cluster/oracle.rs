@@ -166,7 +166,7 @@ fn check_coverage(files: &[File], allowed: &Names, required: &Names) {
     println!("{} commands, {sections} sections, {} steps", own.len(), all.sum::<usize>());
 }
 
-const PAGE: &str = "../docs/redis-differences.md";
+const PAGE: &str = "../docs/reference/redis-differences.md";
 const HEADING: &str = "## Replies that differ from Redis 7.0";
 
 #[test]

@@ -145,7 +145,7 @@ class Scenario:
 
     def deploy(self) -> None:
         """The commands of the manual, as they are written there."""
-        page = (REPOSITORY / "docs/deployment.md").read_text()
+        page = (REPOSITORY / "docs/operate/deployment.md").read_text()
         commands = re.search(r"```sh\n(.*?)\n```", page, re.DOTALL)[1].splitlines()
         assert len(commands) <= 5, commands
         self.boot_hosts((REPOSITORY / "deploy/examples/two-regions.toml").read_text())

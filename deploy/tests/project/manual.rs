@@ -20,7 +20,7 @@ const SHARED: [&str; 2] = ["topology", "node/net"];
 
 #[test]
 fn the_configuration_page_lists_every_key() {
-    let page = sources::read("docs/configuration.md");
+    let page = sources::read("docs/reference/configuration.md");
     for (file, folder, root) in FILES {
         let mut sections = page.split("\n## ");
         let section = sections.find(|text| text.lines().next().unwrap().contains(file)).unwrap();
@@ -53,17 +53,26 @@ fn the_metrics_page_lists_every_metric() {
             names.visit_file(&module.syntax);
         }
     }
-    let mut listed = first_column(&sources::read("docs/metrics.md"));
+    let mut listed = first_column(&sources::read("docs/reference/metrics.md"));
     listed.retain(|name| name.starts_with("flotilla_"));
     assert_same("metrics", &names.0, &listed);
+}
+
+/// The files below a folder of the repository.
+fn files_below(folder: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(Path::new("..").join(folder)).unwrap().map(Result::unwrap) {
+        let path = format!("{folder}/{}", entry.file_name().display());
+        found.extend(if entry.path().is_dir() { files_below(&path) } else { vec![path] });
+    }
+    found
 }
 
 #[test]
 fn links_between_pages_resolve_and_the_readme_lists_every_page() {
     let readme = sources::read("README.md");
     let mut pages = vec!["README.md".to_owned()];
-    for entry in std::fs::read_dir("../docs").unwrap() {
-        let page = format!("docs/{}", entry.unwrap().file_name().display());
+    for page in files_below("docs") {
         assert!(readme.contains(&format!("]({page})")), "README.md does not list {page}");
         pages.push(page);
     }

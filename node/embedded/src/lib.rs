@@ -16,7 +16,7 @@
 //! ```
 //!
 //! That node is standalone. [`RaftConfig`] makes it a member of a cluster, and the example
-//! `kv_service` builds a three-node service. `docs/library.md` is the manual.
+//! `kv_service` builds a three-node service. `docs/reference/library.md` is the manual.
 //!
 //! The library installs no signal handler, allocator, logger, panic hook or metrics recorder, and
 //! never exits the process. A program can run several nodes, from a Tokio runtime of either

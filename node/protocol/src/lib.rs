@@ -1,5 +1,5 @@
 //! The Redis protocol: RESP parsing and encoding, and the command table that drives argument
-//! checks, key extraction, `COMMAND` replies and the generated `docs/commands.md`.
+//! checks, key extraction, `COMMAND` replies and the generated `docs/reference/commands.md`.
 
 pub mod acl;
 pub mod command;

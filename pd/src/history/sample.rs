@@ -1,6 +1,6 @@
 //! Turns a cluster's status into one row of its history. No I/O.
 //!
-//! A value that is unknown is left out, never recorded as 0. `docs/dashboard.md` lists the series.
+//! A value that is unknown is left out, never recorded as 0. `docs/operate/dashboard.md` lists the series.
 
 use super::links::Link;
 use super::table::Row;

@@ -86,7 +86,7 @@ pub enum LoadError {
     },
     /// A record cannot be read.
     #[error(
-        "record `{key}` of the store is damaged ({reason}): see docs/recovery.md on recovering a \
+        "record `{key}` of the store is damaged ({reason}): see docs/operate/recovery.md on recovering a \
          lost PD store"
     )]
     Damaged {

@@ -9,7 +9,7 @@ type Elements = BTreeMap<Bytes, (Option<Bytes>, Option<u64>)>;
 /// The type, the expiry, the value and the elements of each key.
 type Keys = BTreeMap<Bytes, (Type, Option<u64>, Vec<u8>, Elements)>;
 
-/// A reader of records, as `docs/export.md` describes one.
+/// A reader of records, as `docs/operate/export.md` describes one.
 fn read(records: &[Record], now_ms: u64) -> Keys {
     let mut keys = Keys::new();
     for Record { op, key, element, value, expires_ms } in records.iter().cloned() {

@@ -173,7 +173,7 @@ fn describe(args: &ForceRecoverArgs, map: &ClusterMap, plan: &RecoveryPlan) -> V
     if plan.groups.is_empty() {
         if plan.without_survivor.is_empty() {
             let line = "no group has lost its majority with these nodes: nothing changes; \
-                        see docs/recovery.md on replacing a node";
+                        see docs/operate/recovery.md on replacing a node";
             lines.push(line.to_owned());
         }
         return lines;

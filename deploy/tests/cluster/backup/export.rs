@@ -227,7 +227,7 @@ fn a_directory_of_anything_else_is_refused_and_left_alone() {
     assert!(!Path::new(&export.dir).exists());
     let summary = json(run(&node, &["--format", "jsonl", "--namespace", "3"]));
     assert!(summary["records"] == 10 && summary["follows"] == false, "{summary}");
-    let manual = std::fs::read_to_string("../docs/export.md").unwrap();
+    let manual = std::fs::read_to_string("../docs/operate/export.md").unwrap();
     let example = manual.split("```sql\n").nth(1).unwrap().split("```").next().unwrap();
     assert_eq!(export.query(example), json!([["Paris", 2, 35.0], ["Oslo", 1, 20.0]]));
 

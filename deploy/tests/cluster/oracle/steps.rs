@@ -10,7 +10,7 @@
 //! ? SRANDMEMBER s              of the same shape: types, numbers of elements, errors
 //! ?20000 PTTL k                integers at most so far from each other
 //! = ZSCORE z m                 the same floats, however they are written
-//! !help OBJECT HELP            replies differ, as docs/redis-differences.md lists under this key
+//! !help OBJECT HELP            replies differ, as docs/reference/redis-differences.md lists under this key
 //! !help:3 OBJECT HELP          they differ in RESP3 only
 //! !config ~2 CONFIG GET *      they differ in whatever order
 //! !version ? HELLO             they differ, and are of the same shape; `=`: and are the same floats
@@ -40,7 +40,7 @@ pub enum How {
 /// A difference that is known.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Known {
-    /// Its key in docs/redis-differences.md.
+    /// Its key in docs/reference/redis-differences.md.
     pub key: String,
     /// In which protocol, if not in both.
     pub protocol: Option<u8>,

@@ -82,7 +82,7 @@ mod tests {
     fn the_manual_shows_this_table() {
         // Tests run in their crate's directory; a path of the build would be another clone's when
         // clones share a target directory.
-        let path = "../../docs/commands.md";
+        let path = "../../docs/reference/commands.md";
         let text = std::fs::read_to_string(path).unwrap();
         let begin = text.find(BEGIN).expect("the page has a place for the table") + BEGIN.len();
         let end = begin + text[begin..].find(END).expect("and an end of it");
@@ -94,7 +94,7 @@ mod tests {
         let same = text[begin..end] == markdown();
         assert!(
             same,
-            "docs/commands.md is stale: FLOTILLA_UPDATE_README=1 make quick T=the_manual"
+            "docs/reference/commands.md is stale: FLOTILLA_UPDATE_README=1 make quick T=the_manual"
         );
     }
 }

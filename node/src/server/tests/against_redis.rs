@@ -433,5 +433,5 @@ async fn all_of_redis_is_supported_or_refused_for_a_reason() {
     ours.extend(REFUSED.iter().flat_map(|refused| refused.names).map(|name| (*name).to_owned()));
     let theirs = names_of(redis.address).await;
     assert_eq!(ours, theirs);
-    assert_eq!(theirs.len(), 366, "the count in docs/commands.md");
+    assert_eq!(theirs.len(), 366, "the count in docs/reference/commands.md");
 }

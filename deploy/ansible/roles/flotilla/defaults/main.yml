@@ -1,5 +1,5 @@
 ---
-# Set these with -e, or in group_vars/ beside the inventory. docs/playbooks.md explains them.
+# Set these with -e, or in group_vars/ beside the inventory. docs/operate/playbooks.md explains them.
 
 flotilla_site: "{{ ansible_inventory_sources[0] | dirname }}"
 flotilla_topology: >-
