@@ -6,36 +6,36 @@ use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 
-/// What everything inside a group needs to know of it.
+/// The identity and fixed settings of a group.
 pub struct GroupContext {
-    /// Its number.
+    /// The group's id.
     pub group: GroupId,
-    /// The slots that it carries.
+    /// The slots that the group owns.
     pub slots: SlotRange,
-    /// Whether it is kept in step with other clusters since its birth. Any other group's log says
-    /// whether it is now: see [`GroupContext::synced`].
+    /// Whether the group was created synced. Otherwise its log decides whether it is synced now:
+    /// see [`GroupContext::synced`].
     pub born_synced: bool,
-    /// This cluster in its present life.
+    /// This cluster and its current incarnation.
     pub origin: Origin,
-    /// Stamps of other clusters that run further ahead of this clock are parked.
+    /// Remote writes are held back while their timestamps lead the local clock by more than this.
     pub max_skew_ms: u64,
 }
 
 impl GroupContext {
-    /// A stamp of this cluster.
+    /// A timestamp of this cluster.
     pub fn stamp(&self, hlc: Hlc) -> Stamp {
         Stamp { hlc, cluster: self.origin.cluster }
     }
 
-    /// This cluster's first stamp of a millisecond.
+    /// This cluster's first timestamp in a millisecond.
     pub fn stamp_at_ms(&self, ms: u64) -> Stamp {
         self.stamp(Hlc::from_ms(ms))
     }
 }
 
-/// What a command may know of the group and of time. One that writes must also be told what the
-/// group has forgotten (`Run::forgotten_ms`). What a write leaves to chance its stamp decides: no two
-/// have the same.
+/// The context in which a command is evaluated. For a write, the caller must also set the GC
+/// horizon (`Run::forgotten_ms`). A write's timestamp is unique, so it also seeds its random
+/// choices.
 pub(crate) fn eval_context(
     context: &GroupContext,
     synced: Synced,

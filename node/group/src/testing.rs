@@ -36,7 +36,7 @@ pub struct Solo {
     pub(crate) proposed: Vec<(u64, Entry)>,
     /// Entries that took effect.
     pub log: Vec<Entry>,
-    /// What the wall clock says.
+    /// The wall clock, in milliseconds.
     pub wall_ms: u64,
     pub(crate) waited: Instant,
 }
@@ -68,7 +68,7 @@ impl Solo {
         LeaderClock { wall_ms: self.wall_ms, applied: self.applied, now: self.waited }
     }
 
-    /// Hands work over; it may stay in the open entry.
+    /// Evaluates work, without closing the open entry.
     pub fn submit(&mut self, work: Work) {
         self.leader.evaluate(&self.rows, self.clock(), work).unwrap();
     }
@@ -81,7 +81,7 @@ impl Solo {
         }
     }
 
-    /// Lets everything take effect.
+    /// Proposes and applies everything that was evaluated.
     pub fn land(&mut self) {
         self.propose();
         for (seq, entry) in std::mem::take(&mut self.proposed) {
@@ -106,20 +106,20 @@ impl Solo {
         }
     }
 
-    /// Asks for keys to be there.
+    /// Starts the poll of a blocked client.
     pub fn wait(&mut self, wait: Wait) -> oneshot::Receiver<Told> {
         let (answer, told) = oneshot::channel();
         self.submit(Work::Wait { wait, answer });
         told
     }
 
-    /// Lets time pass, and does what is due for those who wait.
+    /// Advances the monotonic clock, and handles the deadlines of blocked clients.
     pub fn pass(&mut self, time: Duration) {
         self.waited += time;
         self.leader.rouse_due(&self.rows, self.clock()).unwrap();
     }
 
-    /// Another run begins; what was proposed and has not landed never will.
+    /// Starts a new proposer. Entries that were proposed but not applied are lost.
     pub fn restart(&mut self) {
         self.leader.run.stop();
         self.proposed.clear();
@@ -169,7 +169,7 @@ impl Solo {
         show(&self.ask(Ask::Transact(Transaction::parse(&words).unwrap())))
     }
 
-    /// What an entry ships.
+    /// The effects that a syncer would ship for this entry.
     pub fn shipped(&self, entry: &Entry) -> Vec<Effect> {
         let effect = |op: &RowOp| match op {
             RowOp::Put { key, value, parts } => effect_of(HOME, key, value, Parts(*parts)).unwrap(),

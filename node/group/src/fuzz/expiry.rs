@@ -1,4 +1,4 @@
-//! Fuzz targets for the horizon of locally expiring strings, and the arguments of a clean.
+//! Fuzz targets for the horizon of locally expiring strings, and the arguments of a bulk delete.
 
 use flotilla_base::fuzz::Target;
 use flotilla_model::local_expiry::{Horizon, index_after, index_row};

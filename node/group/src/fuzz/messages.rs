@@ -317,7 +317,7 @@ fn commands() -> Vec<Target> {
     vec![
         Target::new("exec request", vec![exec], ExecRequest::decode, ExecRequest::encode),
         Target::new("ask request", asks, AskRequest::decode, AskRequest::encode),
-        // Not a number is not equal to itself: bytes are compared.
+        // Compares bytes rather than values, because NaN is not equal to itself.
         Target::of_bytes("exec answer", vec![exec::encode_outcomes(&outcomes)], |bytes| {
             exec::decode_outcomes(bytes).map(|outcomes| exec::encode_outcomes(&outcomes))
         }),

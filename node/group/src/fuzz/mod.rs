@@ -28,7 +28,7 @@ use flotilla_raft::log::{Record, RecordKind};
 use flotilla_topology::ids::{ClusterId, ReplicaId};
 use flotilla_topology::stamp::Hlc;
 
-/// All formats that cross a border between processes and are read by this crate.
+/// The targets for all formats that this crate reads from other processes.
 pub fn targets() -> Vec<Target> {
     let mut all = rows();
     all.extend([commands(), replies(), requests(), flotilla_eval::fuzz_target()]);
@@ -74,7 +74,7 @@ fn rows() -> Vec<Target> {
     ]
 }
 
-/// Reads a value that must be all of the bytes.
+/// Decodes a value, and refuses trailing bytes.
 fn whole<T>(
     bytes: &Bytes,
     take: impl FnOnce(&mut Decoder<'_>) -> Result<T, DecodeError>,
@@ -199,7 +199,7 @@ pub(crate) fn sample_replies() -> Vec<Reply> {
     ]
 }
 
-/// Not a number is not equal to itself: bytes are compared.
+/// Compares bytes rather than values, because NaN is not equal to itself.
 fn replies() -> Target {
     let encode = |reply: &Reply| {
         let mut out = Encoder::new();
@@ -214,7 +214,7 @@ fn replies() -> Target {
 
 type Requests = Vec<Vec<Bytes>>;
 
-/// What clients send. It comes in pieces, which must not matter.
+/// Client requests. How the input is split across reads must not affect the result.
 fn requests() -> Target {
     let request = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
     let lines = ["PING", "SET key value", "GET  key", "SET a b SET c d EX 9 KEEPTTL x y z 1 2 3"];
@@ -274,14 +274,15 @@ mod tests {
     const QUICK: u64 = 400_000;
 
     #[test]
-    fn the_formats_of_this_crate_stand_damage() {
+    fn the_decoders_of_this_crate_withstand_mutated_input() {
         let fuzzer = Fuzzer::new(targets()).unwrap_or_else(|finding| panic!("{finding}"));
         let names: BTreeSet<&str> = fuzzer.names().into_iter().collect();
         assert_eq!(names.len(), fuzzer.names().len(), "names are unique");
         let report = fuzzer.run(1, 0..QUICK).unwrap_or_else(|finding| panic!("{finding}"));
         assert_eq!(report.inputs(), QUICK);
         for tally in &report.tallies {
-            // Damage that is always refused, or never, would show nothing of what stands behind a check.
+            // If mutations were always refused, or never, they would not exercise both a check and
+            // the code after it.
             assert!(tally.read > 0 && tally.read < tally.inputs, "{tally:?}");
         }
     }

@@ -16,24 +16,24 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 
 pub use flotilla_base::fuzz::sample::{AT, GROUP};
 
-/// A cluster in its second life.
+/// A cluster in its second incarnation.
 pub const ORIGIN: Origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(2) };
 /// A sample sequence guard.
 pub const FENCE: Fence = Fence { term: 3, next_seq: 400 };
 /// A sample slot.
 pub const SLOT: Slot = Slot(7_000);
 
-/// A stamp of this millisecond and cluster.
+/// A timestamp of this millisecond and cluster.
 pub fn stamp(ms: u64, cluster: u8) -> Stamp {
     Stamp { hlc: Hlc(ms << 16 | 3), cluster: ClusterId(cluster) }
 }
 
-/// What a group has of two clusters.
+/// A version vector of two clusters.
 pub fn vector() -> Vector {
     vec![(ClusterId(1), stamp(4, 1)), (ClusterId(3), stamp(9, 3))]
 }
 
-/// A cut with all its parts.
+/// The metadata of a sync snapshot without a home.
 pub fn cut() -> StateCut {
     StateCut {
         origin: ORIGIN,
@@ -60,7 +60,7 @@ pub fn cells() -> Cells {
     Cells { slots: SlotRange { first: SLOT, last: SLOT }, buckets: 300, seed: u64::MAX }
 }
 
-/// A look at them with all its parts.
+/// A digest sample that uses every field.
 pub fn look() -> Look {
     let cell = Cell { sum: u128::MAX - 1, keys: 300, state: u64::MAX, rows: 400 };
     Look {
@@ -77,7 +77,7 @@ pub fn resume() -> Resume {
     Resume::at(SlotRange { first: SLOT, last: SLOT })
 }
 
-/// All of a slot, and a part of one.
+/// Two row ranges: a whole slot, and a part of one.
 pub fn stretches() -> [Stretch; 2] {
     let part = Stretch { slot: SLOT, from: Some(resume()), to: Some(resume()) };
     [Stretch::of_slot(SLOT), part]
@@ -88,7 +88,7 @@ fn sum(cluster: u8, amount: i128) -> Sum {
     Sum { slot, start: stamp(2, cluster), stamp: stamp(6, cluster), sum: amount }
 }
 
-/// Elements: with each of their parts, and with all.
+/// Elements that use each field alone, and all fields together.
 pub fn elements() -> Vec<Element> {
     let value = Element::of(stamp(5, 1), Bytes::from_static(b"a value"));
     let gone = Register::new(stamp(5, 1), None);
@@ -108,7 +108,7 @@ pub fn elements() -> Vec<Element> {
     ]
 }
 
-/// Heads: of strings and of hashes, with each of their parts.
+/// Key metadata of strings and hashes, which together use every field.
 pub fn heads() -> Vec<Head> {
     let claim = |ty| Some(Claim { stamp: stamp(5, 1), ty });
     let expiry = |stamp, ty| Some(Expiry { stamp, ty, at: 1_700_000_000_000, low: 9 });
@@ -147,7 +147,7 @@ pub fn heads() -> Vec<Head> {
     heads
 }
 
-/// Effects on heads and elements. Nobody ships a count.
+/// Effects on key metadata and elements. Element counts are never shipped.
 pub fn effects() -> Vec<Effect> {
     let key = Bytes::from_static(b"a\0key");
     let of_head =

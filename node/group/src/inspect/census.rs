@@ -16,20 +16,20 @@ use std::ops::AddAssign;
 
 const CENSUS_VERSION: u8 = 1;
 
-/// Counts of rows. Of a synced namespace that is quiet, only the first two are not zero.
+/// Row counts. In an idle synced namespace, all but the first two drop to zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Census {
     /// Keys that are visible.
     pub keys: u64,
     /// Elements that are visible, strings included.
     pub elements: u64,
-    /// Heads of keys that are not visible.
+    /// Metadata rows of keys that are not visible.
     pub dead_heads: u64,
-    /// Floors that hide something, or may.
+    /// Key tombstones that may hide older writes.
     pub floors: u64,
-    /// Elements that were removed, have expired or lie under a floor.
+    /// Elements that were removed, have expired or are hidden by a key tombstone.
     pub tombstones: u64,
-    /// Expiries that have passed or were taken back.
+    /// Expiries that have passed or were removed.
     pub lapsed: u64,
     /// Rows of the garbage index.
     pub queued: u64,
@@ -77,7 +77,7 @@ impl Outcome for Census {
     }
 }
 
-/// The payload: which group.
+/// Encodes a request for the row counts of this group.
 pub fn encode_request(group: GroupId) -> Bytes {
     let mut out = Encoder::new();
     out.put_u8(CENSUS_VERSION);
@@ -99,7 +99,7 @@ pub fn census(group: &Group) -> io::Result<Census> {
     count(&rows, meta.clock.ms())
 }
 
-/// Counts rows as seen at `now_ms`, in one walk over heads and elements.
+/// Counts rows as seen at `now_ms`, in one scan of key metadata and elements.
 pub fn count(rows: &dyn Rows, now_ms: u64) -> io::Result<Census> {
     let mut census = Census::default();
     let queue = rows.scan(keys::of_kind(keys::GARBAGE), false);
@@ -124,7 +124,7 @@ pub fn count(rows: &dyn Rows, now_ms: u64) -> io::Result<Census> {
     Ok(census)
 }
 
-/// The key whose rows are being walked over.
+/// The key whose rows are being scanned.
 struct KeyCount {
     key: Bytes,
     head: Head,
@@ -148,7 +148,8 @@ impl KeyCount {
         census.elements += visible;
         census.keys += u64::from(visible > 0);
         census.dead_heads += u64::from(visible == 0);
-        // A string's floor under its own stamp costs nothing and hides nothing that is there.
+        // A key tombstone just below a string's own timestamp takes no space and hides no stored
+        // row.
         let bare = visible > 0 && head.garbage().is_none();
         census.floors += u64::from(!head.floor.is_none() && !bare);
         let lapsed = |end: u64| end == 0 || end <= now_ms;

@@ -32,16 +32,16 @@ use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
-/// Of questions for slots, as they always were.
+/// Format version of requests for slot digests.
 const SLOTS_VERSION: u8 = 1;
 /// Format version of all other requests.
 const DIGEST_VERSION: u8 = 2;
 const ASK_KEYS: u8 = 1;
 const ASK_REPLICA: u8 = 2;
 const ASK_LOOK: u8 = 3;
-/// Keys of one page.
+/// Maximum number of keys in one page.
 pub const PAGE_KEYS_MAX: usize = 4096;
-/// Bytes of the keys of one page, about.
+/// Approximate limit on the size of the keys in one page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -53,7 +53,7 @@ pub struct DigestRequest {
     pub group: GroupId,
     /// The group time in milliseconds at which visibility is judged; the group ticks to it.
     pub at_ms: u64,
-    /// Which slots; the answer is cut to those of the group.
+    /// The slots to digest. Those outside the group are ignored.
     pub slots: SlotRange,
 }
 
@@ -78,9 +78,9 @@ pub struct KeysRequest {
     pub at_ms: u64,
     /// The slot of the keys.
     pub slot: Slot,
-    /// The last key of the page before; none at the beginning.
+    /// The last key of the previous page, or `None` for the first page.
     pub after: Option<Bytes>,
-    /// How many keys at most.
+    /// Maximum number of keys to return.
     pub max: usize,
 }
 
@@ -99,16 +99,16 @@ impl KeysRequest {
     }
 }
 
-/// What is asked by an RPC of kind 34.
+/// A request of RPC kind 34.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DigestCall {
-    /// [`DigestAnswer`], of the leader.
+    /// Asks the leader for a [`DigestAnswer`].
     Slots(DigestRequest),
-    /// [`KeyPage`], of the leader.
+    /// Asks the leader for a [`KeyPage`].
     Keys(KeysRequest),
-    /// [`ReplicaState`], of the replica that is asked, whether it leads or not.
+    /// Asks any replica for its [`ReplicaState`].
     Replica(GroupId),
-    /// [`Look`], of the leader.
+    /// Asks the leader for a [`Look`].
     Look(LookRequest),
 }
 
@@ -173,12 +173,12 @@ impl DigestCall {
     }
 }
 
-/// What a group holds.
+/// A group's slot digests, and the writes that they include.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DigestAnswer {
     /// The position that was digested.
     pub at: LogId,
-    /// Highest stamp of this cluster's own effects in it; ticks do not count.
+    /// The highest timestamp of this cluster's own effects, excluding ticks.
     pub own: Stamp,
     /// Its version vector.
     pub vector: Vector,
@@ -225,7 +225,7 @@ impl Outcome for DigestAnswer {
 pub struct KeyPage {
     /// The keys, with their digests.
     pub keys: Vec<KeyDigest>,
-    /// Whether there are more behind the last of them.
+    /// Whether more keys follow.
     pub more: bool,
 }
 
@@ -268,7 +268,7 @@ impl Group {
         told(self.digest_page(request))
     }
 
-    /// Waits until applied state is that of `at_ms`; or the answer, if this cannot be.
+    /// Advances the applied clock to at least `at_ms`. The error is the answer to the request.
     async fn reach<T>(&self, at_ms: u64) -> Result<(), Answer<T>> {
         if self.barrier().await.is_err() {
             return Err(self.not_leader());
@@ -327,7 +327,7 @@ fn told<T>(read: io::Result<T>) -> Answer<T> {
     }
 }
 
-/// The keys that a request asks for, as many of them as make a page.
+/// Reads one page of the requested key digests.
 fn page(txn: &Txn<'_>, request: &KeysRequest) -> io::Result<KeyPage> {
     let max = request.max.clamp(1, PAGE_KEYS_MAX);
     let (mut keys, mut bytes) = (Vec::new(), 0);
@@ -408,8 +408,8 @@ mod tests {
         }
     }
 
-    /// Page by page a slot gives all its visible keys once, in order, and their digests are together
-    /// that of the slot.
+    /// Paging returns each visible key of a slot once, in order, and their digests add up to the
+    /// slot's.
     #[test]
     fn pages_cover_a_slot() {
         let (rows, mut overlay) = (BTreeMap::<Bytes, Bytes>::new(), Overlay::new());

@@ -35,22 +35,23 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 const VERSION: u8 = 1;
-/// How long one poll waits at most. So long may a client wait for nothing when its leader is replaced.
+/// The longest timeout of one poll. It bounds how long a client waits at a deposed leader.
 pub const WAIT_MAX: Duration = Duration::from_secs(1);
-/// Keys of one poll.
+/// Maximum number of keys in one poll.
 pub const WAIT_KEYS_MAX: usize = 1024;
 
-/// One poll.
+/// One long poll of a blocked client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wait {
-    /// One of these must be there, each named once; the first one counts. If the type is stream,
-    /// the keys are followed by one encoded [`StreamWait`] each.
+    /// The keys to wait for, without duplicates. The first one that exists is reported. For
+    /// streams, the keys are followed by one encoded [`StreamWait`] each.
     pub keys: Vec<Bytes>,
-    /// And be of this type.
+    /// The type that the key must have.
     pub ty: Type,
-    /// For how long the client has waited so far; to a microsecond. Who has waited longest is first.
+    /// How long the client has been blocked, with microsecond precision. The client that has waited
+    /// longest is woken first.
     pub waited: Duration,
-    /// For how long it may wait now, [`WAIT_MAX`] at most; to a millisecond.
+    /// The timeout of this poll, with millisecond precision. At most [`WAIT_MAX`].
     pub max: Duration,
 }
 
@@ -72,23 +73,23 @@ impl Wait {
 pub struct WaitRequest {
     /// The group that owns the slots of all keys.
     pub group: GroupId,
-    /// What is waited for.
+    /// The poll.
     pub wait: Wait,
 }
 
-/// What came of a poll.
+/// The result of a poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
-    /// This key is there: try it now.
+    /// This key exists, so the client should retry its command now.
     Ready(Bytes),
-    /// The time is up.
+    /// The poll timed out.
     Nothing,
-    /// Ask there, if a leader is known.
+    /// The poll must be repeated at the leader.
     NotLeader {
         /// The node that leads, as far as the answering node knows.
         leader: Option<String>,
     },
-    /// As many wait in the group as may.
+    /// The group's wait queue is full.
     Full,
 }
 
@@ -195,7 +196,7 @@ impl Job for WakeJob {
 }
 
 impl Leader {
-    /// Lets a client wait, unless one of its keys is there.
+    /// Queues a blocked client, which may be woken at once if one of its keys exists.
     pub(crate) fn wait(
         &mut self,
         rows: &dyn Rows,
@@ -220,8 +221,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Looks at the keys that were touched since this was last called, and wakes who waits for them.
-    /// `popped`: by who waits or waited itself.
+    /// Checks the keys that were written since the last call, and wakes the clients blocked on
+    /// them. `popped` is true if the write was a blocking command.
     pub(crate) fn rouse(
         &mut self,
         rows: &dyn Rows,
@@ -237,12 +238,13 @@ impl Leader {
         Ok(())
     }
 
-    /// When [`Leader::rouse_due`] has something to do; none while nobody waits.
+    /// When [`Leader::rouse_due`] must be called next, or `None` if no client is blocked.
     pub fn wait_due(&self) -> Option<Instant> {
         self.room.due()
     }
 
-    /// Answers polls whose time is up, and wakes the next one where who was woken did not come.
+    /// Answers the polls that have timed out, and wakes the next client of each key whose woken
+    /// client has not executed its command in time.
     pub fn rouse_due(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         for name in self.room.pass(clock.now, &mut self.run.overlay.waited) {
             self.look(rows, clock, &name, false)?;
@@ -250,12 +252,12 @@ impl Leader {
         Ok(())
     }
 
-    /// Nobody is told anything more by this leader: the answers of all polls are dropped.
+    /// Drops all polls without an answer, for a leader that is stepping down.
     pub fn end_waits(&mut self) {
         self.room = Room::default();
     }
 
-    /// Looks at a key that is waited for, as it is behind all that was evaluated.
+    /// Reads an awaited key through the overlay, and passes its state to the wait queue.
     fn look(
         &mut self,
         rows: &dyn Rows,
@@ -266,7 +268,7 @@ impl Leader {
         let Some(key) = self.room.key(name) else { return Ok(()) };
         let at = self.next_context(rows, clock, false)?;
         let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
-        // It is looked at by who executes a command: what has ended by now needs no tick.
+        // An expired key needs no tick here, because the woken client's command reads it again.
         let there = flotilla_eval::type_of_key(&txn, &key)?;
         let mut readable = None;
         if let Some(groups) = self.room.awaited_groups(name) {

@@ -91,7 +91,8 @@ impl Leader {
         })
     }
 
-    /// Does what has become due since; the open entry must be empty.
+    /// Starts the history or confirms a cold start, once that is possible. The open entry must be
+    /// empty.
     pub(super) fn follow_history(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         match self.history {
             Tracking::Unsynced => self.begin_history(rows, clock, None),

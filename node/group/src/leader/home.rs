@@ -93,7 +93,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Carries out what the map says about the home, unless the group has done so already.
+    /// Adopts the map's home assignment and any order to discard data, unless the group has already
+    /// done so.
     pub fn follow_home(
         &mut self,
         rows: &dyn Rows,

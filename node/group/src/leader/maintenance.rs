@@ -26,21 +26,21 @@ use std::io;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Expired keys that one step deletes at most, so that clients wait for few of them.
+/// Maximum number of expired keys that one step deletes, so that clients are not delayed for long.
 const EXPIRE_BATCH: usize = 256;
-/// Rows that one step of the cleaner looks at, about: some milliseconds of the evaluator.
+/// Approximate number of rows that one GC step scans, which takes a few milliseconds.
 pub const CLEAN_ROWS: usize = 512;
-/// How often the cleaner looks when it found nothing more to do.
+/// The interval between GC steps after the collector has run out of work.
 pub const CLEAN_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two ticks while something waits or moved.
+/// The interval between ticks while garbage awaits collection or the group is being written.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two ticks otherwise.
+/// The interval between ticks otherwise.
 pub const TICK_INTERVAL_IDLE: Duration = Duration::from_secs(30);
 
-/// What a leader remembers of its upkeep; a new one begins with nothing.
+/// The state of a leader's background maintenance. Each new leader starts from the default.
 #[derive(Debug, Default)]
 pub struct Upkeep {
-    /// Something with effects was written since the last tick.
+    /// An entry with effects was written since the last tick.
     pub moved: bool,
     waits: bool,
     /// There are other live clusters.
@@ -49,9 +49,10 @@ pub struct Upkeep {
     /// The previous step did nothing but tick, so this one must collect.
     ticked_alone: bool,
     cleaned: Option<Instant>,
-    /// The cleaner has not come to the end of what it looks at.
+    /// The garbage collector has not finished its scan.
     clean_more: bool,
-    /// More keys have ended, or more can be collected, than one step may do: the next one should follow soon.
+    /// There are more expired keys or more garbage than one step can handle, so the next step
+    /// should follow soon.
     pub pressing: bool,
     /// Secondary indexes have work left, so the next step should follow soon too.
     pub(crate) indexing: bool,
@@ -61,7 +62,7 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
-    /// Does what is due into the open entry, which must be empty.
+    /// Evaluates the maintenance that is due into the open entry, which must be empty.
     pub fn step(
         &mut self,
         context: &GroupContext,
@@ -81,8 +82,8 @@ impl Upkeep {
         let busy = self.waits || self.moved;
         let interval = if busy { TICK_INTERVAL } else { TICK_INTERVAL_IDLE };
         let may_tick_alone = !std::mem::take(&mut self.ticked_alone);
-        // First, by what the cleaner said last: one that always finds something may not keep others
-        // from hearing how far this group is.
+        // Tick first, based on the previous GC step. A collector that always has work must not keep
+        // peers from learning this group's watermark.
         if self.linked && due(self.ticked, interval) {
             self.ticked = Some(clock.now);
             self.moved = false;
@@ -164,7 +165,7 @@ impl Upkeep {
         self.clean_more |= done.more;
         self.pressing |= done.more && wrote;
         if wrote {
-            // What was seen to have ended has ended for every later leader too.
+            // A key that was collected as expired must have expired for every later leader too.
             run.observe(stamp);
             metrics::counter!("flotilla_collected_total").increment(done.collected);
         }
@@ -182,7 +183,7 @@ fn tick(run: &mut Run, clock: LeaderClock) {
     run.end_job(job);
 }
 
-/// Deletes keys that have ended, in a namespace that is not synced; whether there may be more.
+/// Deletes expired keys in an unsynced namespace. Returns whether there may be more.
 fn expire_due(
     context: &GroupContext,
     run: &mut Run,
@@ -200,7 +201,7 @@ fn expire_due(
     Ok(due.more)
 }
 
-/// Publishes `expired` events in a synced namespace; whether there may be more.
+/// Publishes `expired` events in a synced namespace. Returns whether there may be more.
 fn report_expired(
     context: &GroupContext,
     run: &mut Run,

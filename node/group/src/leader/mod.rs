@@ -53,8 +53,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// A larger entry is never proposed: no follower could be sent it, and the group would stand still. Commands are
-/// refused before ([`eval::COMMAND_BYTES_MAX`]), and what a leader does by itself goes in steps.
+/// A larger entry is never proposed: it could not be sent to a follower, and would stall the group.
+/// Commands are refused earlier ([`flotilla_eval::COMMAND_BYTES_MAX`]), and maintenance works in
+/// bounded steps.
 const PROPOSAL_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (64 << 10);
 const _: () = assert!(flotilla_eval::COMMAND_BYTES_MAX + ENTRY_BYTES_SOFT_MAX < PROPOSAL_BYTES_MAX);
 
@@ -62,86 +63,87 @@ const _: () = assert!(flotilla_eval::COMMAND_BYTES_MAX + ENTRY_BYTES_SOFT_MAX < 
 /// is sent again after the requests of other clients.
 const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// What the evaluator is asked to do.
+/// A request to a group's evaluator.
 pub enum Work {
     /// Evaluate a connection's commands, in order.
     Exec {
         /// The commands to execute.
         commands: Vec<Command>,
-        /// Outcomes, one for each.
+        /// Receives one outcome for each command.
         answer: oneshot::Sender<Vec<Outcome>>,
     },
-    /// Watch keys, or carry out a transaction.
+    /// Watch keys, or execute a transaction.
     Ask {
         /// The watch or transaction request.
         ask: Ask,
         /// Receives exactly one outcome.
         answer: oneshot::Sender<Vec<Outcome>>,
     },
-    /// Tell when one of some keys is there.
+    /// Block until one of several keys exists.
     Wait {
-        /// Which, and for how long.
+        /// The keys and the timeout.
         wait: Wait,
-        /// What came of it; dropped if this replica ceases to lead.
+        /// Receives the result. It is dropped if this replica loses leadership.
         answer: oneshot::Sender<Told>,
     },
     /// Merge a batch of another cluster.
     Remote {
         /// The batch to merge.
         batch: RemoteBatch,
-        /// How far the group has come with that source group.
+        /// Receives the result, with this group's cursor in the source group's log.
         answer: oneshot::Sender<RemoteAnswer>,
     },
-    /// A step of merging the full state of a group of another cluster.
+    /// Evaluate one step of a full sync from another cluster.
     State {
         /// The full-sync step.
         request: StateRequest,
         /// Receives the result.
         answer: oneshot::Sender<Answer<StateVerdict>>,
     },
-    /// Keep what a peer has acknowledged.
+    /// Store the log position that a peer has acknowledged.
     LinkFloor {
         /// The acknowledged position to store.
         floor: LinkFloor,
-        /// Whether it was applied.
+        /// Receives the outcome of the entry.
         answer: oneshot::Sender<Verdict>,
     },
-    /// Go by this set of clusters from now on, unless a newer one is known.
+    /// Adopt this set of live clusters, unless the group has a newer one.
     Live {
         /// The new set of live clusters.
         set: LiveSet,
-        /// Whether it was applied.
+        /// Receives the outcome of the entry.
         answer: oneshot::Sender<Verdict>,
     },
     /// Follow the map's home of the namespace, unless a later one is known.
     Home {
-        /// What the map says.
+        /// The assignment in the map.
         order: NamespaceHome,
     },
-    /// Be synced from now on, with what is here.
+    /// Enable sync for the group, including its existing data.
     SwitchOn {
-        /// Whether it was applied.
+        /// Receives the outcome of the entry.
         answer: oneshot::Sender<Verdict>,
     },
     /// Commit an entry that syncers ship at once, and that carries the id of the group's history.
     Announce {
-        /// Whether it was applied.
+        /// Receives the outcome of the entry.
         answer: oneshot::Sender<Verdict>,
     },
-    /// Commit a stamp at or above this time, so that keys due by then have passed everywhere.
+    /// Commit a timestamp at or above this time, so that the keys due by then have expired on every
+    /// replica.
     Tick {
         /// Milliseconds since 1970.
         at_ms: u64,
-        /// Whether it was applied.
+        /// Receives the outcome of the entry.
         answer: oneshot::Sender<Verdict>,
     },
 }
 
 impl Work {
-    /// Answers that it was certainly not done, naming who leads instead.
+    /// Answers that the work was not applied, and names the leader if it is known.
     pub fn refuse(self, leader: Option<String>, term: u64) {
         let elsewhere = LeaderIs { node: leader.clone(), term };
-        // Nobody may wait for an answer any more.
+        // Sending fails only if the requester has stopped waiting.
         match self {
             Work::Exec { commands, answer } => {
                 let _ = answer.send(vec![Outcome::NotApplied { leader }; commands.len()]);
@@ -162,14 +164,14 @@ impl Work {
     }
 }
 
-/// What the leader's node says of time.
+/// The clocks of the leader's node at the start of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderClock {
-    /// Its wall clock, in milliseconds since 1970.
+    /// The wall clock, in milliseconds since 1970.
     pub wall_ms: u64,
     /// The group's clock in applied state.
     pub applied: Hlc,
-    /// For how long jobs have waited.
+    /// The monotonic clock, for timeouts.
     pub now: Instant,
 }
 
@@ -195,7 +197,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    /// Evaluates through `run`.
+    /// A leader that evaluates through this proposer.
     pub fn new(context: Arc<GroupContext>, run: Run) -> Leader {
         let (upkeep, room) = (Upkeep::default(), Room::default());
         Leader {
@@ -213,13 +215,13 @@ impl Leader {
         }
     }
 
-    /// Entries to propose, in this order, since this was last asked.
+    /// Takes the entries that were closed since the last call. They must be proposed in this order.
     pub fn take_proposals(&mut self) -> Vec<Proposal> {
         std::mem::take(&mut self.proposals)
     }
 
-    /// Evaluates work. An error means that rows could not be read half way through: what the
-    /// overlay holds of it may not be proposed, the run must end.
+    /// Evaluates work. An error means that a read failed partway. The overlay may then hold partial
+    /// writes that must not be proposed, so the caller must stop the proposer.
     pub fn evaluate(
         &mut self,
         rows: &dyn Rows,
@@ -280,7 +282,7 @@ impl Leader {
                 self.reload_home(rows, clock)
             }
             Work::SwitchOn { answer } => {
-                self.close(); // what was evaluated before has no stamps
+                self.close(); // earlier writes have no timestamps
                 let context = Arc::clone(&self.context);
                 let switched = self.entry(clock, answer, |run, stamp| {
                     enable::switch_on(&context, run, rows, *stamp)
@@ -314,7 +316,7 @@ impl Leader {
         let mut first_script: Option<Instant> = None;
         for (index, command) in commands.iter().enumerate() {
             if self.run.is_stopped() || bytes > REPLY_BYTES_MAX {
-                break; // what is not evaluated is not applied, and asked for again
+                break; // the remaining commands are not applied, and will be retried
             }
             if self.gate.closed {
                 match self.admit_closed((job, index), [command]) {
@@ -333,7 +335,8 @@ impl Leader {
                     None => break,
                 }
             };
-            // Command by command: who waits hears of what one wrote before the next one takes it.
+            // Wake blocked clients after each command, before the next one can remove what it
+            // wrote.
             let popped = command.spec.is_blocking();
             match evaluated.and_then(|reply| self.rouse(rows, clock, popped).map(|()| reply)) {
                 Ok(reply) => bytes += reply,
@@ -350,7 +353,7 @@ impl Leader {
         failed
     }
 
-    /// Evaluates one command of a job into the open entry. Tells how many bytes its reply takes.
+    /// Evaluates one command of a job into the open entry, and returns the size of its reply.
     fn command(
         &mut self,
         rows: &dyn Rows,
@@ -367,7 +370,7 @@ impl Leader {
         rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());
         if tick {
-            // What this command saw end must have ended for every later leader too.
+            // A key that this command saw expire must have expired for every later leader too.
             run.observe(stamp);
         }
         self.upkeep.moved |= wrote;
@@ -377,7 +380,7 @@ impl Leader {
         Ok(bytes)
     }
 
-    /// When and where the next command is evaluated: under a stamp of its own if it writes.
+    /// The context for the next command. A command that writes gets a new timestamp.
     pub(crate) fn next_context(
         &mut self,
         rows: &dyn Rows,
@@ -397,7 +400,7 @@ impl Leader {
         Ok(at)
     }
 
-    /// An entry of our own that answers with its verdict only.
+    /// Evaluates an internal write whose only answer is the outcome of its entry.
     fn entry(
         &mut self,
         clock: LeaderClock,
@@ -424,7 +427,7 @@ impl Leader {
     ) -> io::Result<()> {
         let (run, level) = (&mut self.run, self.policy.level);
         match batch::evaluate_batch(&self.context, run, rows, clock.wall_ms, batch, level)? {
-            // What it says was read through the overlay: it is true once that is applied.
+            // The answer was read through the overlay, so it must wait for the pending entries.
             Merge::Answer(told) => self.job(clock, AnswerJob::new(told, answer), false),
             Merge::Entry { cursor, first, last } => {
                 self.upkeep.moved |= !batch.effects.is_empty();
@@ -456,14 +459,14 @@ impl Leader {
         Ok(())
     }
 
-    /// One piece of work in the open entry, or, if it wrote nothing, on the entry before it.
+    /// Adds a job that waits for the open entry or, if nothing was written, for the previous entry.
     fn job(&mut self, clock: LeaderClock, job: impl Job + 'static, wrote: bool) {
         let job = self.run.begin_job(Box::new(job), clock.now);
         self.run.add(job, 0, None, wrote);
         self.run.end_job(job);
     }
 
-    /// What is due by itself: keys that have ended, cleaning, ticks.
+    /// Runs the background work that is due: expiry, garbage collection, ticks and index builds.
     pub fn housekeep(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         self.run.overlay.watches.age(clock.now);
         self.drop_idle_sandbox(clock.now);

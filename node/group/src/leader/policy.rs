@@ -38,7 +38,8 @@ impl Leader {
         Ok(())
     }
 
-    /// Changes the setting for keyspace notifications, if a value is given, and replies with its flags.
+    /// Changes the setting for keyspace notifications, if a value is given, and replies with its
+    /// flags.
     pub(super) fn configure_events(
         &mut self,
         rows: &dyn Rows,

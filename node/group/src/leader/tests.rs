@@ -15,7 +15,7 @@ pub(crate) fn new_leader(born_synced: bool) -> Leader {
 }
 
 #[test]
-fn an_entry_that_no_follower_could_be_sent_is_not_proposed() {
+fn an_entry_too_large_to_replicate_is_not_proposed() {
     let mut leader = new_leader(false);
     let rows: BTreeMap<Bytes, Bytes> = BTreeMap::new();
     let clock = LeaderClock { wall_ms: 1, applied: Hlc::ZERO, now: Instant::now() };
@@ -35,6 +35,6 @@ fn an_entry_that_no_follower_could_be_sent_is_not_proposed() {
         (proposals.len(), verdict.try_recv().ok(), leader.run.is_stopped())
     };
     assert_eq!(entry_of(60), (1, Some(applied), false));
-    // Who asked is told so, and the next run begins where this one was.
+    // The requester learns that the entry was not applied, and the proposer stops.
     assert_eq!(entry_of(64), (0, Some(Verdict::NotApplied), true));
 }

@@ -28,24 +28,26 @@ use std::io;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Bytes of a draft in memory above which the transaction is given up at once. More than a
-/// transaction may write, since rows cost more here than in an entry.
+/// The memory of a draft above which the transaction is aborted at once. It exceeds the write limit
+/// of a transaction, because rows take more space in a draft than in an entry.
 const DRAFT_BYTES_MAX: usize = 64 << 20;
 
-/// Others wait while a transaction is evaluated: it is refused if commands are left after so long. The longest one
-/// does not count: it would take as long by itself, and a disk that stalls holds up one command as a rule.
+/// A transaction delays other clients, so it is refused if it still has commands left after this
+/// time. Its slowest command is not counted: that would take as long outside a transaction, and a
+/// disk stall usually delays only one command.
 const DRAFT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The writes and replies of a transaction or a script so far.
 pub(super) struct Draft {
-    /// What its commands took, and the longest of them.
+    /// The total time of its commands, and the time of the slowest one.
     took: (Duration, Duration),
     pub(super) overlay: Overlay,
     replies: Vec<Reply>,
     reply_bytes: usize,
-    /// Stamps of the first and the last command with effects.
+    /// The timestamps of the first and the last command with effects.
     stamps: Option<(Stamp, Stamp)>,
-    /// A key was found ended that the log does not know to have ended: the entry must say so.
+    /// A command saw a key expire that is still live by the applied clock, so the entry must
+    /// advance that clock.
     ticks: bool,
     /// The slot of its first key, which in a synced namespace may be the only one.
     pub(super) slot: Option<Slot>,
@@ -74,12 +76,12 @@ impl Draft {
         !self.overlay.entry_is_empty()
     }
 
-    /// The error if it holds too much to go on.
+    /// An error if the draft exceeds its memory limit.
     pub(super) fn too_large(&self) -> Option<Reply> {
         (self.overlay.entry_bytes() > DRAFT_BYTES_MAX).then(too_much)
     }
 
-    /// Gives up its writes, and returns `error`. Keys that it saw expire have expired all the same.
+    /// Discards the draft's writes, and returns `error`. Keys that it saw expire stay expired.
     pub(super) fn discard(&mut self, error: Reply) -> Reply {
         if !self.ticks {
             self.stamps = None;
@@ -87,13 +89,13 @@ impl Draft {
         error
     }
 
-    /// Another command has taken so long.
+    /// Adds the duration of one command.
     fn count(&mut self, took: Duration) {
         let (all, longest) = self.took;
         self.took = (all + took, longest.max(took));
     }
 
-    /// Why it cannot go on. `done`: there is no command left.
+    /// An error if the draft has exceeded a limit. `done` is true if no command is left.
     fn refusal(&self, done: bool) -> Option<Reply> {
         let (all, longest) = self.took;
         let line = if self.reply_bytes > COMMAND_REPLY_BYTES_MAX {
@@ -116,7 +118,7 @@ fn too_much() -> Reply {
 }
 
 impl Run {
-    /// Whether a watched key was certainly not changed, nor did it end.
+    /// Whether a watched key is known to have neither changed nor expired.
     fn is_unchanged(&self, watch: &Watch, now_ms: u64) -> bool {
         let Since { term, run, change, end_ms } = watch.since;
         let ended = end_ms != 0 && end_ms <= now_ms;
@@ -127,7 +129,7 @@ impl Run {
 }
 
 impl Leader {
-    /// Does what is asked beside plain commands, as one job with one outcome.
+    /// Evaluates a request other than plain commands, as one job with one outcome.
     pub(crate) fn ask(
         &mut self,
         rows: &dyn Rows,
@@ -249,7 +251,7 @@ impl Leader {
         Ok(())
     }
 
-    /// Evaluates the list of commands that the conditions choose, and takes over what it wrote.
+    /// Evaluates the branch that the conditions select, and moves its writes into the open entry.
     fn carry_out(
         &mut self,
         rows: &dyn Rows,
@@ -295,7 +297,7 @@ impl Leader {
         })
     }
 
-    /// Whether all conditions are met; the inner error is the answer.
+    /// Whether all conditions are met. The inner error is the reply to the client.
     fn is_met(
         &mut self,
         rows: &dyn Rows,
@@ -335,7 +337,7 @@ impl Leader {
         let (wrote, ticks) = (txn.wrote(), txn.needs_tick());
         self.note(at, draft, wrote, ticks);
         if wrote {
-            // Who waits is served by what was written first.
+            // Blocked clients are served in the order in which their keys were written.
             self.run.overlay.waited.foretell(command.keys());
         }
         Ok(reply)
@@ -344,7 +346,7 @@ impl Leader {
     /// Records the timestamp of a command that wrote, or that saw a key expire.
     pub(super) fn note(&mut self, at: EvalContext, draft: &mut Draft, wrote: bool, ticks: bool) {
         if ticks {
-            // What it saw end must have ended for every later leader too.
+            // A key that this command saw expire must have expired for every later leader too.
             self.run.observe(at.stamp);
         }
         if wrote || ticks {

@@ -9,7 +9,8 @@ use flotilla_protocol::command::Command;
 use std::io;
 
 impl Leader {
-    /// Replies with the watch if the command wrote its first key, and else with the command's reply.
+    /// Replies with the watch if the command wrote its first key, and else with the command's
+    /// reply.
     pub(super) fn write_and_watch(
         &mut self,
         rows: &dyn Rows,

@@ -11,27 +11,27 @@ use flotilla_topology::ids::{GroupId, LogId};
 use std::time::Duration;
 
 const EXEC_VERSION: u8 = 1;
-/// Commands of one request: a connection's batch.
+/// Maximum number of commands in one request, which is one connection's batch.
 pub const COMMANDS_MAX: usize = 1024;
-/// Replies of one request hold about so many bytes at most, or one reply: what stands behind is
-/// not executed and asked for again. So a pipeline of reads of large values neither takes the
-/// memory of a node nor passes the largest frame between nodes.
+/// Once the replies to a request exceed this size, its remaining commands are not executed and must
+/// be sent again. A pipeline that reads large values thus neither exhausts a node's memory nor
+/// exceeds the frame limit between nodes.
 pub const REPLY_BYTES_MAX: usize = 12 << 20;
 const _: () = assert!(REPLY_BYTES_MAX + COMMAND_REPLY_BYTES_MAX < PAYLOAD_BYTES_MAX);
 /// Longest node name on the wire.
 const NAME_BYTES_MAX: usize = 256;
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
-    /// It was evaluated, what it did is applied, and this is its answer.
+    /// The command was executed and its effects are applied. This is its reply.
     Done(Reply),
-    /// Certainly not applied; try again, there if a leader is known.
+    /// The command was not applied. Retry it, at the leader if one is known.
     NotApplied {
         /// The node that leads, as far as the answering node knows.
         leader: Option<String>,
     },
-    /// It may have been applied, or may yet be.
+    /// The command may have been applied, or may still be.
     Unknown,
 }
 
@@ -50,7 +50,7 @@ impl ExecRequest {
         ExecRequest::encode_of(self.group, &self.commands)
     }
 
-    /// The same of commands that the caller keeps.
+    /// Like [`ExecRequest::encode`], for borrowed commands.
     pub fn encode_of(group: GroupId, commands: &[Command]) -> Bytes {
         let size: usize = commands.iter().map(Command::size).sum();
         let mut out = Encoder::with_capacity(size + 16);
@@ -142,22 +142,22 @@ pub fn decode_barrier_request(payload: &Bytes) -> Result<(GroupId, u64), DecodeE
     Ok(request)
 }
 
-/// What a leader answers to a read barrier: a replica that has applied `log_id` and reads with
-/// `clock_ms` sees everything that was acknowledged before the barrier was asked for.
+/// A read barrier (read index). A replica that has applied `log_id` and reads at `clock_ms` sees
+/// every write that was acknowledged before the barrier was requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Barrier {
     /// Position to wait for.
     pub log_id: LogId,
     /// The group's clock in milliseconds, which decides what has expired.
     pub clock_ms: u64,
-    /// Whether the read lease is granted that was asked for with it.
+    /// Whether the read lease that was requested with the barrier is granted.
     pub leased: bool,
 }
 
-/// What a leader answers to a barrier: it, or the leader as far as it knows.
+/// A barrier or, from a node that does not lead, the leader's name if it is known.
 pub type BarrierAnswer = Result<Barrier, Option<String>>;
 
-/// Groups of one request for barriers, at most.
+/// Maximum number of groups in one request for barriers.
 pub const BARRIERS_MAX: usize = 1024;
 
 /// The payload of the answer to RPC kinds 21 and 22.
@@ -168,7 +168,7 @@ pub fn encode_barrier(answer: &BarrierAnswer) -> Bytes {
     out.into_bytes()
 }
 
-/// Reads it; the error is the leader, as far as the answering node knows.
+/// Reads what [`encode_barrier`] wrote.
 pub fn decode_barrier(payload: &Bytes) -> Result<BarrierAnswer, DecodeError> {
     let mut input = Decoder::shared(payload);
     input.version(EXEC_VERSION)?;
@@ -218,8 +218,8 @@ fn take_groups(input: &mut Decoder<'_>) -> Result<Vec<GroupId>, DecodeError> {
     (0..count).map(|_| input.group()).collect()
 }
 
-/// The payload of the answer to RPC kinds 25 and 26: of each group, in the order of the request, what could be
-/// said at once, or none: ask for that group alone.
+/// The payload of the answer to RPC kinds 25 and 26: one answer for each requested group, in order.
+/// `None` means that there is no immediate answer, so that group must be requested separately.
 pub fn encode_barriers(answers: &[Option<BarrierAnswer>]) -> Bytes {
     let mut out = Encoder::with_capacity(4 + 24 * answers.len());
     out.put_u8(EXEC_VERSION);
@@ -300,7 +300,7 @@ mod tests {
         let alone = encode_barriers(&[None]);
         assert!(
             decode_barrier(&alone.slice(1..)).is_err(),
-            "one that was asked for alone is there"
+            "a request for a single group must get an answer"
         );
         let groups = [GroupId(4), GroupId(5)];
         assert_eq!(decode_barriers_request(&encode_barriers_request(&groups)).unwrap(), groups);

@@ -84,7 +84,7 @@ pub struct Poll {
 pub struct FeedPage {
     /// The log index that the page reaches.
     pub index: u64,
-    /// The page was cut at a size limit.
+    /// The page was truncated at a size limit.
     pub more: bool,
     /// Messages after the cursor are no longer available.
     pub gap: bool,
@@ -183,7 +183,7 @@ impl Poll {
 }
 
 impl FeedRead {
-    /// Whether it ends the wait of a poll that asks for `keys`, or does not.
+    /// Whether this result completes a poll. Changed keys do so only if the poll asks for `keys`.
     pub fn is_event(&self, keys: bool) -> bool {
         let FeedRead::Page(page) = self else { return true };
         let has_keys = keys && (page.keys_lost || !page.keys.is_empty());

@@ -19,15 +19,16 @@ use flotilla_topology::stamp::Stamp;
 
 /// Version of every payload of this module.
 pub const REMOTE_VERSION: u8 = 1;
-/// Effects of one batch. An entry is never cut, and one holds far fewer.
+/// Maximum number of effects in one batch. An entry is never split across batches, but holds far
+/// fewer.
 pub const EFFECTS_MAX: usize = 1 << 20;
-/// One encoded effect: a value at its limit and what surrounds it.
+/// Maximum size of an encoded effect: the largest value and its framing.
 pub const EFFECT_BYTES_MAX: usize = 64 << 20;
-/// Clusters in a vector: ids are 1 to 255.
+/// Maximum number of clusters in a version vector. Cluster ids are 1 to 255.
 pub const VECTOR_MAX: usize = 255;
-/// Source groups asked for at once: a namespace has at most 1024.
+/// Maximum number of source groups in one request, which is also the limit of a namespace.
 pub const CURSORS_MAX: usize = 1024;
-/// A reason or a node's name.
+/// Maximum length of a reason or a node's name.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
 /// Slot number on the wire for effects that touch every slot of the source group.
@@ -35,7 +36,7 @@ const EVERY_SLOT: u16 = u16::MAX;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// The closed stamp that a group has of each cluster.
+/// A version vector: a group's watermark for each cluster.
 pub type Vector = Vec<(ClusterId, Stamp)>;
 
 /// Appends a vector.
@@ -53,7 +54,7 @@ pub fn take_vector(from: &mut Decoder<'_>) -> Decoded<Vector> {
     (0..count).map(|_| Ok((from.cluster()?, from.stamp()?))).collect()
 }
 
-/// One effect on its way: an encoded portable effect, and what routes it.
+/// An encoded effect, with the fields that a syncer needs to route it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteEffect {
     /// Index of the entry of the source group that it belongs to.
@@ -82,17 +83,17 @@ impl RemoteEffect {
         Ok(RemoteEffect { index, slot, body: from.bytes(EFFECT_BYTES_MAX)? })
     }
 
-    /// Bytes that it takes at least: what [`Decoder::count`] needs to know.
+    /// The minimum encoded size, for [`Decoder::count`].
     pub const BYTES_MIN: usize = 4;
 }
 
-/// What entries `from` (exclusive) to `to` (inclusive) of a source group did to the slots of one
-/// target group. It may be empty: the cursor moves all the same.
+/// The effects of a source group's entries `from` (exclusive) to `to` (inclusive) on the slots of
+/// one target group. An empty batch still advances the cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteBatch {
-    /// The group that shall merge it.
+    /// The receiving group.
     pub target: GroupId,
-    /// Where the effects were born.
+    /// The cluster where the effects originated.
     pub origin: Origin,
     /// The group whose log this is.
     pub source_group: GroupId,
@@ -102,11 +103,11 @@ pub struct RemoteBatch {
     pub from: LogId,
     /// Everything up to here is in this batch or in earlier ones.
     pub to: LogId,
-    /// Highest stamp of the source group's own entries up to `to`.
+    /// The watermark: the highest timestamp of the source group's own entries up to `to`.
     pub closed: Stamp,
-    /// Fence of the source group after `to`.
+    /// The source group's sequence guard after `to`.
     pub fence: Fence,
-    /// What the source group had of every other cluster as of `to`.
+    /// The source group's version vector at `to`.
     pub vector: Vector,
     /// The effects, in order.
     pub effects: Vec<RemoteEffect>,
@@ -159,10 +160,10 @@ impl RemoteBatch {
     }
 }
 
-/// Who leads instead, as far as the asked node knows.
+/// The current leader, as far as the answering node knows.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LeaderIs {
-    /// The node, `None` while an election is on.
+    /// The leader's node, or `None` during an election.
     pub node: Option<String>,
     /// The term in which it leads.
     pub term: u64,
@@ -180,40 +181,41 @@ impl LeaderIs {
     }
 }
 
-/// What a leader says to a payload of this module.
+/// A leader's answer to a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer<T> {
-    /// It was dealt with; this is what came of it.
+    /// The request was processed, with this result.
     Done(T),
-    /// Not taken: another replica leads.
+    /// The request must be sent to the leader.
     NotLeader(LeaderIs),
-    /// Not taken, and the same never will be.
+    /// The request is refused, and repeating it will not help.
     Refused {
         /// One line that says why.
         reason: String,
     },
 }
 
-/// To a [`RemoteBatch`].
+/// The answer to a [`RemoteBatch`].
 pub type RemoteAnswer = Answer<Verdict>;
-/// To a [`CursorsRequest`]: one cursor for each group asked for, in that order, and
-/// `LogId::default()` where nothing came yet.
+/// The answer to a [`CursorsRequest`]: one cursor for each requested group, in order, or
+/// `LogId::default()` if nothing has arrived from that group.
 pub type CursorsAnswer = Answer<Vec<LogId>>;
-/// To a [`LinkFloor`]: committed, or one at least as high is.
+/// The answer to a [`LinkFloor`] request: that position or a later one is committed.
 pub type FloorAnswer = Answer<()>;
-/// To a [`SeedRequest`].
+/// The answer to a [`SeedRequest`].
 pub type SeedAnswer = Answer<Seed>;
 
 /// Where a learner may start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seed {
-    /// The last floor written for each peer. One that is missing has acknowledged nothing yet.
+    /// The last acknowledged position of each peer. A missing peer has acknowledged nothing yet.
     pub floors: Vec<LinkFloor>,
-    /// The log begins behind this position: who has less needs a full state.
+    /// The retained log starts after this position. A peer that has not reached it needs a full
+    /// sync.
     pub start: LogId,
 }
 
-/// What came of a [`RemoteBatch`].
+/// The result of merging a [`RemoteBatch`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Committed; everything up to `cursor` is here.
@@ -221,19 +223,19 @@ pub enum Verdict {
         /// At least the batch's `to`.
         cursor: LogId,
     },
-    /// Not taken: the batch begins behind the cursor. Send from `cursor` on.
+    /// Rejected: the batch starts after the cursor. Resend from `cursor`.
     Gap {
         /// The target's current cursor.
         cursor: LogId,
     },
-    /// Not taken: its stamps run ahead of this cluster's clock. Send it again later.
+    /// Rejected: the timestamps are too far ahead of this cluster's clock. Retry later.
     Parked {
-        /// By how much, in milliseconds.
+        /// How far they are ahead, in milliseconds.
         ahead_ms: u64,
     },
 }
 
-/// What an [`Answer`] can carry.
+/// A value with a wire encoding, which an [`Answer`] can carry.
 pub trait Outcome: Sized {
     fn put(&self, out: &mut Encoder);
     fn take(from: &mut Decoder<'_>) -> Decoded<Self>;
@@ -340,13 +342,13 @@ impl<T: Outcome> Answer<T> {
     }
 }
 
-/// How far has `group` come with these groups of another cluster? Only the leader may answer, as
-/// of a moment after it was asked.
+/// Requests the cursors of `group` for some groups of another cluster. Only the leader answers, and
+/// the read is linearizable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CursorsRequest {
     /// The group that is asked.
     pub group: GroupId,
-    /// The other cluster, in one of its lives.
+    /// The other cluster and its incarnation.
     pub origin: Origin,
     /// Its groups.
     pub source_groups: Vec<GroupId>,
@@ -378,32 +380,33 @@ impl CursorsRequest {
     }
 }
 
-/// How far a peer cluster has come with our log, written through the group itself: the log may be
-/// purged below the smallest of these, and the next learner starts there.
+/// The position in a group's log that a peer cluster has acknowledged. It is replicated through
+/// that log. The log may be purged below the lowest such position, and the next learner starts
+/// there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkFloor {
     /// The group whose log it is.
     pub group: GroupId,
-    /// The cluster that has it.
+    /// The cluster that has acknowledged it.
     pub peer: ClusterId,
-    /// Everything up to here is committed there.
+    /// The peer has committed everything up to this position.
     pub position: LogId,
-    /// The fence after `position`.
+    /// The sequence guard after `position`.
     pub fence: Fence,
-    /// Highest stamp of the group's own entries up to `position`.
+    /// The watermark: the highest timestamp of the group's own entries up to `position`.
     pub closed: Stamp,
-    /// What the group had of every other cluster as of `position`.
+    /// The group's version vector at `position`.
     pub vector: Vector,
-    /// The last merge that was asked for (`PeerCluster::merge_epoch`) and is done; `None` from who does
-    /// not know, and what is known stays.
+    /// The epoch of the last requested full sync that has finished (`PeerCluster::merge_epoch`). A
+    /// sender that does not know it passes `None`, which keeps the stored value.
     pub merged: Option<u64>,
 }
 
 impl LinkFloor {
-    /// Bytes that it takes at least: what [`Decoder::count`] needs to know.
+    /// The minimum encoded size, for [`Decoder::count`].
     pub const BYTES_MIN: usize = 18;
 
-    /// Appends it; also the value of its row.
+    /// Appends the encoding, which is also the row value.
     pub fn put(&self, out: &mut Encoder) {
         out.put_u8(REMOTE_VERSION);
         out.put_group(self.group);
@@ -444,7 +447,7 @@ impl LinkFloor {
     }
 }
 
-/// Where may a learner of this group start? RPC of kind 33.
+/// Requests the positions at which a learner of this group may start (RPC kind 33).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SeedRequest {
     /// The group.
@@ -470,7 +473,7 @@ impl SeedRequest {
     }
 }
 
-/// Cuts a text at a character boundary to [`TEXT_BYTES_MAX`], so that what is written can be read back.
+/// Truncates text to [`TEXT_BYTES_MAX`] at a character boundary, so that the decoder accepts it.
 pub fn clip(text: &str) -> &str {
     let mut end = text.len().min(TEXT_BYTES_MAX);
     while !text.is_char_boundary(end) {

@@ -15,28 +15,28 @@ use flotilla_topology::ids::GroupId;
 use flotilla_topology::policy::{KeyspaceEvents, TransferStep};
 
 const VERSION: u8 = 1;
-/// Commands of a transaction.
+/// Maximum number of commands in a transaction.
 pub const TRANSACTION_COMMANDS_MAX: usize = 8192;
-/// Bytes of its commands, about.
+/// Approximate limit on the total size of a transaction's commands.
 pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
-/// Keys that a connection watches at a time.
+/// Maximum number of keys that a connection watches.
 pub const WATCHES_MAX: usize = 1024;
-/// Conditions of a TXN.
+/// Maximum number of conditions in a TXN.
 pub const CONDITIONS_MAX: usize = 1024;
 /// Bytes of a watched key or a condition's value on the wire: more than any client may send.
 const WORD_BYTES_MAX: usize = TRANSACTION_BYTES_MAX;
 
-/// Since when a key is watched, as the leader of that time says it. It means something to that
-/// leader's run only: to every other one the key counts as changed.
+/// The point at which a watch began. Only the proposer that issued it can interpret it, and any
+/// other proposer treats the key as changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Since {
     /// The term that the leader evaluated in.
     pub term: u64,
     /// The leader's proposer number.
     pub run: u64,
-    /// The changes of watched keys that the run had seen.
+    /// The number of changes to watched keys that the proposer had seen.
     pub change: u64,
-    /// When the key ends, in milliseconds since 1970; 0 if it does not exist or does not end.
+    /// When the key expires, in milliseconds since 1970, or 0 if it is missing or has no expiry.
     pub end_ms: u64,
 }
 
@@ -51,22 +51,21 @@ pub struct Watch {
     pub since: Since,
 }
 
-/// Commands that are carried out as one, and what must hold for that.
+/// Commands that execute atomically, and their preconditions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Transaction {
-    /// Keys that must not have been changed since they are watched; else nothing is carried out and
-    /// the answer is a null array.
+    /// The watched keys. If one has changed, nothing is executed and the reply is a null array.
     pub watches: Vec<Watch>,
-    /// If there are any, the answer is which list was carried out, and its replies: 1 and `then` if
-    /// all are met, 0 and `otherwise` if not.
+    /// The conditions of a TXN. If there are any, the reply names the executed branch before its
+    /// replies: 1 for `then`, 0 for `otherwise`.
     pub conditions: Vec<Condition>,
-    /// What is carried out if all conditions are met.
+    /// The commands to execute if all conditions are met.
     pub then: Vec<Command>,
-    /// What is carried out if one is not.
+    /// The commands to execute otherwise.
     pub otherwise: Vec<Command>,
 }
 
-/// What a group's leader is asked beside plain commands. It answers with one outcome.
+/// A request to a group's leader other than plain commands. It has a single outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
     /// Watch these keys: answered by [`told`].
@@ -93,7 +92,7 @@ impl Ask {
     }
 }
 
-/// An ask for one group.
+/// An [`Ask`], addressed to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AskRequest {
     /// The group that owns the slots of all keys.
@@ -118,7 +117,7 @@ pub fn refusal(command: &Command) -> Option<Reply> {
     Some(Reply::error(line))
 }
 
-/// Whether so many commands with so many bytes are too much.
+/// An error if a transaction with this many commands and bytes exceeds the limits.
 pub fn too_large(commands: usize, bytes: usize) -> Option<Reply> {
     let fits = commands <= TRANSACTION_COMMANDS_MAX && bytes <= TRANSACTION_BYTES_MAX;
     (!fits).then(|| {
@@ -143,7 +142,7 @@ impl Transaction {
         watched.chain(conditions).chain(self.commands().flat_map(Command::keys))
     }
 
-    /// Reads TXN's arguments. The error is the answer.
+    /// Parses the arguments of TXN. The error is the reply to the client.
     pub fn parse(args: &[Bytes]) -> Result<Transaction, Reply> {
         let mut words = Words(&args[1..]);
         let mut transaction = Transaction::default();
@@ -176,7 +175,7 @@ fn syntax() -> Reply {
     )
 }
 
-/// TXN's arguments, from the next on.
+/// The remaining arguments of TXN.
 struct Words<'a>(&'a [Bytes]);
 
 impl Words<'_> {
@@ -202,7 +201,7 @@ impl Words<'_> {
         Ok(Condition { key, comparison, value })
     }
 
-    /// Commands, each behind the number of its words.
+    /// Parses commands, each preceded by its number of arguments.
     fn commands(&mut self) -> Result<Vec<Command>, Reply> {
         let mut commands = Vec::new();
         while let Some(count) = self.0.first().and_then(|word| number(word)) {
@@ -226,13 +225,13 @@ fn number(word: &[u8]) -> Option<usize> {
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
-/// The answer to [`Ask::Watch`]: where the leader stands, and when each key ends.
+/// Encodes the reply to [`Ask::Watch`]: the start of the watch, and the expiry of each key.
 pub fn told(since: Since, ends_ms: impl IntoIterator<Item = u64>) -> Reply {
     let head = [since.term, since.run, since.change].into_iter();
     Reply::Array(head.chain(ends_ms).map(|number| Reply::Int(number as i64)).collect())
 }
 
-/// What [`told`] says of the keys that were asked for; none if it is no such answer.
+/// Decodes a reply from [`told`] into watches of `keys`. Returns `None` for any other reply.
 pub fn watched(group: GroupId, keys: Vec<Bytes>, reply: &Reply) -> Option<Vec<Watch>> {
     let Reply::Array(numbers) = reply else { return None };
     let number = |reply: &Reply| if let Reply::Int(n) = reply { Some(*n as u64) } else { None };
@@ -403,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_a_transaction_is_told() {
+    fn an_invalid_txn_is_refused_with_a_reason() {
         for line in [
             "TXN",
             "TXN THEN 2 GET a",
@@ -435,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leader_told_of_watched_keys_is_read_back() {
+    fn a_watch_reply_round_trips() {
         let since = Since { term: 3, run: u64::MAX, change: 7, end_ms: 0 };
         let keys = vec![Bytes::from_static(b"a"), Bytes::from_static(b"b")];
         let reply = told(since, [0, 90]);

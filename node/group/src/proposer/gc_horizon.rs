@@ -7,7 +7,7 @@ use flotilla_model::keys;
 use flotilla_model::view::View;
 use std::io;
 
-/// Milliseconds since 1970; 0 before the first.
+/// The horizon in milliseconds since 1970, or 0 if no expiry has been collected yet.
 pub(crate) fn read(view: &View<'_>) -> io::Result<u64> {
     number::read(view, keys::FORGOTTEN)
 }

@@ -6,7 +6,7 @@ use crate::proposer::{Job, Verdict};
 use flotilla_protocol::resp::Reply;
 use tokio::sync::oneshot;
 
-/// A client's commands: their replies, which count only once their entries took effect.
+/// A client's commands. Each reply is held back until its entry has taken effect.
 pub struct ExecJob {
     replies: Vec<Option<Reply>>,
     outcomes: Vec<Outcome>,
@@ -14,7 +14,7 @@ pub struct ExecJob {
 }
 
 impl ExecJob {
-    /// For this many commands; what is never evaluated is not applied.
+    /// A job with this many commands. A command that is never evaluated is reported as not applied.
     pub fn new(commands: usize, answer: oneshot::Sender<Vec<Outcome>>) -> ExecJob {
         let outcomes = vec![Outcome::NotApplied { leader: None }; commands];
         ExecJob { replies: vec![None; commands], outcomes, answer }
@@ -37,18 +37,18 @@ impl Job for ExecJob {
     }
 
     fn finish(self: Box<Self>) {
-        let _ = self.answer.send(self.outcomes); // nobody waits any more: the client is gone
+        let _ = self.answer.send(self.outcomes); // the client may have disconnected
     }
 }
 
-/// Waits for entries without replies, and tells where the last of them stands.
+/// A job without replies, which reports the outcome of its last entry.
 pub struct EntryJob {
     verdict: Verdict,
     answer: oneshot::Sender<Verdict>,
 }
 
 impl EntryJob {
-    /// Until an entry ends it is not applied.
+    /// A job that reports "not applied" unless one of its entries completes.
     pub fn new(answer: oneshot::Sender<Verdict>) -> EntryJob {
         EntryJob { verdict: Verdict::NotApplied, answer }
     }
@@ -66,7 +66,7 @@ impl Job for EntryJob {
     }
 }
 
-/// Gives an answer that counts once the entries that it was read through have taken effect.
+/// Holds an answer back until the pending entries from which it was computed have taken effect.
 pub struct AnswerJob<T> {
     told: Answer<T>,
     verdict: Verdict,
@@ -88,7 +88,8 @@ impl<T: Send> Job for AnswerJob<T> {
     }
 
     fn finish(self: Box<Self>) {
-        // What is not known is asked for again: cursors tell, and joining twice is joining once.
+        // The sender may retry an unknown outcome: cursors detect duplicates, and the merge is
+        // idempotent.
         let _ = self.answer.send(match self.verdict {
             Verdict::Applied(_) => self.told,
             Verdict::NotApplied | Verdict::Unknown => Answer::NotLeader(Default::default()),
@@ -108,7 +109,7 @@ mod tests {
     const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
 
     #[test]
-    fn who_comes_is_refused_once_nothing_has_ended_for_long() {
+    fn new_work_is_refused_once_a_full_pipeline_has_timed_out() {
         let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         let start = Instant::now();
         let mut waiting = Vec::new();
@@ -121,7 +122,7 @@ mod tests {
             run.end_job(job);
             assert_eq!(run.close().unwrap().seq, seq);
         }
-        assert!(!run.can_take() && !run.is_stuck(), "it may be a matter of moments");
+        assert!(!run.can_take() && !run.is_stuck(), "no entry has timed out yet");
         run.give_up(start + Duration::from_secs(1));
         assert!(run.is_stuck());
         assert!(waiting.iter_mut().all(|verdict| verdict.try_recv() == Ok(Verdict::Unknown)));
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_lasts_until_what_wrote_nothing_is_confirmed() {
+    fn a_proposer_is_not_drained_while_a_leadership_check_is_pending() {
         let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         let (answer, mut outcomes) = oneshot::channel();
         let job = run.begin_job(Box::new(ExecJob::new(1, answer)), Instant::now());
@@ -159,7 +160,8 @@ mod tests {
         assert!(run.close().is_none());
         let unproposed = run.take_unproposed();
         run.stop();
-        // Else the next run would have a job of the same number, and answer it by this confirmation.
+        // Otherwise the next proposer could reuse the job id, and this confirmation would answer
+        // the wrong job.
         assert!(!run.is_drained());
         assert!(outcomes.try_recv().is_err());
         run.settle_unproposed(unproposed, Verdict::Applied(LogId::default()));

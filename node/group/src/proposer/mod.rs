@@ -31,52 +31,54 @@ use std::time::Instant;
 
 /// An entry is closed when it holds this many commands...
 pub const ENTRY_COMMANDS_MAX: usize = 512;
-/// ...or this many bytes, whichever comes first. One command may pass it by its own size.
+/// ...or this many bytes, whichever comes first. The last command may exceed the limit.
 pub const ENTRY_BYTES_SOFT_MAX: usize = 1 << 20;
-/// Entries proposed and not applied. Few of them make entries carry more commands, which is what
-/// throughput lives on; more than one hides the time of a disk sync.
+/// Maximum number of entries that are proposed but not applied. A low limit batches more commands
+/// into each entry, which raises throughput. A limit above one hides the latency of fsync.
 pub const ENTRIES_IN_FLIGHT_MAX: usize = 8;
 /// No further job is evaluated while replies of this many bytes wait for their entries.
 pub const PENDING_REPLY_BYTES_MAX: usize = 16 << 20;
 
-/// Numbers the runs of this process. A term has one leader, and a process that starts anew leads in
-/// a later term only: term and number name a run.
+/// Numbers the proposers of this process. Term and number identify a proposer, because a term has
+/// one leader and a restarted process can lead only in a later term.
 static NEXT_RUN: AtomicU64 = AtomicU64::new(1);
 
-/// What became of an entry.
+/// The outcome of a proposed entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It took effect at this position.
+    /// The entry took effect at this log position.
     Applied(LogId),
-    /// It certainly did not and will not.
+    /// The entry has not taken effect, and never will.
     NotApplied,
     /// The outcome is unknown.
     Unknown,
 }
 
-/// Whoever waits for entries. Told once for each entry that it took part in, in order.
+/// A request that waits for entries. It is notified once for each of its entries, in order.
 pub trait Job: Send {
-    /// The reply to command `index`, which counts only once its entry took effect.
+    /// Stores the reply to command `index`. The reply is valid only once its entry has taken
+    /// effect.
     fn record(&mut self, index: usize, reply: Reply);
-    /// The entry that carried commands `from..to` of this job ended; `last` if none follows.
+    /// Records the outcome of the entry that carried commands `from..to` of this job.
     fn settle(&mut self, from: usize, to: usize, verdict: Verdict);
-    /// Everything is settled, or given up: answer.
+    /// Sends the answer, after all entries of the job have completed or the job has timed out.
     fn finish(self: Box<Self>);
 }
 
-/// Names a job within its run.
+/// Identifies a job within its proposer.
 pub type JobId = u64;
 
 struct Waiting {
     id: JobId,
     job: Box<dyn Job>,
-    /// Entries that still must end; another one while the job is being evaluated.
+    /// The number of its entries that have not completed, plus one while the job is being
+    /// evaluated.
     entries: usize,
     since: Instant,
     reply_bytes: usize,
 }
 
-/// Which commands of which job an entry carries.
+/// The commands of one job that an entry carries.
 struct Ticket {
     job: JobId,
     from: usize,
@@ -88,7 +90,7 @@ struct Flight {
     tickets: Vec<Ticket>,
     since: Instant,
     bytes: usize,
-    /// Whether a syncer may have to ship it.
+    /// Whether a syncer may have to ship the entry.
     ships: bool,
 }
 
@@ -99,7 +101,7 @@ struct Open {
     commands: usize,
     first: Stamp,
     last: Stamp,
-    /// It must be proposed even if it writes nothing (a tick).
+    /// The entry must be proposed even if it writes nothing, as for a tick.
     forced: bool,
     origin: Option<Origin>,
 }
@@ -107,7 +109,7 @@ struct Open {
 /// An entry to propose.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// Number in the term: also the tag of the completion.
+    /// The sequence number within the term. Raft returns it as the tag of the completion.
     pub seq: u64,
     /// Encoded entry.
     pub bytes: Bytes,
@@ -117,9 +119,9 @@ pub struct Proposal {
 pub struct Run {
     /// The term it evaluates in.
     pub term: u64,
-    /// Its number: no other run of the term has it.
+    /// Distinguishes this proposer from the others of the same term.
     pub number: u64,
-    /// What proposed entries wrote and storage does not have yet.
+    /// The writes of proposed entries that are not in storage yet.
     pub overlay: Overlay,
     next_seq: u64,
     clock: Hlc,
@@ -131,13 +133,13 @@ pub struct Run {
     next_job: JobId,
     /// Bytes of the replies that `jobs` hold.
     reply_bytes: usize,
-    /// How many confirmations are awaited, see [`Run::take_unproposed`].
+    /// The number of pending leadership confirmations, see [`Run::take_unproposed`].
     unconfirmed: usize,
-    /// An entry in flight has taken longer than anybody waits, and none has ended since.
+    /// An entry in flight has timed out, and no entry has completed since.
     outlasted: bool,
     stopped: bool,
     forgotten_ms: Option<u64>,
-    /// What is known of it, see [`Run::synced`].
+    /// The cached result of [`Run::synced`].
     pub(crate) synced: Option<Synced>,
     /// Source groups with a cursor that are known not to be superseded, with their slots. Finding
     /// that out scans the cursor rows, which flushes the write-behind buffer and is too slow for
@@ -148,7 +150,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// Starts from applied state, of which nothing is in flight any more.
+    /// Starts from applied state. No entry of an earlier proposer may still be in flight.
     pub fn start(term: u64, fence: Fence, clock: Hlc, home: Origin) -> Run {
         assert_eq!(fence.term, term, "a proposer starts after its term's blank entry");
         let mut overlay = Overlay::new();
@@ -194,13 +196,13 @@ impl Run {
         flight.ships.then_some(flight.since)
     }
 
-    /// Whether it takes nothing more, and has not for so long that who comes is better refused than kept
-    /// waiting: without a majority nothing ends.
+    /// Whether the pipeline is full and its oldest entry has timed out. New work should then be
+    /// refused rather than queued, because without a quorum no entry will complete.
     pub fn is_stuck(&self) -> bool {
         self.outlasted && !self.can_take()
     }
 
-    /// Whether the entry being built is large enough.
+    /// Whether the open entry has reached its limit of commands or bytes.
     pub fn is_entry_full(&self) -> bool {
         self.open.commands >= ENTRY_COMMANDS_MAX
             || self.overlay.entry_bytes() >= ENTRY_BYTES_SOFT_MAX
@@ -211,13 +213,13 @@ impl Run {
         self.open.commands == 0 && self.overlay.entry_is_empty()
     }
 
-    /// Whether a refusal ended it.
+    /// Whether a failed proposal or [`Run::stop`] has stopped the proposer.
     pub fn is_stopped(&self) -> bool {
         self.stopped
     }
 
-    /// Whether nothing is in flight and no confirmation is awaited: every job is answered, or will be by what
-    /// happens here. Jobs are numbered in each run anew, so none may begin before.
+    /// Whether no entry is in flight and no leadership confirmation is pending. The next proposer
+    /// must not start earlier, because it reuses the job ids.
     pub fn is_drained(&self) -> bool {
         self.flights.is_empty() && self.unconfirmed == 0
     }
@@ -227,18 +229,18 @@ impl Run {
         self.clock.max(Hlc::from_ms(wall_ms))
     }
 
-    /// The stamp of the next command: above every stamp before it, and not behind the wall clock.
+    /// The timestamp of the next command: above all earlier ones, and not behind the wall clock.
     pub fn next_stamp(&mut self, wall_ms: u64) -> Stamp {
         self.clock = self.clock.next().max(Hlc::from_ms(wall_ms));
         Stamp { hlc: self.clock, cluster: self.home.cluster }
     }
 
-    /// A remote effect was evaluated: later stamps of this group must beat it.
+    /// Advances the group's clock, so that later local writes win against this timestamp.
     pub fn observe(&mut self, stamp: Stamp) {
         self.clock = self.clock.max(stamp.hlc);
     }
 
-    /// Up to when ends may have been collected in the group.
+    /// The GC horizon: the time up to which the group may have garbage-collected expiries.
     pub fn forgotten_ms(&mut self, rows: &dyn Rows) -> io::Result<u64> {
         if let Some(known) = self.forgotten_ms {
             return Ok(known);
@@ -248,7 +250,7 @@ impl Run {
         Ok(known)
     }
 
-    /// An end at `ms` is collected in the open entry.
+    /// Raises the GC horizon to at least `ms`, in the open entry.
     pub fn forget(&mut self, rows: &dyn Rows, ms: u64) -> io::Result<()> {
         if ms > self.forgotten_ms(rows)? {
             gc_horizon::write(&mut View::new(rows, &mut self.overlay), ms);
@@ -274,8 +276,8 @@ impl Run {
         waiting.job.record(index, reply);
     }
 
-    /// The command `index` of `job` is evaluated into the open entry, with this stamp if it has
-    /// effects; `forced` if the entry must be proposed even if it writes nothing.
+    /// Adds the evaluated command `index` of `job` to the open entry. `stamp` is its timestamp if
+    /// it has effects. With `forced`, the entry is proposed even if it writes nothing.
     pub fn add(&mut self, job: JobId, index: usize, stamp: Option<Stamp>, forced: bool) {
         let open = &mut self.open;
         open.commands += 1;
@@ -295,8 +297,8 @@ impl Run {
         }
     }
 
-    /// The open entry is of another origin: it must hold nothing else. What was evaluated before
-    /// and wrote nothing rides on it.
+    /// Attributes the open entry to another cluster. The entry must hold no other writes. Earlier
+    /// commands that wrote nothing may be in it, and are answered with it.
     pub fn set_origin(&mut self, origin: Origin, first: Stamp, last: Stamp) {
         let open = &self.open;
         let holds_nothing = open.last.is_zero() && !open.forced && open.origin.is_none();
@@ -306,7 +308,7 @@ impl Run {
         self.open.last = last;
     }
 
-    /// All commands of the job are evaluated.
+    /// Records that all commands of the job have been evaluated.
     pub fn end_job(&mut self, job: JobId) {
         self.waiting(job).entries -= 1;
         self.answer_ended();
@@ -315,15 +317,15 @@ impl Run {
     fn waiting(&mut self, job: JobId) -> &mut Waiting {
         let index = self.jobs.partition_point(|waiting| waiting.id < job);
         let waiting = self.jobs.get_mut(index).filter(|waiting| waiting.id == job);
-        waiting.expect("a job is known until its last entry ended")
+        waiting.expect("a job is known until its last entry completes")
     }
 
     fn must_propose(&self) -> bool {
         self.open.forced || !self.overlay.entry_is_empty()
     }
 
-    /// Closes the open entry. `None` if there is nothing to propose: what was evaluated then rides
-    /// on the last entry in flight, or is returned by [`Run::take_unproposed`].
+    /// Closes the open entry. Returns `None` if there is nothing to propose. Its commands then wait
+    /// for the last entry in flight or, if there is none, for [`Run::take_unproposed`].
     pub fn close(&mut self) -> Option<Proposal> {
         if !self.must_propose() {
             if let Some(last) = self.flights.back_mut() {
@@ -346,7 +348,7 @@ impl Run {
             clock: self.clock,
             slots: slots_of(&batch),
         };
-        // Of another cluster's entry, only a change of this group's home statement is shipped.
+        // An entry from another cluster is shipped only if it changes this group's home statement.
         let ships = open.origin.is_none() || batch.rows.iter().any(|row| row.key[..] == [HOME]);
         let bytes = Entry { header, ops: ops_of(batch) }.encode_at(self.policy.level);
         let (since, tickets) = (Instant::now(), open.tickets);
@@ -354,26 +356,28 @@ impl Run {
         Some(Proposal { seq, bytes })
     }
 
-    /// Whether [`Run::take_unproposed`] would give anything.
+    /// Whether [`Run::take_unproposed`] has commands to return.
     pub fn has_unproposed(&self) -> bool {
         !self.open.tickets.is_empty() && self.flights.is_empty() && !self.must_propose()
     }
 
-    /// Jobs that were evaluated with nothing in flight and wrote nothing. They may be answered once
-    /// leadership is confirmed; `settle` them with [`Run::settle_unproposed`], whatever came of it.
+    /// Takes the commands that wrote nothing and have no entry in flight to wait for. The caller
+    /// must confirm its leadership, and pass the result to [`Run::settle_unproposed`] even on
+    /// failure.
     pub fn take_unproposed(&mut self) -> Unproposed {
         assert!(!self.must_propose() && self.flights.is_empty());
         self.unconfirmed += 1;
         Unproposed { tickets: std::mem::take(&mut self.open).tickets }
     }
 
-    /// Ends what [`Run::take_unproposed`] gave.
+    /// Completes the commands from [`Run::take_unproposed`] with the result of the leadership
+    /// check.
     pub fn settle_unproposed(&mut self, unproposed: Unproposed, verdict: Verdict) {
         self.unconfirmed -= 1;
         self.settle(unproposed.tickets, verdict);
     }
 
-    /// The entry `seq` ended. A verdict other than applied stops the run.
+    /// Records the outcome of entry `seq`. Any outcome other than applied stops the proposer.
     pub fn complete(&mut self, seq: u64, verdict: Verdict) {
         self.outlasted = false;
         match verdict {
@@ -388,15 +392,15 @@ impl Run {
         }
     }
 
-    /// Nothing is evaluated any more. What was evaluated and not proposed is not applied.
+    /// Stops evaluating. The commands in the open entry are reported as not applied.
     pub fn stop(&mut self) {
         self.stopped = true;
         let open = std::mem::take(&mut self.open);
         self.settle(open.tickets, Verdict::NotApplied);
     }
 
-    /// Jobs that have waited since before `deadline` are answered as unknown. Their entries stay in
-    /// flight: only Raft can end those.
+    /// Times out the jobs that began before `deadline`, with an unknown outcome. Their entries stay
+    /// in flight, since only Raft can complete them.
     pub fn give_up(&mut self, deadline: Instant) {
         self.outlasted |= self.flights.front().is_some_and(|flight| flight.since < deadline);
         let late = self.jobs.partition_point(|waiting| waiting.since < deadline);
@@ -433,7 +437,7 @@ impl Run {
     }
 }
 
-/// Evaluated, not proposed, not confirmed.
+/// Commands that wrote nothing, and whose replies wait for a confirmation of leadership.
 pub struct Unproposed {
     tickets: Vec<Ticket>,
 }
@@ -453,7 +457,7 @@ fn ops_of(batch: Batch) -> Vec<RowOp> {
     ops
 }
 
-/// Lowest and highest slot of the heads and elements that a batch writes.
+/// The lowest and highest slot of the key metadata rows and element rows that a batch writes.
 fn slots_of(batch: &Batch) -> Option<SlotRange> {
     use flotilla_model::keys::{ELEMENT, HEAD};
     let slot = |key: &Bytes| match key[..] {

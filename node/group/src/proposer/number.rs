@@ -5,7 +5,7 @@ use flotilla_model::view::View;
 use flotilla_model::{Parts, keys};
 use std::io;
 
-/// The number of a kind of row; 0 before it was ever written.
+/// The number in the row of this kind, or 0 if it was never written.
 pub(crate) fn read(view: &View<'_>, kind: u8) -> io::Result<u64> {
     let Some(value) = view.get(&keys::single(kind))? else { return Ok(0) };
     let bad = |_| {

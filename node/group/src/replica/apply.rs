@@ -32,20 +32,20 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::watch;
 
-/// Where a replica's applied state is, for everyone who waits for it.
+/// A summary of a replica's applied state, published after each apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppliedState {
-    /// Where the rows stand.
+    /// The tablet that holds the rows.
     pub tablet: TabletId,
     /// Last applied position; index 0 before the first.
     pub log_id: LogId,
-    /// What the next entry must carry.
+    /// The sequence guard: the term and sequence number that the next entry must have.
     pub fence: Fence,
     /// The group's clock.
     pub clock: Hlc,
-    /// Highest stamp of this cluster's own effects.
+    /// The highest timestamp of this cluster's own effects.
     pub own: Stamp,
-    /// The stamp of the entry that switched sync on, if one did.
+    /// The timestamp of the entry that enabled sync, if there is one.
     pub since: Option<Stamp>,
     /// Bytes of entries that this process has applied.
     pub bytes: u64,
@@ -68,7 +68,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Loads or creates the state of a group that this node carries as `replica`.
+    /// Loads or creates the state of this node's `replica` of a group.
     pub fn open(
         engine: &Arc<Engine>,
         group: GroupId,
@@ -101,12 +101,12 @@ impl Machine {
         Ok((Machine { engine, group, home, meta, since, bytes: 0, published, feed }, watch))
     }
 
-    /// Where it puts the messages of the entries that it applies.
+    /// The feed that receives the messages of applied entries.
     pub fn feed(&self) -> Arc<Feed> {
         self.feed.clone()
     }
 
-    /// Writes rows, and where the group stands behind them.
+    /// Writes rows atomically with the group's applied position.
     fn write(&self, ops: Vec<RowOp>) -> Result<(), EngineError> {
         let Machine { engine, group, meta, .. } = self;
         let full = |key: Bytes| meta.tablet.key(&key);
@@ -127,7 +127,7 @@ impl Machine {
     }
 }
 
-/// Since when the group whose rows stand in a tablet is synced, if sync was switched on there.
+/// The timestamp of the entry that enabled sync for this tablet's group, if there is one.
 fn since(engine: &Engine, tablet: TabletId) -> io::Result<Option<Stamp>> {
     synced::read(engine.get(&tablet.key(&[keys::SYNCED]))?)
 }
@@ -209,7 +209,7 @@ impl StateMachine for Machine {
     fn durable(&mut self) -> io::Result<Applied> {
         match self.engine.group_on_disk(self.group)? {
             Some(meta) => Ok(Applied { log_id: meta.applied, membership: meta.membership }),
-            // Nothing at all yet, and so there is little to write.
+            // Nothing of the group is on disk yet, so the flush has little to write.
             None => {
                 let position = self.position();
                 self.engine.flush()?;
@@ -245,7 +245,8 @@ impl StateMachine for Machine {
         let backup = BackupFlags::read(&TabletRows::new(&self.engine, self.meta.tablet))?;
         let state = state_of(&self.meta, self.since, self.bytes);
         self.published.send_replace(AppliedState { backup, ..state });
-        // Not sooner: who reads there and finds nothing sees then that it looked at the wrong place.
+        // Drop the old tablet only after publishing the new one, so that a concurrent read that
+        // finds it empty notices the change and retries.
         self.engine.drop_tablet(old)?;
         tracing::info!(group = %self.group, at = %applied.log_id, "installed a snapshot");
         Ok(())

@@ -7,28 +7,30 @@ use crate::replica::{AppliedState, Group, ReadError};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// So long a read waits at a replica that does not lead; then the leader answers it.
+/// How long a read waits for a follower to catch up before it is sent to the leader.
 const CATCH_UP_WAIT: Duration = Duration::from_millis(100);
-/// Then for so long none waits there.
+/// How long reads bypass a follower after such a timeout.
 const CATCH_UP_PAUSE: Duration = Duration::from_secs(1);
-/// How long a replica waits for its state to reach a barrier before it gives the read back.
+/// How long a read waits for the replica to reach its barrier before it fails with `Behind`.
 const APPLY_DEADLINE: Duration = Duration::from_secs(2);
-/// More reads than these between two entries are cheaper behind one barrier than one by one at the leader.
+/// With more reads than this between two entries, sharing one barrier is cheaper than forwarding
+/// each read to the leader.
 const LONE_READS_MAX: u32 = 2;
 
-/// How a replica that does not lead is read between one entry and the next.
+/// Counts a follower's reads between consecutive log entries.
 #[derive(Default)]
 pub(crate) struct Readers {
-    /// Of the last entry of its log, as of the last read.
+    /// The last index of the log at the time of the latest read.
     index: u64,
-    /// Reads since that is so.
+    /// The number of reads at that index.
     reads: u32,
-    /// The reads before those.
+    /// The number of reads at the previous value of `index`.
     reads_before: u32,
 }
 
 impl Readers {
-    /// Counts a read while the log ends at `index`; whether it is the first, and few are to be expected.
+    /// Counts a read while the log ends at `index`. Returns whether it is the first read there, and
+    /// few others are expected.
     fn is_alone(&mut self, index: u64) -> bool {
         if index != self.index {
             *self = Readers { index, reads: 0, reads_before: self.reads };
@@ -39,16 +41,17 @@ impl Readers {
 }
 
 impl Group {
-    /// Counts a read at a replica that does not lead; whether the leader answers it at less cost. So it does if the
-    /// replica has entries to apply first and no other reads would gain by that: a barrier, the append that says what is
-    /// committed and an apply would all be for one read. It is true once for each entry at most.
+    /// Counts a read at a follower, and returns whether forwarding it to the leader is cheaper.
+    /// That is so if the follower must apply entries first and no other read would benefit: a
+    /// barrier, a commit-index update and an apply would all serve one read. Returns true at most
+    /// once per entry.
     pub fn is_lone_read(&self) -> bool {
         let last = self.raft.last_index();
         self.readers.lock().is_alone(last) && last > self.applied().log_id.index
     }
 
-    /// The barrier that a linearizable read anywhere must wait for, and that is applied here. Leader
-    /// only; the error names the leader, if one is known.
+    /// Returns a barrier for linearizable reads on any replica, once it is applied here. Only the
+    /// leader can answer. The error names the leader, if one is known.
     pub async fn barrier(&self) -> BarrierAnswer {
         let index = match self.raft.leased_index() {
             Some(index) => index,
@@ -61,27 +64,30 @@ impl Group {
         Ok(self.barrier_behind(self.applied()))
     }
 
-    /// The barrier for a read of the replica on `node`, if it can be told at once: by the lease. It need not
-    /// be applied here yet. A `read_lease` of that length comes with it, if it is granted.
+    /// The barrier for a read on `node`, if the leader lease allows an immediate answer. The
+    /// barrier may not be applied here yet. If possible, a `read_lease` of the given length is
+    /// granted with it.
     pub fn barrier_now(&self, node: &str, read_lease: Option<Duration>) -> Option<BarrierAnswer> {
         let Some(index) = self.raft.leased_index() else {
-            // A majority is asked, unless another replica leads.
+            // Without a lease the caller must ask a quorum, unless another replica is known to
+            // lead.
             let leader = self.status.borrow().leader.clone();
             let (_, other) = leader.filter(|(replica, _)| *replica != self.replica)?;
             return Some(Err(Some(other.name)));
         };
-        // First the lease: from then on what is applied stays as it is.
+        // Grant the read lease first, because applied state does not change while it lasts.
         let leased = read_lease.is_some_and(|length| self.raft.grant_read_lease(length));
         let mut barrier = Barrier { leased, ..self.barrier_behind(self.applied()) };
         if barrier.log_id.index < index {
-            // Applied is its term's first entry at least, since there is a lease.
+            // The term stays right: a leader with a lease has applied the first entry of its term.
             barrier.log_id.index = index;
         }
         self.raft.hasten(node, barrier.log_id.index);
         Some(Ok(barrier))
     }
 
-    /// The barrier for a read of the replica on `node`: behind a tick at `at_ms`, unless that is 0.
+    /// The barrier for a read on `node`. Unless `at_ms` is 0, a tick at that time is committed
+    /// first.
     pub async fn barrier_elsewhere(&self, node: &str, at_ms: u64) -> BarrierAnswer {
         let barrier = if at_ms == 0 { self.barrier().await } else { self.tick(at_ms).await }?;
         self.raft.hasten(node, barrier.log_id.index);
@@ -93,7 +99,7 @@ impl Group {
         Barrier { log_id: applied.log_id, clock_ms: applied.clock.ms().max(wall_ms), leased: false }
     }
 
-    /// Commits a stamp at or above `at_ms`, and answers as a barrier behind it.
+    /// Commits a timestamp at or above `at_ms`, and returns a barrier at that entry.
     pub async fn tick(&self, at_ms: u64) -> Result<Barrier, Option<String>> {
         let (answer, verdict) = oneshot::channel();
         if self.work.send(Work::Tick { at_ms, answer }.into()).await.is_err() {
@@ -108,8 +114,9 @@ impl Group {
         }
     }
 
-    /// Whether this replica has applied the entry at `index`, or does within moments. Where that took too long a
-    /// moment ago it is not waited for: it may be sent its data, or be far behind.
+    /// Waits briefly for this replica to apply the entry at `index`, and returns whether it has.
+    /// After a recent timeout it does not wait: the replica may be receiving a snapshot, or lag far
+    /// behind.
     pub async fn catches_up(&self, index: u64) -> bool {
         let reached = self.applied().log_id.index >= index;
         if reached || self.lags_until.lock().is_some_and(|until| Instant::now() < until) {
@@ -143,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_is_alone_if_it_is_the_first_behind_an_entry_and_the_last_one_had_few() {
+    fn a_read_is_alone_if_it_is_the_first_after_an_entry_and_reads_were_rare() {
         let mut readers = Readers::default();
         let alone = [1, 2, 2, 5, 5, 5, 6, 7].map(|index| readers.is_alone(index));
         assert_eq!(alone, [true, true, false, true, false, false, false, true]);

@@ -34,17 +34,18 @@ use tokio::sync::{mpsc, watch};
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(250);
 /// The same for a leader that had no work for [`IDLE_AFTER`].
 const HOUSEKEEPING_INTERVAL_IDLE: Duration = Duration::from_secs(2);
-/// The same while more is to be deleted or collected than one step may do. So a step, of some milliseconds, leaves most
-/// of the time to clients, and ten thousand keys a second go.
+/// The same while expiry or garbage collection has a backlog. A step takes a few milliseconds, so
+/// this leaves most of the time to clients and still removes ten thousand keys a second.
 const HOUSEKEEPING_INTERVAL_PRESSED: Duration = Duration::from_millis(20);
-/// Work, its ends and what is done by itself make a leader busy for so long.
+/// A leader is idle after this long without new work or a completed entry.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
-/// Confirmations of leadership whose answer waits for this task at once, at most.
+/// The capacity of the channel that returns leadership confirmations to this task.
 const CONFIRMATIONS_MAX: usize = 64;
-/// So long work waits for the name of the next leader, at most: an election takes longer than a transfer.
+/// How long work waits for the next leader to become known after a leadership transfer. This covers
+/// a transfer, but not an election.
 const SUCCESSOR_WAIT: Duration = Duration::from_millis(500);
 
-/// The run's number, what of it was waiting, and what came of that.
+/// The proposer's number, its commands that awaited a leadership check, and the result.
 type Confirmation = (u64, Unproposed, Verdict);
 
 pub(crate) struct Evaluator {
@@ -62,16 +63,16 @@ pub(crate) struct Evaluator {
     confirmations: mpsc::Receiver<Confirmation>,
     clocks: Arc<dyn Clocks>,
     skew: Arc<Mutex<SkewLimit>>,
-    /// When there last was something to do.
+    /// When the task last took work or completed an entry.
     busy: Instant,
-    /// When the last entry ended.
+    /// When the last entry completed.
     completed_at: Instant,
-    /// Until when work waits for the name of the next leader, since the last handover.
+    /// Until when work waits for the next leader to become known, after a leadership transfer.
     successor_by: Option<Instant>,
     handovers: mpsc::Receiver<HandOver>,
-    /// The one that is under way: no work is taken.
+    /// The leadership transfer in progress, during which no work is taken.
     handing_over: Option<HandOver>,
-    /// No work is evaluated before: the store is throttled.
+    /// No work is evaluated before this time, because the storage engine is throttled.
     paused_until: Option<Instant>,
     opened: Opened,
     pub(super) messaging: Arc<Messaging>,
@@ -143,7 +144,7 @@ impl Evaluator {
                 changed = self.status.changed() => if changed.is_err() { break },
                 Some(asked) = self.handovers.recv(), if goes_on => self.handing_over = Some(asked),
                 Some(()) = OptionFuture::from(look_again) => {}
-                // Who follows has nothing to begin: it need not be woken by each entry.
+                // Only a new leader waits for an apply. A follower need not wake up for each entry.
                 changed = self.applied.changed(), if self.leader.is_none() && self.is_leader() => {
                     if changed.is_err() { break }
                 }
@@ -173,7 +174,7 @@ impl Evaluator {
         }
     }
 
-    /// Starts and ends runs as leadership comes and goes.
+    /// Starts and stops proposers as this replica gains and loses leadership.
     fn follow_raft(&mut self) {
         let (ready, term) = {
             let status = self.status.borrow_and_update();
@@ -241,7 +242,8 @@ impl Evaluator {
         self.ends_on_error(followed);
     }
 
-    /// Has the next leader told, once nothing is in flight and it has everything.
+    /// Performs a requested leadership transfer, once nothing is in flight and the target has
+    /// caught up.
     async fn hand_over(&mut self) {
         let Some(asked) = self.handing_over.take() else { return };
         let drained = self.leader.as_ref().is_none_or(|leader| leader.run.is_drained());
@@ -261,8 +263,9 @@ impl Evaluator {
         asked.end(told);
     }
 
-    /// Whether to look at the queue: to evaluate, or to refuse. A leader that has not applied its
-    /// blank entry yet does neither, nor does who waits for the one that it handed over to.
+    /// Whether to take work from the queue, either to evaluate or to refuse it. Work stays queued
+    /// while a new leader has not applied its blank entry, and while a former leader waits for its
+    /// successor.
     fn takes_work(&self) -> bool {
         match self.leader.as_ref().map(|leader| &leader.run) {
             _ if self.handing_over.is_some() => false,
@@ -275,20 +278,21 @@ impl Evaluator {
         }
     }
 
-    /// Whether this replica leads in a term that it has not handed over.
+    /// Whether this replica leads and has not transferred leadership in this term.
     fn is_leader(&self) -> bool {
         let status = self.status.borrow();
         status.role == RaftRole::Leader && !self.raft.has_handed_over(status.term)
     }
 
-    /// Who else leads, as far as is known.
+    /// The leader's node, if another replica is known to lead.
     fn successor(&self) -> Option<String> {
         let status = self.status.borrow();
         let (leader, member) = status.leader.as_ref()?;
         (*leader != self.raft.me()).then(|| member.name.clone())
     }
 
-    /// Until when it does, if this replica has handed over and nobody else is known to lead.
+    /// The deadline of the wait for a successor, if this replica has transferred leadership and no
+    /// other leader is known yet.
     fn waits_for_successor(&self) -> Option<Instant> {
         let until = self.successor_by.filter(|until| Instant::now() < *until)?;
         (self.successor().is_none() && !self.is_leader()).then_some(until)
@@ -339,9 +343,9 @@ impl Evaluator {
         }
     }
 
-    /// Evaluates `first` and what else waits into one entry, or more if it is much, and proposes. What
-    /// other connections bring in this turn of the runtime goes along: an entry costs what tens of
-    /// commands do.
+    /// Evaluates `first` and other queued work into as few entries as possible, and proposes them.
+    /// It yields first so that other connections can queue their work too, because an entry costs
+    /// as much as tens of commands.
     async fn take(&mut self, first: Queued) {
         tokio::task::yield_now().await;
         self.follow_policy();
@@ -374,8 +378,8 @@ impl Evaluator {
         work.refuse(self.successor(), term);
     }
 
-    /// Asks for the clocks of the voters, shows how far ours is ahead of them, and warns when it is
-    /// held back.
+    /// Samples the voters' clocks, exports how far ours is ahead of them, and warns if it exceeds
+    /// the skew limit.
     fn learn_clocks(&mut self) {
         let (wall_ms, now) = (clock::wall_ms(), Instant::now());
         let known = voters_clocks(&self.status.borrow(), wall_ms, self.clocks.as_ref());
@@ -409,7 +413,8 @@ impl Evaluator {
         self.propose().await;
     }
 
-    /// A read failed half way through: what the overlay holds of it may not be proposed.
+    /// Stops the proposer after a failed read, because partial writes in the overlay must not be
+    /// proposed.
     fn ends_on_error(&mut self, evaluated: io::Result<()>) {
         if let (Err(error), Some(leader)) = (evaluated, &mut self.leader) {
             tracing::error!(group = %self.context.group, %error, "evaluation failed; stopping the proposer");
@@ -421,7 +426,7 @@ impl Evaluator {
         let Some(leader) = &mut self.leader else { return };
         let term = leader.run.term;
         for proposal in leader.take_proposals() {
-            // A pause is not made longer: what the leader writes by itself would keep all work waiting.
+            // A pause is never extended, or the leader's own maintenance could starve queued work.
             let pause = pause_behind(proposal.bytes.len(), self.engine.throttle(), Instant::now());
             self.paused_until = self.paused_until.or(pause);
             if let Err(stopped) = self.raft.propose(proposal.bytes, term, proposal.seq).await {
@@ -431,8 +436,8 @@ impl Evaluator {
         }
     }
 
-    /// Proposes the open entry, if it holds anything that must be; otherwise lets what was
-    /// evaluated ride on the last entry, or confirms that this replica still leads.
+    /// Proposes the open entry. If there is nothing to propose, its commands wait for the last
+    /// entry in flight, or for a confirmation that this replica still leads.
     async fn close(&mut self) {
         let Some(leader) = &mut self.leader else { return };
         leader.close();
@@ -442,7 +447,8 @@ impl Evaluator {
             let (raft, confirm) = (self.raft.clone(), self.confirm.clone());
             tokio::spawn(async move {
                 let verdict = match raft.read_index().await {
-                    // In a later term others may have led, and written, since it was evaluated.
+                    // If the term has changed, another leader may have written since the
+                    // evaluation.
                     Ok(at) if at.term == term => Verdict::Applied(at),
                     _ => Verdict::NotApplied,
                 };
@@ -452,7 +458,7 @@ impl Evaluator {
         self.propose().await;
     }
 
-    /// Does what is due for clients that wait.
+    /// Handles the deadlines of blocked clients.
     fn rouse(&mut self) {
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };

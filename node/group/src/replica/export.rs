@@ -35,13 +35,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Cuts that a node keeps at once.
+/// Maximum number of sync snapshots that a node keeps.
 const CUTS_MAX: usize = 16;
-/// A cut that was not read for so long is dropped.
+/// A sync snapshot is dropped after this long without a read.
 pub const CUT_IDLE: Duration = Duration::from_secs(60);
-/// Effects in one answer hold about so many bytes, or one effect: a step of the evaluator.
+/// Approximate size of the effects in one answer, which the target evaluates in one step. A single
+/// effect may be larger.
 pub const ROWS_BYTES_MAX: usize = 512 << 10;
-/// Rows that one answer is picked from.
+/// Maximum number of rows that are scanned for one answer.
 const LOOKS_MAX: usize = 1 << 16;
 
 struct Kept {
@@ -50,17 +51,17 @@ struct Kept {
     used: Instant,
 }
 
-/// The cuts that a node keeps.
+/// The sync snapshots that a node keeps.
 #[derive(Default)]
 pub struct Cuts {
     kept: Mutex<HashMap<u64, Kept>>,
     next: AtomicU64,
 }
 
-/// Why a request for full state was not answered; one line.
+/// The reason why a full-sync request was refused, in one line.
 pub type SourceRefusal = String;
 
-/// How a refusal ends that only says that others come first.
+/// The suffix of a refusal that only means that the node is busy. Syncers match on this text.
 pub const LATER: &str = "ask again later";
 
 fn unreadable(error: &io::Error) -> SourceRefusal {
@@ -68,12 +69,13 @@ fn unreadable(error: &io::Error) -> SourceRefusal {
 }
 
 impl Cuts {
-    /// Drops cuts that nobody reads any more.
+    /// Drops the snapshots that have not been read for [`CUT_IDLE`].
     pub fn drop_idle(&self) {
         self.kept.lock().retain(|_, kept| kept.used.elapsed() < CUT_IDLE);
     }
 
-    /// Cuts a group's applied state here, for a peer that is in a version of the mesh.
+    /// Takes a sync snapshot of a group's applied state for `peer`. The replica must have applied
+    /// `after`, and version `mesh` of the live set.
     pub fn cut(
         &self,
         group: &Group,
@@ -102,7 +104,7 @@ impl Cuts {
         if kept.len() >= CUTS_MAX {
             return Err(format!("{CUTS_MAX} sync snapshots are already being read here: {LATER}"));
         }
-        // Numbers of another life of this node must not be taken for ours.
+        // The id includes the time, so that it differs from the ids issued before a restart.
         let cut = flotilla_base::clock::wall_ms() << 20
             | self.next.fetch_add(1, Ordering::Relaxed) & 0xF_FFFF;
         let now_ms = meta.clock.ms();
@@ -110,7 +112,7 @@ impl Cuts {
         Ok(SourceAnswer::Cut { cut, state })
     }
 
-    /// Reads from a cut. Blocks on the disk.
+    /// Reads from a sync snapshot. Blocks on the disk.
     pub fn read(&self, request: &SourceRequest) -> Result<SourceAnswer, SourceRefusal> {
         check(request)?;
         let answer = match request {
@@ -145,8 +147,9 @@ impl Cuts {
     }
 }
 
-/// Why a peer that is in a version of the mesh is not given the state of these rows; none if it is.
-/// Peer 0, which only asks where the group is, is told always.
+/// The reason to refuse `peer` a sync snapshot of these rows, if there is one. `mesh` is the
+/// required version of the live set. Peer 0 only asks for the group's position, so it need not be
+/// live.
 pub fn refusal(
     context: &GroupContext,
     rows: &dyn Rows,
@@ -175,7 +178,7 @@ pub fn refusal(
     Ok(life.and_then(|life| life.refuses_cut(context.origin.incarnation)))
 }
 
-/// What rows of a group at one point of its log hold.
+/// The metadata of a sync snapshot that consists of `meta` and `rows`.
 pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::Result<StateCut> {
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
@@ -200,7 +203,7 @@ pub fn cut_of(context: &GroupContext, meta: &GroupMeta, rows: &dyn Rows) -> io::
     })
 }
 
-/// Refuses stretches that are none.
+/// Refuses a request with a malformed row range.
 fn check(request: &SourceRequest) -> Result<(), SourceRefusal> {
     match request.stretches().into_iter().find(|stretch| !stretch.is_sound()) {
         Some(stretch) => Err(format!("a row range has bounds outside its slot {}", stretch.slot)),
@@ -208,7 +211,8 @@ fn check(request: &SourceRequest) -> Result<(), SourceRefusal> {
     }
 }
 
-/// Keys of the first stretches, of one at least; rows are counted, and so no more keys than fit.
+/// The key digests of as many leading row ranges as fit into an answer, and of at least one. The
+/// limit is applied to rows, which also bounds the keys.
 fn read_keys(rows: &FrozenRows, stretches: &[Stretch]) -> io::Result<Vec<StretchKeys>> {
     let (mut told, mut left) = (Vec::new(), KEYS_MAX as u64);
     for stretch in stretches {
@@ -223,7 +227,7 @@ fn read_keys(rows: &FrozenRows, stretches: &[Stretch]) -> io::Result<Vec<Stretch
     Ok(told)
 }
 
-/// Rows of the first stretches, as many as make an answer.
+/// Reads the wanted rows in order, until the answer is full.
 fn read_rows(rows: &FrozenRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Vec<StretchRows>> {
     let (mut told, mut looked, mut count, mut bytes) = (Vec::new(), 0, 0, 0);
     for want in wanted.iter().take(PARTS_MAX) {

@@ -119,8 +119,8 @@ impl Feed {
         }
     }
 
-    /// The events after `from` up to `applied`, within `room` bytes, which it uses up. The keys are
-    /// read only if `keys` is true.
+    /// The events after `from` up to `applied` that fit into `room` bytes. Their size is subtracted
+    /// from `room`. Written keys are included only if `keys` is true.
     fn page(&self, from: u64, applied: u64, keys: bool, room: &mut usize) -> FeedPage {
         let mut page =
             FeedPage { index: applied.max(from), keys_lost: !keys, ..Default::default() };
@@ -230,7 +230,8 @@ impl Audience for Messaging {
 
 impl Group {
     /// Makes the `feed` of the group's state machine readable. PUBLISH counts its receivers in
-    /// `audience`, and `readers` is notified whenever the feed has grown. Only the first call counts.
+    /// `audience`, and `readers` is notified whenever the feed has grown. Only the first call
+    /// counts.
     pub fn attach_feed(&self, feed: Arc<Feed>, audience: Arc<dyn Audience>, readers: Arc<Notify>) {
         feed.readers.get_or_init(|| readers);
         self.messaging.0.get_or_init(|| (feed, audience));

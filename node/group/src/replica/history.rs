@@ -1,5 +1,5 @@
-//! The replica's part in `sync::history`: it recognises a cold start, and answers a syncer's request
-//! for the group's history.
+//! The replica's part in `sync::history`: it recognises a cold start, and answers a syncer's
+//! request for the group's history.
 
 use crate::messages::sync::Answer;
 use crate::replica::{AppliedState, Group};

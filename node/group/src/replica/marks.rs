@@ -16,8 +16,8 @@ use std::io;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// A poll pauses for this fraction of its age after each look, so that thousands of them do not
-/// read a row for every entry of a busy group.
+/// A poll pauses for this fraction of its age after each check, so that thousands of polls do not
+/// each read a row for every entry of a busy group.
 const PAUSE_DIVISOR: u32 = 16;
 
 impl Group {

@@ -76,13 +76,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Work that waits for a group's evaluator, at most: one batch of each of many connections.
+/// The capacity of a group's work queue, which is sized for one batch from each of many
+/// connections.
 pub const WORK_QUEUE_MAX: usize = 4096;
 
 /// The longest that a write waits for its outcome: in the queue under backpressure, then in Raft.
 pub const WRITE_WAIT_MAX: Duration = queue::WAIT_MAX.saturating_add(stall::UNKNOWN_AFTER);
 
-/// A group's queue takes no more work at the moment.
+/// The error when a group's work queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueFull;
 
@@ -90,7 +91,7 @@ pub struct QueueFull;
 pub struct Group {
     /// The group's identity and settings.
     pub context: Arc<GroupContext>,
-    /// Which replica this node carries.
+    /// The id of this node's replica.
     pub replica: ReplicaId,
     /// The group's Raft replica.
     pub raft: RaftGroup,
@@ -105,7 +106,7 @@ pub struct Group {
     /// What the map says about the home; shared with the evaluator.
     home: Arc<Mutex<Option<NamespaceHome>>>,
     scans: ScanMarks,
-    /// Until then reads do not wait for this replica: one had to wait for too long.
+    /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
     readers: Mutex<barrier::Readers>,
     /// The last write that this replica has followed with an announcement, see [`Group::mark`].
@@ -128,7 +129,7 @@ impl Group {
         Group::start_under(context, engine, replica, raft, applied, clocks, workers)
     }
 
-    /// Puts the parts together and starts the evaluator under a policy.
+    /// Creates the handle, and starts the evaluator under a policy.
     pub fn start_under(
         (context, policy): (Arc<GroupContext>, Policy),
         engine: Arc<Engine>,
@@ -176,9 +177,10 @@ impl Group {
         })
     }
 
-    /// Leader only: hands the leadership to `to`, a voter that says that it has `applied` up to that index.
-    /// Work waits meanwhile, and what is in flight ends first; one that lacks much is refused at once.
-    /// Returns when the target was told, or why it was not.
+    /// Transfers this replica's leadership to the voter `to`, which has reported the applied index
+    /// `applied`. New work waits while the entries in flight complete. A target that lags far
+    /// behind is refused at once. Returns when the target has been notified, or with the reason why
+    /// it was not.
     pub async fn hand_over(&self, to: ReplicaId, applied: u64) -> Result<(), ChangeError> {
         HandOver::check(&self.raft.status(), to, applied)?;
         let ended = || Stopped("the group's evaluator has stopped".to_owned());
@@ -191,22 +193,22 @@ impl Group {
         tokio::time::timeout(ANSWER_MAX, answered).await.unwrap_or_else(|_| Err(busy()))
     }
 
-    /// Where the applied state is.
+    /// A summary of the current applied state.
     pub fn applied(&self) -> AppliedState {
         *self.applied.borrow()
     }
 
-    /// Where its rows are.
+    /// The storage engine that holds the group's rows.
     pub(crate) fn engine(&self) -> &Arc<Engine> {
         &self.engine
     }
 
-    /// Its applied rows, as they are at the moment of each call.
+    /// The applied rows. This is not a snapshot: each read sees the latest state.
     pub fn rows(&self) -> TabletRows {
         TabletRows::new(&self.engine, self.applied().tablet)
     }
 
-    /// What each peer has acknowledged of this group's log.
+    /// The position in this group's log that each peer has acknowledged.
     pub fn link_floors(&self) -> io::Result<Vec<LinkFloor>> {
         let rows = self.rows();
         rows.scan(keys::of_kind(keys::LINK_FLOOR), false)
@@ -214,7 +216,8 @@ impl Group {
             .collect()
     }
 
-    /// Up to which index each of these peers has this group's log; 0 if it acknowledged nothing yet.
+    /// The log index that each of these peers has acknowledged, or 0 if it has acknowledged
+    /// nothing.
     pub fn acknowledged<'p>(
         &self,
         peers: impl IntoIterator<Item = &'p PeerCluster>,
@@ -242,19 +245,19 @@ impl Group {
         self.status.borrow().leader.as_ref().map(|(_, member)| member.name.clone())
     }
 
-    /// Whether this replica has no log, so that the group may still have to be born.
+    /// Whether this replica has no log, so that the group may still need its initial membership.
     pub fn is_unborn(&self) -> bool {
         let status = self.raft.status();
         status.last_index == 0 && *status.membership == Membership::default()
     }
 
-    /// Whether it was stopped, or stopped itself on an error.
+    /// Whether the replica was shut down, or stopped itself after an error.
     pub fn is_stopped(&self) -> bool {
         self.status.borrow().role == RaftRole::Stopped
     }
 
-    /// Queues work without waiting, so that work is evaluated in the order of the calls. Refused
-    /// when the queue is full; whoever waits for its answer then hears that there is none.
+    /// Queues work without waiting, so that it is evaluated in the order of the calls. If the queue
+    /// is full, the work is dropped, which closes its answer channel.
     pub fn submit(&self, work: Work) -> Result<(), QueueFull> {
         self.work.try_send(work.into()).map_err(|_| QueueFull)
     }
@@ -266,11 +269,11 @@ impl Group {
         if self.work.send(Work::Exec { commands, answer }.into()).await.is_err() {
             return vec![Outcome::NotApplied { leader: None }; count];
         }
-        // A dropped answer means that the evaluator went away with the commands in it.
+        // A closed channel means that the evaluator stopped while it held the commands.
         outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown; count])
     }
 
-    /// Watches keys or carries out a transaction here, if this replica leads.
+    /// Watches keys or executes a transaction, if this replica leads.
     pub async fn ask(&self, ask: Ask) -> Outcome {
         let (answer, outcomes) = oneshot::channel();
         if self.work.send(Work::Ask { ask, answer }.into()).await.is_err() {
@@ -280,7 +283,7 @@ impl Group {
         outcome.unwrap_or(Outcome::Unknown)
     }
 
-    /// Waits for one of some keys, if this replica leads, until it is there or the time is up.
+    /// Waits until one of the keys exists or the poll times out, if this replica leads.
     pub async fn wait(&self, wait: Wait) -> Told {
         let (answer, told) = oneshot::channel();
         if self.work.send(Work::Wait { wait, answer }.into()).await.is_err() {
@@ -298,7 +301,7 @@ impl Group {
         outcome.await.unwrap_or_else(|_| self.not_leader())
     }
 
-    /// Takes a step of merging a full state, if this replica leads.
+    /// Evaluates one step of a full sync, if this replica leads.
     pub async fn merge_state(&self, request: StateRequest) -> Answer<StateVerdict> {
         let (answer, outcome) = oneshot::channel();
         if self.work.send(Work::State { request, answer }.into()).await.is_err() {
@@ -307,7 +310,7 @@ impl Group {
         outcome.await.unwrap_or_else(|_| self.not_leader())
     }
 
-    /// Goes by this live set from now on, if this replica leads; whether it is committed.
+    /// Adopts this live set, if this replica leads. Returns whether the entry was committed.
     pub async fn set_live(&self, set: LiveSet) -> bool {
         let (answer, verdict) = oneshot::channel();
         let sent = self.work.send(Work::Live { set, answer }.into()).await;
@@ -319,8 +322,8 @@ impl Group {
         self.context.synced_since(self.applied().since)
     }
 
-    /// Lets the group be synced from now on, with what is in it, if this replica leads; whether that
-    /// is committed. It may have to be asked again, see [`Group::synced`].
+    /// Enables sync for the group and its existing data, if this replica leads. Returns whether the
+    /// entry was committed. It may take several calls until [`Group::synced`] changes.
     pub async fn switch_on(&self) -> bool {
         let (answer, verdict) = oneshot::channel();
         let sent = self.work.send(Work::SwitchOn { answer }.into()).await;
@@ -333,19 +336,19 @@ impl Group {
         row.map(|value| LiveSet::decode(&value)).transpose().map_err(io::Error::other)
     }
 
-    /// Whether applied state knows which life of the cluster the group is in.
+    /// Whether the group has applied the cluster's current incarnation.
     pub fn is_life_current(&self) -> io::Result<bool> {
         let (rows, mut overlay) = (self.rows(), Overlay::new());
         incarnation::is_current(&View::new(&rows, &mut overlay), &self.context)
     }
 
-    /// Whether the group, in a new life, must still have the full state of a cluster.
+    /// Whether the group is rejoining and still needs a full sync from this cluster.
     pub fn covers(&self, cluster: ClusterId) -> io::Result<bool> {
         let (rows, mut overlay) = (self.rows(), Overlay::new());
         incarnation::covers(&View::new(&rows, &mut overlay), cluster)
     }
 
-    /// Keeps what a peer has acknowledged, if this replica leads.
+    /// Stores the position that a peer has acknowledged, if this replica leads.
     pub async fn write_floor(&self, floor: LinkFloor) -> Answer<()> {
         let (answer, verdict) = oneshot::channel();
         if self.work.send(Work::LinkFloor { floor, answer }.into()).await.is_err() {
@@ -357,7 +360,7 @@ impl Group {
         }
     }
 
-    /// What a question that only the leader may answer gets here.
+    /// The answer that redirects a request to the leader.
     pub fn not_leader<T>(&self) -> Answer<T> {
         let status = self.raft.status();
         let node = status.leader.map(|(_, member)| member.name);

@@ -5,13 +5,14 @@ use crate::leader::Work;
 use flotilla_engine::throttle::{Throttle, Writes};
 use std::time::{Duration, Instant};
 
-/// So long an evaluator takes no work behind an entry, at most: not all of it writes.
+/// The longest pause of an evaluator after an entry. It is limited because not all queued work
+/// writes.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A write that has waited so long under pressure, or would, is refused. With the time that its entry may take it is
-/// answered before a node that forwarded it gives up.
+/// Under backpressure, a write is refused if it has waited this long, or would have to. Even with
+/// the time that its entry may take, it is thus answered before a forwarding node times out.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// Work, and since when it waits.
+/// Work, with the time at which it was queued.
 pub(crate) struct Queued {
     pub(crate) work: Work,
     since: Instant,
@@ -24,8 +25,8 @@ impl From<Work> for Queued {
 }
 
 impl Queued {
-    /// Whether it is to be refused for the store's sake. Only what comes in bulk is, and what its sender repeats at
-    /// little cost: a merge of full state would begin anew.
+    /// Whether to shed this work to relieve the storage engine. Only high-volume work that is cheap
+    /// to retry is shed. A full sync is not, because it would start over.
     pub(crate) fn is_shed(&self, throttle: &Throttle, now: Instant) -> bool {
         let waited = now.saturating_duration_since(self.since);
         matches!(self.work, Work::Exec { .. } | Work::Ask { .. } | Work::Remote { .. })
@@ -33,7 +34,7 @@ impl Queued {
     }
 }
 
-/// Counts an entry of so many bytes; until when its evaluator takes no further work.
+/// Charges an entry of this size to the throttle, and returns until when the evaluator must pause.
 pub(crate) fn pause_behind(bytes: usize, throttle: &Throttle, now: Instant) -> Option<Instant> {
     let wait = throttle.charge(Writes::Led, bytes, now).filter(|wait| !wait.is_zero())?;
     Some(now + wait.min(PAUSE_MAX))

@@ -23,10 +23,10 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A read was not answered.
+/// Why a read was not answered.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// A key is due: commit a tick at this time (milliseconds), then read again behind it.
+    /// A key is due to expire: commit a tick at this time in milliseconds, then repeat the read.
     #[error("a key is due to expire at {0}")]
     NeedsTick(u64),
     /// This replica did not reach the barrier in time: read elsewhere.
@@ -37,10 +37,11 @@ pub enum ReadError {
     Io(#[from] io::Error),
 }
 
-/// A replica whose state may be older answers no reads that allow for some age: it is cut off, or far behind.
+/// A replica whose state may be older than this serves no stale reads: it is partitioned, or lags
+/// far behind.
 const STALE_AGE_MAX: Duration = Duration::from_secs(5);
-/// As many leases if these are longer: every state counts as one lease older than it looks, and voters that are far
-/// apart have long ones.
+/// The same limit in leases, if that is longer. A replica's age includes one lease, and voters that
+/// are far apart have long leases.
 const STALE_LEASES_MAX: u32 = 2;
 
 fn stale_age_max(lease: Duration) -> Duration {
@@ -54,8 +55,8 @@ fn is_of_one_row(command: &Command) -> bool {
         && command.keys().count() == 1
 }
 
-/// Rows for commands that are expected to read one row each. It refuses chunks, which must be of the
-/// same moment as their metadata row.
+/// Rows for commands that are expected to read one row each. It refuses chunks, which must be of
+/// the same moment as their metadata row.
 struct WithoutChunks {
     rows: TabletRows,
     refused: Cell<bool>,
@@ -90,8 +91,9 @@ impl Group {
         self.read_applied(commands, barrier.clock_ms)
     }
 
-    /// As [`Group::read`] at once, by the barrier of a read lease, whose clock is ahead of the leader's. None if that
-    /// could be told from a reply, since a key is due by it or a command says how much time is left; or if it fails.
+    /// Like [`Group::read`], but without waiting, at the barrier of a read lease. That barrier's
+    /// clock is ahead of the leader's. Returns `None` if the read fails, or if a reply could reveal
+    /// that clock because a key is due to expire or a command reports a relative time.
     pub fn read_leased(&self, commands: &[Command], barrier: Barrier) -> Option<Vec<Reply>> {
         let tells_time = |command: &Command| {
             let id = command.spec.id;
@@ -103,8 +105,8 @@ impl Group {
         self.read_applied(commands, barrier.clock_ms).ok()
     }
 
-    /// Whether this replica votes and does not lead, and its state is young enough for those who allow for some
-    /// age. One that does not vote may still lack most of the data.
+    /// Whether this replica is a voting follower whose state is recent enough for stale reads. A
+    /// learner may still lack most of the data.
     pub fn may_read_stale(&self) -> bool {
         let votes = matches!(self.status.borrow().role, RaftRole::Follower | RaftRole::Candidate);
         let most = stale_age_max(self.raft.settings().lease());
@@ -116,7 +118,7 @@ impl Group {
         self.read_applied(commands, 0)
     }
 
-    /// Answers reads from what is applied, at `clock_ms` or the applied clock.
+    /// Answers reads from applied state, at the later of `clock_ms` and the applied clock.
     fn read_applied(&self, commands: &[Command], clock_ms: u64) -> Result<Vec<Reply>, ReadError> {
         loop {
             let applied = self.applied();
@@ -129,7 +131,7 @@ impl Group {
             if after.tablet == applied.tablet {
                 return replies;
             }
-            // Another state was installed, and the rows that were read may be gone.
+            // A snapshot was installed during the read, so its rows may have been dropped. Retry.
         }
     }
 
@@ -139,11 +141,11 @@ impl Group {
         applied: AppliedState,
         now_ms: u64,
     ) -> Result<Vec<Reply>, ReadError> {
-        // One row is consistent with itself, and commands of a run may be read one after the other; one
-        // that reads more is read from one moment.
+        // Single-row commands need no snapshot, since a batch need not be read atomically. A
+        // command that reads several rows needs one.
         let known = self.context.synced_since(applied.since);
         if commands.iter().all(is_of_one_row) {
-            // Before the switch one row says all that there is to say of its key.
+            // Before sync is enabled, a single row holds the whole state of its key.
             let rows = TabletRows::new(&self.engine, applied.tablet);
             let rows = WithoutChunks { rows, refused: Cell::new(false) };
             let replies = self.evaluate_in(&rows, known, commands, applied, now_ms);
@@ -200,7 +202,7 @@ mod tests {
     use flotilla_raft::Settings;
 
     #[test]
-    fn a_replica_that_missed_a_heartbeat_is_young_enough_however_far_its_leader_is() {
+    fn one_missed_heartbeat_does_not_stop_stale_reads_at_any_round_trip_time() {
         for rtt_ms in [0.0, 60.0, 180.0, 358.0, 1000.0] {
             let settings = Settings::for_rtt(rtt_ms);
             let heard = Duration::from_millis(2 * settings.heartbeat_ms);

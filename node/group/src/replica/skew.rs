@@ -17,17 +17,17 @@ use std::time::{Duration, Instant};
 
 /// Fewer clocks than this cannot outvote one of them.
 const CLOCKS_MIN: usize = 3;
-/// Between two warnings of one group.
+/// The minimum interval between two warnings of one group.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What this node knows of the wall clocks of others.
+/// This node's estimates of other members' wall clocks.
 pub trait Clocks: Send + Sync {
-    /// The latest that a member's wall clock may show now, in milliseconds since 1970; none if it is
-    /// not connected or has not told yet.
+    /// An upper bound on a member's wall clock, in milliseconds since 1970. `None` if the member is
+    /// not connected or has not reported its clock yet.
     fn wall_ms_of(&self, member: &Member) -> Option<u64>;
 }
 
-/// The median of wall clocks; none of too few.
+/// The median of wall clocks, or `None` if there are too few.
 pub fn median_ms(mut clocks: Vec<u64>) -> Option<u64> {
     clocks.sort_unstable();
     clocks.get(clocks.len() / 2).filter(|_| clocks.len() >= CLOCKS_MIN).copied()
@@ -46,13 +46,13 @@ pub(crate) fn voters_clocks(status: &RaftStatus, own_ms: u64, clocks: &dyn Clock
 #[derive(Debug)]
 pub struct SkewLimit {
     max_ms: u64,
-    /// The voters' median when it was learned.
+    /// The voters' median, and when it was sampled.
     median: Option<(u64, Instant)>,
     warned: Option<Instant>,
 }
 
 impl SkewLimit {
-    /// A limit of so many milliseconds, which holds nobody back before clocks are known.
+    /// A limit of `max_ms`, which has no effect until clocks are known.
     pub fn new(max_ms: u64) -> SkewLimit {
         SkewLimit { max_ms, median: None, warned: None }
     }
@@ -62,20 +62,20 @@ impl SkewLimit {
         self.median = median_ms(clocks).map(|median| (median, now));
     }
 
-    /// How far a clock that shows `wall_ms` is ahead of the voters' median, which goes on by
-    /// monotonic time: a jump of our own clock shows at once.
+    /// How far `wall_ms` is ahead of the voters' median. The median is extrapolated with monotonic
+    /// time, so a jump of our own clock shows at once.
     pub fn ahead_ms(&self, wall_ms: u64, now: Instant) -> u64 {
         let Some((median, at)) = self.median else { return 0 };
         let passed = now.saturating_duration_since(at).as_millis();
         wall_ms.saturating_sub(median.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX)))
     }
 
-    /// What a clock that shows `wall_ms` may count as.
+    /// Caps `wall_ms` at the voters' median plus the limit.
     pub fn limited_ms(&self, wall_ms: u64, now: Instant) -> u64 {
         wall_ms - self.ahead_ms(wall_ms, now).saturating_sub(self.max_ms).min(wall_ms)
     }
 
-    /// Whether it is time to warn of it, again.
+    /// Whether another warning is due. If so, it counts as issued.
     pub fn warns(&mut self, now: Instant) -> bool {
         let due = self.warned.is_none_or(|at| now.saturating_duration_since(at) >= WARN_INTERVAL);
         if due {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_ahead_of_the_others_counts_as_theirs_and_the_limit() {
+    fn a_fast_clock_is_capped_at_the_median_plus_the_limit() {
         let now = Instant::now();
         let mut limit = SkewLimit::new(500);
         assert_eq!(limit.limited_ms(u64::MAX, now), u64::MAX, "nothing is known yet");
@@ -114,21 +114,21 @@ mod tests {
         assert_eq!(limit.ahead_ms(10_000, now), 500);
         assert_eq!(limit.limited_ms(10_000, now), 10_000, "just as much as is allowed");
         assert_eq!(limit.limited_ms(10_001, now), 10_000);
-        // Time passes for all.
+        // All clocks advance together.
         assert_eq!(limit.limited_ms(10_200, now + 200 * MS), 10_200);
-        // Ours jumps, or the others' fall back.
+        // Our clock jumps ahead, and then the others fall back.
         assert_eq!(limit.limited_ms(13_200, now + 200 * MS), 10_200);
         limit.learn(vec![10_300, 9_000, 9_100], now + 300 * MS);
         assert_eq!(limit.limited_ms(10_300, now + 300 * MS), 9_600);
-        // Behind is no harm: stamps rise by themselves.
+        // A slow clock is harmless, because HLC timestamps increase anyway.
         assert_eq!(limit.limited_ms(1, now + 300 * MS), 1);
-        // The others went away: nobody is left to say so.
+        // With too few known clocks there is no limit.
         limit.learn(vec![10_400, 9_000], now + 400 * MS);
         assert_eq!(limit.limited_ms(10_400, now + 400 * MS), 10_400);
     }
 
     #[test]
-    fn warnings_are_few() {
+    fn warnings_are_rate_limited() {
         let now = Instant::now();
         let mut limit = SkewLimit::new(500);
         assert!(limit.warns(now) && !limit.warns(now + 9_999 * MS));

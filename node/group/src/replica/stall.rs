@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
 /// How long a leader waits while it is evidently working. A disk can hang, so this is finite too.
 pub const WORKING_WAIT_MAX: Duration = Duration::from_secs(60);
-/// While the majority answers heartbeats, each so many bytes in flight add a second.
+/// While the majority answers heartbeats, the timeout allows for replication at this rate.
 const REPLICATED_BYTES_PER_SECOND: u64 = 512 << 10;
 
 /// How long the oldest entry in flight may go without an outcome.

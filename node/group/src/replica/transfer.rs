@@ -13,19 +13,20 @@ use flotilla_topology::ids::ReplicaId;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How long what is in flight may take to end, and the next leader to have it. Then it is tried anyway.
+/// How long to wait for the entries in flight to complete and reach the target. After that, the
+/// transfer is attempted anyway.
 const PAUSE_MAX: Duration = Duration::from_millis(40);
-/// Who lacks more entries than this, in its log or applied, is not waited for. Who lacks nothing may still have to
-/// apply what was committed in the last moments, since it is told of that a little later (`raft::news`).
+/// A target is refused if its log or its applied state lags by more entries than this. Even a
+/// healthy target lags a little in applying, because commit-index updates are batched.
 const NEAR_ENTRIES: u64 = 128;
 const APPLIED_VERSION: u8 = 1;
-/// How long the evaluator may take to answer: it may be at a long command. It hands over
-/// then, if that is still to be done.
+/// How long to wait for the evaluator, which may be executing a slow command. After a timeout the
+/// evaluator may still perform the transfer.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(500);
-/// Pause between two looks whether the next leader has everything.
+/// The interval between checks of whether the target has caught up.
 pub(crate) const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
 
-/// A leadership is to go to another replica.
+/// A request to transfer leadership to another replica.
 pub(crate) struct HandOver {
     pub(crate) to: ReplicaId,
     until: Instant,
@@ -33,14 +34,14 @@ pub(crate) struct HandOver {
 }
 
 impl HandOver {
-    /// From now on, and where its end is told.
+    /// A request that starts now, and the receiver of its result.
     pub(crate) fn new(to: ReplicaId) -> (HandOver, oneshot::Receiver<Result<(), ChangeError>>) {
         let (answer, told) = oneshot::channel();
         (HandOver { to, until: Instant::now() + PAUSE_MAX, answer }, told)
     }
 
-    /// Refuses if `to` lacks so much that nobody should wait for it: in its log, or of what it has `applied`,
-    /// since it serves only when it has applied what it has.
+    /// Refuses a target that lags too far to be waited for. Its `applied` index counts as well as
+    /// its log, because a new leader serves only after it has applied its log.
     pub(crate) fn check(
         status: &RaftStatus,
         to: ReplicaId,
@@ -60,19 +61,19 @@ impl HandOver {
         Ok(())
     }
 
-    /// Whether there is time to wait.
+    /// Whether the transfer may still be delayed.
     pub(crate) fn can_wait(&self) -> bool {
         Instant::now() < self.until
     }
 
-    /// Tells how it ended.
+    /// Reports the result.
     pub(crate) fn end(self, told: Result<(), ChangeError>) {
-        let _ = self.answer.send(told); // who asked may be gone
+        let _ = self.answer.send(told); // the requester may have timed out
     }
 }
 
-/// The payload of the answer to RPC kind 40, whose request is that of kind 25: up to which index the replicas
-/// of these groups have applied, in the order of the request; 0 where there is none.
+/// Encodes the answer to RPC kind 40, whose request has the format of kind 25: the applied index of
+/// each requested group, in order, or 0 if the node has no replica of it.
 pub fn encode_applied(indexes: &[u64]) -> Bytes {
     let mut out = Encoder::with_capacity(4 + 8 * indexes.len());
     out.put_u8(APPLIED_VERSION);
@@ -98,7 +99,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn who_lacks_much_is_not_waited_for() {
+    fn a_transfer_to_a_lagging_replica_is_refused() {
         let (near, far) = (ReplicaId(2), ReplicaId(3));
         let at = |index| LogId { term: 1, index };
         let status = RaftStatus {
@@ -119,6 +120,6 @@ mod tests {
         let refused = |to, applied| matches!(check(to, applied), Err(ChangeError::Refused(_)));
         assert!(refused(near, 999 - NEAR_ENTRIES), "it would have to apply first");
         assert!(refused(far, 1000));
-        assert!(refused(ReplicaId(9), 1000), "one that is not there has nothing");
+        assert!(refused(ReplicaId(9), 1000), "an unknown replica has no log");
     }
 }

@@ -32,17 +32,17 @@ const MESSAGE_AGE_MAX_MS: u64 = 60_000;
 pub(crate) const HOME_NEEDS_LEVEL_2: &str =
     "a home needs format level 2: upgrade every member of the receiving cluster";
 
-/// What a batch of another cluster comes to.
+/// The result of evaluating a batch from another cluster.
 pub(crate) enum Merge {
-    /// Nothing to write: this is the answer.
+    /// Nothing was merged, and this is the answer.
     Answer(RemoteAnswer),
-    /// It is in the open entry.
+    /// The batch was merged into the open entry.
     Entry {
-        /// Where the cursor stands once that is applied.
+        /// The cursor's position once the entry is applied.
         cursor: LogId,
-        /// Lowest stamp of the effects.
+        /// The lowest timestamp of the effects.
         first: Stamp,
-        /// Highest stamp of the effects, or the closed stamp.
+        /// The highest timestamp of the effects, or the batch's watermark if that is higher.
         last: Stamp,
     },
 }
@@ -141,7 +141,7 @@ pub(crate) fn evaluate_batch(
     Ok(Merge::Entry { cursor: next.position, first: lowest, last: highest.max(batch.closed) })
 }
 
-/// Why nothing is taken from the group that sent this batch.
+/// The reason to refuse the source group of this batch, if there is one.
 fn source_refusal(
     context: &GroupContext,
     run: &mut Run,
@@ -195,7 +195,8 @@ fn decode_messages<'b>(
     Ok(messages)
 }
 
-/// Reads effects that must all belong to the slots of this group; the reason if they do not.
+/// Decodes effects, which must all belong to this group's slots. The error is the reason to refuse
+/// them.
 pub(crate) fn decode_effects<'b>(
     context: &GroupContext,
     run: &Run,
@@ -225,7 +226,7 @@ pub(crate) fn decode_effects<'b>(
     Ok(effects)
 }
 
-/// Why this group can never take anything from there.
+/// The reason why this group cannot accept data of this origin and these slots, if there is one.
 pub(crate) fn refusal(
     context: &GroupContext,
     synced: Synced,
@@ -248,8 +249,8 @@ pub(crate) fn refusal(
     None
 }
 
-/// Joins effects into the open entry, and counts and tells what lost; what is stamped up to `seen`
-/// was here before.
+/// Merges effects into the open entry, and counts and logs the writes that lose a conflict. The
+/// group has already received all writes up to the watermarks in `seen`.
 pub(crate) fn join(
     context: &GroupContext,
     run: &mut Run,
@@ -276,7 +277,7 @@ pub(crate) fn join(
     Ok(())
 }
 
-/// The cursor once everything up to `to` is here; nothing in it goes back.
+/// Advances a cursor to `to`. Its position, watermark and version vector never decrease.
 pub(crate) fn advanced(cursor: Option<Cursor>, to: Cursor) -> Cursor {
     let Some(old) = cursor else { return to };
     let mut vector: BTreeMap<_, _> = old.vector.into_iter().collect();
@@ -293,7 +294,8 @@ pub(crate) fn advanced(cursor: Option<Cursor>, to: Cursor) -> Cursor {
     }
 }
 
-/// Keeps what a peer has acknowledged and which merge it has had, unless more is known already.
+/// Stores a peer's acknowledged position, unless a later one is stored, and the epoch of its last
+/// completed full sync.
 pub(crate) fn write_floor(run: &mut Run, rows: &dyn Rows, floor: &LinkFloor) -> io::Result<()> {
     let key = keys::link_floor(floor.peer);
     let mut view = View::new(rows, &mut run.overlay);

@@ -13,10 +13,10 @@ use flotilla_model::view::View;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 
-/// Losers that a group remembers.
+/// The number of losing writes that a group's conflict log keeps.
 pub const LOSERS_KEPT: u64 = 1_000;
 
-/// Appends losers, and drops as many of the oldest as there are too many.
+/// Appends losing writes, and evicts the oldest ones beyond the limit.
 pub(crate) fn record(view: &mut View<'_>, at: Hlc, losers: &[Loser]) -> io::Result<()> {
     if losers.is_empty() {
         return Ok(());
@@ -98,7 +98,7 @@ mod tests {
             Side { context, leader, rows: BTreeMap::new() }
         }
 
-        /// What the work becomes in the log.
+        /// Evaluates work, and returns the proposed entries.
         fn evaluate(&mut self, wall_ms: u64, work: Work) -> Vec<Entry> {
             let clock = LeaderClock { wall_ms, applied: Hlc::ZERO, now: Instant::now() };
             self.leader.evaluate(&self.rows, clock, work).unwrap();
@@ -113,7 +113,7 @@ mod tests {
             self.evaluate(wall_ms, Work::Exec { commands, answer: oneshot::channel().0 })
         }
 
-        /// A batch for `target` with what entries wrote.
+        /// A batch for `target` with the effects of these entries.
         fn batch(&self, entries: &[Entry], target: GroupId) -> RemoteBatch {
             let origin = self.context.origin;
             let ops = entries.iter().flat_map(|entry| &entry.ops);
@@ -156,7 +156,7 @@ mod tests {
         }
     }
 
-    /// Kind, loser's cluster and winner's cluster.
+    /// The kind of a conflict, the losing cluster and the winning cluster.
     fn told(reply: Reply) -> (String, i64, i64) {
         let Reply::Map(fields) = reply else { panic!("{reply:?}") };
         let field = |wanted: &'static str| {
@@ -171,9 +171,10 @@ mod tests {
         (String::from_utf8_lossy(&kind).into_owned(), lost, won)
     }
 
-    /// Both sides write one key; each merges what the other wrote, and each then knows who lost.
+    /// Two clusters write one key and merge each other's write. Both then log the same losing
+    /// write.
     #[test]
-    fn a_merge_writes_its_losers_into_its_own_entry() {
+    fn a_merge_logs_its_conflicts_in_its_own_entry() {
         let (mut east, mut west) = (Side::new(1), Side::new(2));
         let (first, second) = (east.set(1_000, "east"), west.set(1_200, "west"));
         let from_west = west.batch(&second, GroupId(1));
@@ -190,7 +191,7 @@ mod tests {
                     _ => None,
                 })
                 .collect();
-            assert_eq!(rows, [Parts::NONE.0], "one loser, and nobody ships it");
+            assert_eq!(rows, [Parts::NONE.0], "one conflict row, which is not shipped");
         }
         assert_eq!(east.conflicts(), [("replaced".to_owned(), 1, 2)]);
         assert_eq!(west.conflicts(), [("floor".to_owned(), 1, 2)]);
@@ -198,10 +199,10 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(32))]
-        /// Whatever comes, and however much of it is still in flight: the last ones are there, in
-        /// order, and no others.
+        /// The log holds exactly the latest conflicts, in order, however many entries are in
+        /// flight.
         #[test]
-        fn the_log_keeps_the_last_losers_and_no_more(
+        fn the_log_keeps_exactly_the_latest_conflicts(
             calls in prop::collection::vec((0u64..130, 1usize..6), 1..40),
         ) {
             let (mut rows, mut overlay) = (BTreeMap::<Bytes, Bytes>::new(), Overlay::new());

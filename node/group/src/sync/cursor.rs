@@ -18,22 +18,22 @@ use std::io;
 
 const CURSOR_VERSION: u8 = 1;
 
-/// The value of a cursor row. Nothing in it ever goes back.
+/// The value of a cursor row. It never moves back, unless the group discards its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
-    /// Everything of the source group up to here is merged.
+    /// The source group's log is merged up to this position.
     pub position: LogId,
-    /// Everything of the source group stamped up to here is merged.
+    /// The watermark: all writes of the source group up to this timestamp are merged.
     pub closed: Stamp,
     /// The slots of the source group.
     pub slots: SlotRange,
-    /// What the source group had of every other cluster as of `position`. The entry of its own
-    /// cluster is the id of its history instead (see `receipts`).
+    /// The source group's version vector at `position`. The entry for its own cluster holds the id
+    /// of its history instead (see `receipts`).
     pub vector: Vector,
 }
 
 impl Cursor {
-    /// Its row value.
+    /// Encodes the row value.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::with_capacity(64);
         out.put_u8(CURSOR_VERSION);
@@ -84,7 +84,7 @@ fn collect(rows: RowIter<'_>) -> io::Result<Cursors> {
     Ok(cursors)
 }
 
-/// A cursor's name: whose log it stands in.
+/// Identifies the group whose log a cursor follows.
 pub type SourceGroup = (Origin, GroupId);
 
 /// Reads a row if it is a cursor.
@@ -95,9 +95,9 @@ pub fn read_row(key: &[u8], value: &[u8]) -> Result<Option<(SourceGroup, Cursor)
     }
 }
 
-/// The closed stamp of every other cluster in a group that carries `slots`: the lowest of those of
-/// its source groups that share slots with it. A cluster some of whose slots were never heard of is
-/// left out, which means zero.
+/// The version vector of a group that owns `slots`. The watermark of each other cluster is the
+/// lowest among its groups that overlap those slots. A cluster is omitted, which means zero, if any
+/// of the slots has no cursor for it.
 pub fn closed_vector(cursors: &Cursors, slots: SlotRange) -> Vector {
     let mut newest: BTreeMap<ClusterId, Origin> = BTreeMap::new();
     for (origin, _) in cursors.keys() {
@@ -111,12 +111,13 @@ pub fn closed_vector(cursors: &Cursors, slots: SlotRange) -> Vector {
     newest.into_iter().filter_map(|(cluster, origin)| Some((cluster, closed(origin)?))).collect()
 }
 
-/// The cursors of those groups of `origin` that share slots with `slots`; none if some slot was
-/// never heard of.
+/// The cursors of the groups of `origin` that overlap `slots`, or `None` if some slot has no
+/// cursor.
 ///
-/// Groups of one namespace share no slots, and numbers only rise: of two that do the lower one was
-/// dropped with its namespace, which was made anew since. Nothing comes of it any more (see
-/// `live::refusal`), and it would hold back for ever what is said of the cluster.
+/// The groups of a namespace do not overlap, and group ids only increase. So if two groups overlap,
+/// the one with the lower id belongs to a namespace that was dropped and created again. Its cursor
+/// is ignored: it can no longer advance (see `live_set::refusal`), and would hold back the
+/// cluster's watermark forever.
 pub fn sources_of(cursors: &Cursors, origin: Origin, slots: SlotRange) -> Option<Vec<&Cursor>> {
     let of_origin = cursors.range((origin, GroupId(0))..=(origin, GroupId(u32::MAX)));
     let mut present: BTreeMap<Slot, &Cursor> = BTreeMap::new();
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_survives_its_row() {
+    fn a_cursor_row_round_trips() {
         let cursor = cursor(1, 4, 77);
         assert_eq!(Cursor::decode(&cursor.encode()).unwrap(), cursor);
         let bytes = cursor.encode();
@@ -171,10 +172,14 @@ mod tests {
     }
 
     #[test]
-    fn the_closed_stamp_is_the_lowest_of_all_sources_of_my_slots() {
+    fn the_watermark_is_the_lowest_of_all_overlapping_source_groups() {
         let mut cursors = Cursors::new();
         cursors.insert((origin(2), GroupId(1)), cursor(0, 4, 50));
-        assert_eq!(closed_vector(&cursors, SlotRange::partition(0, 2)), vec![], "half is unheard");
+        assert_eq!(
+            closed_vector(&cursors, SlotRange::partition(0, 2)),
+            vec![],
+            "half has no cursor"
+        );
         cursors.insert((origin(2), GroupId(2)), cursor(1, 4, 40));
         cursors.insert((origin(2), GroupId(3)), cursor(2, 4, 30));
         let vector = closed_vector(&cursors, SlotRange::partition(0, 2));
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_was_dropped_says_nothing_once_a_new_one_has_its_slots() {
+    fn a_dropped_group_is_ignored_once_a_new_one_has_its_slots() {
         let mut cursors = Cursors::new();
         cursors.insert((origin(2), GroupId(1)), cursor(0, 2, 20));
         cursors.insert((origin(2), GroupId(2)), cursor(1, 2, 30));
@@ -192,8 +197,8 @@ mod tests {
         cursors.insert((origin(2), GroupId(8)), cursor(1, 2, 60));
         assert_eq!(closed(&cursors), vec![(ClusterId(2), stamp(50))]);
         cursors.insert((origin(2), GroupId(9)), cursor(1, 4, 70));
-        assert_eq!(closed(&cursors), vec![], "a quarter of the third is unheard");
+        assert_eq!(closed(&cursors), vec![], "a quarter of the newest namespace has no cursor");
         cursors.insert((origin(2), GroupId(10)), cursor(0, 4, 80));
-        assert_eq!(closed(&cursors), vec![(ClusterId(2), stamp(60))], "cut otherwise");
+        assert_eq!(closed(&cursors), vec![(ClusterId(2), stamp(60))], "partitioned differently");
     }
 }

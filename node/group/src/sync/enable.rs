@@ -24,12 +24,12 @@ use flotilla_topology::ids::LogId;
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
-/// Keys that have ended and are deleted by the entry that switches sync on, at most. If there are more,
-/// the leader deletes these first and is asked again.
+/// Maximum number of expired keys that the entry which enables sync deletes. If there are more, the
+/// entry only deletes keys, and the request must be repeated.
 const ENDED_MAX: usize = 1024;
 
 impl GroupContext {
-    /// Whether the group is synced, by what stands in its rows.
+    /// Whether the group is synced, according to its rows.
     pub fn synced(&self, view: &View<'_>) -> io::Result<Synced> {
         if self.born_synced {
             return Ok(Synced::Always);
@@ -37,12 +37,12 @@ impl GroupContext {
         Ok(self.synced_since(read(view.get(&keys::single(keys::SYNCED))?)?))
     }
 
-    /// The same, of rows without anything under way.
+    /// Like [`GroupContext::synced`], for rows without an overlay.
     pub fn synced_in(&self, rows: &dyn Rows) -> io::Result<Synced> {
         self.synced(&View::new(rows, &mut Overlay::new()))
     }
 
-    /// The same, for who knows what the row says.
+    /// Like [`GroupContext::synced`], for a caller that has already read the row.
     pub fn synced_since(&self, since: Option<Stamp>) -> Synced {
         match since {
             _ if self.born_synced => Synced::Always,
@@ -53,7 +53,8 @@ impl GroupContext {
 }
 
 impl Run {
-    /// Whether the group is synced for what is evaluated next: the switch may still be under way.
+    /// Whether the next command is evaluated as synced. The entry that enables sync may still be in
+    /// flight.
     pub fn synced(&mut self, context: &GroupContext, rows: &dyn Rows) -> io::Result<Synced> {
         if let Some(known) = self.synced {
             return Ok(known);
@@ -64,8 +65,8 @@ impl Run {
     }
 }
 
-/// Switches sync on with the open entry, which has this stamp, unless it is on. It stays off if too many
-/// keys have ended and are still there: some of them are deleted.
+/// Enables sync in the open entry, whose timestamp is `stamp`, unless it is already enabled. If too
+/// many expired keys remain, this only deletes some of them.
 pub(crate) fn switch_on(
     context: &GroupContext,
     run: &mut Run,
@@ -87,8 +88,9 @@ pub(crate) fn switch_on(
     Ok(())
 }
 
-/// Where learners of a group may start whose log was purged up to `purged`. A peer's floor whose
-/// closed stamp is below the switch stands before it; who has no floor has nothing.
+/// The start positions for learners of a group whose log is purged up to `purged`. An acknowledged
+/// position is omitted if its watermark predates the entry that enabled sync. A peer without a
+/// position counts as having nothing.
 pub fn seed(mut floors: Vec<LinkFloor>, purged: LogId, synced: Synced) -> Seed {
     let since = synced.unstamped();
     let mut start = purged;

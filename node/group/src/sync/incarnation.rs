@@ -20,15 +20,15 @@ use std::collections::BTreeMap;
 use std::io;
 
 const LIFE_VERSION: u8 = 1;
-/// Other clusters: ids are 1 to 255.
+/// Maximum number of other clusters. Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 254;
 
-/// Which life it is, and what must still be merged before the group is one of the mesh again.
+/// The incarnation that a group has applied, and the full syncs that it needs to finish rejoining.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Life {
     /// The cluster incarnation.
     pub life: Incarnation,
-    /// Slots that are not yet covered with the state of a cluster.
+    /// For each cluster, the slots that still need a full sync from it.
     pub owed: BTreeMap<ClusterId, Vec<SlotRange>>,
 }
 
@@ -58,7 +58,7 @@ impl Life {
         Ok(Life { life, owed })
     }
 
-    /// What a group knows of its life; none before it was first told of other clusters.
+    /// Reads the group's row. There is none until the group has applied its first live set.
     pub fn read(view: &View<'_>) -> io::Result<Option<Life>> {
         let row = view.get(&keys::single(keys::LIFE))?;
         row.map(|value| Life::decode(&value)).transpose().map_err(io::Error::other)
@@ -68,8 +68,8 @@ impl Life {
         view.put(keys::single(keys::LIFE), self.encode(), Parts::NONE);
     }
 
-    /// Why no other cluster is given the state of a group in this life; none if it is. A replica
-    /// that lags may not have come to it yet.
+    /// The reason to refuse a sync snapshot in this incarnation, if there is one: the replica lags
+    /// and has not applied the incarnation, or the group is still rejoining.
     pub fn refuses_cut(&self, life: Incarnation) -> Option<String> {
         if flaws::has(Flaw::GivenEarly) {
             return None;
@@ -86,7 +86,7 @@ impl Life {
         })
     }
 
-    /// Whether nothing is owed.
+    /// Whether the group needs no further full sync to rejoin.
     pub fn is_whole(&self) -> bool {
         self.owed.is_empty()
     }
@@ -98,20 +98,20 @@ pub(crate) fn put_ranges(out: &mut Encoder, ranges: &[SlotRange]) {
     ranges.iter().for_each(|range| out.put_slots(*range));
 }
 
-/// Reads slot ranges: no more than there are slots.
+/// Reads slot ranges, at most as many as there are slots.
 pub(crate) fn take_ranges(from: &mut Decoder<'_>) -> Result<Vec<SlotRange>, DecodeError> {
     let count = from.count(usize::from(SLOT_COUNT), 4)?;
     (0..count).map(|_| from.slots()).collect()
 }
 
-/// Whether a group has told itself that it is in this life of its cluster.
+/// Whether the group has recorded its cluster's current incarnation.
 pub(crate) fn is_current(view: &View<'_>, context: &GroupContext) -> io::Result<bool> {
     Ok(Life::read(view)?.is_some_and(|life| life.life >= context.origin.incarnation))
 }
 
-/// Why no state is taken yet by a group that is in a later life of its cluster than it has told itself;
-/// none if it is not. It does not know yet whom it owes: what was merged before would cover nothing, and
-/// whoever sent it would not send it again.
+/// The reason to refuse full syncs while the group has not recorded its cluster's new incarnation.
+/// The group does not know yet that it is rejoining, so the full sync would drop no deleted rows,
+/// and its sender would not repeat it.
 pub(crate) fn refuses_states(
     view: &View<'_>,
     context: &GroupContext,
@@ -128,8 +128,8 @@ pub(crate) fn refuses_states(
     }))
 }
 
-/// A set of clusters is in force: a new life begins owing all live ones, and nobody is owed who is
-/// not live.
+/// Updates the row for a new live set. A new incarnation needs a full sync from every live cluster.
+/// None is needed from a cluster that is no longer live.
 pub(crate) fn follow(view: &mut View<'_>, context: &GroupContext, set: &LiveSet) -> io::Result<()> {
     let incarnation = context.origin.incarnation;
     let counts = |cluster: &ClusterId| set.live.contains(cluster) && !set.fenced.contains(cluster);
@@ -152,17 +152,17 @@ pub(crate) fn follow(view: &mut View<'_>, context: &GroupContext, set: &LiveSet)
     Ok(())
 }
 
-/// Whether the group covers its state with that of a cluster.
+/// Whether the group is rejoining and still needs a full sync from this cluster.
 pub(crate) fn covers(view: &View<'_>, cluster: ClusterId) -> io::Result<bool> {
     Ok(Life::read(view)?.is_some_and(|life| life.owed.contains_key(&cluster)))
 }
 
-/// Whether nothing is owed to anybody.
+/// Whether the group needs no further full sync to rejoin.
 pub(crate) fn is_whole(view: &View<'_>) -> io::Result<bool> {
     Ok(Life::read(view)?.is_none_or(|life| life.is_whole()))
 }
 
-/// The slots of a cut are covered.
+/// Records that the full sync of this snapshot's slots is no longer needed to rejoin.
 pub(crate) fn covered(view: &mut View<'_>, cut: &StateCut) -> io::Result<()> {
     let Some(mut life) = Life::read(view)? else { return Ok(()) };
     let Some(owed) = life.owed.get_mut(&cut.origin.cluster) else { return Ok(()) };
@@ -182,7 +182,7 @@ mod tests {
     use flotilla_topology::slot::Slot;
 
     #[test]
-    fn a_life_survives_its_row_and_slots_are_taken_away() {
+    fn the_incarnation_row_round_trips_and_slot_ranges_subtract() {
         let whole = SlotRange { first: Slot(10), last: Slot(20) };
         let owed = BTreeMap::from([(ClusterId(2), vec![whole]), (ClusterId(3), Vec::new())]);
         let life = Life { life: Incarnation(7), owed };
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(left(SlotRange::ALL), []);
     }
     #[test]
-    fn a_group_takes_no_state_before_it_knows_its_life() {
+    fn full_syncs_are_refused_until_the_new_incarnation_is_applied() {
         let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(2) };
         let (group, slots) = (GroupId(7), SlotRange::ALL);
         let context = GroupContext { group, slots, born_synced: true, origin, max_skew_ms: 0 };
@@ -206,7 +206,7 @@ mod tests {
             let rows: BTreeMap<Bytes, Bytes> = row.into_iter().collect();
             refuses_states(&View::new(&rows, &mut Overlay::new()), &context).unwrap()
         };
-        assert_eq!(refuses(None), None, "it has no state of another life");
+        assert_eq!(refuses(None), None, "a new group has no earlier incarnation");
         assert!(
             refuses(Some(1)).is_some_and(
                 |why| why.contains("incarnation 1") && why.contains("incarnation 2 yet")

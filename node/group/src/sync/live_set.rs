@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 const LIVE_VERSION: u8 = 1;
-/// Other clusters: ids are 1 to 255.
+/// Maximum number of other clusters. Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 254;
 
 /// The other clusters of the mesh.
@@ -27,19 +27,20 @@ const CLUSTERS_MAX: usize = 254;
 pub struct LiveSet {
     /// Rises with every change; an older set never replaces a newer one.
     pub version: u64,
-    /// What they have seen counts, and what they send is taken.
+    /// The clusters whose writes are accepted, and for which garbage collection waits.
     pub live: BTreeSet<ClusterId>,
-    /// Given up by the live ones: they hold back no logs, and their streams are not taken. They hold
-    /// back collection until the live ones are level: each has all of them that any has.
+    /// The fenced clusters. Their writes are refused, and no log is retained for them. They hold
+    /// back garbage collection until the live clusters have reconciled their copies of those
+    /// writes.
     pub fenced: BTreeSet<ClusterId>,
-    /// Lives that ended with a fence. What such a life holds may have been deleted and forgotten
-    /// here, so nothing of it is taken any more, whatever the cluster's standing: it comes back
-    /// in a later life, which first covers what it has with our state.
+    /// The last fenced incarnation of each cluster. It may hold data that has been deleted and
+    /// garbage-collected here, so it stays refused whatever the peer's status. The cluster rejoins
+    /// as a later incarnation, which first drops those rows.
     pub barred: BTreeMap<ClusterId, Incarnation>,
 }
 
 impl LiveSet {
-    /// Its row value.
+    /// Encodes the row value.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::with_capacity(16 + self.live.len() + self.fenced.len());
         out.put_u8(LIVE_VERSION);
@@ -77,7 +78,8 @@ impl LiveSet {
         Ok(LiveSet { version, live, fenced, barred })
     }
 
-    /// The set that comes after `known` in a group that has heard of these clusters.
+    /// Prepares this set to replace `known`: keeps the barred incarnations, and bars the latest
+    /// incarnation in `cursors` of each fenced cluster.
     pub fn after(mut self, known: Option<LiveSet>, cursors: &Cursors) -> LiveSet {
         self.barred = known.map(|known| known.barred).unwrap_or_default();
         for cluster in &self.fenced {
@@ -89,26 +91,27 @@ impl LiveSet {
         self
     }
 
-    /// Whether a cluster was given up and has not come back, be it that nobody remembers it any more.
+    /// Whether a cluster was fenced and has not rejoined, even if it has since been removed.
     pub fn gave_up(&self, cluster: ClusterId) -> bool {
         let removed = !self.live.contains(&cluster) && self.barred.contains_key(&cluster);
         removed || self.fenced.contains(&cluster)
     }
 
-    /// The clusters that are fenced, and the last of their lives that was known.
+    /// The fenced clusters, each with its last known incarnation.
     pub fn barred_now(&self) -> Vec<(ClusterId, Incarnation)> {
         let life = |cluster| self.barred.get(cluster).copied().unwrap_or_default();
         self.fenced.iter().map(|cluster| (*cluster, life(cluster))).collect()
     }
 
-    /// The set that a group goes by, if it has one.
+    /// The group's current set, if it has one.
     pub fn read(view: &View<'_>) -> io::Result<Option<LiveSet>> {
         let row = view.get(&keys::single(keys::LIVE))?;
         row.map(|value| LiveSet::decode(&value)).transpose().map_err(io::Error::other)
     }
 }
 
-/// Whether a group that carries `slots` has all that other live clusters had of each that is fenced.
+/// Whether the group that owns `slots` is reconciled: it has every write of a fenced cluster that
+/// any live cluster had.
 pub fn is_level(rows: &dyn Rows, slots: SlotRange) -> io::Result<bool> {
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
@@ -116,7 +119,8 @@ pub fn is_level(rows: &dyn Rows, slots: SlotRange) -> io::Result<bool> {
     Ok(reconcile::counting(&view, slots, &set)? == set.live)
 }
 
-/// What a group of `own` that carries `slots` knows of all clusters that count.
+/// The watermarks that decide what a group may garbage-collect: its own version vector, and those
+/// reported by the clusters in `counting`. The group owns `slots` in cluster `own`.
 pub fn stability(
     own: ClusterId,
     slots: SlotRange,
@@ -128,8 +132,8 @@ pub fn stability(
     Stability { own, heard, told: told.collect() }
 }
 
-/// What a cluster has said, in its own stream, that it has of the others: the least of what the
-/// groups have said that share slots with ours.
+/// The version vector that a cluster has reported over its own link: the minimum over its groups
+/// that overlap our slots.
 fn told_by(cluster: ClusterId, slots: SlotRange, cursors: &Cursors) -> Closed {
     let newest = cursors.keys().map(|(origin, _)| *origin).filter(|o| o.cluster == cluster).max();
     let Some(newest) = newest else { return Closed::new() };
@@ -159,7 +163,7 @@ fn combined(a: &Closed, b: &Closed) -> Closed {
     both.collect::<BTreeMap<ClusterId, Stamp>>()
 }
 
-/// Why nothing of a group that has some slots of ours is taken; none if it is.
+/// The reason to refuse data from this source group, if it is fenced or superseded.
 pub fn refusal(
     view: &View<'_>,
     source: SourceGroup,
@@ -210,7 +214,8 @@ pub(crate) fn superseded(
                 format!("{origin} is an earlier incarnation of a cluster that is known here");
             return Ok(Some(line));
         }
-        // What it sent last may have been deleted and forgotten: see `cursor::sources_of`.
+        // The old group's last writes may have been deleted and garbage-collected here: see
+        // `cursor::sources_of`.
         if Cursor::decode(&value).map_err(io::Error::other)?.slots.intersects(&slots) {
             let line = format!(
                 "source group {group} was dropped with its namespace: group {later} owns its \
@@ -233,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_live_set_survives_its_row() {
+    fn a_live_set_row_round_trips() {
         let set = LiveSet {
             version: 7,
             live: BTreeSet::from([ClusterId(2), ClusterId(9)]),
@@ -248,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_that_was_fenced_is_barred_for_good() {
+    fn a_fenced_incarnation_stays_barred() {
         let life =
             |incarnation| Origin { cluster: ClusterId(2), incarnation: Incarnation(incarnation) };
         let mut rows: BTreeMap<Bytes, Bytes> = BTreeMap::new();
@@ -268,13 +273,13 @@ mod tests {
         go_by(&mut rows, &[2], &Cursors::new());
         assert!(!taken(&rows, life(1)) && !taken(&rows, life(2)), "fenced");
         go_by(&mut rows, &[], &Cursors::new());
-        assert!(!taken(&rows, life(1)) && taken(&rows, life(2)), "back in a later life");
+        assert!(!taken(&rows, life(1)) && taken(&rows, life(2)), "rejoined as a later incarnation");
         rows.insert(keys::cursor(life(3), GroupId(7)), Bytes::new());
-        assert!(!taken(&rows, life(2)) && taken(&rows, life(3)), "an earlier life");
+        assert!(!taken(&rows, life(2)) && taken(&rows, life(3)), "an earlier incarnation");
     }
 
     #[test]
-    fn nothing_is_taken_of_a_group_whose_slots_a_new_one_has() {
+    fn a_source_group_is_refused_once_a_new_one_has_its_slots() {
         let origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(1) };
         let slots = SlotRange::partition(0, 2);
         let cursor =
@@ -292,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_has_said_what_all_its_groups_of_our_slots_have_said() {
+    fn a_peers_version_vector_is_the_minimum_of_its_overlapping_groups() {
         let mut cursors = Cursors::new();
         let origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(1) };
         for (part, seen) in [(0, 50), (1, 30), (2, 10)] {
@@ -309,6 +314,6 @@ mod tests {
         let know = stability(ClusterId(1), SlotRange::partition(0, 2), &cursors, &set.live);
         assert!(know.stable(stamp(30, 1)) && !know.stable(stamp(31, 1)));
         let know = stability(ClusterId(1), SlotRange::partition(1, 2), &cursors, &set.live);
-        assert!(!know.stable(stamp(1, 1)), "a quarter was never heard of");
+        assert!(!know.stable(stamp(1, 1)), "a quarter has no cursor");
     }
 }

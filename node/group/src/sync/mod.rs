@@ -1,5 +1,5 @@
-//! A group's part in replication between clusters: cursors, merging of remote batches, the set of live
-//! clusters, incarnations, reconciliation after a fence, and the conflict log.
+//! A group's part in replication between clusters: cursors, merging of remote batches, the set of
+//! live clusters, incarnations, reconciliation after a fence, and the conflict log.
 
 pub(crate) mod batch;
 pub mod conflict_counts;

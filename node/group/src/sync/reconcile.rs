@@ -22,10 +22,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 const LEVELLED_VERSION: u8 = 1;
-/// Groups that have told of one fenced group: they share slots with this group.
+/// Maximum number of records in a row. Each comes from a group that overlaps this group's slots.
 const TOLD_MAX: usize = 1 << 16;
 
-/// What groups of live clusters had of one group of a fenced cluster: in which slots, up to when.
+/// The watermarks that groups of live clusters had for one group of a fenced cluster, each with the
+/// slots to which it applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Levelled(pub(crate) BTreeMap<SourceGroup, (SlotRange, Stamp)>);
 
@@ -56,7 +57,8 @@ impl Levelled {
         Ok(Levelled(told))
     }
 
-    /// Up to when all of `slots` is here: in each slot what the best has, of all slots the least.
+    /// The watermark that holds for all `slots`: the minimum, over the slots, of each slot's
+    /// highest watermark.
     fn closed(&self, slots: SlotRange) -> Stamp {
         let ends = self.0.values().map(|(told, _)| told.last.0.saturating_add(1));
         let starts = self.0.values().map(|(told, _)| told.first.0);
@@ -69,8 +71,9 @@ impl Levelled {
     }
 }
 
-/// Whose states were merged since they took nothing of a fenced cluster any more: in which slots,
-/// and the last life of it that they knew, which former versions compare.
+/// The progress of reconciliation. For each pair of a fenced and a surviving cluster, it holds the
+/// slots merged from snapshots that the survivor took after the fence. It also holds the last
+/// fenced incarnation that the survivor knew, which earlier releases compare.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Levels(
     pub(crate) BTreeMap<(ClusterId, ClusterId), (Incarnation, Vec<SlotRange>)>,
@@ -114,8 +117,9 @@ impl Levels {
         view.put(keys::single(keys::LEVELS), self.encode(), Parts::NONE);
     }
 
-    /// Whether the state of `by` was merged in all of `own` since it fenced this cluster. It may know of
-    /// fewer lives than we: of one that came back and was given up again before it had reached everybody.
+    /// Whether all slots in `own` were merged from snapshots that `by` took after it fenced
+    /// `fenced`. Incarnations are not compared: a cluster may rejoin and be fenced again before
+    /// `by` learns of its new incarnation.
     fn has(&self, fenced: ClusterId, by: ClusterId, own: SlotRange) -> bool {
         let Some((_, slots)) = self.0.get(&(fenced, by)) else { return false };
         let mut left = vec![own];
@@ -126,8 +130,8 @@ impl Levels {
     }
 }
 
-/// The clusters that count for collection in a group with these slots: the live ones, and fenced ones
-/// of which another live cluster may have more than this group.
+/// The clusters for which garbage collection must wait in a group with these slots: the live ones,
+/// and fenced ones whose writes are not reconciled yet.
 pub(crate) fn counting(
     view: &View<'_>,
     own: SlotRange,
@@ -144,8 +148,9 @@ pub(crate) fn counting(
     Ok(counting)
 }
 
-/// The cut of a merge that opens, without fences that are over here: when such a cluster is fenced anew
-/// before the merge ends, the source may have more of it than is in the cut.
+/// Removes the fences that were already lifted here from the snapshot of a new full sync. If such a
+/// cluster is fenced again before the full sync ends, the source may have more of its writes than
+/// the snapshot.
 pub(crate) fn opened(view: &View<'_>, mut cut: StateCut) -> io::Result<StateCut> {
     let set = LiveSet::read(view)?.unwrap_or_default();
     let is_over = |(fenced, life): &(ClusterId, Incarnation)| {
@@ -155,8 +160,8 @@ pub(crate) fn opened(view: &View<'_>, mut cut: StateCut) -> io::Result<StateCut>
     Ok(cut)
 }
 
-/// A set of clusters is in force: what was merged because of a fence that is over counts no more, nor
-/// will what is still being merged.
+/// Updates the rows for a new live set. Once a fence is lifted, neither finished nor open full
+/// syncs count as reconciliation for that cluster.
 pub(crate) fn follow(view: &mut View<'_>, set: &LiveSet) -> io::Result<()> {
     let known = Levels::read(view)?;
     let mut levels = known.clone();
@@ -177,7 +182,7 @@ pub(crate) fn follow(view: &mut View<'_>, set: &LiveSet) -> io::Result<()> {
     Ok(())
 }
 
-/// The full state of a cut is merged: what it had of fenced clusters is here too.
+/// Records a finished full sync: this group now has the snapshot's writes of fenced clusters.
 pub(crate) fn merged(view: &mut View<'_>, own: SlotRange, cut: &StateCut) -> io::Result<()> {
     if !cut.fenced.is_empty() {
         let mut levels = Levels::read(view)?;
@@ -191,7 +196,8 @@ pub(crate) fn merged(view: &mut View<'_>, own: SlotRange, cut: &StateCut) -> io:
         levels.write(view);
     }
     let set = LiveSet::read(view)?.unwrap_or_default();
-    // Also of one that was removed here in the meantime: its last rows could never be collected.
+    // This includes clusters that have since been removed, or their last rows could never be
+    // collected.
     for heard in cut.heard.iter().filter(|heard| set.gave_up(heard.origin.cluster)) {
         let Some(wanted) = heard.slots.common(&own) else { continue };
         let Some(told) = cut.slots.common(&wanted) else { continue };
@@ -222,7 +228,7 @@ fn take(
         slots: heard.slots,
         vector: Vec::new(),
     });
-    // What the cursor itself says is true of all slots.
+    // A cursor's watermark must hold for all shared slots.
     let closed = levelled.closed(wanted);
     if closed > cursor.closed && !flaws::has(Flaw::LevelUntold) {
         crate::sync::receipts::end_history(view, (heard.origin, heard.group), &mut cursor)?;
@@ -249,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn all_slots_must_be_told_of_and_the_least_counts() {
+    fn the_reconciled_watermark_is_the_minimum_over_all_slots() {
         let mut levelled = Levelled::default();
         levelled.0.insert(by(2, 1), (SlotRange::partition(0, 2), stamp(5)));
         assert_eq!(levelled.closed(SlotRange::ALL), Stamp::ZERO, "half is missing");
@@ -258,7 +264,7 @@ mod tests {
         assert_eq!(levelled.closed(SlotRange::ALL), stamp(5));
         assert_eq!(levelled.closed(SlotRange::partition(1, 2)), stamp(9));
         levelled.0.insert(by(3, 1), (SlotRange::ALL, stamp(7)));
-        assert_eq!(levelled.closed(SlotRange::ALL), stamp(7), "the best of each slot");
+        assert_eq!(levelled.closed(SlotRange::ALL), stamp(7), "the highest of each slot");
         let mut levels = Levels::default();
         let halves = vec![SlotRange::partition(0, 2), SlotRange::partition(1, 2)];
         levels.0.insert((ClusterId(9), ClusterId(2)), (Incarnation(3), halves));
@@ -268,7 +274,7 @@ mod tests {
         assert_eq!(Levelled::decode(&levelled.encode()).unwrap(), levelled);
     }
 
-    /// The state of a half of cluster 2, which had this life of cluster 9 up to a stamp.
+    /// A snapshot of one half of cluster 2, with this incarnation and watermark of cluster 9.
     fn cut(part: u32, life: u32, closed: u64) -> StateCut {
         let (cluster, life) = (ClusterId(9), Incarnation(life));
         let origin = Origin { cluster, incarnation: life };
@@ -288,7 +294,8 @@ mod tests {
         }
     }
 
-    /// A group that has merged these cuts, with cluster 2 live and 9 given up in its second life.
+    /// The state after merging these snapshots, with cluster 2 live and cluster 9 fenced in
+    /// incarnation 2.
     fn after(cuts: &[StateCut], fenced: &[u8]) -> (BTreeSet<ClusterId>, Cursors) {
         let set = LiveSet {
             version: 1,
@@ -307,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_heard_of_the_last_life_is_level_too() {
+    fn a_survivor_that_missed_the_last_incarnation_still_reconciles() {
         let counting = |cuts: &[StateCut]| after(cuts, &[9]).0.len();
         assert_eq!(counting(&[cut(0, 1, 5)]), 2, "half is missing");
         assert_eq!(counting(&[cut(0, 1, 5), cut(1, 1, 5)]), 1);
@@ -315,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_that_outlives_a_return_levels_nothing_after_the_next_fence() {
+    fn a_full_sync_from_before_a_rejoin_does_not_reconcile_the_next_fence() {
         let set = |standing: &str| {
             let mut set = LiveSet { live: BTreeSet::from([ClusterId(2)]), ..LiveSet::default() };
             let of = if standing == "live" { &mut set.live } else { &mut set.fenced };
@@ -344,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_had_of_a_cluster_counts_after_it_was_removed() {
+    fn watermarks_of_a_removed_cluster_are_still_reconciled() {
         for fenced in [&[9][..], &[]] {
             let (_, cursors) = after(&[cut(0, 2, 5), cut(1, 2, 7)], fenced);
             let closed = cursor::closed_vector(&cursors, SlotRange::ALL);

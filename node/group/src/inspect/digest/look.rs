@@ -28,11 +28,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Buckets of one slot.
+/// Maximum number of buckets in one slot.
 pub const BUCKETS_MAX: u16 = 4096;
-/// Cells of one look.
+/// Maximum number of cells in one sample.
 pub const CELLS_MAX: usize = SLOT_COUNT as usize;
-/// Bytes of a cell, at least.
+/// The minimum encoded size of a cell.
 const CELL_BYTES_MIN: usize = 29;
 
 /// The cells to sample.
@@ -40,14 +40,15 @@ const CELL_BYTES_MIN: usize = 29;
 pub struct Cells {
     /// The slots that the cells belong to.
     pub slots: SlotRange,
-    /// Into how many buckets the keys of each slot fall; 1 means the slot as a whole.
+    /// The number of buckets into which each slot's keys are hashed. With 1, a cell is a whole
+    /// slot.
     pub buckets: u16,
-    /// Seed of the hash by which they do: with another one, other keys share a bucket.
+    /// The seed of that hash. A different seed groups the keys differently.
     pub seed: u64,
 }
 
 impl Cells {
-    /// Slots as a whole.
+    /// One cell for each slot.
     pub fn slots(slots: SlotRange) -> Cells {
         Cells { slots, buckets: 1, seed: 0 }
     }
@@ -80,14 +81,14 @@ impl Cells {
     }
 }
 
-/// Asks a group's leader for a look.
+/// Asks a group's leader for a digest sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LookRequest {
     /// The group.
     pub group: GroupId,
     /// As for [`super::DigestRequest`].
     pub at_ms: u64,
-    /// At what; the answer is cut to the slots of the group.
+    /// The cells to sample. Those outside the group's slots are ignored.
     pub cells: Cells,
 }
 
@@ -104,29 +105,29 @@ impl LookRequest {
     }
 }
 
-/// What a cell held. The default is what an empty one holds.
+/// The digests of one cell. The default describes an empty cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cell {
-    /// Sum of the hashes of what is visible.
+    /// The sum of the digests of the visible keys.
     pub sum: u128,
     /// How many keys are visible.
     pub keys: u64,
-    /// State digest: changes with every row that is written, also with one that hides others.
+    /// The state digest, which changes with every written row, including tombstones.
     pub state: u64,
-    /// How many rows there are, hidden ones too.
+    /// The number of rows, including hidden ones.
     pub rows: u64,
 }
 
-/// What a group showed.
+/// A digest sample of one group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Look {
-    /// The group's clock: no stamp in it is above, and all that it issues later are.
+    /// The group's clock. No timestamp in the sample is above it, and all later local ones are.
     pub clock: Hlc,
-    /// The other clusters that the group goes by.
+    /// The clusters in the group's live set.
     pub live: BTreeSet<ClusterId>,
     /// Its version vector.
     pub vector: Vector,
-    /// Why the group may lack writes although its vector covers them; none if it may not.
+    /// The reason why the group may lack writes that its version vector covers, if there is one.
     pub unsettled: Option<String>,
     /// Cells that hold anything, by slot and bucket.
     pub cells: BTreeMap<(Slot, u16), Cell>,
@@ -170,7 +171,7 @@ impl Outcome for Look {
 }
 
 impl Group {
-    /// Looks at applied state at a group time, if this replica leads.
+    /// Samples applied state at a group time, if this replica leads.
     pub async fn look(self: Arc<Group>, request: LookRequest) -> Answer<Look> {
         if let Err(answer) = self.reach(request.at_ms).await {
             return answer;
@@ -298,7 +299,7 @@ mod tests {
         look(&context(), rows, &meta, &request).unwrap().cells
     }
 
-    /// What was written and deleted again is not visible, and yet the cell has changed.
+    /// A key that was written and deleted is not visible, but changes the cell's state digest.
     #[test]
     fn a_write_shows_in_the_state_even_when_nothing_of_it_is_visible() {
         let one: &[&str] = &["SET", "a{t}", "v"];
@@ -311,9 +312,9 @@ mod tests {
         assert_ne!(before.state, after.state);
     }
 
-    /// Buckets are the slot cut into pieces.
+    /// The buckets partition the slot.
     #[test]
-    fn buckets_are_together_what_the_slot_is() {
+    fn bucket_digests_add_up_to_the_slot_digest() {
         let names: Vec<String> = (0..50).map(|n| format!("k{n}{{t}}")).collect();
         let commands: Vec<Vec<&str>> = names.iter().map(|name| vec!["SET", name, "v"]).collect();
         let commands: Vec<&[&str]> = commands.iter().map(Vec::as_slice).collect();
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_survives_the_wire_and_is_bounded() {
+    fn a_digest_sample_round_trips_and_is_bounded() {
         let cell = Cell { sum: u128::MAX - 1, keys: 3, state: 9, rows: 300 };
         let look = Look {
             clock: Hlc(99),

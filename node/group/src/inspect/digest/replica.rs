@@ -19,12 +19,13 @@ const SEEDS: [u64; 2] = [0x5265_706C, 0x6963_6173];
 /// No row kind is this high.
 const KINDS_END: u8 = 0xFF;
 
-/// What a replica is at its applied position.
+/// The digest of a replica at its applied position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplicaState {
     /// The position.
     pub at: LogId,
-    /// The digest: of rows in order, the group's clock, its fence and its highest own stamp.
+    /// The digest of the rows in order, the group's clock, its sequence guard and its highest local
+    /// timestamp.
     pub sum: u128,
     /// How many rows there are.
     pub rows: u64,
@@ -96,13 +97,13 @@ mod tests {
     }
 
     #[test]
-    fn whatever_replicas_hold_differently_shows() {
+    fn any_difference_between_replicas_changes_the_digest() {
         let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
         let (head, loser) = (keys::head(Slot(1), b"k"), keys::loser(0));
         let one = rows(&[(head.clone(), b"ab"), (loser.clone(), b"c")]);
         let state = replica_state(&one, &meta).unwrap();
         assert_eq!(state.rows, 2);
-        // Where it stands on its node, and as whom, is local.
+        // The tablet and the replica id are local, so they do not affect the digest.
         let elsewhere = GroupMeta::new(TabletId(9), ReplicaId(2));
         assert_eq!(sum(&one.clone(), &elsewhere), state.sum);
         for other in [

@@ -21,27 +21,27 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// Clients that wait in a group at a time.
+/// Maximum number of blocked clients in a group.
 pub const WAITERS_MAX: usize = 8192;
-/// Bytes that all of them together take, about.
+/// Approximate memory limit for all blocked clients of a group.
 pub const ROOM_BYTES_MAX: usize = 64 << 20;
-/// After so long without a pop the next client is woken.
+/// How long a woken client has to pop before the next client is woken.
 pub const NEXT_AFTER: Duration = Duration::from_millis(20);
 
-/// What a client takes besides its keys, about.
+/// Estimated memory of a blocked client, excluding its keys.
 const WAITER_BYTES: usize = 384;
-/// What each of its keys takes besides its name, about: there may be one client for each.
+/// Estimated memory of each of its keys, excluding the name, if no other client waits for the key.
 const KEY_BYTES: usize = 384;
 
-/// Numbers a client within its room.
+/// Identifies a client within its wait queue.
 pub type WaiterId = u64;
 
-/// When a client began to wait, in microseconds since the room was opened. It may be before that.
+/// When a client began to wait, in microseconds since the queue was first used. May be negative.
 pub(super) type Began = i64;
 
 struct Waiter {
     names: Vec<Bytes>,
-    /// For each name, if the type is stream.
+    /// One condition for each name, if the client waits for streams.
     conditions: Vec<StreamWait>,
     ty: Type,
     began: Began,
@@ -50,13 +50,13 @@ struct Waiter {
     answer: oneshot::Sender<Told>,
 }
 
-/// All who wait for one key.
+/// The clients that are blocked on one key.
 #[derive(Default)]
 struct Line {
     key: Bytes,
-    /// By type, and then the most senior first.
+    /// Ordered by type, and then with the longest waiting first.
     waiting: BTreeSet<(u8, Began, WaiterId)>,
-    /// Somebody was woken, and has until then.
+    /// The deadline by which the client that was woken last must pop.
     woken_until: Option<Instant>,
     /// The clients that wait for a stream.
     readers: Readers,
@@ -81,11 +81,11 @@ pub struct Room {
     next: WaiterId,
     bytes: usize,
     waiters: HashMap<WaiterId, Waiter>,
-    /// By the key's name; the overlay knows the same names.
+    /// Indexed by the key's name. The overlay's `Waited` holds the same names.
     lines: HashMap<Bytes, Line>,
-    /// When polls end.
+    /// When each poll times out.
     ends: BTreeSet<(Instant, WaiterId)>,
-    /// When the next one is woken.
+    /// When the next client of each key is woken, unless the previous one pops first.
     lapses: BTreeSet<(Instant, Bytes)>,
     turns: u64,
     /// Keys that are no longer held and must be served, by turn. Empty between calls.
@@ -93,8 +93,8 @@ pub struct Room {
 }
 
 impl Room {
-    /// Lets a client in: its number, and the names of its keys, which must be looked at now. None if
-    /// there is no room, which it is told.
+    /// Queues a client. Returns its id and the names of its keys, which the caller must check now.
+    /// If the queue is full, answers the client and returns `None`.
     pub fn enter(
         &mut self,
         wait: Wait,
@@ -111,7 +111,7 @@ impl Room {
             self.serve_released(now, waited);
         }
         if !fits(self) {
-            let _ = answer.send(Told::Full); // or it is gone
+            let _ = answer.send(Told::Full); // the client may have disconnected
             return None;
         }
         let Some((keys, conditions)) = wait.split() else {
@@ -147,13 +147,13 @@ impl Room {
         self.waiters.contains_key(&id)
     }
 
-    /// The key of that name, if somebody waits for it or was woken by it.
+    /// The key with this name, if a client is blocked on it or has just been woken for it.
     pub fn key(&self, name: &Bytes) -> Option<Bytes> {
         self.lines.get(name).map(|line| line.key.clone())
     }
 
-    /// A key was looked at: it is `there` with that type, or not. `popped`: a waiting command has
-    /// just popped from it.
+    /// Updates the state of a key, and wakes its next client if possible. `there` is the key's type
+    /// if it exists. `popped` is true if a blocking command has just popped from it.
     pub fn seen(
         &mut self,
         name: &Bytes,
@@ -171,7 +171,8 @@ impl Room {
         Some(line.readers.groups())
     }
 
-    /// Removes the clients of XREAD that wait after an ID below `last_entry`. The caller wakes them.
+    /// Removes the clients of XREAD that wait after an ID below `last_entry`. The caller wakes
+    /// them.
     pub fn take_readers(
         &mut self,
         name: &Bytes,
@@ -212,7 +213,7 @@ impl Room {
         self.serve_released(now, waited);
     }
 
-    /// Wakes the next client of a key, unless one is on its way or the key is held.
+    /// Wakes the next client of a key, unless a woken client has yet to pop or the key is held.
     fn serve(&mut self, name: &Bytes, now: Instant, waited: &mut Waited) {
         while let Some(line) = self.lines.get_mut(name) {
             self.released.append(&mut line.holds);
@@ -243,7 +244,7 @@ impl Room {
         self.waiters.get(&id)?.names.iter().find(is_earlier).cloned()
     }
 
-    /// This ends because a key holds only keys of later turns.
+    /// Serves the released keys. The loop terminates because a key holds only keys of later turns.
     fn serve_released(&mut self, now: Instant, waited: &mut Waited) {
         while let Some((turn, name)) = self.released.pop_first() {
             let ready = self.lines.get(&name).and_then(|line| line.ready);
@@ -253,19 +254,19 @@ impl Room {
         }
     }
 
-    /// When [`Room::pass`] has something to do.
+    /// When [`Room::pass`] must be called next.
     pub fn due(&self) -> Option<Instant> {
         let end = self.ends.first().map(|(at, _)| *at);
         let lapse = self.lapses.first().map(|(at, _)| *at);
         end.into_iter().chain(lapse).min()
     }
 
-    /// Tells those whose time is up. Gives the names of the keys that must be looked at again, since
-    /// nobody came who was woken.
+    /// Answers the polls that have timed out. Returns the names of the keys that must be checked
+    /// again, because their woken client has not popped in time.
     pub fn pass(&mut self, now: Instant, waited: &mut Waited) -> Vec<Bytes> {
         while let Some((_, id)) = self.ends.first().filter(|(at, _)| *at <= now).copied() {
             if let Some(waiter) = self.leave(id, waited) {
-                let _ = waiter.answer.send(Told::Nothing); // or it is gone
+                let _ = waiter.answer.send(Told::Nothing); // the client may have disconnected
             }
         }
         let mut again = Vec::new();
@@ -278,10 +279,10 @@ impl Room {
         again
     }
 
-    /// Wakes a client and gives it [`NEXT_AFTER`] to come. False if it has disconnected.
+    /// Wakes a client and gives it [`NEXT_AFTER`] to pop. Returns false if it has disconnected.
     fn wake(&mut self, id: WaiterId, name: &Bytes, now: Instant, waited: &mut Waited) -> bool {
         let Some(key) = self.key(name) else { return false };
-        // The line stays open: it is the caller's.
+        // This key's queue is kept even if it is empty now, because the caller still uses it.
         let Some(waiter) = self.take(id) else { return false };
         for other in waiter.names.iter().filter(|other| *other != name) {
             self.close(other, waited);
@@ -300,7 +301,7 @@ impl Room {
         Some(waiter)
     }
 
-    /// Takes a client out of all its lines, which may be empty now.
+    /// Removes a client from the queues of all its keys, without dropping queues that become empty.
     fn take(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.waiters.remove(&id)?;
         self.bytes -= waiter.bytes;
@@ -315,7 +316,7 @@ impl Room {
         Some(waiter)
     }
 
-    /// Nobody is on the way any more who was woken by a key.
+    /// Stops waiting for the client that was woken for this key.
     fn lapse(&mut self, name: &Bytes) {
         if let Some(line) = self.lines.get_mut(name)
             && let Some(until) = line.woken_until.take()
@@ -324,7 +325,7 @@ impl Room {
         }
     }
 
-    /// Forgets a line that nobody stands in.
+    /// Drops a key's queue if it has neither a blocked nor a woken client.
     fn close(&mut self, name: &Bytes, waited: &mut Waited) {
         let empty = |line: &Line| {
             line.waiting.is_empty() && line.readers.is_empty() && line.woken_until.is_none()
@@ -337,7 +338,7 @@ impl Room {
         }
     }
 
-    /// Lets those out who are gone.
+    /// Removes the clients that have disconnected.
     fn sweep(&mut self, waited: &mut Waited) {
         let gone = |(id, waiter): (&WaiterId, &Waiter)| waiter.answer.is_closed().then_some(*id);
         let gone: Vec<WaiterId> = self.waiters.iter().filter_map(gone).collect();
@@ -349,7 +350,8 @@ impl Room {
 
 #[cfg(test)]
 impl Room {
-    /// Clients, lines, deadlines of both kinds and bytes: all zero when everybody has left.
+    /// The numbers of clients, keys, deadlines of both kinds, and bytes. All are zero in an empty
+    /// queue.
     pub fn sizes(&self) -> [usize; 5] {
         let lapses = self.lapses.len();
         [self.waiters.len(), self.lines.len(), self.ends.len(), lapses, self.bytes]

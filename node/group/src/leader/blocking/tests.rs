@@ -24,7 +24,7 @@ fn ready(name: &str) -> Result<Told, oneshot::error::TryRecvError> {
     Ok(Told::Ready(key(name)))
 }
 
-/// A room whose clock is set by hand.
+/// A wait queue with a manual clock.
 struct Rig {
     room: Room,
     waited: Waited,
@@ -51,7 +51,7 @@ impl Rig {
         self.room.seen(&name, there, popped, self.now, &mut self.waited);
     }
 
-    /// Lets time pass; the names that must be looked at.
+    /// Advances the clock, and returns the names of the keys that must be checked again.
     fn pass(&mut self, time: Duration) -> Vec<Bytes> {
         self.now += time;
         self.room.pass(self.now, &mut self.waited)
@@ -63,10 +63,10 @@ fn count_ready(told: &mut [oneshot::Receiver<Told>]) -> Vec<bool> {
 }
 
 #[test]
-fn who_has_waited_longest_is_first_whenever_it_asked() {
+fn the_longest_waiting_client_is_woken_first_whenever_it_polled() {
     let mut rig = Rig::new();
     let mut told: Vec<_> = [10, 500, 70_000, 0].map(|ms| rig.lists("k", ms)).into();
-    rig.now += 300 * MS; // who comes now has waited longer than two of them
+    rig.now += 300 * MS; // the next client has waited longer than two of these
     told.push(rig.lists("k", 450));
     let mut order = Vec::new();
     for _ in 0..5 {
@@ -80,12 +80,12 @@ fn who_has_waited_longest_is_first_whenever_it_asked() {
 }
 
 #[test]
-fn the_next_one_is_woken_by_a_pop_or_when_the_first_did_not_come() {
+fn the_next_client_is_woken_after_a_pop_or_a_timeout() {
     let mut rig = Rig::new();
     let mut told: Vec<_> = [3, 2, 1].map(|ms| rig.lists("k", ms)).into();
     rig.seen("k", LIST, false);
     assert_eq!(count_ready(&mut told), [true, false, false]);
-    // More is pushed while the first one is on its way.
+    // Another push arrives before the first client has popped.
     rig.seen("k", LIST, false);
     assert_eq!(count_ready(&mut told), [false, false, false]);
     rig.seen("k", LIST, true);
@@ -102,7 +102,7 @@ fn the_next_one_is_woken_by_a_pop_or_when_the_first_did_not_come() {
 }
 
 #[test]
-fn what_was_taken_by_others_wakes_nobody_and_holds_nobody_up() {
+fn an_element_that_another_client_pops_neither_wakes_nor_delays_blocked_clients() {
     let mut rig = Rig::new();
     let mut told: Vec<_> = [2, 1].map(|ms| rig.lists("k", ms)).into();
     rig.seen("k", LIST, false);
@@ -111,7 +111,7 @@ fn what_was_taken_by_others_wakes_nobody_and_holds_nobody_up() {
     assert_eq!(count_ready(&mut told), [false, false]);
     rig.seen("k", LIST, false);
     assert_eq!(count_ready(&mut told), [false, true]);
-    // Who comes while another one is on its way waits for what that leaves.
+    // A client that arrives while another has been woken waits until that one has popped.
     let mut late = rig.lists("k", 0);
     rig.seen("k", LIST, false);
     assert!(late.try_recv().is_err());
@@ -120,7 +120,7 @@ fn what_was_taken_by_others_wakes_nobody_and_holds_nobody_up() {
 }
 
 #[test]
-fn types_and_keys_have_lines_of_their_own() {
+fn each_key_and_type_has_its_own_queue() {
     let mut rig = Rig::new();
     let mut zset = rig.enter(poll("k", Type::SortedSet, 900));
     let mut both = rig.lists("j k", 5);
@@ -129,7 +129,7 @@ fn types_and_keys_have_lines_of_their_own() {
     rig.seen("k", Some(Type::Hash), false);
     assert!(zset.try_recv().is_err() && both.try_recv().is_err());
     rig.seen("k", LIST, false);
-    assert_eq!(both.try_recv(), ready("k"), "the key that came, not the first one");
+    assert_eq!(both.try_recv(), ready("k"), "the key that exists, not the first one");
     rig.seen("j", LIST, false);
     assert!(one.try_recv().is_err() && zset.try_recv().is_err());
     rig.seen("k", Some(Type::SortedSet), true);
@@ -139,7 +139,7 @@ fn types_and_keys_have_lines_of_their_own() {
 }
 
 #[test]
-fn a_poll_ends_in_time_and_who_is_gone_is_passed_over() {
+fn polls_time_out_and_disconnected_clients_are_skipped() {
     let mut rig = Rig::new();
     let mut short = rig.enter(Wait { max: 5 * MS, ..poll("k", Type::List, 9) });
     let gone = rig.lists("k", 8);
@@ -149,7 +149,7 @@ fn a_poll_ends_in_time_and_who_is_gone_is_passed_over() {
     assert_eq!(short.try_recv(), Ok(Told::Nothing));
     drop(gone);
     rig.seen("k", LIST, false);
-    assert_eq!(there.try_recv(), ready("k"), "no time is lost with who cannot be told");
+    assert_eq!(there.try_recv(), ready("k"), "a disconnected client causes no delay");
     let mut last = rig.lists("k", 0);
     rig.pass(WAIT_MAX - MS);
     assert!(last.try_recv().is_err());
@@ -159,12 +159,12 @@ fn a_poll_ends_in_time_and_who_is_gone_is_passed_over() {
 }
 
 #[test]
-fn the_room_is_bounded_by_clients_and_by_bytes() {
+fn the_wait_queue_is_bounded_by_clients_and_by_bytes() {
     let mut rig = Rig::new();
     let mut told: Vec<_> = (0..WAITERS_MAX).map(|_| rig.lists("k", 0)).collect();
     assert_eq!(rig.lists("k", 9).try_recv(), Ok(Told::Full));
     told.truncate(WAITERS_MAX / 2);
-    assert!(rig.lists("k", 9).try_recv().is_err(), "those who are gone have left");
+    assert!(rig.lists("k", 9).try_recv().is_err(), "disconnected clients were removed");
     assert_eq!(rig.room.sizes()[0], WAITERS_MAX / 2 + 1);
     drop(told);
 
@@ -186,10 +186,10 @@ fn the_room_is_bounded_by_clients_and_by_bytes() {
     assert_eq!(rig.room.sizes(), [0; 5]);
 }
 
-/// Whatever happens in whatever order: everybody is told once at most, by a key and type that it waits
-/// for; nobody is left behind; and the overlay knows the same keys as the room.
+/// Under random operations, each client is answered at most once and only for one of its keys, no
+/// client stays queued, and the overlay tracks the same keys as the queue.
 #[test]
-fn nobody_is_told_twice_and_nothing_is_left() {
+fn no_client_is_answered_twice_and_nothing_leaks() {
     let mut state = 7u64;
     let mut roll = |sides: u64| {
         state ^= state << 13;
@@ -231,7 +231,7 @@ fn nobody_is_told_twice_and_nothing_is_left() {
                     false
                 }
                 Err(oneshot::error::TryRecvError::Empty) => true,
-                Err(error) => panic!("dropped without a word: {error}"),
+                Err(error) => panic!("dropped without an answer: {error}"),
             });
             let [waiters, lines, ends, ..] = rig.room.sizes();
             assert_eq!(waiters, ends);
@@ -262,7 +262,7 @@ impl Solo {
 }
 
 #[test]
-fn what_is_there_is_told_at_once_and_what_comes_when_it_comes() {
+fn a_poll_is_answered_as_soon_as_its_key_exists() {
     for synced in [true, false] {
         let mut solo = Solo::new(synced);
         solo.run("RPUSH l x");
@@ -280,7 +280,7 @@ fn what_is_there_is_told_at_once_and_what_comes_when_it_comes() {
 }
 
 #[test]
-fn every_way_in_which_a_list_can_appear_wakes() {
+fn every_command_that_creates_a_list_wakes_a_client() {
     for (before, line) in [
         ("DEL l", "LPUSH l x"),
         ("RPUSH m x", "LMOVE m l LEFT LEFT"),
@@ -307,17 +307,17 @@ fn every_way_in_which_a_list_can_appear_wakes() {
 }
 
 #[test]
-fn a_transaction_wakes_by_what_it_leaves() {
+fn only_the_final_state_of_a_transaction_wakes_clients() {
     let mut solo = Solo::new(true);
     let mut told = solo.lists("l j", 0);
     solo.transact(vec![], &["RPUSH l x", "LPOP l"]);
     assert!(told.try_recv().is_err());
     solo.transact(vec![], &["RPUSH l x", "RPUSH j x", "LPOP nokey"]);
-    assert_eq!(told.try_recv(), ready("l"), "what was touched first");
+    assert_eq!(told.try_recv(), ready("l"), "the key that was written first");
 }
 
 #[test]
-fn what_another_cluster_pushes_wakes() {
+fn a_push_from_another_cluster_wakes_a_client() {
     let mut west = Solo::new(true);
     west.run("RPUSH l x");
     let effects = west.shipped(west.log.last().unwrap());
@@ -335,11 +335,11 @@ fn each_element_wakes_one_and_each_pop_the_next() {
     solo.run("RPUSH l a b");
     assert_eq!(count_ready(&mut told), [true, false, false]);
     solo.run("RPUSH l c");
-    assert_eq!(count_ready(&mut told), [false; 3], "the first one is on its way");
+    assert_eq!(count_ready(&mut told), [false; 3], "the first client has yet to pop");
     assert!(solo.run("BLPOP l 0").contains("b\"a\""));
     assert_eq!(count_ready(&mut told), [false, false, true]);
     solo.pass(NEXT_AFTER);
-    assert_eq!(count_ready(&mut told), [false, true, false], "it did not come");
+    assert_eq!(count_ready(&mut told), [false, true, false], "the woken client did not pop");
     assert!(solo.run("BLPOP l 0").contains("b\"b\""));
     assert!(solo.run("BLPOP l 0").contains("b\"c\""));
     let mut last = solo.lists("l", 0);
@@ -348,7 +348,7 @@ fn each_element_wakes_one_and_each_pop_the_next() {
 }
 
 #[test]
-fn a_key_that_has_ended_is_not_there() {
+fn an_expired_key_wakes_no_client() {
     let mut solo = Solo::new(true);
     solo.run("RPUSH l x");
     solo.run("PEXPIRE l 50");
@@ -361,7 +361,7 @@ fn a_key_that_has_ended_is_not_there() {
 }
 
 #[test]
-fn a_leader_that_leads_no_more_lets_go_of_all() {
+fn a_deposed_leader_drops_all_polls() {
     let mut solo = Solo::new(true);
     let mut told = solo.lists("l", 0);
     solo.restart();
@@ -373,7 +373,7 @@ fn a_leader_that_leads_no_more_lets_go_of_all() {
 }
 
 #[test]
-fn polls_survive_the_wire_and_long_ones_do_not() {
+fn polls_round_trip_and_those_beyond_the_limits_are_refused() {
     let request = WaitRequest { group: GroupId(4), wait: poll("a b", Type::SortedSet, 1234) };
     let bytes = request.encode();
     assert_eq!(WaitRequest::decode(&bytes).unwrap(), request);

@@ -28,7 +28,7 @@ pub(super) struct Commands<'a> {
     /// `None` if the caller may do anything.
     pub(super) rights: Option<Rights>,
     pub(super) may_write: bool,
-    /// Why the host ended the call: the client's error, or rows that could not be read.
+    /// Why the host aborted the call: an error for the client, or a failed read.
     pub(super) end: Option<io::Result<Reply>>,
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 const NOTHING: &str = "*-1";
 
 #[test]
-fn a_transaction_is_one_entry_of_consecutive_stamps_and_ships_as_such() {
+fn a_transaction_has_consecutive_timestamps_and_ships_as_one_entry() {
     let mut solo = Solo::new(true);
     solo.line("SET other 1");
     let lines = ["SET a 1", "INCR a", "HSET h f v", "INCR h", "DEL a", "SET a 3", "GET a"];
@@ -20,12 +20,12 @@ fn a_transaction_is_one_entry_of_consecutive_stamps_and_ships_as_such() {
     let [_, entry] = &solo.log[..] else { panic!("one entry: {:?}", solo.log) };
     let header = &entry.header;
     let between = header.last.hlc.0 - header.first.hlc.0;
-    // Six commands that may write; the one that was refused has used its stamp up.
+    // Six commands may write. The one that failed has used a timestamp too.
     assert_eq!(between, 5, "{header:?}");
     let effects = solo.shipped(entry);
-    assert_eq!(effects.len(), 3, "the heads of a and h, and a field: {effects:?}");
+    assert_eq!(effects.len(), 3, "the metadata of a and h, and a field: {effects:?}");
 
-    // Another cluster has it all, and in one entry too.
+    // Another cluster merges all of it in one entry too.
     let mut other = Solo::new(true);
     let before = other.log.len();
     other.merge(0, &effects);
@@ -77,7 +77,7 @@ fn a_transaction_that_is_too_large_writes_nothing() {
     }
 }
 
-/// One command cannot be split, and what is done need not be refused for its time.
+/// A single command cannot be split, and refusing a finished transaction would save no time.
 #[test]
 fn a_transaction_is_refused_for_its_time_only_while_commands_are_left() {
     let mut solo = Solo::new(true);
@@ -96,7 +96,7 @@ fn a_transaction_is_refused_for_its_time_only_while_commands_are_left() {
 }
 
 #[test]
-fn a_watched_key_that_was_written_lets_nothing_be_carried_out() {
+fn a_write_to_a_watched_key_aborts_the_transaction() {
     for synced in [true, false] {
         let mut solo = Solo::new(synced);
         for write in [
@@ -118,7 +118,7 @@ fn a_watched_key_that_was_written_lets_nothing_be_carried_out() {
             solo.line(write);
             assert_eq!(solo.transact(watches, &["SET k mine"]), NOTHING, "{synced} {write}");
         }
-        // What changes nothing is no change, and neither is another key.
+        // Neither a write without effect nor a write to another key breaks the watch.
         let watches = solo.watches("k h n");
         for line in ["SET other 1", "SETNX h x", "HDEL h nofield", "DEL k", "GET k", "PERSIST h"] {
             solo.line(line);
@@ -129,11 +129,11 @@ fn a_watched_key_that_was_written_lets_nothing_be_carried_out() {
 }
 
 #[test]
-fn a_write_in_the_open_entry_counts_and_so_does_one_that_never_lands() {
+fn a_write_in_the_open_entry_or_a_new_proposer_breaks_a_watch() {
     let mut solo = Solo::new(true);
     solo.line("SET k 0");
     let watches = solo.watches("k");
-    // Two transactions of two connections meet in one entry: one of them is first.
+    // Two connections' transactions share one entry, and only the first one succeeds.
     let (mut one, mut two) = (
         solo.begin(Ask::Transact(multi(watches.clone(), &["SET k 1"]))),
         solo.begin(Ask::Transact(multi(watches, &["SET k 2"]))),
@@ -146,13 +146,13 @@ fn a_write_in_the_open_entry_counts_and_so_does_one_that_never_lands() {
 
     let watches = solo.watches("k");
     solo.restart();
-    assert_eq!(solo.transact(watches, &["SET k 3"]), NOTHING, "another run cannot tell");
+    assert_eq!(solo.transact(watches, &["SET k 3"]), NOTHING, "a new proposer has no watches");
     let later = solo.watches("k");
     assert_eq!(solo.transact(later, &["SET k 4"]), "*1 +OK");
 }
 
 #[test]
-fn whoever_watches_reads_everything_that_was_written_before() {
+fn watch_is_answered_only_after_earlier_writes_are_applied() {
     let mut solo = Solo::new(true);
     solo.submit(Work::Exec { commands: vec![command("SET k 1")], answer: oneshot::channel().0 });
     let mut outcomes = solo.begin(Ask::Watch(vec![Bytes::from_static(b"k")]));
@@ -163,7 +163,7 @@ fn whoever_watches_reads_everything_that_was_written_before() {
 }
 
 #[test]
-fn a_merge_of_another_cluster_changes_what_it_writes() {
+fn a_remote_write_breaks_only_the_watches_of_its_keys() {
     let mut there = Solo::new(true);
     there.wall_ms += 100;
     there.line("SET k theirs");
@@ -183,7 +183,7 @@ fn a_merge_of_another_cluster_changes_what_it_writes() {
 }
 
 #[test]
-fn a_watched_key_that_ends_has_changed_and_one_that_had_ended_has_not() {
+fn expiry_breaks_a_watch_unless_the_key_had_already_expired() {
     for synced in [true, false] {
         let mut solo = Solo::new(synced);
         solo.line("SET k v PXAT 5000");
@@ -199,7 +199,7 @@ fn a_watched_key_that_ends_has_changed_and_one_that_had_ended_has_not() {
 }
 
 #[test]
-fn cleaning_does_not_break_watches_of_other_keys() {
+fn maintenance_does_not_break_watches_of_other_keys() {
     let mut solo = Solo::new(false);
     solo.line("SET ends v PXAT 2000");
     solo.line("HSET h f v");
@@ -209,7 +209,7 @@ fn cleaning_does_not_break_watches_of_other_keys() {
     solo.leader.housekeep(&solo.rows, clock).unwrap();
     solo.land();
     let left = solo.rows.keys().filter(|row| row[0] == keys::HEAD).count();
-    assert_eq!(left, 1, "what had ended is gone");
+    assert_eq!(left, 1, "the expired key was deleted");
     assert_eq!(solo.transact(watches.clone(), &["HLEN h"]), "*1 :1");
     let long = Duration::from_secs(1201);
     for _ in 0..2 {
@@ -218,11 +218,11 @@ fn cleaning_does_not_break_watches_of_other_keys() {
         solo.leader.housekeep(&solo.rows, clock).unwrap();
         solo.land();
     }
-    assert_eq!(solo.transact(watches, &["HLEN h"]), NOTHING, "nobody watches for so long");
+    assert_eq!(solo.transact(watches, &["HLEN h"]), NOTHING, "the watch has timed out");
 }
 
 #[test]
-fn txn_carries_out_one_list_or_the_other() {
+fn txn_executes_the_branch_that_its_conditions_select() {
     for synced in [true, false] {
         let mut solo = Solo::new(synced);
         solo.line("SET stock m");
@@ -263,6 +263,6 @@ fn txn_carries_out_one_list_or_the_other() {
         let wrong = "-WRONGTYPE Operation against a key holding the wrong kind of value";
         assert_eq!(solo.txn("TXN IF h EQ v THEN 3 SET t no"), wrong);
         assert_eq!(solo.txn("TXN IF stock EQ no THEN 3 SET t no"), "*2 :0 *0");
-        assert_eq!(solo.log.len(), entries, "nothing is carried out");
+        assert_eq!(solo.log.len(), entries, "nothing is executed");
     }
 }

@@ -26,7 +26,7 @@ pub struct Definitions {
 pub enum Step {
     /// Creates an archive's hold at index 0, or moves the existing one.
     Hold(Hold),
-    /// Removes the hold of an archive, or only looks whether there is one.
+    /// Removes the hold of an archive. With `dry_run`, only checks that it exists.
     Release { archive: u64, dry_run: bool },
     /// Reads the state of the group's latest restore.
     Inspect,

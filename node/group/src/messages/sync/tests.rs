@@ -66,7 +66,7 @@ fn bytes_of_version_1_stay_as_they_are() {
 }
 
 #[test]
-fn what_was_written_is_read_back() {
+fn requests_and_answers_round_trip() {
     assert_eq!(RemoteBatch::decode(&batch().encode()), Ok(batch()));
     assert_eq!(LinkFloor::decode(&floor().encode()), Ok(floor()));
     let seed = SeedAnswer::Done(Seed {
@@ -85,7 +85,7 @@ fn what_was_written_is_read_back() {
 }
 
 #[test]
-fn a_long_reason_is_cut_at_a_character() {
+fn a_long_reason_is_truncated_at_a_character_boundary() {
     let reason = "é".repeat(TEXT_BYTES_MAX);
     let answer = RemoteAnswer::Refused { reason };
     let Ok(Answer::Refused { reason }) = RemoteAnswer::decode(&answer.encode()) else {
@@ -95,7 +95,7 @@ fn a_long_reason_is_cut_at_a_character() {
 }
 
 #[test]
-fn cut_bytes_and_unknown_versions_are_errors() {
+fn truncated_input_and_unknown_versions_are_errors() {
     let whole = batch().encode();
     for len in 0..whole.len() {
         assert!(RemoteBatch::decode(&whole.slice(..len)).is_err(), "cut at {len}");

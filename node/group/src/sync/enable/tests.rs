@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
 const GROUP: GroupId = GroupId(1);
 
-/// The leader of a group that was not born synced, on rows that nothing is applied to.
+/// The leader of a group that was created unsynced. Its entries are never applied.
 struct Led {
     leader: Leader,
     rows: BTreeMap<Bytes, Bytes>,
@@ -75,11 +75,11 @@ fn head_of(entry: &Entry) -> Bytes {
         RowOp::Put { key, value, .. } if key[0] == keys::HEAD => Some(value.clone()),
         _ => None,
     });
-    put.expect("it writes a head")
+    put.expect("the entry writes key metadata")
 }
 
 #[test]
-fn a_leader_switches_once_and_writes_stamps_from_then_on() {
+fn sync_is_enabled_once_and_later_writes_have_timestamps() {
     let mut led = Led::new();
     let entries = led.run(100, "SET k v");
     let before = decode_head(&head_of(&decoded(&entries)[0])).unwrap();
@@ -87,12 +87,12 @@ fn a_leader_switches_once_and_writes_stamps_from_then_on() {
 
     let entries = led.switch(200);
     let [entry] = &decoded(&entries)[..] else { panic!("one entry") };
-    assert_eq!(switches(&entries), [entry.header.last], "it has its own stamp");
+    assert_eq!(switches(&entries), [entry.header.last], "the entry stores its own timestamp");
     assert!(entry.header.last > Stamp::ZERO && entry.header.first == entry.header.last);
     let since = entry.header.last;
-    assert!(switches(&led.switch(300)).is_empty(), "asked again nothing changes");
+    assert!(switches(&led.switch(300)).is_empty(), "a second request changes nothing");
 
-    // The row stands as it was, and counts as written by that entry.
+    // The row is unchanged, and counts as written by that entry.
     let view = View::new(&led.rows, &mut led.leader.run.overlay);
     let row = view.get(&keys::head(Slot::of(b"k"), b"k")).unwrap().unwrap();
     assert_eq!(decode_head_since(&row, since).unwrap().max_stamp(), since);
@@ -102,7 +102,7 @@ fn a_leader_switches_once_and_writes_stamps_from_then_on() {
 }
 
 #[test]
-fn many_keys_that_have_ended_go_before_the_switch() {
+fn expired_keys_are_deleted_in_steps_before_sync_is_enabled() {
     let mut led = Led::new();
     let keys = ENDED_MAX as u64 + 10;
     for key in 0..keys {
@@ -120,7 +120,7 @@ fn many_keys_that_have_ended_go_before_the_switch() {
 }
 
 #[test]
-fn nothing_of_others_is_taken_before_the_switch() {
+fn remote_batches_are_refused_until_sync_is_enabled() {
     let mut led = Led::new();
     let batch = || RemoteBatch {
         target: GROUP,
@@ -160,7 +160,7 @@ fn context_of(group: GroupId) -> GroupContext {
 }
 
 #[test]
-fn the_switch_survives_restarts_and_travels_in_snapshots() {
+fn sync_stays_enabled_across_restarts_and_snapshots() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let config = EngineConfig::for_memory(64 << 20);
     let open = |which: usize| Engine::open(dirs[which].path(), &config).unwrap();
@@ -180,7 +180,7 @@ fn the_switch_survives_restarts_and_travels_in_snapshots() {
     assert_eq!(at(&applied), Synced::No);
     machine.apply(vec![committed(3, &entries[1])]).unwrap();
     assert_eq!(at(&applied), Synced::Since(since));
-    assert_eq!(applied.borrow().own, since, "all that is here counts as stamped so");
+    assert_eq!(applied.borrow().own, since, "existing rows count as written by that entry");
 
     // Another replica gets a snapshot.
     let other = open(1);
@@ -197,7 +197,7 @@ fn the_switch_survives_restarts_and_travels_in_snapshots() {
     assert_eq!(context.synced_in(&rows).unwrap(), Synced::Since(since));
     assert_eq!(unstamped(&rows).unwrap(), since);
 
-    // The first one starts again.
+    // The first replica restarts.
     engine.flush().unwrap();
     drop((machine, source, applied, engine));
     let (_machine, applied) = Machine::open(&open(0), GROUP, ReplicaId(1), HOME).unwrap();
@@ -205,7 +205,7 @@ fn the_switch_survives_restarts_and_travels_in_snapshots() {
 }
 
 #[test]
-fn the_row_survives_and_damage_is_an_error() {
+fn the_row_round_trips_and_truncation_is_an_error() {
     let since = Stamp { hlc: Hlc(77), cluster: ClusterId(3) };
     let row = encode(&since);
     assert_eq!(decode(&row).unwrap(), since);
@@ -215,7 +215,7 @@ fn the_row_survives_and_damage_is_an_error() {
 }
 
 #[test]
-fn learners_begin_behind_the_switch_or_with_a_full_state() {
+fn learners_start_after_sync_was_enabled_or_need_a_full_sync() {
     let stamp = |ms| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(1) };
     let floor = |peer, index, closed| LinkFloor {
         group: GROUP,
@@ -233,10 +233,10 @@ fn learners_begin_behind_the_switch_or_with_a_full_state() {
     assert_eq!((born.floors.len(), born.start), (3, purged(0)));
     let switched = seed(floors(), purged(0), Synced::Since(stamp(200)));
     let peers: Vec<u8> = switched.floors.iter().map(|floor| floor.peer.0).collect();
-    assert_eq!(peers, [3, 4], "2 stands before the switch");
+    assert_eq!(peers, [3, 4], "the position of peer 2 predates sync");
     assert_eq!(
         switched.start.index, 1,
-        "the log is whole, and who has no floor is not served by it"
+        "even an unpurged log cannot serve a peer without a position"
     );
     assert_eq!(seed(floors(), purged(50), Synced::Since(stamp(200))).start, purged(50));
 }

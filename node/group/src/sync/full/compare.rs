@@ -21,38 +21,39 @@ use std::io;
 
 /// Seed of state digests.
 const SEED: u64 = 0x5374_6174;
-/// Seed of the hashes that stand for keys.
+/// Seed of the hashes that identify keys.
 const KEY_SEED: u64 = 0x4B65_7973;
-/// Rows of its own that a target looks at to compare once, whatever it is told.
+/// Maximum number of its own rows that a target scans for one comparison, whatever the request
+/// says.
 const LOOKS_MAX: u64 = 1 << 17;
 
-/// How much the source looks at in one step.
+/// Limits on how much the source scans in one step.
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
     /// Maximum number of slots.
     pub slots: u16,
-    /// Rows of one stretch: a slot with more has several.
+    /// Maximum number of rows in one range. A larger slot is split into several ranges.
     pub stretch_rows: u64,
-    /// Rows in all.
+    /// Maximum number of rows in total.
     pub rows: u64,
-    /// Bytes of them, and one row.
+    /// Maximum size of those rows. The last row may exceed it.
     pub bytes: usize,
 }
 
 impl Step {
-    /// Some tens of milliseconds of a core.
+    /// The default, which takes some tens of milliseconds of CPU time.
     pub const USUAL: Step =
         Step { slots: 2048, stretch_rows: 4096, rows: 32 << 10, bytes: 32 << 20 };
 }
 
-/// What stands for a key in comparisons.
+/// The hash that identifies a key in comparisons.
 pub fn key_hash(key: &[u8]) -> u64 {
     let mut mix = Mix::new(KEY_SEED);
     mix.bytes(key);
     mix.finish()
 }
 
-/// What one row adds to a state digest, and its bytes.
+/// A row's contribution to a state digest, and its size.
 fn row_digest(effect: &Effect) -> (u64, usize) {
     let mut mix = Mix::new(SEED);
     mix.bytes(effect.key());
@@ -68,7 +69,7 @@ fn row_digest(effect: &Effect) -> (u64, usize) {
     (mix.finish(), effect.key().len() + value.len())
 }
 
-/// What each row of some slots adds to a state digest, with its slot and key, in order.
+/// The slot, key and digest of each row in these slots, in order.
 pub fn row_digests(
     rows: &dyn Rows,
     slots: SlotRange,
@@ -77,31 +78,31 @@ pub fn row_digests(
     units.map(|unit| unit.map(|Unit { slot, key, effect, .. }| (slot, key, row_digest(&effect).0)))
 }
 
-/// The state digest of a stretch.
+/// The state digest of a row range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StretchState {
     /// The row range.
     pub stretch: Stretch,
-    /// Sum over its rows.
+    /// The sum of the digests of its rows.
     pub sum: u64,
     /// The number of rows.
     pub rows: u64,
 }
 
-/// State digests as far as one step came.
+/// The state digests that one step has computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct States {
-    /// Of stretches, in order.
+    /// One digest for each row range, in order.
     pub states: Vec<StretchState>,
-    /// What follows: a slot, or the rest of one; none at the end.
+    /// The slot, or rest of a slot, at which the next step starts. `None` after the last step.
     pub next: Option<Stretch>,
 }
 
-/// Sums up rows, stretch by stretch.
+/// Accumulates row digests into one digest for each row range.
 struct Survey {
     told: Vec<StretchState>,
     now: StretchState,
-    /// Tells of stretches without rows, too.
+    /// Whether empty ranges are reported too.
     all: bool,
 }
 
@@ -129,7 +130,7 @@ impl Survey {
         self.now.rows += 1;
     }
 
-    /// Ends the stretch here; what is left of its slot comes next.
+    /// Ends the current range at `place`, and starts another for the rest of its slot.
     fn cut(&mut self, place: Resume) {
         let slot = self.now.stretch.slot;
         self.now.stretch.to = Some(place.clone());
@@ -138,13 +139,13 @@ impl Survey {
 
     fn end(mut self, last: Slot) -> Vec<StretchState> {
         self.come_to(last);
-        self.begin(Stretch::of_slot(last)); // it is not told
+        self.begin(Stretch::of_slot(last)); // flushes the last range
         self.told
     }
 }
 
-/// State digests of some slots from a place in the first of them on, as far as one step comes. Of what
-/// holds no rows only if `all` is wanted.
+/// Computes one step's state digests of `slots`, starting at `from` in the first slot. Empty ranges
+/// are included only if `all` is set.
 pub fn states(
     rows: &dyn Rows,
     slots: SlotRange,
@@ -176,21 +177,21 @@ pub fn states(
     Ok(States { states: survey.end(last), next })
 }
 
-/// A stretch whose state is another at the target.
+/// A row range whose digest differs at the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Different {
-    /// Its place among those that were told.
+    /// The index of the range in the source's list.
     pub at: usize,
-    /// The target has nothing there: keys need not be compared.
+    /// The range is empty at the target, so its keys need not be compared.
     pub empty: bool,
 }
 
-/// Which stretches of `theirs` are another state here.
+/// The ranges among `theirs` whose digest differs from the local one.
 pub fn differing(rows: &dyn Rows, theirs: &[StretchState]) -> io::Result<Vec<Different>> {
     let mut different = Vec::new();
     let mut left = LOOKS_MAX;
     for (at, state) in theirs.iter().enumerate() {
-        // One more than there are is enough to know.
+        // One row more than the source has is enough to prove a difference.
         let most = state.rows.saturating_add(1);
         if most > left {
             different.push(Different { at, empty: false });
@@ -209,26 +210,26 @@ pub fn differing(rows: &dyn Rows, theirs: &[StretchState]) -> io::Result<Vec<Dif
     Ok(different)
 }
 
-/// The state digest of a key, as far as its rows are in a stretch.
+/// The state digest of a key's rows within one row range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyState {
-    /// Stands for the key.
+    /// The hash of the key.
     pub key: u64,
-    /// Sum over its rows.
+    /// The sum of the digests of its rows.
     pub sum: u64,
 }
 
-/// State digests of the keys of a stretch.
+/// The state digests of the keys in a row range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StretchKeys {
     /// The row range.
     pub stretch: Stretch,
-    /// In the order of their hashes.
+    /// Ordered by key hash.
     pub keys: Vec<KeyState>,
 }
 
-/// State digests of the keys of a stretch in the order of their hashes; none if it holds more rows than
-/// are left to be looked at. Each that is takes from these.
+/// The state digests of the keys in a row range, ordered by key hash. Each scanned row is
+/// subtracted from the budget `left`. Returns `None` if the budget runs out.
 pub fn key_states(
     rows: &dyn Rows,
     stretch: &Stretch,
@@ -251,28 +252,29 @@ pub fn key_states(
     Ok(Some(states))
 }
 
-/// Which rows of a stretch shall travel.
+/// The rows of a range that the source must send.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Wanted {
     /// The row range.
     pub stretch: Stretch,
-    /// Of these keys, by hash, in order; all if none.
+    /// The sorted hashes of the wanted keys, or `None` for all keys.
     pub keys: Option<Vec<u64>>,
 }
 
 impl Wanted {
-    /// All of a stretch.
+    /// Requests the whole range.
     pub fn all(stretch: Stretch) -> Wanted {
         Wanted { stretch, keys: None }
     }
 
-    /// Whether rows of a key are meant.
+    /// Whether the rows of this key are wanted.
     pub fn has(&self, key: &[u8]) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.binary_search(&key_hash(key)).is_ok())
     }
 }
 
-/// What a target wants of stretches with these keys; nothing of those without a difference.
+/// The rows that a target needs, given the source's key digests. Ranges without a difference are
+/// omitted.
 pub fn wanted_of(rows: &dyn Rows, theirs: &[StretchKeys]) -> io::Result<Vec<Wanted>> {
     let mut wanted = Vec::new();
     let mut left = LOOKS_MAX;

@@ -10,97 +10,97 @@ use flotilla_topology::ids::{ClusterId, GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
 
 const SOURCE_VERSION: u8 = 1;
-/// Keys that one comparison names: 16 bytes each.
+/// Maximum number of keys in one comparison. Each takes 16 bytes.
 pub const KEYS_MAX: usize = 1 << 16;
-/// Stretches of one message.
+/// Maximum number of row ranges in one message.
 pub const STRETCHES_MAX: usize = 4096;
-/// Stretches with rows in one answer.
+/// Maximum number of row ranges in one answer that carries rows.
 pub const PARTS_MAX: usize = 512;
-/// Effects in one answer.
+/// Maximum number of effects in one answer.
 pub const ROWS_MAX: usize = 2048;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// What is asked of a replica that is read.
+/// A read-only request of a full sync to a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SourceRequest {
-    /// Cut a group; refused by a replica that has not applied `after`.
+    /// Takes a sync snapshot of a group. A replica that has not applied `after` refuses.
     Cut {
         /// The group.
         group: GroupId,
-        /// What the cut must hold at least.
+        /// The snapshot must include the log up to this position.
         after: LogId,
         /// Whether rows will be read: otherwise only the position is wanted.
         keep: bool,
-        /// Who will merge it: the group must count that cluster among the live ones, or it would go
-        /// on forgetting what the cut still holds. 0 for nobody.
+        /// The receiving cluster, or 0 for none. It must be in the group's live set, or the group
+        /// would keep garbage-collecting data that the snapshot still holds.
         peer: ClusterId,
-        /// The group must know this version of the set of clusters: what it takes nothing of any
-        /// more must be in the cut as far as it ever will be.
+        /// The version of the live set that the group must have applied, so that the snapshot has
+        /// every write that the group will ever accept from a fenced cluster.
         mesh: u64,
     },
-    /// State digests of slots, as far as one step comes.
+    /// Computes one step's state digests of some slots.
     States {
-        /// From [`SourceAnswer::Cut`].
+        /// The snapshot id from [`SourceAnswer::Cut`].
         cut: u64,
         /// The slots to digest.
         slots: SlotRange,
-        /// From this place of the first on.
+        /// Where to start within the first slot.
         from: Option<Resume>,
-        /// Also of what holds no rows.
+        /// Whether to include empty ranges.
         all: bool,
     },
-    /// State digests of the keys of some stretches.
+    /// Computes the state digests of the keys in some row ranges.
     Keys {
-        /// From [`SourceAnswer::Cut`].
+        /// The snapshot id from [`SourceAnswer::Cut`].
         cut: u64,
         /// The row ranges whose keys to list.
         stretches: Vec<Stretch>,
     },
     /// Reads rows from a sync snapshot.
     Rows {
-        /// From [`SourceAnswer::Cut`].
+        /// The snapshot id from [`SourceAnswer::Cut`].
         cut: u64,
         /// The rows to read.
         wanted: Vec<Wanted>,
     },
-    /// The cut is not needed any more.
+    /// Releases a sync snapshot.
     Drop {
-        /// From [`SourceAnswer::Cut`].
+        /// The snapshot id from [`SourceAnswer::Cut`].
         cut: u64,
     },
-    /// At a target: which of these stretches are another state here.
+    /// Asks a target which of these row ranges differ from its own.
     CompareStates {
         /// The receiving group.
         group: GroupId,
-        /// Their states at the source.
+        /// The source's digests.
         states: Vec<StretchState>,
     },
-    /// At a target: which of these keys are another state here.
+    /// Asks a target which of these keys differ from its own.
     CompareKeys {
         /// The receiving group.
         group: GroupId,
-        /// Their states at the source.
+        /// The source's digests.
         keys: Vec<StretchKeys>,
     },
 }
 
-/// What a replica answers.
+/// A replica's answer to a [`SourceRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SourceAnswer {
-    /// The cut, and its number for reading.
+    /// A sync snapshot was taken.
     Cut {
-        /// Its number; 0 if it is not kept.
+        /// The id for reading the snapshot, or 0 if it is not kept.
         cut: u64,
         /// The snapshot's metadata.
         state: StateCut,
     },
     /// State digests.
     States(States),
-    /// State digests of keys: of the first stretches that were asked for, of one at least.
+    /// The key digests of a non-empty prefix of the requested ranges.
     Keys(Vec<StretchKeys>),
-    /// Rows of the first stretches that were asked for, of one at least; what is left of the last of
-    /// them begins where it ends here.
+    /// The rows of a non-empty prefix of the requested ranges. The last range may be truncated, and
+    /// its remainder then starts at the end given here.
     Rows(Vec<StretchRows>),
     /// Row ranges that differ.
     Different(Vec<Different>),
@@ -141,7 +141,7 @@ pub fn take_states(from: &mut Decoder<'_>) -> Decoded<Vec<StretchState>> {
     })
 }
 
-/// Appends which stretches differ.
+/// Appends a list of differing row ranges.
 pub fn put_different(out: &mut Encoder, list: &[Different]) {
     put_list(out, list, |out, different| {
         out.put_varint(different.at as u64);
@@ -149,7 +149,7 @@ pub fn put_different(out: &mut Encoder, list: &[Different]) {
     });
 }
 
-/// Reads which stretches differ.
+/// Reads a list of differing row ranges.
 pub fn take_different(from: &mut Decoder<'_>) -> Decoded<Vec<Different>> {
     take_list(from, STRETCHES_MAX, 2, |from| {
         let error = from.error("an index into a list of row ranges");
@@ -178,7 +178,7 @@ pub fn take_keys(from: &mut Decoder<'_>) -> Decoded<Vec<StretchKeys>> {
     })
 }
 
-/// Appends what is wanted.
+/// Appends a list of wanted rows.
 pub fn put_wanted(out: &mut Encoder, list: &[Wanted]) {
     put_list(out, list, |out, Wanted { stretch, keys }| {
         stretch.put(out);
@@ -188,7 +188,7 @@ pub fn put_wanted(out: &mut Encoder, list: &[Wanted]) {
     });
 }
 
-/// Reads what is wanted.
+/// Reads a list of wanted rows.
 pub fn take_wanted(from: &mut Decoder<'_>) -> Decoded<Vec<Wanted>> {
     take_list(from, STRETCHES_MAX, Stretch::BYTES_MIN + 1, |from| {
         let stretch = Stretch::take(from)?;
@@ -215,7 +215,7 @@ pub fn take_rows(from: &mut Decoder<'_>) -> Decoded<Vec<StretchRows>> {
 }
 
 impl SourceRequest {
-    /// The stretches that it names.
+    /// The row ranges in the request.
     pub fn stretches(&self) -> Vec<&Stretch> {
         match self {
             SourceRequest::Keys { stretches, .. } => stretches.iter().collect(),

@@ -24,20 +24,21 @@ use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 
-/// Rows of its own that a target looks at in one step of covering, which ends sooner where they are large.
+/// Maximum number of its own rows that a rejoining target scans in one step. The step ends earlier
+/// if the rows are large.
 const COVER_ROWS: usize = 4096;
 
-/// What a step comes to.
+/// The result of evaluating one step.
 pub(crate) enum StateEnd {
-    /// Nothing to write: this is the answer.
+    /// Nothing was merged, and this is the answer.
     Answer(Answer<StateVerdict>),
-    /// It is in the open entry.
+    /// The step was evaluated into the open entry.
     Entry {
-        /// Whose state it is.
+        /// The source cluster.
         origin: Origin,
-        /// Highest stamp in it.
+        /// The highest timestamp in the step.
         last: Stamp,
-        /// The answer once it took effect.
+        /// The answer to send once the entry has taken effect.
         verdict: StateVerdict,
     },
 }
@@ -110,7 +111,8 @@ pub(crate) fn evaluate(
                 (*origin, *group),
                 cut.home.as_deref(),
             )?;
-            // What the source knew of keys that it forgot is here now, or gone.
+            // The source's GC horizon now applies here too: its rows no longer show what it has
+            // collected.
             run.forget(rows, cut.forgotten_ms)?;
             run.observe(closed);
             Ok(StateEnd::Entry { origin: *origin, last: closed, verdict: StateVerdict::Done })
@@ -145,7 +147,7 @@ fn open(
     if cut.position.index < position.index && !flaws::has(Flaw::OldSnapshot) {
         return told(StateVerdict::Older { cursor: position });
     }
-    // A syncer that has lost its PD does not know that the group has another one now.
+    // A syncer that cannot reach PD does not learn that the group was assigned to another syncer.
     if read_open(&view, cut.origin, cut.group)?.is_some_and(|open| is_former(id, open.id)) {
         return refused(
             "a syncer with a newer assignment is running a full sync of that group".into(),
@@ -165,8 +167,8 @@ fn open(
     Ok(StateEnd::Entry { origin: cut.origin, last: Stamp::ZERO, verdict })
 }
 
-/// Joins some stretches of the cut; if the group covers, what only this side has there and the source
-/// had once goes.
+/// Merges whole row ranges of the snapshot. A rejoining group also drops its rows in those ranges
+/// that the source once had and has deleted.
 fn cover(
     context: &GroupContext,
     run: &mut Run,
@@ -197,8 +199,8 @@ fn cover(
     }
 }
 
-/// Drops what only this side has in stretches of the cut, and the source had once, as far as one step
-/// may go. What stands there, all of it in `effects`, is joined already.
+/// Drops the local rows in these ranges that the source once had and no longer has, up to the
+/// limits of one step. `effects` holds all the source's rows in the ranges, and is already merged.
 fn drop_deleted(
     context: &GroupContext,
     run: &mut Run,
@@ -254,7 +256,8 @@ fn chunk(
     Ok(StateEnd::Entry { origin, last, verdict: StateVerdict::Done })
 }
 
-/// What this group has had before: all of this cluster, and of others what came by their logs.
+/// The watermarks of the writes that this group has already received: all local writes, and remote
+/// ones up to its cursors.
 fn seen(context: &GroupContext, view: &View<'_>) -> io::Result<Closed> {
     let heard = cursor::closed_vector(&cursor::read_view(view)?, context.slots);
     let mut seen: Closed = heard.into_iter().collect();
@@ -262,7 +265,8 @@ fn seen(context: &GroupContext, view: &View<'_>) -> io::Result<Closed> {
     Ok(seen)
 }
 
-/// A merge is over: what it brought counts for whoever walks over rows.
+/// Ends a full sync and counts it, so that a GC scan in progress notices that rows may have been
+/// added.
 fn ended(view: &mut View<'_>, row: Bytes) -> io::Result<()> {
     let merges = merges(view)? + 1;
     number::write(view, keys::MERGES, merges);
@@ -270,8 +274,9 @@ fn ended(view: &mut View<'_>, row: Bytes) -> io::Result<()> {
     Ok(())
 }
 
-/// Ends the merges of clusters whose states are not taken any more, and all when the group begins
-/// another life: one that was opened before would be taken for one that covers.
+/// Aborts the full syncs from clusters that are no longer accepted. When the group starts a new
+/// incarnation it aborts all of them, because one that was opened earlier would be mistaken for a
+/// rejoin, without having dropped deleted rows.
 pub(crate) fn refused_now(view: &mut View<'_>, set: &LiveSet, reborn: bool) -> io::Result<()> {
     for (row, (origin, _)) in all_open(view)? {
         let former = reborn && !flaws::has(Flaw::CoveredByJoin);
@@ -283,10 +288,10 @@ pub(crate) fn refused_now(view: &mut View<'_>, set: &LiveSet, reborn: bool) -> i
     Ok(())
 }
 
-/// Ends the merges of earlier lives of a cluster, of which the first has come in a later one: nobody
-/// goes on with them, and they would hold back collection for ever. A group that was away while that
-/// cluster was fenced never hears of the fence. The same with merges of groups that were dropped, of
-/// whose slots the first has come from a new one.
+/// Aborts the full syncs that a new source group supersedes: those from earlier incarnations of its
+/// cluster, and from dropped groups whose slots it has taken over. They would never finish, and
+/// would block garbage collection forever. Aborting them at the fence is not enough, because a
+/// group that was down while the cluster was fenced never learns of the fence.
 pub(crate) fn end_former(
     view: &mut View<'_>,
     (origin, group): SourceGroup,
@@ -317,8 +322,8 @@ fn all_open(view: &View<'_>) -> io::Result<Vec<(Bytes, SourceGroup)>> {
     origins.collect()
 }
 
-/// Ends an open merge that the log has overtaken: everything of its cut has come, so nobody needs
-/// to finish it, and a sender that gave it up must not hold back collection for ever.
+/// Ends an open full sync once log shipping has passed its snapshot. It has nothing left to
+/// deliver, and if its sender has abandoned it, it would block garbage collection forever.
 pub(crate) fn overtaken(
     view: &mut View<'_>,
     origin: Origin,
@@ -349,12 +354,12 @@ fn is_open(view: &View<'_>, origin: Origin, group: GroupId, id: u64) -> io::Resu
     Ok(read_open(view, origin, group)?.is_some_and(|open| open.id == id))
 }
 
-/// Whether any full state is being merged into the group.
+/// Whether any full sync into the group is open.
 pub(crate) fn any_open(view: &View<'_>) -> io::Result<bool> {
     Ok(view.scan(keys::of_kind(keys::MERGE), false).next().transpose()?.is_some())
 }
 
-/// How many full states were merged into the group so far.
+/// The number of full syncs into the group that have ended.
 pub(crate) fn merges(view: &View<'_>) -> io::Result<u64> {
     number::read(view, keys::MERGES)
 }

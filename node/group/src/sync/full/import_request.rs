@@ -25,49 +25,50 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 
 const STATE_VERSION: u8 = 1;
-/// Groups of other clusters that a cut may speak of: each shares slots with the cut's group.
+/// Maximum number of source watermarks in a snapshot. Each is of a group that overlaps the
+/// snapshot's group.
 pub(crate) const HEARD_MAX: usize = 1 << 16;
-/// Clusters that a cut may call fenced: ids are 1 to 255.
+/// Maximum number of fenced clusters in a snapshot. Cluster ids are 1 to 255.
 const FENCED_MAX: usize = 254;
-/// In the place of that count: the home row follows, and then the count. A cut without a home thus
-/// keeps the bytes of format level 1.
+/// Sent in place of that count to say that the home row follows, and then the real count. A
+/// snapshot without a home thus keeps the bytes of format level 1.
 const HOME_FOLLOWS: usize = FENCED_MAX + 1;
-/// Effects of one chunk.
+/// Maximum number of effects in one chunk.
 const CHUNK_EFFECTS_MAX: usize = 1 << 16;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// Where a full state of a group was cut: all that its rows say, and no more, is in it.
+/// The metadata of a sync snapshot. It describes exactly the state of the snapshot's rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateCut {
-    /// Where the group is.
+    /// The group's cluster and incarnation.
     pub origin: Origin,
     /// The group.
     pub group: GroupId,
     /// Its slots.
     pub slots: SlotRange,
-    /// The last entry that is in it.
+    /// The last entry that the snapshot includes.
     pub position: LogId,
-    /// The group's fence there.
+    /// The sequence guard after `position`.
     pub fence: Fence,
-    /// Highest stamp of the group's own entries up to there.
+    /// The watermark: the highest timestamp of the group's own entries up to `position`.
     pub closed: Stamp,
-    /// What the group had of every other cluster.
+    /// The group's version vector.
     pub vector: Vector,
-    /// Up to when it may have collected ends, in milliseconds since 1970.
+    /// The group's GC horizon, in milliseconds since 1970.
     pub forgotten_ms: u64,
-    /// How far it had come with each group of other clusters.
+    /// The group's watermark for each of its source groups.
     pub heard: Vec<Heard>,
-    /// Clusters of which it took nothing any more, and up to which of their lives.
+    /// The clusters that the group has fenced, each with its last fenced incarnation.
     pub fenced: Vec<(ClusterId, Incarnation)>,
     /// The home row, if the namespace has a home.
     pub home: Option<Box<HomeRow>>,
 }
 
-/// That everything of a group up to a stamp was there.
+/// The timestamp up to which all writes of one source group have been received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heard {
-    /// Where the group is.
+    /// The group's cluster and incarnation.
     pub origin: Origin,
     /// The group.
     pub group: GroupId,
@@ -159,8 +160,9 @@ impl StateCut {
         })
     }
 
-    /// Whether it had what was stamped so in a slot: of each cluster by the group that owned the
-    /// slot, in whatever life.
+    /// Whether the snapshot's group had received the write with this slot and timestamp. A remote
+    /// write is checked against the watermarks of the groups that owned the slot, in any
+    /// incarnation.
     pub fn had(&self, slot: Slot, stamp: Stamp) -> bool {
         if stamp.cluster == self.origin.cluster {
             return stamp <= self.closed;
@@ -171,47 +173,46 @@ impl StateCut {
     }
 }
 
-/// A step of a merge at one target group.
+/// One step of a full sync, addressed to a target group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StateRequest {
-    /// The group that shall merge.
+    /// The receiving group.
     pub target: GroupId,
-    /// Which merge: chosen anew by the sender for each attempt.
+    /// Identifies the full sync. The sender picks a new id for each attempt.
     pub id: u64,
-    /// What to do.
+    /// The step to evaluate.
     pub step: StateStep,
 }
 
 /// One step of a [`StateRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateStep {
-    /// A merge of this cut begins; another one of the same source group that is open ends without
-    /// effect.
+    /// Opens a full sync from this snapshot, and aborts any open one from the same source group.
     Open(StateCut),
-    /// Rows of the cut.
+    /// Merges rows of the snapshot.
     Chunk {
-        /// Where the cut is from.
+        /// The source cluster.
         origin: Origin,
-        /// The group there.
+        /// The source group.
         group: GroupId,
-        /// Whole rows as encoded effects: of each key the head first.
+        /// Whole rows as encoded effects. Each key's metadata row comes first.
         effects: Vec<Bytes>,
     },
-    /// All rows of some stretches of the cut, for a target that covers: what it has there besides, and
-    /// the source had once, goes.
+    /// Merges whole row ranges into a rejoining target, which also drops its rows in those ranges
+    /// that the source once had and has deleted.
     Cover {
-        /// Where the cut is from.
+        /// The source cluster.
         origin: Origin,
-        /// The group there.
+        /// The source group.
         group: GroupId,
-        /// Stretches, and all that is in each.
+        /// The ranges, each with all its rows.
         rows: Vec<StretchRows>,
     },
-    /// Everything is merged.
+    /// Completes the full sync, after all rows have been merged.
     Close {
-        /// Where the cut is from.
+        /// The source cluster.
         origin: Origin,
-        /// The group there.
+        /// The source group.
         group: GroupId,
     },
 }
@@ -264,7 +265,7 @@ impl StateRequest {
         out.into_bytes()
     }
 
-    /// Reads it; effects share the given bytes.
+    /// Decodes a request. Its effects share the memory of `payload`.
     pub fn decode(payload: &Bytes) -> Decoded<StateRequest> {
         let mut from = Decoder::shared(payload);
         from.version(STATE_VERSION)?;
@@ -288,31 +289,31 @@ impl StateRequest {
     }
 }
 
-/// What came of a step.
+/// The result of a full-sync step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StateVerdict {
     /// Committed.
     Done,
-    /// The merge is open, and the target covers: it must be given every stretch of the cut.
+    /// The full sync is open. The target is rejoining, so it needs every row range of the snapshot.
     Covers,
-    /// A part of what was to be covered is: send the same without these stretches, and with the next
-    /// of them beginning here.
+    /// Only a part of a [`StateStep::Cover`] was processed. Send it again without the first `done`
+    /// ranges, and with the next range starting at `from`.
     More {
-        /// How many stretches are covered.
+        /// The number of finished ranges.
         done: usize,
-        /// Where it goes on in the next.
+        /// Where to resume in the next range.
         from: Resume,
     },
-    /// Not taken: the target has come further by the log than this cut. Cut a newer one.
+    /// Rejected: the target's cursor is already past this snapshot. Take a newer one.
     Older {
         /// The target's current cursor.
         cursor: LogId,
     },
-    /// Not taken: this merge is not the one that is open.
+    /// Rejected: no full sync with this id is open.
     NotOpen,
-    /// Not taken: its stamps run ahead of this cluster's clock. Send it again later.
+    /// Rejected: the timestamps are too far ahead of this cluster's clock. Retry later.
     Parked {
-        /// By how much, in milliseconds.
+        /// How far they are ahead, in milliseconds.
         ahead_ms: u64,
     },
 }
@@ -357,17 +358,17 @@ impl Outcome for StateVerdict {
     }
 }
 
-/// The row of an open merge.
+/// The row that marks a full sync as open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenMerge {
     /// The merge id.
     pub id: u64,
-    /// What is being merged.
+    /// The metadata of the snapshot that is being merged.
     pub cut: StateCut,
 }
 
 impl OpenMerge {
-    /// Its row value.
+    /// Encodes the row value.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
         out.put_u8(STATE_VERSION);
@@ -394,7 +395,7 @@ mod tests {
     use flotilla_topology::stamp::Hlc;
 
     #[test]
-    fn requests_verdicts_and_rows_survive_their_bytes() {
+    fn requests_and_rows_round_trip() {
         let origin = Origin { cluster: ClusterId(2), incarnation: Incarnation(3) };
         let stamp = Stamp { hlc: Hlc(5), cluster: ClusterId(2) };
         let cut = StateCut {

@@ -6,28 +6,29 @@
 //! syncer must not abort its full syncs. Older releases pick random ids, which carry no assignment
 //! and are never rejected.
 
-/// Above these bits stands [`MARK`].
+/// The low bits, which hold the assignment and the attempt. [`MARK`] is stored above them.
 const BITS: u32 = 50;
-/// Tells ids with a tenure from nearly all of those that were chosen by chance.
+/// Distinguishes ids that carry an assignment from almost all random ids.
 const MARK: u64 = 0x2D5B;
 const ATTEMPT_BITS: u32 = 12;
-/// A prime: where many groups are merged in turn, each has another number in the next round.
+/// A prime, so that when many groups are synced in turn, each gets a different attempt number in
+/// the next round.
 const ATTEMPTS: u64 = 4093;
-/// A PD that is set up anew from a map goes on 2^30 higher: that leaves 256 times.
+/// A PD that is rebuilt from a map skips 2^30 assignment numbers, so this allows 256 rebuilds.
 const TENURE_MAX: u64 = (1 << (BITS - ATTEMPT_BITS)) - 1;
 
-/// The id of a merge that begins in a tenure. Attempts that follow each other have other numbers.
+/// The id of a full sync that begins under this assignment. Consecutive attempts get different ids.
 pub fn merge_id(tenure: u64, attempt: u16) -> u64 {
     let attempt = u64::from(attempt) % ATTEMPTS;
     MARK << BITS | tenure.min(TENURE_MAX) << ATTEMPT_BITS | attempt
 }
 
-/// The tenure in which a merge began, if its id tells.
+/// The assignment under which a full sync began, if its id carries one.
 fn tenure(id: u64) -> Option<u64> {
     (id >> BITS == MARK).then_some(id >> ATTEMPT_BITS & TENURE_MAX)
 }
 
-/// Whether a merge began in an earlier tenure than another one.
+/// Whether the full sync `id` began under an earlier assignment than `other`.
 pub fn is_former(id: u64, other: u64) -> bool {
     tenure(id).zip(tenure(other)).is_some_and(|(id, other)| id < other)
 }
@@ -37,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_tenure_is_told_and_chance_tells_none() {
+    fn ids_are_ordered_by_assignment_and_random_ids_are_not() {
         assert!(is_former(merge_id(7, u16::MAX), merge_id(8, 0)));
         assert!(!is_former(merge_id(8, 0), merge_id(7, 1)));
         assert!(!is_former(merge_id(7, 0), merge_id(7, 1)), "another attempt");

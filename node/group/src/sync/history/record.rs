@@ -27,8 +27,9 @@ const RECORD_VERSION: u8 = 1;
 const UNIQUE: u32 = 1 << 31;
 /// Marks one of the [`PROVISIONAL_IDS`] ids that are reused.
 const REUSED: u32 = 1 << 30;
-/// So many cold starts of a group get an id of their own, and later ones share so many more. Each
-/// id adds a total to the counters that are incremented under it, and a row holds at most 4096.
+/// This many cold starts of a group get a unique id, and later ones share a pool of the same size.
+/// Each id adds a total to the counters that are incremented under it, and a row holds at most
+/// 4096.
 const PROVISIONAL_IDS: u32 = 256;
 
 /// The value of the row.

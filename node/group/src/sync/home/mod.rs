@@ -76,7 +76,7 @@ impl Peers {
         self.cursors.keys().map(|(origin, _)| *origin)
     }
 
-    /// The newest incarnation of a cluster, if its groups have been heard in all our slots.
+    /// The newest incarnation of a cluster and its cursors, if they cover all our slots.
     fn sources(&self, cluster: ClusterId) -> Option<(Origin, Vec<&Cursor>)> {
         let origin = self.origins().filter(|origin| origin.cluster == cluster).max()?;
         Some((origin, cursor::sources_of(&self.cursors, origin, self.slots)?))
@@ -255,7 +255,7 @@ fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {
     Ok(view.scan(keys::of_kind(kind), false).next().transpose()?.is_some())
 }
 
-/// Deletes all keys of a group that has a home, and every claim to have received any. The group
+/// Deletes all keys of a group that has a home, and every record of having received any. The group
 /// then rejoins as an empty one. Functions, settings and the conflict log stay.
 pub(crate) fn discard(
     view: &mut View<'_>,

@@ -14,7 +14,7 @@ use std::io;
 const VERSION: u8 = 1;
 /// The first byte of a shipped statement, where other effects have their kind.
 const EFFECT_KIND: u8 = 4;
-/// Other clusters: ids are 1 to 255.
+/// Maximum number of other clusters. Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 254;
 const NAME_BYTES_MAX: usize = 256;
 
@@ -112,7 +112,7 @@ impl HomeRow {
         }
     }
 
-    /// Its row value.
+    /// Encodes the row value.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
         self.put(&mut out);

@@ -21,7 +21,7 @@ fn field(rows: &mut Memory, slot: u16, key: &str, name: &str, text: &str) {
     rows.insert(row, encode_element(&element(text)));
 }
 
-/// Heads a, c, d; elements of b (an orphan) and c; and e in another slot.
+/// Metadata rows of a, c and d, elements of b (an orphan) and c, and e in another slot.
 fn some_rows() -> Memory {
     let mut rows = Memory::new();
     for key in ["a", "c", "d"] {
@@ -41,7 +41,7 @@ const STEPS: [Step; 4] = [
     Step { slots: 3, stretch_rows: 4, rows: 1, bytes: 1 },
 ];
 
-/// All states that the source tells, step by step.
+/// The source's digests from all steps.
 fn told(rows: &Memory, all: bool, step: &Step) -> Vec<StretchState> {
     let slots = SlotRange { first: Slot(5), last: Slot(12) };
     let (mut left, mut from, mut told) = (slots, None, Vec::new());
@@ -54,7 +54,7 @@ fn told(rows: &Memory, all: bool, step: &Step) -> Vec<StretchState> {
 }
 
 #[test]
-fn stretches_hold_each_row_once_and_no_more_than_they_may() {
+fn row_ranges_hold_each_row_once_and_respect_their_limit() {
     let rows = some_rows();
     for step in STEPS {
         for all in [false, true] {
@@ -73,7 +73,7 @@ fn stretches_hold_each_row_once_and_no_more_than_they_may() {
     }
 }
 
-/// What is wanted of `theirs`, found as two clusters find it.
+/// The rows of `theirs` that a full sync would request.
 fn wanted(ours: &Memory, theirs: &Memory, all: bool, step: &Step) -> Vec<Wanted> {
     let told = told(theirs, all, step);
     let different = differing(ours, &told).unwrap();
@@ -103,7 +103,7 @@ fn wanted_keys(ours: &Memory, theirs: &Memory, step: &Step) -> BTreeSet<Bytes> {
 }
 
 #[test]
-fn only_what_differs_is_wanted_however_it_is_cut() {
+fn only_differing_keys_are_wanted_at_any_step_size() {
     let (ours, mut theirs) = (some_rows(), some_rows());
     for step in STEPS {
         assert_eq!(wanted(&ours, &theirs, true, &step), []);
@@ -117,7 +117,7 @@ fn only_what_differs_is_wanted_however_it_is_cut() {
 }
 
 #[test]
-fn what_only_the_target_has_is_told_only_to_who_asks_for_all() {
+fn a_slot_that_only_the_target_has_differs_only_if_empty_ranges_are_compared() {
     let (mut ours, theirs) = (some_rows(), some_rows());
     head(&mut ours, 10, "mine", "v");
     for step in STEPS {
@@ -131,7 +131,7 @@ fn what_only_the_target_has_is_told_only_to_who_asks_for_all() {
 }
 
 #[test]
-fn a_target_with_much_more_asks_for_all_and_looks_at_little() {
+fn a_target_over_its_scan_budget_requests_whole_ranges() {
     let (mut ours, theirs) = (some_rows(), some_rows());
     for name in 0..LOOKS_MAX {
         field(&mut ours, 7, "c", &format!("{name:06}"), "w");
@@ -147,7 +147,7 @@ fn a_target_with_much_more_asks_for_all_and_looks_at_little() {
     assert_eq!(left, 0);
     let asked = [StretchKeys { stretch: stretch.clone(), keys }];
     assert_eq!(wanted_of(&ours, &asked).unwrap(), [Wanted::all(stretch.clone())]);
-    // One that holds rows comes after it: nothing is left for that.
+    // The scan budget is used up, so a non-empty range that follows is requested whole too.
     let last = StretchKeys { stretch: Stretch::of_slot(Slot(9)), keys: Vec::new() };
     let both = [asked[0].clone(), last];
     let whole = both.iter().map(|one| Wanted::all(one.stretch.clone())).collect::<Vec<_>>();

@@ -17,7 +17,7 @@ const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1)
 const THERE: Origin = Origin { cluster: ClusterId(2), ..HOME };
 const GROUP: GroupId = GroupId(1);
 
-/// A group that leads, and commits at once what is proposed.
+/// A leader whose proposals commit immediately.
 struct Led {
     leader: Leader,
     rows: BTreeMap<Bytes, Bytes>,
@@ -54,7 +54,7 @@ impl Led {
     }
 }
 
-/// The state of a group of the other cluster.
+/// The metadata of a sync snapshot from the other cluster.
 fn cut(group: GroupId, slots: SlotRange) -> StateCut {
     StateCut {
         origin: THERE,
@@ -72,7 +72,7 @@ fn cut(group: GroupId, slots: SlotRange) -> StateCut {
 }
 
 #[test]
-fn a_syncer_whose_tenure_has_ended_does_not_end_the_merge_of_the_next() {
+fn a_replaced_syncer_cannot_abort_the_full_sync_of_its_successor() {
     let cut = cut(GROUP, SlotRange::ALL);
     let open = || StateStep::Open(cut.clone());
     let chunk = || StateStep::Chunk { origin: THERE, group: GROUP, effects: Vec::new() };
@@ -84,14 +84,15 @@ fn a_syncer_whose_tenure_has_ended_does_not_end_the_merge_of_the_next() {
     let again = led.step(merge_id(7, 1), open());
     assert!(matches!(&again, Answer::Refused { reason } if reason.contains("newer assignment")));
     assert_eq!(led.step(second, chunk()), Answer::Done(StateVerdict::Done));
-    // Another attempt of the same, and one of a release that tells no tenure.
+    // Another attempt under the same assignment, and one from a release whose ids carry no
+    // assignment.
     assert_eq!(led.step(merge_id(8, 1), open()), Answer::Done(StateVerdict::Done));
     assert_eq!(led.step(12345, open()), Answer::Done(StateVerdict::Done));
     assert_eq!(led.step(first, open()), Answer::Done(StateVerdict::Done));
 }
 
 #[test]
-fn a_merge_of_a_group_that_was_dropped_ends_when_a_new_one_has_its_slots() {
+fn a_full_sync_from_a_dropped_group_ends_when_a_new_one_has_its_slots() {
     let group = GroupId(6);
     let open = OpenMerge { id: 1, cut: cut(group, SlotRange::partition(0, 2)) }.encode();
     let rows = BTreeMap::from([(keys::merge(THERE, group), open)]);
