@@ -16,40 +16,25 @@
 //! * A transaction executes in a single group, or is rejected with an error that gives the remedy.
 //! * A blocking command is re-executed as often as needed; see `wait`.
 
-mod backup;
 mod barrier;
-mod clean;
-mod count;
-mod events;
+mod commands;
 mod exec;
 mod failures;
 mod feed;
-mod flush;
-mod homes;
-mod keyspace;
 mod leaders;
 mod leases;
-mod marks;
-mod migrate;
 mod policies;
-mod range;
-mod replicas;
 mod routes;
-mod script_cache;
-mod scripts;
-mod search;
-mod shard_keys;
 mod split;
 #[cfg(test)]
 mod tests;
 mod transact;
-mod transfer;
 mod wait;
 mod write_batching;
 
+pub(crate) use commands::marks::arrival_requests;
 pub use feed::accept as accept_poll;
 pub use leaders::FORWARD_DEADLINE;
-pub(crate) use marks::arrival_requests;
 pub use routes::{Places, Target};
 pub use wait::POLLS_FORWARDED_MAX;
 

@@ -1,11 +1,11 @@
 //! Routing state: the partition map, the local groups, and connections to the other nodes.
 
-use crate::router::backup::Backups;
-use crate::router::count::KeyCounts;
-use crate::router::marks::WaitLimits;
+use crate::router::commands::backup::Backups;
+use crate::router::commands::count::KeyCounts;
+use crate::router::commands::marks::WaitLimits;
+use crate::router::commands::replicas::ReplicaPorts;
+use crate::router::commands::script_cache::ScriptCache;
 use crate::router::policies::Policies;
-use crate::router::replicas::ReplicaPorts;
-use crate::router::script_cache::ScriptCache;
 use crate::server::{Budget, Hub, ReplyMemory};
 use arc_swap::ArcSwapOption;
 use flotilla_base::clock;

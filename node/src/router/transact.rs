@@ -1,10 +1,10 @@
 //! Routes a transaction to the single group that owns all its keys, and retries it as long as it
 //! was definitely not applied.
 
+use crate::router::commands::transfer::drop_own_database;
 use crate::router::exec::{moved_to, try_again, unknown};
 use crate::router::leaders::forward_deadline;
 use crate::router::split::place;
-use crate::router::transfer::drop_own_database;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Deadline, Door, SessionView};
 use bytes::Bytes;

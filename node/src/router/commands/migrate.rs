@@ -4,7 +4,7 @@
 //! deleted only after the target has accepted it, and only if it is unchanged since it was read.
 
 use crate::router::Router;
-use crate::router::transfer::{ATTEMPTS_MAX, KeyAt};
+use crate::router::commands::transfer::{ATTEMPTS_MAX, KeyAt};
 use crate::server::SessionView;
 use bytes::{Bytes, BytesMut};
 use flotilla_base::integer::parse_integer;

@@ -4,7 +4,7 @@
 //! an unknown outcome is not repeated.
 
 use crate::router::Router;
-use crate::router::flush::GROUPS_AT_ONCE;
+use crate::router::commands::flush::GROUPS_AT_ONCE;
 use crate::router::split::group_of;
 use crate::server::{Deadline, RunLimits, SessionView, unknown_outcome};
 use flotilla_eval::admission::require_level_2;

@@ -61,7 +61,7 @@ impl Places {
 
     /// Asks the live nodes whose replica ports are unknown or old. All nodes are configured
     /// alike, so a node without such a port asks none.
-    pub(super) async fn refresh_replica_ports(&self) {
+    pub(in crate::router) async fn refresh_replica_ports(&self) {
         let ports = &self.replica_ports;
         let Some(map) = self.map().filter(|_| ports.get(&self.node).is_some()) else { return };
         let others = map.nodes.iter().filter(|node| node.alive && node.name != self.node);
@@ -105,7 +105,7 @@ fn least(groups: &[Progress]) -> usize {
 
 impl Router {
     /// See [`Backend::replicas_with_writes`](crate::server::Backend::replicas_with_writes).
-    pub(super) fn count_replicas(
+    pub(in crate::router) fn count_replicas(
         self: Arc<Self>,
         namespaces: &[NamespaceId],
     ) -> BoxStream<'static, usize> {

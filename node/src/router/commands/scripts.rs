@@ -38,7 +38,7 @@ const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 
 impl Router {
     /// See [`Backend::prepare_script`](crate::server::Backend::prepare_script).
-    pub(super) async fn prepare(
+    pub(in crate::router) async fn prepare(
         self: Arc<Self>,
         session: SessionView,
         command: Command,

@@ -40,7 +40,7 @@ struct Groups<'a> {
 
 impl Router {
     /// See [`Backend::search`](crate::server::Backend::search).
-    pub(super) async fn index_command(
+    pub(in crate::router) async fn index_command(
         self: Arc<Self>,
         session: SessionView,
         command: Command,

@@ -9,7 +9,7 @@
 //! * A reply other than `-UNKNOWN` means that no extra copy is left.
 
 use crate::router::Router;
-use crate::router::keyspace::database_of;
+use crate::router::commands::keyspace::database_of;
 use crate::router::split::place;
 use crate::server::{Door, SessionView, unknown_outcome};
 use bytes::Bytes;
@@ -189,7 +189,11 @@ impl CopyOptions {
 
 /// Removes the option DB from a COPY of a transaction if it names the session's own database. A
 /// group answers any other use of the option with an error.
-pub(super) fn drop_own_database(map: &ClusterMap, session: SessionView, copy: &mut Command) {
+pub(in crate::router) fn drop_own_database(
+    map: &ClusterMap,
+    session: SessionView,
+    copy: &mut Command,
+) {
     if let Ok(options) = CopyOptions::parse(map, session, &copy.args)
         && options.target == session.namespace
     {

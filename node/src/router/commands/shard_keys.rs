@@ -2,7 +2,7 @@
 //! only, so that a client that asks every master sees each key once.
 
 use crate::router::Router;
-use crate::router::keyspace::end_of_scan;
+use crate::router::commands::keyspace::end_of_scan;
 use crate::server::shards::Shards;
 use crate::server::{Door, RunLimits, SessionView};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 impl Router {
     /// Executes a command that names no key, over the groups that the session's port answers for.
-    pub(super) async fn over_shown_groups(
+    pub(in crate::router) async fn over_shown_groups(
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,

@@ -37,7 +37,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 const CALL_DEADLINE: Duration = POLL_MAX.saturating_mul(2);
 
 /// The limits on waiting across clusters.
-pub(super) struct WaitLimits {
+pub(in crate::router) struct WaitLimits {
     waits: Arc<Semaphore>,
     polls: Semaphore,
 }
@@ -176,7 +176,7 @@ impl Places {
     }
 
     /// See [`Backend::token`](crate::server::Backend::token).
-    pub(super) async fn token(&self, wanted: Vec<NamespaceId>) -> Result<Token, Reply> {
+    pub(in crate::router) async fn token(&self, wanted: Vec<NamespaceId>) -> Result<Token, Reply> {
         let map = self.map().ok_or_else(no_map)?;
         let count = wanted.iter().flat_map(|id| groups_of(&map, *id)).count();
         if count > TOKEN_MARKS_MAX {
@@ -201,7 +201,11 @@ impl Places {
     }
 
     /// See [`Backend::await_token`](crate::server::Backend::await_token).
-    pub(super) async fn await_token(&self, token: Token, stale_reads: bool) -> Result<(), Reply> {
+    pub(in crate::router) async fn await_token(
+        &self,
+        token: Token,
+        stale_reads: bool,
+    ) -> Result<(), Reply> {
         let requests = token_requests(&*self.map().ok_or_else(no_map)?, &token)?;
         let _admitted = self.wait_limits.admit(requests.len())?;
         let arrive = |request: ArrivalRequest| async move {
@@ -222,7 +226,7 @@ impl Places {
     }
 
     /// See [`Backend::peers_with_writes`](crate::server::Backend::peers_with_writes).
-    pub(super) fn peers_with_writes(
+    pub(in crate::router) fn peers_with_writes(
         self: &Arc<Self>,
         namespaces: &[NamespaceId],
     ) -> Result<BoxStream<'static, Peers>, Reply> {

@@ -5,7 +5,7 @@
 //! delete later writes.
 
 use crate::router::Router;
-use crate::router::keyspace::database_of;
+use crate::router::commands::keyspace::database_of;
 use crate::server::{Deadline, RunLimits, SessionView, unknown_outcome};
 use flotilla_eval::FlushStep;
 use flotilla_protocol::command::{Command, Id};

@@ -233,7 +233,7 @@ fn host_of<'m>(map: &ClusterMap, group: &'m GroupInfo) -> Option<&'m str> {
 
 impl Router {
     /// The fields of `INFO keyspace`: one for each database that has keys.
-    pub(super) fn keyspace_info(&self) -> Vec<(String, String)> {
+    pub(in crate::router) fn keyspace_info(&self) -> Vec<(String, String)> {
         let Some(map) = self.places.map() else { return Vec::new() };
         let counts = &self.places.key_counts;
         counts.forget_dropped(&map);
@@ -270,7 +270,7 @@ impl Router {
     }
 
     /// The value of the setting `databases`: one more than the highest database that exists.
-    pub(super) fn databases_setting(&self) -> (String, String) {
+    pub(in crate::router) fn databases_setting(&self) -> (String, String) {
         let map = self.places.map();
         let names = map.iter().flat_map(|map| &map.namespaces).map(|info| &info.spec.name);
         let highest = names.filter_map(|name| database_number(name)).max().unwrap_or(0);

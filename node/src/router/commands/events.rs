@@ -23,7 +23,7 @@ const GROUPS_AT_ONCE: usize = 64;
 
 impl Router {
     /// Sets the flags if they are given, and returns them.
-    pub(super) async fn events(
+    pub(in crate::router) async fn events(
         self: Arc<Self>,
         session: SessionView,
         flags: Option<u16>,

@@ -1,0 +1,19 @@
+//! Commands that need more from the router than a request to the group of their keys: they span
+//! groups, take several steps, or involve other nodes.
+
+pub(super) mod backup;
+mod clean;
+pub(super) mod count;
+mod events;
+mod flush;
+mod homes;
+mod keyspace;
+pub(super) mod marks;
+mod migrate;
+mod range;
+pub(super) mod replicas;
+pub(super) mod script_cache;
+mod scripts;
+mod search;
+mod shard_keys;
+pub(super) mod transfer;
