@@ -7,7 +7,8 @@
 //! * Every write goes through here, in log order.
 //! * An entry has one origin: a batch from another cluster never shares an entry with local
 //!   commands.
-//! * Each call is given the time as a [`LeaderClock`].
+//! * Each call is given the time as a [`LeaderClock`]. Time that passes during a call is read from
+//!   the [`Timer`](crate::proposer::Timer) with which the proposer was started.
 
 pub(crate) mod backup;
 pub mod blocking;
@@ -327,9 +328,11 @@ impl Leader {
             }
             let evaluated = if command.spec.family != Family::Scripting {
                 self.command(rows, clock, (job, index), command)
-            } else if first_script.get_or_insert_with(Instant::now).elapsed() > SCRIPTS_TIME_MAX {
-                break;
             } else {
+                let now = self.run.now();
+                if now - *first_script.get_or_insert(now) > SCRIPTS_TIME_MAX {
+                    break;
+                }
                 match self.script_command(rows, clock, (job, index), command).transpose() {
                     Some(evaluated) => evaluated,
                     None => break,
@@ -505,5 +508,7 @@ impl Leader {
 
 #[cfg(test)]
 pub(crate) mod tests;
+#[cfg(test)]
+mod timer_tests;
 #[cfg(test)]
 mod watch_tests;

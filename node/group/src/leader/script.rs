@@ -106,7 +106,7 @@ impl Leader {
         draft: &mut Draft,
         sandbox: &mut Sandbox,
     ) -> io::Result<Ended> {
-        let began = Instant::now();
+        let began = self.run.now();
         let call = match ScriptCall::of(command) {
             Ok(call) => call,
             Err(reply) => return Ok(Ended::Replied(reply)),
@@ -132,7 +132,7 @@ impl Leader {
             args: call.args,
             // No two calls in a group get the same timestamp.
             seed: self.run.next_stamp(clock.wall_ms).hlc.0 ^ u64::from(self.context.group.0) << 48,
-            time_max: TIME_MAX.saturating_sub(draft.script_time + began.elapsed()),
+            time_max: TIME_MAX.saturating_sub(draft.script_time + (self.run.now() - began)),
         };
         let caller = &call.seal.caller;
         let rights = (!caller.rights.is_empty()).then(|| Rights::from_wire(&caller.rights));
@@ -151,7 +151,7 @@ impl Leader {
             (None, Ok(reply)) => Ended::Replied(reply),
             (None, Err(stop)) => Ended::Stopped(stop.reply()),
         };
-        draft.script_time += began.elapsed();
+        draft.script_time += self.run.now() - began;
         Ok(ended)
     }
 }

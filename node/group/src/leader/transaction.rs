@@ -25,7 +25,7 @@ use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The memory of a draft above which the transaction is aborted at once. It exceeds the write limit
@@ -266,7 +266,7 @@ impl Leader {
         let commands = if met { &transaction.then } else { &transaction.otherwise };
         let mut left = commands.iter();
         while let Some(command) = left.next() {
-            let began = Instant::now();
+            let began = self.run.now();
             let reply = if command.spec.family != Family::Scripting {
                 self.draft(rows, clock, command, draft)?
             } else {
@@ -281,7 +281,7 @@ impl Leader {
             };
             draft.reply_bytes += reply.size();
             draft.replies.push(reply);
-            draft.count(began.elapsed());
+            draft.count(self.run.now() - began);
             if let Some(reply) = draft.refusal(left.len() == 0) {
                 return Ok(refused(draft, reply));
             }

@@ -1,6 +1,6 @@
 //! The proposer: an unbroken sequence of entries that a leader proposes in one term, and the jobs
-//! that wait for them. Sans-I/O: the `driver` supplies work and proposal results, and submits the
-//! proposals.
+//! that wait for them. Sans-I/O: the `driver` supplies work, time and proposal results, and submits
+//! the proposals.
 //!
 //! Invariants:
 //! * Entries are numbered 1, 2, 3... within the term, continuing from applied state, and are
@@ -65,6 +65,10 @@ pub trait Job: Send {
     fn finish(self: Box<Self>);
 }
 
+/// A monotonic clock for the time that passes during a call: it limits scripts and transactions,
+/// and tells when an entry was closed. A simulator supplies one that stands still.
+pub type Timer = fn() -> Instant;
+
 /// Identifies a job within its proposer.
 pub type JobId = u64;
 
@@ -125,6 +129,7 @@ pub struct Run {
     pub overlay: Overlay,
     next_seq: u64,
     clock: Hlc,
+    pub(crate) timer: Timer,
     /// The origin of local entries and of their counter totals. Changed only between entries.
     pub(crate) home: Origin,
     open: Open,
@@ -150,8 +155,19 @@ pub struct Run {
 }
 
 impl Run {
-    /// Starts from applied state. No entry of an earlier proposer may still be in flight.
+    /// Like [`Run::start_with_timer`], with the system's monotonic clock.
     pub fn start(term: u64, fence: Fence, clock: Hlc, home: Origin) -> Run {
+        Run::start_with_timer(term, fence, clock, home, Instant::now)
+    }
+
+    /// Starts from applied state. No entry of an earlier proposer may still be in flight.
+    pub fn start_with_timer(
+        term: u64,
+        fence: Fence,
+        clock: Hlc,
+        home: Origin,
+        timer: Timer,
+    ) -> Run {
         assert_eq!(fence.term, term, "a proposer starts after its term's blank entry");
         let mut overlay = Overlay::new();
         overlay.begin(fence.next_seq);
@@ -161,6 +177,7 @@ impl Run {
             overlay,
             next_seq: fence.next_seq,
             clock,
+            timer,
             home,
             open: Open::default(),
             flights: VecDeque::new(),
@@ -175,6 +192,11 @@ impl Run {
             current_sources: BTreeMap::new(),
             policy: Policy::UNRESTRICTED,
         }
+    }
+
+    /// Reads the caller's [`Timer`].
+    pub(crate) fn now(&self) -> Instant {
+        (self.timer)()
     }
 
     /// Whether another command may be evaluated now.
@@ -351,7 +373,7 @@ impl Run {
         // An entry from another cluster is shipped only if it changes this group's home statement.
         let ships = open.origin.is_none() || batch.rows.iter().any(|row| row.key[..] == [HOME]);
         let bytes = Entry { header, ops: ops_of(batch) }.encode_at(self.policy.level);
-        let (since, tickets) = (Instant::now(), open.tickets);
+        let (since, tickets) = (self.now(), open.tickets);
         self.flights.push_back(Flight { seq, tickets, since, bytes: bytes.len(), ships });
         Some(Proposal { seq, bytes })
     }

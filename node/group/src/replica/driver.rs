@@ -195,7 +195,8 @@ impl Evaluator {
         let may_lead = ready && !self.raft.has_handed_over(term);
         if self.leader.is_none() && may_lead && state.fence.term == term {
             self.rows = TabletRows::new(&self.engine, state.tablet);
-            let run = Run::start(term, state.fence, state.clock, self.context.origin);
+            let origin = self.context.origin;
+            let run = Run::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
             let leader = self.leader.insert(Leader::new(self.context.clone(), run));
             let loaded =
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));

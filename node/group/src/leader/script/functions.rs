@@ -7,6 +7,7 @@ use super::libraries::{StoredFunction, StoredLibrary};
 use super::{Ended, Program};
 use crate::leader::transaction::Draft;
 use crate::leader::{Leader, LeaderClock};
+use crate::proposer::Timer;
 use bytes::Bytes;
 use flotilla_eval::{LIBRARIES_MAX, dump_libraries, read_libraries};
 use flotilla_model::view::{Rows, View};
@@ -15,7 +16,6 @@ use flotilla_protocol::resp::Reply;
 use flotilla_script::{FunctionInfo, Sandbox, TIME_MAX};
 use std::collections::HashSet;
 use std::io;
-use std::time::Instant;
 
 /// The size of all libraries of a namespace. Their dump must fit into one argument.
 const LIBRARY_BYTES_MAX: usize = 4 << 20;
@@ -31,7 +31,8 @@ impl Leader {
         sandbox: &mut Sandbox,
     ) -> io::Result<Ended> {
         let before = StoredLibrary::read_all(&View::new(rows, &mut self.run.overlay))?;
-        let mut catalog = Catalog { sandbox, before: &before, libraries: before.clone() };
+        let timer = self.run.timer;
+        let mut catalog = Catalog { sandbox, timer, before: &before, libraries: before.clone() };
         let reply = match catalog.execute(&command.args) {
             Ok(reply) => reply,
             Err(error) => return Ok(Ended::Replied(error)),
@@ -71,6 +72,7 @@ pub(super) fn compiled_function(
 /// The libraries as a command changes them.
 struct Catalog<'a> {
     sandbox: &'a mut Sandbox,
+    timer: Timer,
     before: &'a [StoredLibrary],
     libraries: Vec<StoredLibrary>,
 }
@@ -150,9 +152,9 @@ impl Catalog<'_> {
                 "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
             ));
         }
-        let began = Instant::now();
+        let began = (self.timer)();
         for code in read_libraries(payload)? {
-            if began.elapsed() > TIME_MAX {
+            if (self.timer)() - began > TIME_MAX {
                 return Err(Reply::error(
                     "ERR not restored: these libraries take more than a second to load; load them \
                      one by one",

@@ -1,0 +1,48 @@
+//! The leader and the proposer measure time with the timer that they were given.
+
+use super::Work;
+use crate::messages::exec::Outcome;
+use crate::messages::script::seal_unrestricted;
+use crate::testing::{Solo, command};
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+
+thread_local! {
+    static NOW: Cell<Instant> = Cell::new(Instant::now());
+}
+
+/// A leader whose timer advances by a minute at each reading.
+fn with_fast_timer() -> Solo {
+    let mut solo = Solo::new(false);
+    solo.leader.run.timer = || {
+        NOW.set(NOW.get() + Duration::from_secs(60));
+        NOW.get()
+    };
+    solo
+}
+
+#[test]
+fn the_timer_limits_a_transaction() {
+    let reply = with_fast_timer().transact(Vec::new(), &["INCR n"; 3]);
+    assert!(reply.starts_with("-ERR not executed: this transaction takes"), "{reply}");
+}
+
+#[test]
+fn the_timer_limits_a_pipeline_of_scripts() {
+    let mut solo = with_fast_timer();
+    let commands = vec![seal_unrestricted(command("EVAL return 0")); 2];
+    let (answer, mut outcomes) = oneshot::channel();
+    solo.submit(Work::Exec { commands, answer });
+    solo.land();
+    let outcomes = outcomes.try_recv().unwrap();
+    assert!(matches!(outcomes[..], [Outcome::Done(_), Outcome::NotApplied { .. }]), "{outcomes:?}");
+}
+
+#[test]
+fn the_timer_dates_an_entry_in_flight() {
+    let mut solo = with_fast_timer();
+    solo.submit(Work::Exec { commands: vec![command("SET k v")], answer: oneshot::channel().0 });
+    solo.propose();
+    assert_eq!(solo.leader.run.in_flight().unwrap().0, NOW.get());
+}
