@@ -13,8 +13,11 @@
 pub(crate) mod gc_horizon;
 pub mod jobs;
 pub(crate) mod number;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
+use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::Synced;
 use flotilla_model::entry::{Entry, Evaluation, Fence, Header, RowOp};
 use flotilla_model::keys::HOME;
@@ -26,6 +29,7 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
@@ -80,6 +84,13 @@ struct Waiting {
     entries: usize,
     since: Instant,
     reply_bytes: usize,
+}
+
+impl Waiting {
+    fn count_down(&mut self) {
+        assert!(self.entries > 0, "a job ends once, and each of its entries completes once");
+        self.entries -= 1;
+    }
 }
 
 /// The commands of one job that an entry carries.
@@ -143,6 +154,8 @@ pub struct Run {
     /// An entry in flight has timed out, and no entry has completed since.
     outlasted: bool,
     stopped: bool,
+    /// The lowest sequence number of an entry that was rejected.
+    first_rejected: Option<u64>,
     forgotten_ms: Option<u64>,
     /// The cached result of [`Run::synced`].
     pub(crate) synced: Option<Synced>,
@@ -187,6 +200,7 @@ impl Run {
             unconfirmed: 0,
             outlasted: false,
             stopped: false,
+            first_rejected: None,
             forgotten_ms: None,
             synced: None,
             current_sources: BTreeMap::new(),
@@ -311,7 +325,10 @@ impl Run {
             open.last = open.last.max(stamp);
         }
         match open.tickets.last_mut() {
-            Some(ticket) if ticket.job == job => ticket.to = index + 1,
+            Some(ticket) if ticket.job == job => {
+                assert!(index + 1 >= ticket.to, "the commands of a job are evaluated in order");
+                ticket.to = index + 1;
+            }
             _ => {
                 open.tickets.push(Ticket { job, from: index, to: index + 1 });
                 self.waiting(job).entries += 1;
@@ -332,7 +349,7 @@ impl Run {
 
     /// Records that all commands of the job have been evaluated.
     pub fn end_job(&mut self, job: JobId) {
-        self.waiting(job).entries -= 1;
+        self.waiting(job).count_down();
         self.answer_ended();
     }
 
@@ -356,7 +373,10 @@ impl Run {
             }
             return None;
         }
+        assert!(!self.stopped, "a stopped proposer proposes nothing");
         let seq = self.next_seq;
+        let is_in_order = self.flights.back().is_none_or(|last| last.seq < seq);
+        assert!(is_in_order, "entries are proposed in the order of their sequence numbers");
         self.next_seq += 1;
         let open = std::mem::take(&mut self.open);
         let batch = self.overlay.finish();
@@ -387,7 +407,10 @@ impl Run {
     /// must confirm its leadership, and pass the result to [`Run::settle_unproposed`] even on
     /// failure.
     pub fn take_unproposed(&mut self) -> Unproposed {
-        assert!(!self.must_propose() && self.flights.is_empty());
+        assert!(
+            !self.must_propose() && self.flights.is_empty(),
+            "a command that may have read pending writes waits for their entry"
+        );
         self.unconfirmed += 1;
         Unproposed { tickets: std::mem::take(&mut self.open).tickets }
     }
@@ -395,6 +418,7 @@ impl Run {
     /// Completes the commands from [`Run::take_unproposed`] with the result of the leadership
     /// check.
     pub fn settle_unproposed(&mut self, unproposed: Unproposed, verdict: Verdict) {
+        assert!(self.unconfirmed > 0, "a leadership check completes in the proposer that began it");
         self.unconfirmed -= 1;
         self.settle(unproposed.tickets, verdict);
     }
@@ -409,6 +433,16 @@ impl Run {
         let Ok(index) = self.flights.binary_search_by_key(&seq, |flight| flight.seq) else {
             return;
         };
+        let is_after_rejection = self.first_rejected.is_some_and(|rejected| rejected < seq);
+        match verdict {
+            // Not checked in release builds, because it relies on what OpenRaft reports.
+            Verdict::Applied(_) => debug_assert!(
+                !is_after_rejection || flaws::has(Flaw::FenceByTerm),
+                "no entry takes effect after an earlier one was rejected"
+            ),
+            Verdict::NotApplied if !is_after_rejection => self.first_rejected = Some(seq),
+            Verdict::NotApplied | Verdict::Unknown => {}
+        }
         if let Some(flight) = self.flights.remove(index) {
             self.settle(flight.tickets, verdict);
         }
@@ -443,19 +477,30 @@ impl Run {
             let index = self.jobs.partition_point(|waiting| waiting.id < ticket.job);
             if let Some(waiting) = self.jobs.get_mut(index).filter(|w| w.id == ticket.job) {
                 waiting.job.settle(ticket.from, ticket.to, verdict);
-                waiting.entries -= 1;
+                waiting.count_down();
             }
         }
         self.answer_ended();
     }
 
+    /// Answers the oldest jobs, up to the first one that still waits for an entry.
     fn answer_ended(&mut self) {
-        while self.jobs.front().is_some_and(|waiting| waiting.entries == 0) {
-            if let Some(waiting) = self.jobs.pop_front() {
-                self.reply_bytes -= waiting.reply_bytes;
-                waiting.job.finish();
-            }
+        let count = self.jobs.iter().take_while(|waiting| waiting.entries == 0).count();
+        debug_assert!(
+            count == 0 || !self.has_tickets_of(self.jobs[0].id..=self.jobs[count - 1].id),
+            "a job is answered only after all its entries have completed"
+        );
+        for waiting in self.jobs.drain(..count) {
+            self.reply_bytes -= waiting.reply_bytes;
+            waiting.job.finish();
         }
+        assert!(!self.jobs.is_empty() || self.reply_bytes == 0, "only waiting jobs hold replies");
+    }
+
+    /// Whether the open entry or an entry in flight carries a command of these jobs.
+    fn has_tickets_of(&self, jobs: RangeInclusive<JobId>) -> bool {
+        let in_flight = self.flights.iter().flat_map(|flight| &flight.tickets);
+        in_flight.chain(&self.open.tickets).any(|ticket| jobs.contains(&ticket.job))
     }
 }
 

@@ -161,10 +161,18 @@ impl StateMachine for Machine {
                 self.bytes += bytes.len() as u64;
                 level = level.max(Entry::level_of(bytes));
             }
+            let (guard, clock) = (self.meta.fence, self.meta.clock);
             let (outcome, mut ops) = self
                 .meta
                 .take(self.home, committed)
                 .map_err(|error| io::Error::other(format!("group {}: {error}", self.group)))?;
+            assert!(self.meta.clock >= clock, "applying an entry never moves the clock back");
+            if matches!(outcome, Outcome::Fenced) {
+                assert!(
+                    ops.is_empty() && (self.meta.fence, self.meta.clock) == (guard, clock),
+                    "an entry that the sequence guard rejects has no effect"
+                );
+            }
             if let Some(since) = synced::switched_by(&ops)? {
                 tracing::info!(group = %self.group, stamp = %since, "sync is enabled");
                 self.since = Some(since);
@@ -240,6 +248,7 @@ impl StateMachine for Machine {
             .engine
             .group(self.group)?
             .ok_or_else(|| io::Error::other("the installed snapshot has no meta row"))?;
+        assert!(self.meta.tablet != old, "a snapshot is installed into a new tablet");
         self.since = since(&self.engine, self.meta.tablet)?;
         self.feed.restart_after(self.meta.applied.index);
         let backup = BackupFlags::read(&TabletRows::new(&self.engine, self.meta.tablet))?;

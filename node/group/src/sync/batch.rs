@@ -56,6 +56,10 @@ pub(crate) fn evaluate_batch(
     batch: &RemoteBatch,
     level: FormatLevel,
 ) -> io::Result<Merge> {
+    assert!(
+        run.is_stopped() || run.overlay.entry_is_empty(),
+        "remote writes never share an entry with local ones"
+    );
     let source = (batch.origin, batch.source_group);
     let key = keys::cursor(batch.origin, batch.source_group);
     if let Some(reason) = source_refusal(context, run, rows, batch)? {
@@ -120,6 +124,7 @@ pub(crate) fn evaluate_batch(
         vector: batch.vector.clone(),
     };
     let next = advanced(cursor.clone(), to);
+    assert!(next.position.index >= batch.to.index, "a cursor advances past each merged batch");
     let (first, now_ms) = (cursor.is_none(), run.clock_at(wall_ms).ms());
     if first {
         run.current_sources.clear();

@@ -33,6 +33,24 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// Asserts that this cursor may replace `old`.
+    pub(crate) fn assert_not_behind(&self, old: &Cursor) {
+        assert!(
+            self.position.index >= old.position.index || flaws::has(Flaw::CursorBack),
+            "a cursor's position never moves back"
+        );
+        assert!(self.closed >= old.closed, "a cursor's watermark never moves back");
+        debug_assert!(self.dominates(old), "a cursor's version vector never moves back");
+    }
+
+    fn dominates(&self, other: &Cursor) -> bool {
+        // Maps, because a peer's vector may name a cluster twice.
+        let [ours, theirs] = [self, other].map(|cursor| {
+            BTreeMap::from_iter(cursor.vector.iter().map(|(cluster, stamp)| (*cluster, stamp.hlc)))
+        });
+        theirs.iter().all(|(cluster, hlc)| ours.get(cluster) >= Some(hlc))
+    }
+
     /// Encodes the row value.
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::with_capacity(64);
@@ -159,6 +177,20 @@ mod tests {
             slots: SlotRange::partition(part, of),
             vector: vec![(ClusterId(3), stamp(9))],
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "position never moves back")]
+    fn moving_a_cursor_back_panics() {
+        cursor(0, 1, 5).assert_not_behind(&cursor(0, 1, 6));
+    }
+
+    #[test]
+    fn a_stale_or_malformed_update_breaks_no_assertion() {
+        let mut old = cursor(0, 1, 6);
+        old.vector.push((ClusterId(3), stamp(1)));
+        let stale = Cursor { vector: Vec::new(), ..cursor(0, 1, 5) };
+        crate::sync::batch::advanced(Some(old.clone()), stale).assert_not_behind(&old);
     }
 
     #[test]

@@ -117,6 +117,7 @@ pub(crate) fn cursor_moved(
     new: &Cursor,
 ) -> io::Result<()> {
     let Some(old) = old else { return Ok(()) };
+    new.assert_not_behind(old);
     let history = history_at(old, source.0);
     if history == history_at(new, source.0) {
         return Ok(());

@@ -59,6 +59,10 @@ pub(crate) fn evaluate(
     wall_ms: u64,
     request: &StateRequest,
 ) -> io::Result<StateEnd> {
+    assert!(
+        run.is_stopped() || run.overlay.entry_is_empty(),
+        "remote writes never share an entry with local ones"
+    );
     match &request.step {
         StateStep::Open(cut) => open(context, run, rows, (wall_ms, request.id), cut),
         StateStep::Chunk { origin, group, effects } => {

@@ -1,0 +1,63 @@
+//! The proposer's assertions catch a caller that breaks its invariants.
+
+use super::jobs::EntryJob;
+use super::{JobId, Run, Verdict};
+use flotilla_model::entry::Fence;
+use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
+use flotilla_topology::stamp::Hlc;
+use tokio::sync::oneshot;
+
+fn start() -> Run {
+    let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
+    Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, origin)
+}
+
+fn tick(run: &mut Run) -> JobId {
+    let job = run.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), run.now());
+    run.add(job, 0, None, true);
+    run.end_job(job);
+    job
+}
+
+/// A proposer with entries 1 and 3 in flight, whose entry 2 was rejected.
+fn after_rejection() -> Run {
+    let mut run = start();
+    for seq in 1..=3 {
+        tick(&mut run);
+        assert_eq!(run.close().unwrap().seq, seq);
+    }
+    run.complete(2, Verdict::NotApplied);
+    run
+}
+
+#[test]
+fn an_entry_before_a_rejected_one_may_still_take_effect() {
+    let mut run = after_rejection();
+    run.complete(3, Verdict::NotApplied);
+    run.complete(1, Verdict::Applied(LogId::default()));
+    assert!(run.is_drained() && run.jobs.is_empty());
+}
+
+#[test]
+#[should_panic(expected = "a stopped proposer proposes nothing")]
+fn proposing_after_a_rejection_panics() {
+    let mut run = after_rejection();
+    tick(&mut run);
+    run.close();
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "after an earlier one was rejected")]
+fn applying_an_entry_after_a_rejected_one_panics() {
+    after_rejection().complete(3, Verdict::Applied(LogId::default()));
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "after all its entries have completed")]
+fn answering_a_job_before_its_entry_panics() {
+    let mut run = start();
+    let job = tick(&mut run);
+    run.end_job(job);
+}
