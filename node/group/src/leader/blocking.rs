@@ -13,12 +13,12 @@
 //! decides which client is woken.
 
 mod readers;
-mod room;
 #[cfg(test)]
 mod tests;
+mod wait_queue;
 
-pub(crate) use room::Room;
-pub use room::{NEXT_AFTER, ROOM_BYTES_MAX, WAITERS_MAX};
+pub(crate) use wait_queue::Room;
+pub use wait_queue::{NEXT_AFTER, ROOM_BYTES_MAX, WAITERS_MAX};
 
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::decode_name;

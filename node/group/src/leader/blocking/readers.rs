@@ -1,7 +1,7 @@
 //! The clients that wait for one stream, ordered so that a write finds those it concerns without
 //! visiting the others.
 
-use super::room::{Began, WaiterId};
+use super::wait_queue::{Began, WaiterId};
 use bytes::Bytes;
 use flotilla_eval::StreamWait;
 use std::collections::{BTreeMap, BTreeSet};
