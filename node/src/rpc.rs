@@ -35,7 +35,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-/// The payload is not what its kind says.
+/// The payload cannot be decoded as a request of its kind.
 pub const REFUSED_PAYLOAD: u16 = RpcRefused::FIRST_FREE;
 /// The group is not on this node.
 pub const REFUSED_GROUP: u16 = RpcRefused::FIRST_FREE + 1;
@@ -48,11 +48,11 @@ pub const REFUSED_NOW: u16 = RpcRefused::FIRST_FREE + 3;
 pub struct NodeService {
     places: Arc<Places>,
     raft: RaftGroups,
-    /// Full states that syncers read.
+    /// The snapshots that syncers read during full syncs.
     cuts: Arc<Cuts>,
     windows: replies::Windows,
-    /// Everything but Raft, commands, and what is answered where it is read, runs here, so that it never delays a
-    /// heartbeat.
+    /// Runs all requests except Raft messages, commands and those answered inline, so that they
+    /// never delay a heartbeat.
     runtime: Handle,
 }
 
@@ -129,7 +129,7 @@ impl NodeService {
         }))
     }
 
-    /// Queues a poll at once.
+    /// Queues a blocked client's poll at once.
     fn wait(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let WaitRequest { group, wait } =
             WaitRequest::decode(payload).map_err(|e| bad_payload(&e))?;
@@ -163,7 +163,8 @@ impl NodeService {
         ))
     }
 
-    /// Answers at once: what must wait is asked for alone.
+    /// Answers immediately. The caller queries a group separately if its barrier would have to
+    /// wait.
     fn barriers(&self, node: &str, kind: u16, payload: &Bytes) -> Result<Bytes, RpcRefused> {
         let request = match kind {
             kinds::READ_LEASES => {
@@ -218,7 +219,8 @@ impl NodeService {
                 return Ok(group.not_leader::<Vec<LogId>>().encode());
             }
             let cursors = cursor::read_all(&group.rows()).map_err(|e| unreadable(&e))?;
-            // A group that comes back in a new life must have the full state first, whatever it had.
+            // A group that rejoins with a new incarnation needs a full sync first, whatever its
+            // cursors say.
             let covers = group.covers(request.origin.cluster).map_err(|e| unreadable(&e))?;
             let position = |source| {
                 let cursor = cursors.get(&(request.origin, source)).filter(|_| !covers);
@@ -265,7 +267,7 @@ impl NodeService {
         }))
     }
 
-    /// Queues a step at once, in the order of arrival.
+    /// Queues a full-sync step at once, in the order of arrival.
     fn merge_step(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = StateRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.target)?;
@@ -480,7 +482,7 @@ impl Service for NodeService {
     }
 }
 
-/// Who may open the internal port of a node of this cluster.
+/// Accepts only members and operators of this cluster on the internal port.
 pub fn allows(cluster: flotilla_topology::ids::ClusterId) -> impl Fn(&Identity) -> bool {
     move |peer| peer.cluster == cluster
 }

@@ -26,7 +26,7 @@ pub(super) const BODY_BYTES_MAX: usize = 32 << 20;
 /// The longest stall of a body.
 const BODY_STALL_MAX: Duration = Duration::from_secs(10);
 
-/// What all requests share.
+/// The state shared by all requests.
 pub(super) struct Context {
     /// Has all rights: only public routes use it as it is.
     pub(super) kv: Kv,

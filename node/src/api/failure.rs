@@ -4,7 +4,7 @@ use crate::kv::{Error, Reason};
 use axum::http::StatusCode;
 use serde_json::{Value, json};
 
-/// Characters of a message. Those of the JSON parser quote the request.
+/// The length limit of a message. The JSON parser's messages quote the request.
 const MESSAGE_CHARS_MAX: usize = 600;
 /// The status of a write that may have been applied, and of nothing else.
 const UNKNOWN_OUTCOME: StatusCode = StatusCode::GATEWAY_TIMEOUT;

@@ -35,7 +35,7 @@ pub(super) struct Listener {
     abort: CancellationToken,
 }
 
-/// What a connection holds of the limits, until it is dropped.
+/// A connection's permits under the connection limits, released on drop.
 pub(super) struct Permits {
     _socket: Option<OwnedSemaphorePermit>,
     served: Option<(OwnedSemaphorePermit, ConnectionSlot)>,
@@ -67,7 +67,7 @@ impl Listener {
         let permits = Permits { _socket: socket, served };
         let (tls, abort) = (self.tls.clone(), self.abort.child_token());
         self.handshakes.push(Box::pin(async move {
-            // Without it a client is slower, but served all the same.
+            // A failure only adds latency.
             let _ = tcp.set_nodelay(true);
             let local = tcp.local_addr().ok()?;
             let (socket, encrypted) = match &tls {

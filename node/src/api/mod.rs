@@ -71,7 +71,7 @@ impl ApiServer {
         let app = app.into_make_service_with_connect_info::<Connection>();
         let drained = drain.clone().cancelled_owned();
         let serve = axum::serve(listener, app).with_graceful_shutdown(drained);
-        // It never fails: the listener retries after an error.
+        // Serving never fails: the listener retries after an error.
         let task = tokio::spawn(async move { drop(serve.await) });
         ApiServer { drain, abort, task }
     }

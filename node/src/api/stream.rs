@@ -52,7 +52,7 @@ pub(super) enum Refusal {
     NeedsTls,
 }
 
-/// What a stream and the handlers of its requests share.
+/// The state shared by a stream and the handlers of its requests.
 #[derive(Clone)]
 pub(super) struct Connection {
     pub(super) peer: SocketAddr,

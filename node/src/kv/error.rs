@@ -126,7 +126,7 @@ impl Error {
 const NOT_ATOMIC: &str = "these keys cannot be used in one atomic step, because they may be in \
     different Raft groups: give them one {hash tag} or routing prefix, or use a colocated namespace";
 
-/// What tells the causes with the generic code `ERR` apart. The first match counts.
+/// Message fragments that distinguish errors with the generic code `ERR`. The first match wins.
 const FRAGMENTS: [(&str, Reason); 9] = [
     ("there is no namespace", Reason::NotFound),
     ("the disk is nearly full", Reason::DiskFull),

@@ -171,7 +171,7 @@ impl Change {
         if replicas == 0 && find(&status.map, node).is_some_and(|info| !info.alive) {
             match self.pd.call(PdRequest::RemoveNode { name: node.clone() }).await {
                 Ok(_) => state = MemberState::Removed,
-                // It has just been started again.
+                // The node has just been restarted.
                 Err(PdError::Refused(_)) if state == MemberState::Drained => {}
                 Err(error) => return Err(failed_change(error)),
             }
@@ -232,7 +232,7 @@ impl Change {
         status
     }
 
-    /// Returns a result once this node's list of members agrees with it, as far as that is quick.
+    /// Waits briefly until this node's list of members agrees with `change`, and returns it.
     async fn report(&self, change: MemberChange) -> MemberChange {
         let agrees = |map: Arc<ClusterMap>| {
             (state_of(&map, &self.node), replicas_on(&map, &self.node))

@@ -77,7 +77,7 @@ pub(crate) struct Service {
     link: Arc<Link>,
 }
 
-/// What all handles share. It keeps no store open.
+/// The state shared by all handles. It keeps no store open.
 struct Link {
     parts: Weak<Parts>,
     calls: Arc<Semaphore>,
@@ -111,8 +111,8 @@ impl Drop for Service {
     }
 }
 
-/// A handle on one namespace of a node, with the rights of one user. It is cheap to clone, and works
-/// on any runtime. Once the node stops, every call fails with [`Reason::Unavailable`].
+/// A handle on one namespace of a node, with the rights of one user. It is cheap to clone, and
+/// works on any runtime. Once the node stops, every call fails with [`Reason::Unavailable`].
 #[derive(Clone)]
 pub struct Kv {
     link: Arc<Link>,
@@ -212,7 +212,7 @@ impl Kv {
         Ok((parts.direct.open(&self.caller).map_err(Error::of)?, parts))
     }
 
-    /// Runs `work` to its end on the node's threads, whatever becomes of this future.
+    /// Runs `work` to completion on the node's threads, even if this future is dropped.
     async fn run<T, F>(
         &self,
         writes: bool,
@@ -224,7 +224,8 @@ impl Kv {
     {
         let slot = self.link.calls.clone().acquire_owned().await.map_err(|_| stopped())?;
         let (send, mut result) = oneshot::channel();
-        // The block ends the references to the node, which a forgotten future must not keep open.
+        // The block drops the references to the node, so that an unpolled future cannot keep it
+        // open.
         let _abandon = {
             let (call, parts) = self.open()?;
             let (cancellation, memory) = (call.cancellation(), call.reply_memory());

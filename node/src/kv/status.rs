@@ -1,4 +1,4 @@
-//! What this node knows of the Raft groups of a namespace, for `/health` and `/metrics`.
+//! This node's view of the Raft groups of a namespace, for `/health` and `/metrics`.
 
 use super::{Error, Kv, Parts, word};
 use flotilla_net::http::Health;

@@ -18,7 +18,7 @@ impl Kv {
     }
 }
 
-/// Refuses what has too many parts, before commands are built for them.
+/// Refuses a transaction with too many conditions or writes, before its commands are built.
 fn check_counts(txn: &Txn) -> Result<(), Error> {
     if txn.conditions.len() > CONDITIONS_MAX {
         let message = format!("a transaction may have at most {CONDITIONS_MAX} conditions");
@@ -114,8 +114,8 @@ fn result_of(branch: bool, replies: Vec<Reply>, step: usize) -> Result<TxnResult
         let is_read = (index + 1) % step != 0;
         match reply {
             Reply::Error(line) if is_read && line.starts_with(b"WRONGTYPE ") => previous.push(None),
-            // The router has admitted every write, so this takes a leader with other limits. As in
-            // Redis, the other commands have been applied.
+            // The router has admitted every write, so this happens only if the leader has other
+            // limits. As in Redis, the other commands have been applied.
             Reply::Error(line) => {
                 let why = format!("one command of the transaction failed: {}", line.escape_ascii());
                 return Err(Error::lost(&why, true));

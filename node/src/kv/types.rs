@@ -157,13 +157,13 @@ pub struct Member {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MemberState {
-    /// It may hold replicas.
+    /// The node may hold replicas.
     Active,
-    /// Its replicas are moving to other nodes.
+    /// The node's replicas are moving to other nodes.
     Draining,
-    /// It holds no replica and gets none. It forwards commands while it runs.
+    /// The node holds no replica and gets none. It forwards commands while it runs.
     Drained,
-    /// It is no longer in the cluster map.
+    /// The node is no longer in the cluster map.
     Removed,
 }
 

@@ -25,14 +25,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// A leader that does not answer a barrier within this is asked again, or another one is.
+/// Timeout of a barrier request, after which the read is retried at the same or another leader.
 pub(super) const BARRIER_DEADLINE: Duration = Duration::from_secs(1);
-/// Leases are renewed so many times in their length: timers and answers may be late.
+/// Renewals per lease duration. Several are needed because timers and responses may be late.
 const RENEWALS: u32 = 3;
 
 type Waiters = Vec<oneshot::Sender<BarrierAnswer>>;
 
-/// Asks leaders for barriers.
+/// Requests read barriers from remote leaders.
 #[derive(Clone)]
 pub struct Barriers {
     shared: Arc<Shared>,
@@ -41,18 +41,18 @@ pub struct Barriers {
 
 struct Shared {
     places: Arc<Places>,
-    /// Present while a request to the node is under way: who waits for the next one.
+    /// The reads waiting for the next request to each node. An entry exists while one is in flight.
     waiting: Mutex<BTreeMap<String, BTreeMap<GroupId, Waiters>>>,
-    /// The same of groups that are asked for alone.
+    /// Like `waiting`, for groups that are queried separately.
     alone: Mutex<BTreeMap<(GroupId, String), Waiters>>,
-    /// Of the leases that are asked for; zero for none.
+    /// The lease duration to request; zero disables leases.
     lease_length: Duration,
-    /// [`renew`] runs while there are any.
+    /// [`renew`] runs while this is not empty.
     leases: Mutex<Leases>,
 }
 
 impl Barriers {
-    /// None under way. It asks for leases of this length, unless that is zero.
+    /// A `lease_length` of zero disables read leases.
     pub fn new(places: Arc<Places>, lease_length: Duration) -> Barriers {
         let (waiting, alone, leases) = Default::default();
         let leased_reads = metrics::counter!("flotilla_leased_reads_total");
@@ -62,7 +62,7 @@ impl Barriers {
         }
     }
 
-    /// Answers reads from the `local` replica without asking, if a lease holds and is enough for them.
+    /// Serves reads from the `local` replica without contacting the leader, if a lease covers them.
     pub(super) fn read_leased(&self, local: &Group, commands: &[Command]) -> Option<Vec<Reply>> {
         let barrier = self.shared.leases.lock().barrier(local.context.group, Moment::now())?;
         let replies = local.read_leased(commands, barrier)?;
@@ -70,20 +70,21 @@ impl Barriers {
         Some(replies)
     }
 
-    /// A barrier of `group` from `node`, asked for after this call began.
+    /// Fetches a barrier of `group` from `node`, with a request sent after this call began.
     pub async fn from(&self, group: GroupId, node: &str) -> BarrierAnswer {
         let (tell, answer) = oneshot::channel();
         self.shared.join(group, node, Some(tell));
         answer.await.unwrap_or(Err(None))
     }
 
-    /// As [`Barriers::from`], behind a tick at `at_ms`. Ticks are rare: they are not shared.
+    /// Like [`Barriers::from`], after the leader has advanced the group's clock to `at_ms` with a
+    /// tick entry. Ticks are rare, so they are not batched.
     pub async fn tick(&self, group: GroupId, node: &str, at_ms: u64) -> BarrierAnswer {
         self.shared.ask(group, node, at_ms).await
     }
 }
 
-/// Asks again and again while somebody waits.
+/// Sends barrier requests to `node`, one at a time, while reads are waiting.
 async fn serve(shared: Arc<Shared>, node: String) {
     let some = |groups: &mut BTreeMap<_, _>| (!groups.is_empty()).then(|| take_some(groups));
     while let Some(mut groups) = next(&shared.waiting, &node, some) {
@@ -103,7 +104,7 @@ async fn serve(shared: Arc<Shared>, node: String) {
     }
 }
 
-/// Renews the leases that are used, those of one leader together, until none is left.
+/// Renews the leases in use, batched by leader, until no lease is left.
 async fn renew(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(shared.lease_length / RENEWALS).await;
@@ -112,7 +113,8 @@ async fn renew(shared: Arc<Shared>) {
     }
 }
 
-/// What waits for the next request, taken out; if nothing does, none is under way from now on.
+/// Takes the waiters for the next request. If there are none, removes the entry, which records that
+/// no request is in flight.
 fn next<K: Ord, W>(
     waiting: &Mutex<BTreeMap<K, W>>,
     key: &K,
@@ -126,7 +128,7 @@ fn next<K: Ord, W>(
     taken
 }
 
-/// As many as one request may ask for.
+/// Takes as many groups as fit in one request.
 fn take_some(groups: &mut BTreeMap<GroupId, Waiters>) -> BTreeMap<GroupId, Waiters> {
     match groups.keys().nth(BARRIERS_MAX).copied() {
         None => take(groups),
@@ -144,7 +146,7 @@ fn tell(waiters: Waiters, answer: &BarrierAnswer) {
 }
 
 impl Shared {
-    /// Joins the next request to a node, and begins it if none is under way.
+    /// Joins the next request to a node, and starts it if none is in flight.
     fn join(
         self: &Arc<Shared>,
         group: GroupId,
@@ -167,7 +169,7 @@ impl Shared {
         leases.keep(group, node, barrier, asked, self.lease_length);
     }
 
-    /// Asks with leases, unless they are not wanted or the node is older than they are.
+    /// Requests barriers with leases, unless leases are disabled or the node does not support them.
     async fn call_for(&self, groups: &[GroupId], node: &str) -> Result<Bytes, RpcError> {
         if !self.lease_length.is_zero() {
             let payload = exec::encode_leases_request(groups, self.lease_length);
@@ -179,7 +181,7 @@ impl Shared {
         self.call(node, kinds::READ_INDEXES, exec::encode_barriers_request(groups)).await
     }
 
-    /// One answer for each group; none where it must be asked for alone.
+    /// Returns one answer per group; `None` if the group must be queried separately.
     async fn ask_for(&self, groups: &[GroupId], node: &str) -> Vec<Option<BarrierAnswer>> {
         let answers = self.call_for(groups, node).await.ok();
         let answers = answers.and_then(|answer| exec::decode_barriers(&answer).ok());
@@ -187,7 +189,7 @@ impl Shared {
         answers.unwrap_or_else(|| vec![Some(Err(None)); groups.len()])
     }
 
-    /// Asks for one group, or lets the next request do that if one is under way.
+    /// Queries one group separately. If a request for it is in flight, joins the next one.
     fn ask_alone(self: &Arc<Shared>, group: GroupId, node: &str, waiters: Waiters) {
         let key = (group, node.to_owned());
         let mut alone = self.alone.lock();
@@ -223,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_asks_for_so_many_groups_and_the_next_one_for_the_rest() {
+    fn groups_beyond_the_request_limit_go_in_the_next_request() {
         let all = (1..=BARRIERS_MAX as u32 + 2).map(|group| (GroupId(group), Waiters::new()));
         let mut groups: BTreeMap<GroupId, Waiters> = all.collect();
         let first = take_some(&mut groups);

@@ -17,23 +17,23 @@ use std::sync::Arc;
 use std::time::Instant;
 use tokio::time::timeout;
 
-/// Barriers and ticks that one run of reads asks for at most before it is tried elsewhere.
+/// How many ticks (entries that advance the group's clock) one attempt at a read may request.
 const TICKS_MAX: usize = 8;
 
-/// Which try it is. Only the first goes with a wave: what was refused for the sake of others' commands is not again.
+/// Only the first attempt is batched with other clients' writes, so a command that was refused
+/// because of theirs is not refused for that reason again.
 enum Try {
     First,
-    /// At the leader that the last answer named, if it did.
+    /// A retry, with the leader hint from the previous attempt.
     Again(Option<String>),
 }
 
-/// What one try came to.
 enum Tried {
-    /// Outcomes from the first command on, as many as were given.
+    /// The outcomes of a prefix of the commands.
     Outcomes(Vec<Outcome>),
-    /// The cluster door's answer to everything: go there.
+    /// On the cluster port: redirect every command to this address.
     Moved(String),
-    /// Nothing was done; the leader, if the asked one named it.
+    /// Nothing was executed. Holds the leader hint, if there was one.
     Elsewhere(Option<String>),
 }
 
@@ -51,8 +51,8 @@ impl Router {
         self.execute_parts(session, map, group, (commands, &[]), limits)
     }
 
-    /// The same for commands that may be parts of split ones. `parts` has one entry for each
-    /// command, or is empty.
+    /// Like `execute_in_group`, for commands that may be parts of split ones. `parts` has one entry
+    /// per command, or is empty.
     pub(super) async fn execute_parts(
         self: &Arc<Self>,
         session: SessionView,
@@ -98,10 +98,10 @@ impl Router {
                 return replies;
             }
             if left.len() < asked {
-                // This is progress: a group takes only as many as its replies' limit allows.
+                // A partial result is progress: a group stops at its limit on reply bytes.
                 (pause, deadline) = (RETRY_PAUSE_MIN, Instant::now() + RETRY_DEADLINE);
             }
-            // Who may wait is watched while it waits, and not here.
+            // Blocking commands wait for a leader in `wait`, which notices a client disconnect.
             let waits = hint.is_none() && left.iter().any(Command::may_block);
             if waits || Instant::now() >= deadline {
                 if !waits {
@@ -114,8 +114,8 @@ impl Router {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(RETRY_PAUSE_MAX);
             } else if std::mem::replace(&mut redirected, true) {
-                // The first hint is followed at once. Wrong ones must not make two nodes send a
-                // command to and fro at full speed.
+                // The first hint is followed at once. Stale hints must not bounce a command between
+                // two nodes at full speed.
                 tokio::time::sleep(RETRY_PAUSE_MIN).await;
             }
             next = Try::Again(hint.or_else(|| self.any_replica(session, group)));
@@ -180,7 +180,7 @@ impl Router {
             Target::Local(leader) => Tried::Outcomes(leader.exec(commands.to_vec()).await),
             Target::Node(node) => match local {
                 Some(local) if reads && first && self.is_for_leader(&local, commands) => {
-                    // A leader that is silent keeps it no longer than it would keep a barrier.
+                    // An unresponsive leader delays the read no longer than it would a barrier.
                     let forward = self.forward(group, &node, commands);
                     timeout(BARRIER_DEADLINE, forward).await.unwrap_or(Tried::Elsewhere(None))
                 }
@@ -190,8 +190,9 @@ impl Router {
         }
     }
 
-    /// Whether reads go to the leader although there is a `local` replica: one quick read of one key that is
-    /// [alone](Group::is_lone_read), unless its reply might have to cross a WAN.
+    /// Whether to forward reads although there is a `local` replica. That is cheaper for one fast
+    /// single-key read that [shares its barrier with no other](Group::is_lone_read), unless the
+    /// reply might cross a WAN.
     fn is_for_leader(&self, local: &Group, commands: &[Command]) -> bool {
         let is_quick = |one: &Command| one.spec.flags.has(Flags::FAST) && one.keys().count() == 1;
         self.is_near && local.is_lone_read() && matches!(commands, [one] if is_quick(one))
@@ -225,7 +226,7 @@ impl Router {
             Err(hint) => return Tried::Elsewhere(hint),
         };
         if !local.catches_up(barrier.log_id.index).await {
-            return self.forward(group, leader, commands).await; // it has what this replica lacks
+            return self.forward(group, leader, commands).await; // this replica lags
         }
         for _ in 0..TICKS_MAX {
             match local.read(commands, barrier).await {
@@ -284,7 +285,7 @@ fn take(
     None
 }
 
-/// Where a client on the cluster port in this datacenter finds a node.
+/// The address of a node's cluster port, as seen from `datacenter`.
 pub(super) fn moved_to(map: &ClusterMap, node: &str, datacenter: &str) -> Option<String> {
     let info = map.nodes.iter().find(|info| info.name == node)?;
     // Clients split the address at its last colon, and expect an IPv6 host without brackets.
@@ -316,11 +317,11 @@ fn moved(command: &Command, to: &str) -> Reply {
     Reply::error(format!("MOVED {slot} {to}"))
 }
 
-/// The answer to a command whose leader went silent.
+/// The reply to a command whose leader stopped responding.
 pub(super) fn lost(command: &Command) -> Reply {
     match command.spec.is_write() {
         true => unknown(),
-        // It stood among writes, and may not be read behind those that came after it.
+        // The read was batched with writes. A retry could see the writes that followed it.
         false => Reply::error("TRYAGAIN not read: the leader stopped responding; try again"),
     }
 }

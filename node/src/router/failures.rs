@@ -1,4 +1,4 @@
-//! What the router contributes to the node's health report: failed requests and refused writes.
+//! The router's input to the node's health report: failed requests and refused writes.
 
 use crate::router::Router;
 use flotilla_topology::policy::DiskRoom;

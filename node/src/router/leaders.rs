@@ -10,8 +10,8 @@ use flotilla_topology::ids::{GroupId, Role};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a leader on another node may take to answer: longer than its own deadline, after which it says
-/// "unknown" itself.
+/// Timeout of a forwarded request. It exceeds the leader's own deadline, at which the leader
+/// reports an unknown outcome itself.
 pub const FORWARD_DEADLINE: Duration = Duration::from_secs(8);
 
 // A leader answers a forwarded write before the forwarding node stops waiting for it.
@@ -29,21 +29,21 @@ pub(super) fn forward_deadline(request_bytes: usize) -> Duration {
     }
 }
 
-/// The way to groups' leaders.
+/// Sends commands to group leaders.
 #[derive(Clone)]
 pub struct Leaders {
     places: Arc<Places>,
-    /// Commands that went on to another node.
+    /// Counts the commands forwarded to other nodes.
     forwarded: metrics::Counter,
 }
 
 impl Leaders {
-    /// Those of the groups of `places`.
+    /// Looks up leaders in `places`.
     pub fn new(places: Arc<Places>) -> Leaders {
         Leaders { places, forwarded: metrics::counter!("flotilla_forwarded_total") }
     }
 
-    /// Has another node execute commands; one outcome for each.
+    /// Executes commands on another node, and returns one outcome for each.
     pub async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> Vec<Outcome> {
         let Some(client) = self.places.client(Role::Node, node) else {
             return not_applied(commands);
@@ -63,7 +63,7 @@ impl Leaders {
                 _ => vec![Outcome::Unknown; commands.len()],
             },
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => not_applied(commands),
-            // A read that got lost did no harm: ask again.
+            // Reads have no side effects, so they are safe to retry.
             Err(_) if only_reads() => not_applied(commands),
             Err(_) => vec![Outcome::Unknown; commands.len()],
         }
@@ -71,7 +71,7 @@ impl Leaders {
 }
 
 impl Carrier for Leaders {
-    /// To who leads now, not when the commands began to wait.
+    /// Looks up the leader now: it may have changed since the commands were queued.
     async fn carry(&self, group: GroupId, commands: Vec<Command>) -> Vec<Outcome> {
         match self.places.map().map(|map| self.places.leader(&map, group, None)) {
             Some(Target::Local(leader)) => leader.exec(commands).await,

@@ -8,7 +8,7 @@ use flotilla_topology::ids::GroupId;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// One part in so many of a lease is not used: the leader's clock may run that much faster than ours.
+/// The last `1 / DRIFT_PARTS` of a lease is unused, in case the leader's clock runs faster.
 const DRIFT_PARTS: u32 = 10;
 
 struct Lease {
@@ -19,12 +19,12 @@ struct Lease {
     used: bool,
 }
 
-/// At most one of each group.
+/// At most one lease per group.
 #[derive(Default)]
 pub(super) struct Leases(HashMap<GroupId, Lease>);
 
 impl Leases {
-    /// Keeps one of this `length` that was `asked` for at that moment.
+    /// Stores a lease of this `length` that was requested at `asked`.
     pub(super) fn keep(
         &mut self,
         group: GroupId,
@@ -38,15 +38,17 @@ impl Leases {
         self.0.insert(group, Lease { barrier, leader: leader.to_owned(), until, used: false });
     }
 
-    /// The barrier for a read that began before `now`. Its clock is the leader's at the end of the lease: a key that
-    /// is not due by then is not now, and of one that is the leader must be asked.
+    /// The barrier for a read that began before `now`. It carries the leader's clock at the end of
+    /// the lease: a key that expires later is still live, and for one that expires earlier the
+    /// leader must be asked.
     pub(super) fn barrier(&mut self, group: GroupId, now: Moment) -> Option<Barrier> {
         let lease = self.0.get_mut(&group).filter(|lease| now < lease.until)?;
         lease.used = true;
         Some(lease.barrier)
     }
 
-    /// Forgets those that have ended and tells which to renew, and where; none if no lease is left.
+    /// Drops expired leases, and returns the group and leader of each one to renew. `None` if no
+    /// lease is left.
     pub(super) fn renewals(&mut self, now: Moment) -> Option<Vec<(GroupId, String)>> {
         self.0.retain(|_, lease| now < lease.until);
         let used = self.0.iter_mut().filter_map(|(group, lease)| {
@@ -66,7 +68,7 @@ mod tests {
     use flotilla_topology::ids::LogId;
 
     #[test]
-    fn a_lease_ends_early_goes_by_the_clock_of_its_end_and_is_renewed_if_used() {
+    fn a_lease_expires_early_reads_at_its_expiry_time_and_is_renewed_if_used() {
         let (mut leases, asked) = (Leases::default(), Moment::now());
         let at = |ms| asked.after(Duration::from_millis(ms));
         let barrier = Barrier { log_id: LogId { term: 1, index: 7 }, clock_ms: 500, leased: true };

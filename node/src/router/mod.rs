@@ -63,18 +63,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-/// Commands that were not applied are tried again for so long before the client hears of it.
+/// How long commands that were not applied are retried before the client gets an error.
 pub const RETRY_DEADLINE: Duration = Duration::from_secs(5);
-/// First pause between two tries; it doubles up to [`RETRY_PAUSE_MAX`].
+/// First pause between two attempts; it doubles up to [`RETRY_PAUSE_MAX`].
 pub const RETRY_PAUSE_MIN: Duration = Duration::from_millis(2);
-/// Longest pause between two tries: an election takes a few of these.
+/// Longest pause between two attempts: an election takes a few of these.
 pub const RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Carries out data commands.
+/// Routes and executes data commands.
 pub struct Router {
     places: Arc<Places>,
     reply_deadline: Option<Duration>,
-    /// What CONFIG GET and INFO show of the node's configuration.
+    /// The node's configuration, as shown by CONFIG GET and INFO.
     settings: Vec<(String, String)>,
     barriers: Barriers,
     waves: Waves<Leaders>,
@@ -83,7 +83,7 @@ pub struct Router {
     is_near: bool,
     /// Which group RANDOMKEY asks first.
     turn: AtomicUsize,
-    /// Polls of clients that wait, in the hands of other nodes.
+    /// The number of blocked clients' polls in flight to other nodes.
     polls_forwarded: AtomicUsize,
 }
 
@@ -113,7 +113,7 @@ impl Router {
         })
     }
 
-    /// The disk has `free` bytes left, of which `reserve` are not for client writes.
+    /// Records that the disk has `free` bytes left, of which client writes may not use `reserve`.
     pub fn set_disk_free(&self, free: u64, reserve: u64) {
         let room = DiskRoom::of(free, reserve);
         if self.places.common_policy().disk != room {
@@ -134,7 +134,7 @@ impl Router {
             .or_else(|_| self.admit_in_namespace(namespace, command))
     }
 
-    /// An unsynced namespace allows more than the others while a peer is at a lower level.
+    /// An unsynced namespace allows more than the others while a peer is at a lower format level.
     #[cold]
     fn admit_in_namespace(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
         let map = self.places.map().ok_or_else(no_map)?;
@@ -145,8 +145,8 @@ impl Router {
         admission::admit_key(&self.places.common_policy(), key)
     }
 
-    /// The group of a command that is alone in its run and all in one group, as most are: there is nothing to
-    /// split, nor to put together. `None` also for what is refused.
+    /// The group that owns all of a command's keys. Most batches are one such command, and need no
+    /// scatter-gather. `None` also if the command is refused.
     fn sole_group(
         &self,
         map: &ClusterMap,
@@ -193,7 +193,8 @@ impl Router {
         Box::pin(self.run_planned(session, map, commands, &limits)).await
     }
 
-    /// Boxed by its caller, whose future is allocated and copied for each run: this one is several times as large.
+    /// The scatter-gather path. The caller boxes this future because it is several times larger
+    /// than the caller's own, which is allocated and copied for every batch.
     async fn run_planned(
         self: Arc<Self>,
         session: SessionView,
@@ -213,8 +214,8 @@ impl Router {
                 plan.answer(index, reply);
             }
         }
-        // A run with a command over the whole keyspace executes what stands before it first: the
-        // server hands such commands over alone, so that there is nothing behind them either.
+        // Whole-keyspace commands execute last. The server submits each in a batch of its own, so
+        // no later command can overtake one.
         loop {
             let stage = plan.next_stage();
             if stage.is_empty() {
@@ -233,7 +234,7 @@ impl Router {
         limits.finish(plan.replies(), || plan.into_commands())
     }
 
-    /// What groups do at the same time.
+    /// Executes one stage of a plan, with its groups in parallel.
     async fn run_stage(
         self: &Arc<Self>,
         session: SessionView,
@@ -444,7 +445,7 @@ impl Backend for Router {
     }
 }
 
-/// The answer where a command's keys cannot be carried out together.
+/// The error for keys that cannot be used in one command.
 pub(crate) fn cross_slot(door: Door) -> Reply {
     match door {
         Door::Cluster => Reply::error("CROSSSLOT Keys in request don't hash to the same slot"),

@@ -14,12 +14,12 @@ use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy, SharedPolicy};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// The node's share of all policies.
+/// The node-wide inputs of all policies.
 pub(super) struct Policies {
-    /// The node's level, limits and disk room. Locked while policies are passed on, so that an
-    /// older one never overwrites a newer one.
+    /// The node's format level, limits and free disk space. Locked while policies are published, so
+    /// that an older one never overwrites a newer one.
     node: Mutex<Policy>,
-    /// What every namespace allows.
+    /// The most restrictive policy: every namespace allows what it allows.
     common: SharedPolicy,
 }
 
@@ -48,8 +48,8 @@ impl Places {
         of_namespace(self.common_policy(), map, namespace)
     }
 
-    /// What every namespace allows: the policy of a synced namespace without options. This takes
-    /// no lock and searches nothing.
+    /// The policy of a synced namespace without options; every namespace allows what it allows.
+    /// This takes no lock and searches nothing.
     #[inline]
     pub fn common_policy(&self) -> Policy {
         self.policies.common.get()
@@ -76,7 +76,7 @@ impl Places {
         self.update_policies(|node| node.disk = room);
     }
 
-    /// Changes the node's share, and derives all policies again from the current map.
+    /// Changes the node-wide inputs, and derives all policies again from the current map.
     pub(super) fn update_policies(&self, change: impl FnOnce(&mut Policy)) {
         let mut node = self.policies.node.lock();
         change(&mut node);
@@ -96,7 +96,7 @@ impl Places {
         self.policies.common.set(*node);
     }
 
-    /// Brings the policy of a group up to date that has just been added.
+    /// Sets the policy of a newly added group.
     pub(super) fn update_policy_of(&self, group: &Group) {
         let node = self.policies.node.lock();
         let Some(map) = self.map() else { return };

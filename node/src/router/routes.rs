@@ -26,15 +26,15 @@ use tokio::runtime::Handle;
 /// Where a group's leader is, as far as this node knows.
 #[derive(Clone)]
 pub enum Target {
-    /// The group on this node.
+    /// This node's replica.
     Local(Arc<Group>),
-    /// On the node of that name.
+    /// The node with this name.
     Node(String),
-    /// An election is on, or nobody told us.
+    /// An election is in progress, or this node has not learned the leader yet.
     Unknown,
 }
 
-/// The node's address book.
+/// The node's routing table: the partition map, local replicas and connections to other nodes.
 pub struct Places {
     /// This node's name.
     pub node: String,
@@ -44,13 +44,13 @@ pub struct Places {
     tls: Option<Tls>,
     /// Raft's connections live on this runtime, so that client load never delays a heartbeat.
     raft: Handle,
-    /// Where commands are carried out, and all other connections live.
+    /// The threads that execute commands and own all non-Raft connections.
     pub workers: Workers,
     /// The subscriptions and tracked keys of this node's clients.
     pub hub: Hub,
     /// The bodies of scripts.
     pub(crate) scripts: ScriptCache,
-    /// For entries that other nodes lack because they were away.
+    /// Rate limit for the log entries sent to replicas that are catching up after an outage.
     catch_up: Pace,
     lease_waits: LeaseWaits,
     map: ArcSwapOption<ClusterMap>,
@@ -65,9 +65,9 @@ pub struct Places {
 }
 
 impl Places {
-    /// An address book without a map. Without `tls` there are no other nodes. Raft's connections to them
-    /// live on the runtime `raft`, all others with the `workers`. What a node lacks that was away is sent at
-    /// the pace `catch_up`.
+    /// Creates a routing table without a map. Without `tls` the node is standalone. Raft
+    /// connections run on the runtime `raft`, all others on the `workers`. `catch_up` limits the
+    /// rate of entries sent to nodes that were down.
     pub fn new(
         node: String,
         datacenter: String,
@@ -110,7 +110,7 @@ impl Places {
         self.clients_memory.get().cloned()
     }
 
-    /// An empty charge on that budget.
+    /// An empty charge on the clients' memory budget.
     pub(crate) fn reply_memory(&self) -> Option<Arc<ReplyMemory>> {
         self.clients_memory().map(ReplyMemory::new)
     }
@@ -125,7 +125,7 @@ impl Places {
         self.map.load_full()
     }
 
-    /// Takes a newer map.
+    /// Installs a newer map.
     pub fn set_map(&self, map: Arc<ClusterMap>) {
         self.update_policies(|_| self.map.store(Some(map)));
     }
@@ -140,18 +140,18 @@ impl Places {
         self.groups.read().values().cloned().collect()
     }
 
-    /// A group was started here.
+    /// Registers a replica that was started on this node.
     pub fn add_group(&self, group: Arc<Group>) {
         self.groups.write().insert(group.context.group, group.clone());
         self.update_policy_of(&group);
     }
 
-    /// A group is no longer here.
+    /// Unregisters a local replica.
     pub fn remove_group(&self, group: GroupId) -> Option<Arc<Group>> {
         self.groups.write().remove(&group)
     }
 
-    /// Where to send what only the leader may do. `hint` is what the last answer said.
+    /// Finds a group's leader. `hint` is the leader named by the previous response.
     pub fn leader(&self, map: &ClusterMap, group: GroupId, hint: Option<&str>) -> Target {
         let local = self.group(group);
         if let Some(local) = local.as_ref().filter(|group| group.leads()) {
@@ -163,7 +163,7 @@ impl Places {
             info.leader.as_ref().map(|leader| leader.node.clone())
         };
         match hint.map(str::to_owned).or(known).or_else(from_map) {
-            // Our own name: we lead and have not applied our blank entry yet.
+            // This node is the leader, but has not applied its term's no-op entry yet.
             Some(name) if name == self.node => match local {
                 Some(group) => Target::Local(group),
                 None => Target::Unknown,
@@ -242,7 +242,7 @@ impl Places {
 impl Clocks for Places {
     fn wall_ms_of(&self, member: &Member) -> Option<u64> {
         let client = self.client(member.role, &member.name)?;
-        // What a connection told that is gone may be old.
+        // The clock sample of a closed connection may be stale.
         Class::ALL.into_iter().find(|class| client.is_connected(*class))?;
         let told = client.clock()?;
         let doubt_ms = u64::try_from(told.rtt.as_millis() / 2).unwrap_or(u64::MAX);

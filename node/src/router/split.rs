@@ -16,14 +16,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// A command or transaction without keys is executed by the group of this slot.
 const KEYLESS_SLOT: Slot = Slot(0);
 
-/// What one group does for one command.
+/// One group's part of a command.
 pub struct Part<C = Command> {
-    /// Which command of the run.
+    /// The command's index in the batch.
     pub index: usize,
-    /// Of a split command: which of its keys, by position.
+    /// For a split command, the positions of this part's keys among all its keys.
     pub keys: Vec<usize>,
     writes: bool,
-    /// Of a split command whose parts return values: the bytes of all its parts' replies so far.
+    /// For a split command that returns values, the total size of its parts' replies so far.
     reply_bytes: Option<Arc<AtomicUsize>>,
     command: C,
 }
@@ -56,12 +56,13 @@ impl Part<()> {
     }
 }
 
-/// What one group does at a time.
+/// One group's commands in one stage.
 #[derive(Default)]
 pub struct Work {
     /// The parts, in command order.
     pub parts: Vec<Part>,
-    /// Something is written that wakes nobody, so who is woken by another group may look for it.
+    /// Includes a write that wakes no blocked client. A client woken by another group may expect to
+    /// see that write.
     writes: bool,
 }
 
@@ -77,33 +78,34 @@ enum Merge {
     Ok,
 }
 
-/// A command of the run, and what is known of its reply.
+/// A command of the batch, and its reply so far.
 struct Asked {
     merge: Merge,
     reply: Option<Reply>,
-    /// A part of it may have written something.
+    /// Some part may have been applied.
     wrote: bool,
-    /// The command, whenever no group has it: a postponed read is executed again.
+    /// The command, except while a group executes it. It is kept so that a postponed read can be
+    /// executed again.
     command: Option<Command>,
 }
 
 /// A batch of commands, split by group.
 pub struct Plan {
-    /// What each group does, by the stage in which it does it.
+    /// The commands by stage and group.
     work: BTreeMap<(usize, GroupId), Work>,
     last_stage: usize,
     commands: Vec<Asked>,
 }
 
 impl Plan {
-    /// For a run of this many commands.
+    /// Creates an empty plan for a batch of this many commands.
     pub fn new(commands: usize) -> Plan {
         let asked = |_| Asked { merge: Merge::Whole, reply: None, wrote: false, command: None };
         let commands = (0..commands).map(asked).collect();
         Plan { work: BTreeMap::new(), last_stage: 0, commands }
     }
 
-    /// The reply to a command that no group carries out.
+    /// Sets the reply to a command that is not sent to any group.
     pub fn answer(&mut self, index: usize, reply: Reply) {
         self.commands[index].reply = Some(reply);
     }
@@ -149,7 +151,8 @@ impl Plan {
         if session.door == Door::Cluster {
             return Err(cross_slot(session.door));
         }
-        // A part may fit where the whole does not, and then others would be written and this one refused.
+        // Check the size before splitting. Otherwise small parts would be written while a large one
+        // is refused.
         if let Some(refused) = flotilla_eval::too_large(command) {
             return Err(refused);
         }
@@ -180,8 +183,9 @@ impl Plan {
         work.parts.push(part);
     }
 
-    /// The stage of the group's next command. Stages come one after the other, and one is begun where somebody
-    /// may be woken who then looks for what other groups were to write before.
+    /// The stage of the group's next command. Stages execute sequentially. A command that may wake
+    /// a blocked client goes in a stage after earlier writes to other groups, so that the client
+    /// sees them.
     fn stage_of(&mut self, group: GroupId, wakes: bool) -> usize {
         let behind = |(&(stage, other), work): (&(usize, GroupId), &Work)| match other {
             other if other == group => stage,
@@ -193,7 +197,7 @@ impl Plan {
         stage
     }
 
-    /// What groups do next, at the same time; nothing when all was given out.
+    /// Takes the next stage, whose groups execute in parallel. Empty if none is left.
     pub fn next_stage(&mut self) -> BTreeMap<(usize, GroupId), Work> {
         let first = self.work.first_key_value().map_or(0, |((stage, _), _)| *stage);
         let later = match first < self.last_stage {
@@ -203,13 +207,13 @@ impl Plan {
         std::mem::replace(&mut self.work, later)
     }
 
-    /// Takes the replies of all parts.
+    /// Merges the parts' replies into those of their commands.
     pub fn collect(&mut self, answers: Vec<(Part, Reply)>) {
         for (part, reply) in answers {
             let Asked { merge, reply: told, wrote, command } = &mut self.commands[part.index];
             command.get_or_insert(part.command);
             *wrote |= part.writes && reply.may_have_written();
-            // Of several errors the first one is told; a part that did its work stays done.
+            // The first error wins. Parts that were applied are not rolled back.
             if told.as_ref().is_some_and(Reply::is_error) {
                 continue;
             }
@@ -244,7 +248,7 @@ impl Plan {
 impl Asked {
     fn reply(&mut self) -> Reply {
         match (self.reply.take(), std::mem::replace(&mut self.merge, Merge::Whole)) {
-            // An error says that nothing was done, and this was done in part.
+            // A plain error would mean "not applied", but the command was partly applied.
             (Some(reply), _) if self.wrote && !reply.may_have_written() => unknown_outcome(
                 "UNKNOWN outcome: some keys were written, or may have been, and those of another \
                  group were not: read before you retry it",
@@ -258,7 +262,7 @@ impl Asked {
     }
 }
 
-/// The command with only some of its keys, and what belongs to them.
+/// The command restricted to some of its keys and their arguments.
 fn part_of(command: &Command, keys: &[usize]) -> Command {
     let first = usize::from(command.spec.keys.first);
     let step = usize::from(command.spec.keys.step.max(1));
@@ -393,7 +397,7 @@ mod tests {
 
     #[test]
     fn a_transaction_stays_in_a_group_and_in_a_synced_namespace_in_a_slot() {
-        // Slots 15495, 3300 and 7365: the second and the third are of one group of two.
+        // Slots 15495, 3300 and 7365: with two groups, `b` and `c` share one.
         let [high, low, lower] = ["a", "b", "c"];
         assert_eq!(Slot::of(lower.as_bytes()), Slot(7365));
         let (plain, cluster) = (Door::Plain, Door::Cluster);
@@ -427,14 +431,14 @@ mod tests {
     }
 
     #[test]
-    fn no_keys_belong_to_the_group_of_slot_0() {
+    fn keyless_commands_go_to_the_group_of_slot_0() {
         assert_eq!(placed(1, Door::Plain, &[]), Ok(1));
         assert_eq!(placed(2, Door::Cluster, &[]), Ok(3));
     }
 
-    /// Of commands on `a`, `b` and `c`, the first of which is of another group than the others.
+    /// Keys `b` and `c` share a group, and `a` is in the other.
     #[test]
-    fn who_is_woken_finds_what_was_written_before() {
+    fn a_woken_client_sees_earlier_writes_to_other_groups() {
         let stages = |lines: &[&str]| {
             let mut plan = Plan::new(lines.len());
             for (index, line) in lines.iter().enumerate() {
@@ -452,10 +456,10 @@ mod tests {
         assert_eq!(stages(&["SET b 1", "LPUSH c 1"]), [[0, 1]], "one group keeps their order");
         assert_eq!(stages(&["LPUSH a 1", "LPUSH b 1", "SET a 1"]), [[1, 0, 2]]);
         assert_eq!(stages(&["GET a", "ZADD b 1 x"]), [[1, 0]], "nothing was written");
-        // A producer's pairs take two stages, however many they are.
+        // A producer's SET and LPUSH pairs take two stages, however many there are.
         let pairs = ["SET a 1", "LPUSH b 1", "SET a 2", "LPUSH b 2", "SET a 3", "LPUSH b 3"];
         assert_eq!(stages(&pairs), [[0, 2, 4], [1, 3, 5]]);
-        // What stands behind a push in its group stays there.
+        // Commands that follow a push in the same group stay after it.
         assert_eq!(
             stages(&["SET a 1", "LPUSH b 1", "SET c 1", "ZADD a 1 x"]),
             [vec![0], vec![1, 2], vec![3]]
@@ -499,7 +503,7 @@ mod tests {
         assert!(refused(&["MSET", "a", "x", "b", &half, "c", &half]));
         assert!(refused(&["MSET", "a", &half, "b", &half]), "wherever its keys are");
         assert!(!refused(&["MSET", "a", "x", "b", &half]));
-        assert!(!refused(&["MGET", "a", "b", &half, &half]), "it writes nothing");
+        assert!(!refused(&["MGET", "a", "b", &half, &half]), "MGET writes nothing");
     }
 
     #[test]
@@ -517,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_was_carried_out_in_part_may_not_be_sent_again() {
+    fn a_partly_applied_write_has_an_unknown_outcome() {
         let [one, another] = ["a", "b"];
         let told = |line: &str, replies: [&str; 2]| {
             let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));

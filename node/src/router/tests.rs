@@ -49,9 +49,9 @@ fn command(line: &str) -> Command {
     Command::parse(words.collect()).expect("a command")
 }
 
-/// Its client may be gone by the time that somebody leads, and the element with it.
+/// The client may disconnect before a leader is elected, and the popped element would be lost.
 #[tokio::test]
-async fn what_may_wait_does_not_wait_for_a_leader_unseen() {
+async fn the_first_attempt_of_a_blocking_command_does_not_wait_for_a_leader() {
     let began = Instant::now();
     let replies = leaderless().execute(session(), vec![command("BRPOP q 1")]).await;
     assert!(matches!(&replies[..], [reply] if reply.is_try_again()));
@@ -59,13 +59,13 @@ async fn what_may_wait_does_not_wait_for_a_leader_unseen() {
 }
 
 #[test]
-fn only_of_a_write_the_outcome_is_unknown() {
+fn only_writes_have_unknown_outcomes() {
     assert!(exec::lost(&command("LPOP q")).may_have_written());
     assert!(exec::lost(&command("GET k")).is_try_again());
 }
 
 #[tokio::test]
-async fn who_watches_a_key_of_another_namespace_is_told_so() {
+async fn a_watch_in_another_namespace_fails_the_transaction() {
     let since = Since { term: 1, run: 1, change: 0, end_ms: 0 };
     let watch = Watch { group: GroupId(2), key: Bytes::from_static(b"k"), since };
     let then = vec![command("SET k v")];

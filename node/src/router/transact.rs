@@ -20,7 +20,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 impl Router {
-    /// Whether a command may be queued, as far as that is known now. The error is its answer.
+    /// Checks whether a command may be queued after MULTI, as far as is known now. The error is its
+    /// reply.
     pub(super) fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
         self.admit(session.namespace, command)?;
         if command.first_key().is_none() {
@@ -29,7 +30,7 @@ impl Router {
         let map = self.places.map().ok_or_else(no_map)?;
         let (group, slot) = place(&map, session, command.keys())?;
         match (session.door, self.places.leader(&map, group, None)) {
-            // As Redis Cluster does it: the client learns of it before it has sent the rest.
+            // As in Redis Cluster, redirect the client before it has sent the other commands.
             (Door::Cluster, Target::Node(node)) => {
                 match moved_to(&map, &node, &self.places.datacenter) {
                     Some(to) => Err(moved(slot, &to)),
@@ -57,7 +58,7 @@ impl Router {
         watched(at.0, keys, &reply).ok_or_else(unreadable)
     }
 
-    /// Carries out a transaction whose keys all lie in one group.
+    /// Executes a transaction whose keys are all in one group.
     pub(super) async fn carry_out(
         self: Arc<Self>,
         session: SessionView,
@@ -124,8 +125,8 @@ impl Router {
             if let Some(refusal) = reply_deadline.and_then(Deadline::refusal) {
                 return refusal;
             }
-            // The first hint is followed at once. Wrong ones must not make two nodes send the
-            // request to and fro at full speed.
+            // The first hint is followed at once. Stale hints must not bounce the request between
+            // two nodes at full speed.
             if hint.is_some() && !std::mem::replace(&mut redirected, true) {
                 continue;
             }

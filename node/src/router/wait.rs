@@ -28,47 +28,46 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A leader that has not answered a poll so long after its end is asked again, or another one is.
+/// How late a poll's response may be before the poll is resent, to the same or another leader.
 const POLL_GRACE: Duration = Duration::from_secs(1);
-/// Longest pause between two polls while nobody leads; it doubles from [`RETRY_PAUSE_MIN`] on. There
-/// may be thousands who wait.
+/// The longest backoff between polls while a group has no leader. Thousands of clients may be
+/// polling.
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// Polls of this node that other nodes have in hand at a time: so many calls are in flight to one.
+/// Polls that this node may have in flight to other nodes: the call limit of one connection.
 pub const POLLS_FORWARDED_MAX: usize = IN_FLIGHT_CALLS_MAX;
 
-/// What a poll came to.
 enum Polled {
-    /// Try this key.
+    /// The command should be retried on this key.
     Ready(Bytes),
-    /// The poll's time was up.
+    /// The poll timed out.
     Nothing,
-    /// Nobody took it; the leader, if one is known.
+    /// No leader accepted the poll. Holds the leader hint, if there was one.
     Elsewhere(Option<String>),
-    /// Why there is no room.
+    /// A limit on blocked clients was reached. Holds the error.
     Full(Reply),
-    /// This is the answer to the command.
+    /// The command's final reply.
     Answer(Reply),
 }
 
-/// A command while it waits.
+/// The state of a blocked command.
 struct Waiting {
     command: Command,
     awaited: Awaited,
     began: Instant,
-    /// It was let in once, and is not turned away any more.
+    /// A poll was accepted before, so a full wait queue no longer fails the command.
     admitted: bool,
     hint: Option<String>,
     pause: Duration,
 }
 
 impl Waiting {
-    /// How long it may still wait; none if its time is up.
+    /// The remaining timeout; `None` once it has elapsed.
     fn left(&self) -> Option<Duration> {
         let timeout = self.awaited.timeout.unwrap_or(Duration::MAX);
         timeout.checked_sub(self.began.elapsed()).filter(|left| !left.is_zero())
     }
 
-    /// The next poll. Its milliseconds are rounded up, or the last one would be many.
+    /// The next poll. Its duration is rounded up, to avoid busy polling in the last millisecond.
     fn poll(&self, left: Duration) -> Wait {
         let max = left.saturating_add(Duration::from_micros(999)).min(WAIT_MAX);
         let Awaited { keys, ty, .. } = &self.awaited;
@@ -77,11 +76,11 @@ impl Waiting {
         Wait { keys, ty: *ty, waited: self.began.elapsed(), max }
     }
 
-    /// How long to pause after a poll that nobody took.
+    /// Records the leader hint of a rejected poll, and returns the pause before the next one.
     fn pause(&mut self, leader: Option<String>) -> Duration {
         self.hint = leader;
         if self.hint.is_some() {
-            return RETRY_PAUSE_MIN; // a wrong hint must not let two nodes be asked at full speed
+            return RETRY_PAUSE_MIN; // stale hints must not cause a busy loop between two nodes
         }
         let pause = self.pause;
         self.pause = (pause * 2).min(POLL_PAUSE_MAX);
@@ -90,7 +89,7 @@ impl Waiting {
 }
 
 impl Router {
-    /// Waits for what `command` has not found, and carries it out; none if the client is gone.
+    /// Blocks until a key of `command` is ready, and executes it. `None` if the client disconnects.
     pub(super) async fn wait_for(
         self: Arc<Self>,
         session: SessionView,
@@ -141,7 +140,7 @@ impl Router {
                     (waiting.admitted, waiting.pause) = (true, RETRY_PAUSE_MIN);
                     match self.try_key(session, &waiting.command, &key).await {
                         None => continue,
-                        // Certainly not applied, and whoever leads next is asked.
+                        // Definitely not applied: poll the next leader.
                         Some(reply) if reply.is_try_again() => waiting.pause(None),
                         reply => return reply,
                     }
@@ -157,7 +156,7 @@ impl Router {
         Some(Reply::NullArray)
     }
 
-    /// Asks who leads the group of the keys.
+    /// Polls the leader of the keys' group.
     async fn poll(&self, session: SessionView, wait: Wait, hint: Option<String>) -> Polled {
         let Some(map) = self.places.map() else { return Polled::Elsewhere(None) };
         let routing = map.routing(session.namespace);
@@ -208,7 +207,7 @@ impl Router {
         Told::decode(&answer).map_err(|_| elsewhere())
     }
 
-    /// Tries a command again on the key that has come; none if it must go on waiting.
+    /// Retries a command on the key that became ready. `None` if it must keep waiting.
     async fn try_key(
         self: &Arc<Self>,
         session: SessionView,
@@ -217,7 +216,7 @@ impl Router {
     ) -> Option<Reply> {
         let reply = self.once(session, Awaited::narrowed(command, key)).await;
         match &reply {
-            Reply::Null | Reply::NullArray => None, // somebody was quicker
+            Reply::Null | Reply::NullArray => None, // another client took the element
             Reply::Error(line)
                 if command.spec.id == Id::XreadGroup
                     && (line.starts_with(b"NOGROUP ") || line.starts_with(b"WRONGTYPE ")) =>
@@ -229,7 +228,7 @@ impl Router {
                     false => "UNBLOCKED the stream key no longer exists",
                 }))
             }
-            // If the key is still what is waited for, it is the target of a move that is not.
+            // If the awaited key is still a list, the error is about the destination of a move.
             Reply::Error(line) if line.starts_with(b"WRONGTYPE ") => {
                 let moves = Awaited::has_target(command);
                 (moves && self.holds(session, key, Type::List).await).then_some(reply)
@@ -246,14 +245,14 @@ impl Router {
         self.once(session, ask).await == Reply::status(ty.name())
     }
 
-    /// Carries out one command whose keys are in one slot.
+    /// Executes one command whose keys are in one slot.
     async fn once(self: &Arc<Self>, session: SessionView, command: Command) -> Reply {
         let mut replies = self.clone().run_uncharged(session, vec![command]).await;
         replies.pop().unwrap_or_else(|| Reply::error("ERR the group returned no reply"))
     }
 }
 
-/// A poll's place among those that other nodes have in hand.
+/// Counts one poll towards [`POLLS_FORWARDED_MAX`] until it is dropped.
 struct Place<'c>(&'c AtomicUsize);
 
 impl Place<'_> {

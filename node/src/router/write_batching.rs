@@ -3,8 +3,8 @@
 //! Most of the cost of a small write is the same for one write as for fifty: a log entry, messages
 //! to other nodes and their responses, an fsync on each disk, and the thread wakeups for these.
 //! Writes sent one by one share little of that, so a node at half load is already fully busy.
-//! Writes that arrive while a batch (a "wave") is in flight therefore wait for it to finish and are
-//! sent together, one request per group, sharing each of those steps on every node.
+//! Writes that arrive while a batch is in flight therefore wait for it to finish and are sent
+//! together, one request per group, sharing each of those steps on every node.
 //!
 //! Writes never wait on an idle node, never longer than `wave_wait_ms`, and not once the batch is
 //! so large that growing it would gain nothing. A client's commands stay adjacent and in order
@@ -20,16 +20,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 
-/// Turns of the runtime for which a wave gathers writes, at most: those who were just answered come again.
+/// How often a batch may yield to the runtime to gather writes. Clients that were just answered
+/// often send their next write at once.
 const TURNS_MAX: usize = 3;
-/// So many bytes of commands are a wave, whatever is under way.
+/// A batch of this size is sent even if the previous one is still in flight.
 const FULL_BYTES: usize = 64 << 10;
-/// Commands of one request take so many bytes at most.
+/// The size limit of the commands in one request.
 const REQUEST_BYTES_MAX: usize = 2 * FULL_BYTES;
 
-/// What takes a wave's requests to their groups.
+/// Sends a batch's requests to their groups.
 pub trait Carrier: Send + Sync + 'static {
-    /// Tries commands once, in their order; one outcome for each.
+    /// Executes commands in order, without retries, and returns one outcome for each.
     fn carry(
         &self,
         group: GroupId,
@@ -45,16 +46,17 @@ struct Shared<C> {
     workers: Workers,
     wait_max: Duration,
     next: Mutex<Next>,
-    /// A wave has ended, or the next one is full.
+    /// Notified when a batch has finished or the next one is full.
     changed: Notify,
 }
 
 #[derive(Default)]
 struct Next {
-    /// One for each group, unless it is full. A connection is in one of a group at most.
+    /// One request per group, and more once that is full. A connection has commands in at most one
+    /// request per group.
     requests: BTreeMap<GroupId, Vec<Request>>,
     bytes: usize,
-    /// Whether a task is there to start it.
+    /// Whether a [`drive`] task is running.
     driven: bool,
 }
 
@@ -63,7 +65,7 @@ struct Next {
 struct Request {
     commands: Vec<Command>,
     bytes: usize,
-    /// In the same order: how many of them are whose.
+    /// Each client's command count and result channel, in the order of `commands`.
     clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
 }
 
@@ -87,7 +89,7 @@ fn bytes_of(commands: &[Command]) -> usize {
     commands.iter().map(Command::size).sum()
 }
 
-/// Under way for as long as one of its requests holds it.
+/// A batch is in flight as long as one of its requests holds this.
 struct Wave<C>(Arc<Shared<C>>);
 
 impl<C: Carrier> Wave<C> {
@@ -106,21 +108,23 @@ impl<C> Drop for Wave<C> {
 }
 
 impl<C: Carrier> Waves<C> {
-    /// A wave holds up the next one for `wait_max` at most, since its leaders may be silent. With zero there are none.
+    /// A batch delays the next one by at most `wait_max`, since its leaders may be unresponsive.
+    /// Zero disables batching.
     pub fn new(carrier: C, workers: Workers, wait_max: Duration) -> Waves<C> {
         let (next, changed) = Default::default();
         Waves(Arc::new(Shared { carrier, workers, wait_max, next, changed }))
     }
 
-    /// Whether these writes are for a wave. Large ones gain nothing by it. Those that may wait for a key are not
-    /// tried again at once, so they are not to be refused for the large replies of others before them.
+    /// Whether to batch these writes. Large ones gain nothing. Blocking commands are not retried
+    /// immediately, so they must not be refused because of other clients' large replies.
     pub fn takes(&self, commands: &[Command]) -> bool {
         !self.0.wait_max.is_zero()
             && bytes_of(commands) < FULL_BYTES
             && commands.iter().all(|command| !command.may_block())
     }
 
-    /// Has commands that it [takes](Waves::takes) tried once, with the next wave; one outcome for each.
+    /// Adds commands that pass [`Waves::takes`] to the next batch, and returns one outcome for
+    /// each. Nothing is retried.
     pub async fn join(&self, group: GroupId, commands: &[Command]) -> Vec<Outcome> {
         let (tell, told) = oneshot::channel();
         let (driven, full) = {
@@ -137,7 +141,7 @@ impl<C: Carrier> Waves<C> {
     }
 }
 
-/// Starts one wave after the other, while somebody waits.
+/// Sends batches one after another, while writes are queued.
 async fn drive<C: Carrier>(shared: Arc<Shared<C>>) {
     loop {
         gather(&shared).await;
@@ -193,7 +197,7 @@ mod tests {
     const A_WHILE: Duration = Duration::from_millis(20);
     const ONE: GroupId = GroupId(1);
     const OTHER: GroupId = GroupId(2);
-    /// It answers when it is told to.
+    /// A group that responds only once `Echo::go_on` is notified.
     const SLOW: GroupId = GroupId(3);
 
     /// Answers each command with its key, and notes how many each request had.
@@ -217,7 +221,7 @@ mod tests {
         commands.iter().map(|one| Outcome::Done(Reply::Bulk(one.args[1].clone()))).collect()
     }
 
-    /// Such as `DEL a,DEL b`.
+    /// Parses comma-separated commands, such as `DEL a,DEL b`.
     fn run(lines: &str) -> Vec<Command> {
         let args = |line: &str| line.split(' ').map(|arg| Bytes::from(arg.to_owned())).collect();
         lines.split(',').map(|line| Command::parse(args(line)).unwrap()).collect()
@@ -231,7 +235,7 @@ mod tests {
         Waves::new(Echo::default(), Workers::current(), wait_max)
     }
 
-    /// With a wave under way.
+    /// A batcher with a batch in flight.
     async fn busy(wait_max: Duration) -> Waves<Echo> {
         let waves = idle(wait_max);
         assert!(waves.join(SLOW, &run("DEL k")).now_or_never().is_none());
@@ -242,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_during_a_wave_shares_a_request_of_the_next_and_has_its_own_outcomes() {
+    async fn writes_queued_during_a_batch_share_the_next_one_and_keep_their_own_outcomes() {
         let waves = busy(NEVER).await;
         assert!(waves.join(ONE, &run("DEL gone")).now_or_never().is_none());
         let [a, b, c] = ["DEL a1,DEL a2", "DEL b", "DEL c"].map(run);
@@ -252,11 +256,11 @@ mod tests {
         waves.0.carrier.go_on.notify_one();
         assert_eq!(timeout(PATIENCE, later).await.unwrap(), (echo(&a), echo(&b), echo(&c)));
         assert_eq!(*waves.0.carrier.requests.lock(), [(ONE, 4), (OTHER, 1)]);
-        timeout(PATIENCE, waves.join(ONE, &a)).await.expect("it is idle again");
+        timeout(PATIENCE, waves.join(ONE, &a)).await.expect("the batcher is idle again");
     }
 
     #[tokio::test]
-    async fn a_wave_that_never_ends_holds_up_little_and_not_for_long() {
+    async fn a_stuck_batch_delays_the_next_only_until_it_is_full_or_times_out() {
         for (wait_max, bytes) in [(NEVER, FULL_BYTES / 2), (A_WHILE, 1)] {
             let (waves, commands) = (busy(wait_max).await, of_size(bytes));
             let next = join_all([ONE, OTHER].map(|group| waves.join(group, &commands)));
@@ -275,7 +279,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_large_or_may_wait_goes_alone() {
+    async fn large_and_blocking_commands_are_not_batched() {
         assert!(idle(NEVER).takes(&of_size(1)));
         assert!(!idle(NEVER).takes(&of_size(FULL_BYTES)));
         assert!(!idle(NEVER).takes(&run("BLPOP k 0")));

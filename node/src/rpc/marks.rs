@@ -1,4 +1,5 @@
-//! Serves the requests about marks that go to a group's leader.
+//! Serves the leader's side of `WAITDC` and tokens: a group's `Mark` (a position that covers its
+//! acknowledged writes), and whether the writes of a mark have arrived.
 
 use super::{NodeService, Pending, bad_payload, unreadable};
 use bytes::Bytes;
@@ -13,7 +14,8 @@ impl NodeService {
         let request = MarkRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
         Ok(Box::pin(async move {
-            // A syncer asks for a peer, which is not behind a group that sends nothing yet.
+            // A syncer asks on behalf of a peer, which must not count as lagging while this group
+            // sends nothing yet.
             if caller == Role::Syncer && group.is_rejoining().map_err(|e| unreadable(&e))? {
                 let reason = "the group is rejoining".to_owned();
                 return Ok(Answer::<Mark>::Refused { reason }.encode());
@@ -26,7 +28,7 @@ impl NodeService {
         let request = ArrivalRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
         Ok(Box::pin(async move {
-            // Any replica's answer would be true, but a follower's may never come.
+            // Any replica's answer would be correct, but a follower may never receive the writes.
             if !group.leads() {
                 return Ok(group.not_leader::<Arrival>().encode());
             }

@@ -24,7 +24,7 @@ const SMALL_BYTES: usize = 64 << 10;
 const MEDIUM_BYTES: usize = 2 << 20;
 /// Bytes of each window. A larger reply takes all of it.
 const WINDOW_BYTES: usize = 24 << 20;
-/// After this wait for a window, the peer is told to try again; it has not given up by then.
+/// The longest wait for a window, after which the peer must retry. It is below the peer's timeout.
 const WINDOW_WAIT_MAX: Duration = Duration::from_secs(4);
 /// Reply sizes that are remembered for each peer.
 const SIZES_MAX: usize = 256;

@@ -15,14 +15,14 @@ const GROUPED_AGE_MAX: Duration = Duration::from_secs(60);
 /// Bytes that are kept of a key, channel or user name. Unauthenticated clients choose the latter.
 const NAME_BYTES_MAX: usize = 1024;
 
-/// Where a denied command was.
+/// Whether a denied command was inside MULTI.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Context {
     TopLevel,
     Multi,
 }
 
-/// What was denied to which user.
+/// A denied access and its user.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Denial {
     reason: &'static str,

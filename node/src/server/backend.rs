@@ -18,17 +18,17 @@ use futures::stream::BoxStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// By which port a client came.
+/// The port that a client connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Door {
-    /// Any client: commands are forwarded to where they belong.
+    /// For any client: commands are forwarded to the right node.
     Plain,
-    /// Clients that know of slots: MOVED where a command does not belong.
+    /// For Redis Cluster clients: commands for other nodes get a MOVED redirection.
     Cluster,
 }
 
 impl Door {
-    /// The word in metrics and logs.
+    /// The label in metrics and logs.
     pub fn as_str(self) -> &'static str {
         match self {
             Door::Plain => "plain",
@@ -37,31 +37,30 @@ impl Door {
     }
 }
 
-/// What executing a run of commands needs to know of the connection.
+/// The connection state that is needed to execute a batch of commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionView {
-    /// The connection; unique for the life of the process.
+    /// The connection's id, unique within the process.
     pub client: u64,
-    /// Whose keys are meant.
+    /// The selected namespace.
     pub namespace: NamespaceId,
-    /// By which port it came.
+    /// The port that the client connected to.
     pub door: Door,
-    /// Whether READONLY allows stale reads of replicas (cluster door only).
+    /// Whether READONLY allows stale reads of replicas (cluster port only).
     pub readonly: bool,
     /// The version of the protocol, where a reply depends on it.
     pub protocol: Protocol,
-    /// Once the replies of a run that includes a write take more bytes than this, its remaining
+    /// Once the replies of a batch that includes a write take more bytes than this, its remaining
     /// commands are refused.
     pub reply_bytes_max: usize,
 }
 
-/// The rest of the node, as connections see it. What gives a future may wait, and
-/// nothing else.
+/// The rest of the node, as connections see it. Only methods that return a future may wait.
 pub trait Backend: Send + Sync + 'static {
-    /// Executes data commands of one connection in the order given, and returns one reply for
-    /// each. Commands of different groups run in parallel, but one that may wake who waits comes behind
-    /// what others write before it. A connection has one run at a time. A command over all groups
-    /// ([`Place::EveryGroup`](flotilla_protocol::command::Place)) comes alone.
+    /// Executes data commands of one connection in order, and returns one reply for each. Different
+    /// groups execute in parallel, but a command that may wake a blocked client waits for earlier
+    /// writes to other groups. A connection submits one batch at a time. A command over all groups
+    /// ([`Place::EveryGroup`](flotilla_protocol::command::Place)) is a batch of its own.
     fn execute(
         self: Arc<Self>,
         session: SessionView,
@@ -95,9 +94,9 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Waits for what a blocking command has not found, and carries it out once that is there: its
-    /// answer, also when its time is up or the wait is ended otherwise. None if the client is gone:
-    /// then nothing was popped for it.
+    /// Blocks until a key of the command is ready, executes the command and returns its reply. A
+    /// timeout or CLIENT UNBLOCK also yields a reply. `None` if the client disconnected, in which
+    /// case nothing was popped.
     fn wait(
         self: Arc<Self>,
         session: SessionView,
@@ -105,19 +104,19 @@ pub trait Backend: Send + Sync + 'static {
         patience: Patience,
     ) -> BoxFuture<'static, Option<Reply>>;
 
-    /// Whether a data command may be queued for a transaction, as far as that is known now. The error
-    /// is the answer to it.
+    /// Checks whether a data command may be queued after MULTI, as far as is known now. The error
+    /// is its reply.
     fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply>;
 
-    /// Watches keys, all of one group; answered when everything that was acknowledged before can be
-    /// read. The error is the answer to the client.
+    /// Watches keys of one group. Completes once all previously acknowledged writes are readable.
+    /// The error is the reply to the client.
     fn watch(
         self: Arc<Self>,
         session: SessionView,
         keys: Vec<Bytes>,
     ) -> BoxFuture<'static, Result<Vec<Watch>, Reply>>;
 
-    /// Carries out a transaction: all of it, or nothing.
+    /// Executes a transaction atomically.
     fn transact(
         self: Arc<Self>,
         session: SessionView,
@@ -165,7 +164,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Brings what [`Backend::replica_port`] returns up to date.
+    /// Refreshes the cache that [`Backend::replica_port`] reads.
     fn refresh_replica_ports(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
@@ -203,25 +202,25 @@ pub trait Backend: Send + Sync + 'static {
     /// The namespace of that name, if there is one.
     fn namespace(&self, name: &str) -> Option<NamespaceId>;
 
-    /// The same with the namespace's routing.
+    /// Like [`Backend::namespace`], with the namespace's routing.
     fn routed_namespace(&self, name: &str) -> Option<(NamespaceId, Routing)> {
         Some((self.namespace(name)?, Routing::Key))
     }
 
-    /// The newest partition map; `None` before the first has come.
+    /// The newest partition map; `None` before the first has arrived.
     fn map(&self) -> Option<Arc<ClusterMap>>;
 
     /// This node's name in the map.
     fn node(&self) -> &str;
 
-    /// The datacenter that this node stands in: clients get the addresses seen from there.
+    /// This node's datacenter. Clients get the addresses that are advertised there.
     fn datacenter(&self) -> &str;
 
-    /// Fields of an INFO section (in lower case), beside those that the server knows by itself or
-    /// in place of them. It is asked for `flotilla` and every section of Redis.
+    /// Fields that extend or override the server's own in an INFO section (named in lower case).
+    /// Called for `flotilla` and every Redis section.
     fn info(&self, section: &str) -> Vec<(String, String)>;
 
-    /// Settings that CONFIG GET shows, beside those of the server.
+    /// Settings that CONFIG GET shows, in addition to those of the server.
     fn settings(&self) -> Vec<(String, String)>;
 }
 

@@ -32,45 +32,45 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
-/// Commands of a connection that are under way at a time.
+/// The most commands that a connection has in flight.
 pub const COMMANDS_MAX: usize = 1024;
-/// Replies that are gathered before they are written: who asks for large values and reads none is held
-/// back by its socket, with not much more of ours in hand.
+/// Reply bytes that are buffered before a write. A client that requests large values without
+/// reading them gets socket backpressure, and pins little more memory than this.
 const GATHERED_BYTES: usize = 1024 * 1024;
-/// Commands of a run as long as nothing is known of a connection's replies: so many of the largest values
-/// may be told.
+/// The size of a connection's first sub-batch. Its reply sizes are still unknown, and each could be
+/// a value of the largest size.
 const RUN_FIRST: usize = 8;
-/// Bytes of commands of a connection that are under way at a time; one command may be larger.
+/// The most command bytes that a connection has in flight. A single command may exceed it.
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long a read waits for memory before it is refused.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A reply, and how it is to be written.
 pub(super) struct Answer {
-    /// `None`: the client does not want to see it.
+    /// `None` if CLIENT REPLY suppresses it.
     pub(super) reply: Option<Reply>,
     pub(super) protocol: Protocol,
 }
 
 /// One request of the batch.
 enum Slot {
-    /// Answered, or not to be seen.
+    /// The reply is known, or suppressed.
     Done(Answer),
-    /// The next one of the run answers it.
+    /// Takes the next reply of the sub-batch.
     Run { spec: &'static Spec, silent: bool },
 }
 
-/// What came of a batch.
+/// The result of a batch.
 pub(super) struct Done {
-    /// To be written, as far as it was not.
+    /// The replies that have not been written yet.
     pub(super) answers: Vec<Answer>,
-    /// Bytes that they take.
+    /// The size of `answers`.
     pub(super) reply_bytes: usize,
-    /// Why the connection ends behind them, if the client went or had to while it waited.
+    /// Why the connection must close after these replies, if it was lost or closed during a wait.
     pub(super) end: Option<End>,
 }
 
-/// A batch at work.
+/// A batch that is being executed.
 pub(super) struct Batch<'s, S> {
     session: &'s mut Session,
     line: &'s mut Line<S>,
@@ -89,7 +89,7 @@ pub(super) struct Batch<'s, S> {
     subscribes_later: bool,
 }
 
-/// How many commands of a connection are executed at a time: fewer as their replies are larger.
+/// A connection's sub-batch size. It shrinks when replies are large.
 #[derive(Debug)]
 pub(super) struct Pace(usize);
 
@@ -100,7 +100,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// So many commands were answered by so many bytes.
+    /// Adapts the size after the replies to `commands` commands took `bytes` bytes.
     fn note(&mut self, commands: usize, bytes: usize) {
         self.0 = match bytes {
             bytes if bytes > GATHERED_BYTES => (commands * GATHERED_BYTES / bytes).max(1),
@@ -133,14 +133,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
     }
 
-    /// Executes requests until one of them closes the connection, or the client goes while one waits.
+    /// Executes requests until one closes the connection, or the client disconnects while blocked.
     pub(super) async fn execute(mut self, requests: Vec<Vec<Bytes>>) -> Done {
         let last_subscription = requests.iter().rposition(|words| pushes::subscribes(words));
         for (at, request) in requests.into_iter().enumerate() {
             self.subscribes_later = last_subscription.is_some_and(|last| at < last);
             self.request(request).await;
             if self.session.closing || self.end.is_some() {
-                break; // what stands behind QUIT is not executed
+                break; // requests after QUIT are not executed
             }
             // Transactions and local commands can have large replies too.
             if !self.may_gather(GATHERED_BYTES.max(self.line.batch_bytes)) {
@@ -162,7 +162,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     async fn request(&mut self, request: Vec<Bytes>) {
         if is_http(&request) {
-            // A web page that makes its visitor's browser talk to us: say nothing.
+            // Probably cross-protocol scripting from a web page: close without a reply.
             tracing::warn!(client = self.session.record.id, "closed a client that speaks HTTP");
             self.session.closing = true;
             return;
@@ -216,7 +216,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if command.may_block() {
             return self.blocking(command).await;
         }
-        // What looks at all keys sees every write before it and none behind it: a run of its own.
+        // A whole-keyspace command must see all earlier writes and no later one, so it gets its own
+        // sub-batch.
         let alone = command.spans_groups();
         if alone || self.changes_door(&command) {
             self.flush().await;
@@ -271,7 +272,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let now = Instant::now();
         self.session.shared.stats.answered(spec, &reply, now - self.started);
         self.timed(std::slice::from_ref(&command), now - began.max(self.started));
-        // As it is now: CLIENT REPLY OFF and SKIP are not answered themselves, ON always is.
+        // Use the mode after the command: CLIENT REPLY OFF and SKIP get no reply, and ON always
+        // does.
         let silent = self.session.silence != Silence::Off;
         if self.session.silence == Silence::This {
             self.session.silence = Silence::Off;
@@ -279,7 +281,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         self.done(reply, silent)
     }
 
-    /// A command that may wait, outside of MULTI.
+    /// Executes a blocking command outside MULTI.
     async fn blocking(&mut self, mut command: Command) {
         self.flush().await;
         if self.end.is_some() {
@@ -303,13 +305,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
         let Some(reply) = reply else { return };
         self.session.shared.stats.answered(spec, &reply, took);
-        // Nothing stands before it. The connection may have to end by now, and what was popped is still told.
+        // No earlier reply is pending. A popped element is delivered even if the connection is
+        // closing.
         self.reply_bytes += reply.size();
         let protocol = self.session.protocol;
         self.answers.push(Answer { reply: (!silent).then_some(reply), protocol });
     }
 
-    /// Waits for what a command did not find. Nothing is answered if the connection ends.
+    /// Blocks after the command's first attempt found nothing. `None` if the connection ends.
     async fn wait(&mut self, command: Command) -> Option<Reply> {
         self.write_answered().await;
         if self.end.is_some() {
@@ -332,12 +335,12 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 () = record.mailbox.ready() => self.end = Box::pin(self.write_pushes()).await.err(),
             }
         }
-        // What it has begun to pop by now it pops, and that is still answered.
+        // A pop that has already started completes, and its reply is still sent.
         record.end_wait(Ended::Gone);
         served.await
     }
 
-    /// A command behind MULTI.
+    /// Queues a command after MULTI.
     fn queue(&mut self, command: Command) {
         let container = command.args.len() > 1 && is_container(command.spec.id);
         let known = subcommand(command.spec.id, &command.args);
@@ -354,10 +357,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         self.answer(reply)
     }
 
-    /// MULTI and what belongs to it, and TXN.
+    /// Executes MULTI, EXEC, DISCARD, WATCH, UNWATCH or TXN.
     async fn transaction(&mut self, command: Command) {
         let open = self.session.transaction.is_open();
-        // What is carried out by groups is behind everything that came before it.
+        // Commands that go to a group must execute after all earlier ones.
         let queued = open && matches!(command.spec.id, Id::Unwatch | Id::Txn | Id::Watch);
         if !queued && matches!(command.spec.id, Id::Watch | Id::Exec | Id::Txn) {
             self.flush().await;
@@ -473,13 +476,13 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         Some(Deadline::after(self.unanswered_since, length))
     }
 
-    /// A node that stops does not end before the client has its answers.
+    /// Records a write in flight, so that a stopping node waits until the client has its reply.
     fn owe(&self) {
         self.session.written.note();
         self.session.record.update(|state| state.owed = true);
     }
 
-    /// Whether a command that does not change this is not to be answered.
+    /// Whether CLIENT REPLY suppresses the reply to a command that does not itself change the mode.
     fn silent(&mut self) -> bool {
         let silence = self.session.silence;
         if silence == Silence::Next {
@@ -499,7 +502,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         self.slots.push(Slot::Done(Answer { reply: (!silent).then_some(reply), protocol }));
     }
 
-    /// Applies the limits to a reply that is not part of a run.
+    /// Applies the limits to a reply that is not part of a sub-batch.
     fn admit(&self, reply: Reply, writes: bool) -> Reply {
         match reply.size() {
             ..=FREE_BYTES => reply,
@@ -526,8 +529,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
     }
 
-    /// Executes the run and puts all replies so far in order. Nothing more is executed once the
-    /// connection ends.
+    /// Executes the sub-batch and puts all replies so far in order. Nothing more is executed once
+    /// the connection ends.
     async fn flush(&mut self) {
         let mut run = VecDeque::from(std::mem::take(&mut self.run));
         let mut slots = std::mem::take(&mut self.slots).into_iter();
@@ -579,7 +582,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         out_of_memory()
     }
 
-    /// Moves answers up to those of a part of the run, or all if it is the `last`; bytes of these replies.
+    /// Fills slots with `replies` and moves them to `answers`, up to the last one filled, or all
+    /// slots if this is the `last` part of the sub-batch. Returns the size of `replies`.
     fn put_in_order(
         &mut self,
         slots: &mut std::vec::IntoIter<Slot>,
@@ -611,7 +615,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         bytes
     }
 
-    /// Writes what was answered so far. The connection may end by that.
+    /// Writes the replies so far. A failure sets `self.end`.
     async fn write_answered(&mut self) {
         if self.end.is_some() {
             return;
@@ -636,7 +640,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         self.hold() && self.reply_bytes <= bytes_max
     }
 
-    /// Charges what the batch holds. False if the budget is exceeded.
+    /// Charges the batch's memory. False if the budget is exceeded.
     fn hold(&mut self) -> bool {
         self.line.keep(self.session.transaction.bytes() + self.line.batch_bytes + self.reply_bytes)
     }
@@ -669,7 +673,7 @@ fn forwarding(view: SessionView, command: &Command) -> SessionView {
     if command.spec.id == Id::Publish { SessionView { door: Door::Plain, ..view } } else { view }
 }
 
-/// Does `work` unless the deadline forbids or ends it; then the error is the reply.
+/// Runs `work` within the deadline. The error is the reply if it cannot start or finish in time.
 async fn within_deadline<T>(
     deadline: Option<Deadline>,
     work: impl Future<Output = T>,
@@ -682,14 +686,13 @@ async fn within_deadline<T>(
     }
 }
 
-/// Whether a command that may wait has found nothing, or nobody who leads: whoever waits for that is watched
-/// meanwhile.
+/// Whether a blocking command found no data or no leader. It blocks in both cases, so that a
+/// disconnect is noticed while it waits.
 fn is_nothing_yet(reply: &Reply) -> bool {
     matches!(reply, Reply::Null | Reply::NullArray) || reply.is_try_again()
 }
 
-/// Commands after which the next run is told something else of the session, or whose replies are
-/// written differently.
+/// Whether a command changes the session state passed to the backend, or the encoding of replies.
 fn changes_view(id: Id) -> bool {
     matches!(id, Id::Select | Id::Readonly | Id::Readwrite | Id::Hello | Id::Reset | Id::Quit)
         || matches!(id, Id::Auth | Id::Acl)

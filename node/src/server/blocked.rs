@@ -10,19 +10,19 @@ use flotilla_protocol::resp::Reply;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Why a client waits no more, though nothing has come.
+/// Why a client was unblocked although no key became ready.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// Nobody is there any more to whom an element could be given.
+    /// The connection is closing, so no element may be popped for it.
     Gone,
-    /// CLIENT UNBLOCK, as if the time were up.
+    /// CLIENT UNBLOCK with TIMEOUT.
     TimedOut,
     /// CLIENT UNBLOCK with ERROR.
     Unblocked,
 }
 
 impl Ended {
-    /// What the client is told; nothing if it is gone.
+    /// The reply to the blocked command; `None` if the client is gone.
     pub fn reply(self) -> Option<Reply> {
         match self {
             Ended::Gone => None,
@@ -32,7 +32,7 @@ impl Ended {
     }
 }
 
-/// Held by who waits for a client.
+/// Marks a client as blocked until it is dropped, and reports when the wait is interrupted.
 pub struct Patience {
     shared: Arc<Shared>,
     record: Arc<ClientRecord>,
@@ -41,14 +41,13 @@ pub struct Patience {
 }
 
 impl Patience {
-    /// The connection waits from now on.
     pub(super) fn begin(shared: Arc<Shared>, record: Arc<ClientRecord>) -> Patience {
         shared.stats.waits(true);
         let told = record.begin_wait();
         Patience { shared, record, told, ended: None }
     }
 
-    /// Ready when the wait has ended. It may be asked again, and be given up.
+    /// Completes when the wait is interrupted. Cancel-safe, and may be called repeatedly.
     pub async fn ended(&mut self) -> Ended {
         match self.ended {
             Some(ended) => ended,

@@ -24,28 +24,29 @@ pub(super) enum ClientKind {
     Replication,
 }
 
-/// What others may see of a connection.
+/// The state of a connection that other tasks can see.
 #[derive(Debug)]
 pub(super) struct ClientRecord {
     pub(super) id: u64,
     pub(super) peer: String,
     pub(super) local: String,
     pub(super) door: Door,
-    /// The pushes that wait for it.
+    /// The connection's queued pushes.
     pub(super) mailbox: Mailbox,
     born: Instant,
     /// Makes the connection end once its current batch is answered.
     stop: OnceLock<CancellationToken>,
     /// Why another task has closed the connection.
     closed_for: OnceLock<&'static str>,
-    /// Cancelled at the same time. Unlike a shutdown, this also drops replies that are stuck.
+    /// Cancelled when `closed_for` is set. Unlike a shutdown, this also drops replies that are
+    /// stuck.
     pub(super) closed: CancellationToken,
     state: Mutex<ClientState>,
-    /// While it waits: by which its wait is ended.
+    /// Unblocks the client. Present while it is blocked.
     waits: Mutex<Option<oneshot::Sender<Ended>>>,
 }
 
-/// The part that changes.
+/// The mutable part of a [`ClientRecord`].
 #[derive(Debug, Clone)]
 pub(super) struct ClientState {
     pub(super) name: Bytes,
@@ -61,7 +62,7 @@ pub(super) struct ClientState {
     pub(super) active: Instant,
     pub(super) input_bytes: usize,
     pub(super) output_bytes: usize,
-    /// It has not been told yet what came of commands that change something.
+    /// The client may still lack the reply to a write.
     pub(super) owed: bool,
     /// CLIENT PAUSE is holding its command back.
     pub(super) paused: bool,
@@ -118,37 +119,35 @@ impl ClientRecord {
         !waits && !state.paused && state.output_bytes == 0 && state.active.elapsed() > time
     }
 
-    /// Changes what others see.
     pub(super) fn update(&self, change: impl FnOnce(&mut ClientState)) {
         change(&mut self.state.lock());
     }
 
-    /// A copy of what others see.
     pub(super) fn state(&self) -> ClientState {
         self.state.lock().clone()
     }
 
-    /// It waits from now on, until the answer says why not.
+    /// Marks the client as blocked. The receiver yields the reason if the wait is interrupted.
     pub(super) fn begin_wait(&self) -> oneshot::Receiver<Ended> {
         let (end, told) = oneshot::channel();
         *self.waits.lock() = Some(end);
         told
     }
 
-    /// Ends its wait; whether it waited, and nobody had ended that before. It may be served at this
-    /// very moment all the same.
+    /// Interrupts the client's wait. Returns whether it was blocked and not yet interrupted. It may
+    /// still be served concurrently.
     pub(super) fn end_wait(&self, ended: Ended) -> bool {
         let end = self.waits.lock().take();
         end.is_some_and(|end| end.send(ended).is_ok())
     }
 
-    /// It does not wait any more.
+    /// Marks the client as no longer blocked.
     pub(super) fn leave_wait(&self) {
         *self.waits.lock() = None;
         self.update(|state| state.active = Instant::now());
     }
 
-    /// Its flags in Redis' letters.
+    /// The `flags` field of CLIENT LIST.
     fn flags(&self, state: &ClientState) -> String {
         let blocked = self.waits.lock().is_some() || state.paused;
         let letters = [(blocked, 'b'), (state.readonly, 'r'), (state.no_touch, 'T')];
@@ -204,7 +203,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Enters a connection; it leaves when the returned guard is dropped.
+    /// Registers a connection until the returned guard is dropped.
     pub(super) fn enter(self: &Arc<Self>, door: Door, peer: String, local: String) -> Entered {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let now = Instant::now();
@@ -242,12 +241,11 @@ impl Clients {
         Entered { clients: self.clone(), record }
     }
 
-    /// The connection of this number.
     pub(super) fn find(&self, id: u64) -> Option<Arc<ClientRecord>> {
         self.records.lock().get(&id).cloned()
     }
 
-    /// Whether somebody has not been told yet what came of a command that changes something.
+    /// Whether any client may still lack the reply to a write.
     pub(super) fn any_owed(&self) -> bool {
         self.all().iter().any(|record| record.state.lock().owed)
     }
@@ -259,7 +257,7 @@ impl Clients {
     }
 }
 
-/// A connection's place in the registry.
+/// Unregisters a connection when dropped.
 #[derive(Debug)]
 pub(super) struct Entered {
     clients: Arc<Clients>,

@@ -3,34 +3,34 @@
 use flotilla_protocol::resp::Limits;
 use std::time::Duration;
 
-/// Settings of the RESP server. `Duration::ZERO` means without end.
+/// Settings of the RESP server. `Duration::ZERO` disables a timeout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServerConfig {
-    /// Connections at a time, over both doors. More are told so and closed.
+    /// The connection limit, over both ports. Further clients get an error and are disconnected.
     pub clients_max: usize,
-    /// What a request may be.
+    /// Size limits of a request.
     pub limits: Limits,
     /// Bytes that all connections together hold beyond 64 KiB each. When they are used up, reads
     /// wait, and a connection that needs more for its requests gets an error and is closed.
     pub clients_memory_max: usize,
     /// Bytes that the replies of one batch may take; a read with a larger reply is refused.
     pub output_bytes_max: usize,
-    /// How long a client may take nothing of a reply before it is closed.
+    /// How long a client may leave its replies unread before it is disconnected.
     pub output_stall_max: Duration,
     /// How long a client may send nothing before it is closed.
     pub idle_max: Duration,
-    /// The password that AUTH wants.
+    /// The password that AUTH requires.
     pub requirepass: Option<String>,
-    /// How long a client may go without telling it before it is closed.
+    /// How long a client may stay unauthenticated before it is disconnected.
     pub stranger_max: Duration,
 }
 
 const MIB: usize = 1024 * 1024;
-/// A batch that is nearly full and one more request fit a frame between nodes.
+/// The request size limit. A nearly full batch plus one request must fit an RPC frame.
 pub const REQUEST_BYTES_MAX: usize = 32 * MIB;
-/// What all clients of a node may hold by default, on a machine with enough memory.
+/// The default memory budget of all clients, on a machine with enough memory.
 pub const CLIENTS_MEMORY_MAX: usize = 1024 * MIB;
-/// How long a client may keep one of the places if it does not tell the password.
+/// How long an unauthenticated client may occupy a connection slot by default.
 const STRANGER_MAX: Duration = Duration::from_secs(60);
 
 impl Default for ServerConfig {
@@ -52,7 +52,7 @@ impl Default for ServerConfig {
     }
 }
 
-/// Two settings that cannot both hold.
+/// An invalid setting, or two that contradict each other.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ServerConfigError {
     /// A request could not hold one argument of the allowed size.
@@ -79,7 +79,7 @@ pub enum ServerConfigError {
         /// `limits.request_bytes`.
         request: usize,
     },
-    /// Nothing could ever connect or be sent.
+    /// A limit of zero would refuse every connection or request.
     #[error("`{0}` must not be 0")]
     Zero(&'static str),
     /// Positions in a request have 32 bits.
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn defaults_fit_and_broken_relations_name_both_sides() {
+    fn defaults_are_valid_and_conflicts_name_both_settings() {
         assert_eq!(ServerConfig::default().validate(), Ok(()));
         let mut config = ServerConfig::default();
         config.limits.request_bytes = 10;

@@ -9,11 +9,12 @@ use flotilla_protocol::resp::{ProtocolError, Reply, RequestReader};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
-/// After so many reads and batches others go first. A client whose socket is never empty would keep its thread: Tokio's
-/// own budget does not count where commands take turns with Raft.
+/// A connection yields after this many reads and batches. Otherwise a client whose socket is never
+/// empty would monopolize its thread: Tokio's cooperative budget does not apply on the executor
+/// that commands share with Raft.
 const TURN_STEPS: usize = 128;
 
-/// Serves one client until it leaves or has to.
+/// Serves one client until either side closes the connection.
 pub(super) async fn serve<S>(stream: S, session: Session, charge: Charge, stop: CancellationToken)
 where
     S: AsyncRead + AsyncWrite + Unpin,
@@ -67,7 +68,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// One batch: what the buffer holds, or else what comes next.
+    /// Executes one batch from the input buffer, or reads more input if it has no complete request.
     async fn step(&mut self, stop: &CancellationToken) -> Result<(), End> {
         if self.session.record.mailbox.is_ready() {
             Box::pin(Batch::new(&mut self.session, &mut self.line, stop).write_pushes()).await?;
@@ -81,8 +82,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let asked = self.line.batch_bytes;
         let done = Batch::new(&mut self.session, &mut self.line, stop).execute(requests).await;
         self.know();
-        // Of a client that does not read what takes less is kept: replies, or requests that wait for it. Nothing of a
-        // stranger's.
+        // If the client is not reading, buffer whichever is smaller: its replies or its further
+        // requests. Buffer nothing for an unauthenticated client.
         let known = self.session.authenticated;
         let left = if known && done.reply_bytes < asked { UNREAD_BYTES_MAX } else { 0 };
         self.line.write(done.answers, left).await?;
@@ -105,7 +106,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Has others treat the client as one that has told the password, or has not.
+    /// Passes the session's authentication and subscription state to the parser and the socket.
     fn know(&mut self) {
         self.reader.set_authenticated(self.session.authenticated);
         self.line.set_known(self.session.authenticated);
@@ -113,11 +114,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.line.is_listening = pushes.is_some_and(|all| all.is_subscriber() || all.is_monitor());
     }
 
-    /// Takes whole requests off the buffer; an error stands behind them.
+    /// Parses complete requests from the buffer, and returns any protocol error that follows them.
     fn take_batch(&mut self) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
         let mut requests = Vec::new();
         let bytes = &mut self.line.batch_bytes;
-        // A stranger's requests are taken one by one: the next may be longer once it has said AUTH.
+        // Before authentication, parse one request at a time: AUTH raises the size limit of the
+        // next.
         let count_max = if self.session.authenticated { COMMANDS_MAX } else { 1 };
         while requests.len() < count_max && *bytes < BATCH_BYTES_MAX {
             match self.reader.next(&mut self.line.input.buffer) {
@@ -132,7 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         (requests, None)
     }
 
-    /// Keeps what CLIENT LIST shows, but for the command: that is known when it is parsed.
+    /// Updates the state shown by CLIENT LIST. The command name is set later, when it is parsed.
     fn note(&self) {
         let input_bytes = self.line.input.buffer.len();
         let unread = self.line.has_unread();

@@ -5,8 +5,8 @@ use super::failures;
 use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
 
-/// The last part in so many of the time is left for the attempt in flight. An attempt that is cut
-/// off has an unknown outcome, whereas one that never starts is certainly not applied.
+/// The last `1 / LAST_ATTEMPT_PARTS` of the time is left for the attempt in flight. An attempt that
+/// is cut off has an unknown outcome, whereas one that never starts is certainly not applied.
 const LAST_ATTEMPT_PARTS: u32 = 5;
 
 /// When a client must have its reply.
@@ -25,7 +25,7 @@ impl Deadline {
         Deadline { last_attempt: end - length / LAST_ATTEMPT_PARTS, end }
     }
 
-    /// The reply to a command that it is too late to attempt, if it is. Counts it as failed.
+    /// Returns an error reply if it is too late to start an attempt, and counts it as a failure.
     pub fn refusal(self) -> Option<Reply> {
         let line = "TRYAGAIN not applied: no leader accepted it within reply_deadline_ms";
         (Instant::now() >= self.last_attempt).then(|| {

@@ -41,7 +41,7 @@ pub(crate) enum Credentials {
     },
 }
 
-/// Who makes a call, and in which namespace.
+/// The identity and namespace of a caller.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) credentials: Credentials,
@@ -80,7 +80,7 @@ impl ClientMemory {
         self.0.set(bytes)
     }
 
-    /// The same beyond the budget, unless another holder is beyond it already.
+    /// Like `resize`, but may exceed the budget unless another holder already does.
     #[must_use]
     pub(crate) fn overdraw(&mut self, bytes: usize) -> bool {
         self.0.force(FREE_BYTES + 1);
@@ -181,7 +181,7 @@ impl Call {
         self.cancel.clone()
     }
 
-    /// The charge for the replies. Keep it until they have been handed over.
+    /// The charge for the replies. Keep it until they have been delivered.
     pub(crate) fn reply_memory(&self) -> Arc<ReplyMemory> {
         self.replies.clone()
     }
@@ -272,7 +272,8 @@ impl Call {
         self.finish(last, reply)
     }
 
-    /// Charges the commands, waits while `CLIENT PAUSE` holds them back, and shows them to monitors.
+    /// Charges the commands, waits while `CLIENT PAUSE` holds them back, and shows them to
+    /// monitors.
     pub(crate) async fn begin(&mut self, commands: &[Command], writes: bool) -> Result<(), Reply> {
         if !self.request.set(commands.iter().map(Command::size).sum()) {
             return Err(Reply::error(

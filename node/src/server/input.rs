@@ -5,38 +5,39 @@ use super::memory::{Budget, Charge, FREE_BYTES};
 use bytes::BytesMut;
 use std::sync::Arc;
 
-/// Room made for a read at first; it doubles while reads fill it.
+/// The initial read size. It doubles while reads fill it.
 pub(super) const READ_BYTES_MIN: usize = 16 * 1024;
-/// Room made for a read at most, and bytes of one read.
+/// The largest read size.
 pub(super) const READ_BYTES_MAX: usize = 256 * 1024;
-/// How much more than clients may hold may be promised to large requests: what nothing was written to takes no
-/// memory, but a system that does not overcommit counts it.
+/// The limit on capacity reserved for large requests, as a multiple of the clients' memory budget.
+/// Untouched pages use no memory, but count on a system that does not overcommit.
 pub(super) const PROMISED_TIMES: usize = 4;
 
 /// A client's input buffer.
 pub(super) struct Input {
     pub(super) buffer: BytesMut,
-    /// Bytes at the buffer's end that nothing was written to since they were had.
+    /// Bytes at the end of the buffer that have not been written since their allocation.
     untouched: usize,
-    /// As large may the memory be that the buffer is a part of: requests were taken off its front.
+    /// An upper bound on the underlying allocation, including requests split off its front.
     whole: usize,
     promised: Charge,
     read_bytes: usize,
 }
 
 impl Input {
-    /// An empty one. What its buffer will still need comes off a budget of its own.
+    /// Creates an empty buffer. Its untouched capacity is charged to the separate budget
+    /// `promised`.
     pub(super) fn new(promised: Arc<Budget>) -> Input {
         let (buffer, promised) = (BytesMut::new(), Charge::new(promised));
         Input { buffer, untouched: 0, whole: 0, promised, read_bytes: READ_BYTES_MIN }
     }
 
-    /// What it takes of the machine's memory.
+    /// The buffer's resident memory.
     pub(super) fn held(&self) -> usize {
         self.buffer.capacity().saturating_sub(self.untouched)
     }
 
-    /// Lets go of a large buffer if next to nothing is in it: an idle connection holds none.
+    /// Frees a large buffer that is nearly empty, so that idle connections hold none.
     pub(super) fn shrink(&mut self) {
         if self.buffer.is_empty() && self.buffer.capacity() > READ_BYTES_MIN {
             self.clear();
@@ -47,14 +48,15 @@ impl Input {
         }
     }
 
-    /// Forgets what is there.
+    /// Discards the contents and frees the buffer.
     pub(super) fn clear(&mut self) {
         self.buffer = BytesMut::new();
         self.whole = 0;
         self.promise(0);
     }
 
-    /// Makes room for the next read, on the way to `needed` bytes if that is known and not 0.
+    /// Reserves space for the next read. `needed` is the length the buffer must reach, or 0 if
+    /// unknown.
     pub(super) fn make_room(&mut self, needed: usize) {
         let len = self.buffer.len();
         if len < FREE_BYTES {
@@ -71,8 +73,8 @@ impl Input {
         self.whole = self.whole.max(self.buffer.capacity());
     }
 
-    /// The same for a client that has not said who it is: its requests are small, and the memory for them never passes
-    /// what each connection may hold.
+    /// Like `make_room`, for an unauthenticated client. Its requests are small, and its buffer
+    /// stays below [`FREE_BYTES`].
     pub(super) fn make_little_room(&mut self) {
         let len = self.buffer.len();
         if self.buffer.capacity() - len < READ_BYTES_MIN / 2 {
@@ -84,7 +86,7 @@ impl Input {
         self.whole = self.whole.max(self.buffer.capacity());
     }
 
-    /// Takes note that so many bytes were read into the buffer.
+    /// Records that `bytes` were read into the buffer.
     pub(super) fn received(&mut self, bytes: usize) {
         if self.untouched > 0 {
             self.promise(self.untouched.saturating_sub(bytes));
@@ -95,16 +97,16 @@ impl Input {
         };
     }
 
-    /// So much is still untouched: less than before.
+    /// Lowers the untouched capacity and its charge.
     fn promise(&mut self, untouched: usize) {
         self.untouched = untouched;
         let _ = self.promised.set(untouched);
     }
 }
 
-/// By how much a buffer of `len` bytes and `free` ones grows that must come to hold `needed`: by all of that, and
-/// by half of what has come at least. So next to nothing is copied of one large value, and little of many small
-/// ones; and of a hundred clients who send large values at once none leaves smaller buffers behind.
+/// How much to grow a buffer with `len` used and `free` spare bytes that must hold `needed`: by all
+/// that is missing, and by at least half its length. One large value is then hardly copied, many
+/// small ones are copied rarely, and concurrent large uploads leave no trail of smaller buffers.
 fn growth(len: usize, free: usize, needed: usize) -> Option<usize> {
     let missing = needed.saturating_sub(len);
     let next = if missing == 0 { READ_BYTES_MIN } else { missing.min(READ_BYTES_MIN) };
@@ -118,8 +120,8 @@ mod tests {
 
     const VALUE: usize = 16 << 20;
 
-    /// Has an input take a request of `total` bytes that tells of its arguments one by one; the most that it held,
-    /// and what was copied.
+    /// Feeds a request of `total` bytes whose argument lengths become known one by one. Returns the
+    /// peak memory and the bytes copied.
     fn take(input: &mut Input, argument: usize, total: usize) -> (usize, usize) {
         let (mut held, mut copied) = (0, 0);
         let piece = vec![b'x'; READ_BYTES_MAX];
@@ -140,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_is_hardly_copied_and_takes_what_has_come() {
+    fn a_large_value_is_hardly_copied_and_is_charged_as_it_arrives() {
         let promised = Budget::new(VALUE);
         let mut input = Input::new(promised.clone());
         let (held, copied) = take(&mut input, VALUE, VALUE / 2);
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_promise_it_grows_by_half() {
+    fn without_a_reservation_the_buffer_grows_by_half() {
         let mut input = Input::new(Budget::new(0));
         let (held, copied) = take(&mut input, VALUE, VALUE);
         assert!(held < VALUE * 3 / 2, "{held}");
@@ -167,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_never_holds_more_than_each_may() {
+    fn unauthenticated_input_stays_within_the_free_allowance() {
         let mut input = Input::new(Budget::new(0));
         for _ in 0..100 {
             // Most of a request, and then the whole of it and the first byte of the next one.
@@ -188,16 +190,16 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_one_holds_no_large_buffer() {
+    fn an_idle_connection_holds_no_large_buffer() {
         let promised = Budget::new(VALUE);
         let mut input = Input::new(promised.clone());
         take(&mut input, VALUE, VALUE / 2);
         input.shrink();
-        assert!(input.held() > 0, "something is in it");
+        assert!(input.held() > 0, "a buffer with data is kept");
         input.buffer.clear();
         input.shrink();
         assert_eq!((input.held(), promised.used()), (0, 0));
-        // The first bytes of a next request are in the same memory.
+        // The start of the next request shares the large allocation.
         take(&mut input, VALUE, VALUE);
         drop(input.buffer.split_to(VALUE - 3));
         assert!(input.whole >= VALUE);

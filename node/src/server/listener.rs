@@ -29,17 +29,18 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// After a failed accept (no file descriptors left, mostly) nothing is gained by trying at once.
+/// The pause after a failed accept. The usual cause is a lack of file descriptors, so an immediate
+/// retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// A peer that vanished without a word is noticed by probes after this much silence.
+/// The idle time after which TCP keepalive probes check for a dead peer.
 const KEEPALIVE: Duration = Duration::from_secs(300);
 /// Refused clients whose connections linger, so that a reset cannot overtake the error.
 pub(crate) const REFUSALS_MAX: usize = 64;
 
-/// Pause between two looks whether somebody must still be told something before the server ends.
+/// How often a shutdown checks whether replies to writes are still pending.
 const OWED_PAUSE: Duration = Duration::from_millis(20);
 
-/// What all connections share.
+/// The state shared by all connections.
 pub(super) struct Shared {
     pub(super) backend: Arc<dyn Backend>,
     pub(super) config: ServerConfig,
@@ -53,15 +54,15 @@ pub(super) struct Shared {
     pub(super) acl_log: AclLog,
     pub(super) monitors: Monitors,
     pub(super) budget: Arc<Budget>,
-    /// Room of large requests that nothing has come for yet.
+    /// The budget for buffer capacity that is reserved for large requests but not yet filled.
     pub(super) promised: Arc<Budget>,
-    /// For who reads large requests: see `Line::let_others_go_first`.
+    /// Serializes connections that read large requests: see `Line::let_others_go_first`.
     pub(super) large_turn: Semaphore,
     pub(super) started: Instant,
     /// 40 hex digits, new for each start.
     pub(super) run_id: String,
     refusals: std::sync::atomic::AtomicUsize,
-    /// Ports of the plain and the cluster door.
+    /// The numbers of the plain and the cluster port.
     pub(super) ports: parking_lot::Mutex<[u16; 2]>,
 }
 
@@ -112,7 +113,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A server that listens nowhere yet. Install the metrics recorder before.
+    /// Creates a server with no open port. Install the metrics recorder first.
     pub fn new(
         backend: Arc<dyn Backend>,
         config: ServerConfig,
@@ -139,7 +140,7 @@ impl Server {
         })
     }
 
-    /// Serves clients there, and not on the runtime of who opens a door.
+    /// Serves clients on `workers` instead of the runtime that calls [`Server::listen`].
     pub fn on(mut self, workers: Workers) -> Server {
         self.workers = Some(workers);
         self
@@ -163,7 +164,7 @@ impl Server {
         self
     }
 
-    /// Opens a door at `address` (`host:port`; port 0 picks a free one) and tells where it is.
+    /// Listens on `address` (`host:port`; port 0 picks a free one) and returns the bound address.
     pub async fn listen(&self, door: Door, address: &str) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(address).await?;
         let local = listener.local_addr()?;
@@ -197,14 +198,14 @@ impl Server {
         local
     }
 
-    /// Connections at present, over both doors.
+    /// The number of open connections on both ports.
     pub fn clients(&self) -> usize {
         self.shared.stats.clients.load(Ordering::Relaxed)
     }
 
-    /// Closes the doors, lets every connection finish its batch, and closes them. After `grace` only those are
-    /// waited for that have not been told what came of a command that changes something, for `owed` in all: what
-    /// it has popped nobody else can have. The others go on to end by themselves.
+    /// Closes the ports, and closes each connection after its current batch. Waits for `grace`, and
+    /// up to `owed` in total while replies to writes are pending, since a popped element would be
+    /// lost with its reply. Remaining connections finish in the background.
     pub async fn shutdown(&self, grace: Duration, owed: Duration) {
         let began = Instant::now();
         self.stop.cancel();
@@ -251,7 +252,8 @@ async fn accept(
                     refuse(stream, &shared, &tasks);
                     continue;
                 };
-                // A token of its own: all that wait on one share a lock, and take it at each read.
+                // Each connection gets its own token: waiters on one token share a lock, which
+                // every read takes.
                 let stop = stop.child_token();
                 let local = prepare(&stream);
                 let arrival = Arrival { peer, local, place, stop };
@@ -268,7 +270,7 @@ async fn accept(
     }
 }
 
-/// One of `clients_max` places; given back when dropped, also by a panic.
+/// One of the `clients_max` connection slots. Released on drop, including on a panic.
 pub(super) struct Place {
     shared: Arc<Shared>,
     door: Door,
@@ -293,13 +295,13 @@ impl Drop for Place {
     }
 }
 
-/// Tells a client that there are too many, without waiting for it.
+/// Sends the connection-limit error without waiting for the client.
 fn refuse(mut stream: TcpStream, shared: &Arc<Shared>, tasks: &TaskTracker) {
     const ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
     shared.stats.reject();
     if shared.refusals.fetch_add(1, Ordering::Relaxed) >= REFUSALS_MAX {
         shared.refusals.fetch_sub(1, Ordering::Relaxed);
-        // A new socket has room for one line, so this does not block.
+        // One line fits a new socket's send buffer, so this does not block.
         let _ = stream.into_std().and_then(|mut stream| io::Write::write(&mut stream, ERROR));
         return;
     }
@@ -322,7 +324,7 @@ struct Arrival {
 
 /// Sets the options of a client's socket, and returns its local address.
 fn prepare(stream: &TcpStream) -> String {
-    // Without these a client is slower or noticed later, but served all the same.
+    // Failures are harmless: they only add latency or delay the detection of a dead peer.
     let _ = stream.set_nodelay(true);
     let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
     let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);

@@ -120,7 +120,8 @@ impl Session {
         };
         let (account, provisional) = (account.clone(), !accounts.is_known());
         let login = Login { account, generation, unrestricted_at: 0, provisional };
-        // As in Redis, a login keeps the selected namespace, unless a default namespace is involved.
+        // As in Redis, a login keeps the selected namespace, unless a default namespace is
+        // involved.
         let moves = login.home() != self.login.home();
         (self.login, self.authenticated) = (login, true);
         self.settle();
@@ -292,7 +293,8 @@ fn uses_namespace(spec: &Spec) -> bool {
     }
 }
 
-/// What health checks and connection handshakes need while the node does not know its users.
+/// Whether a command is allowed before the node knows its users. Health checks and connection
+/// handshakes need these.
 fn is_harmless(command: &Command, has_map: bool) -> bool {
     match command.spec.id {
         Id::Ping | Id::Echo | Id::Select | Id::Time | Id::Command => true,

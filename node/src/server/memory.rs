@@ -4,23 +4,23 @@
 //! Anything beyond that is charged to one shared budget, so that ten thousand clients that each
 //! send half of a large value cannot exhaust the machine's memory.
 //!
-//! When the budget runs short, reads wait for memory, and clients that have stopped taking their
-//! replies are evicted to make room.
+//! When the budget runs short, reads wait for memory, and clients that have stopped reading their
+//! replies are evicted.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// What a connection holds without asking.
+/// The memory that each connection may use without charging the budget.
 pub(super) const FREE_BYTES: usize = 64 * 1024;
-/// Replies of one run up to this size may use more of the budget than larger ones.
+/// Replies of one batch up to this size may use more of the budget than larger ones.
 const MEDIUM_BYTES: usize = 2 << 20;
-/// How often the first read in line for memory tries again.
+/// How often the first read that waits for memory retries.
 const RESERVE_INTERVAL: Duration = Duration::from_millis(5);
-/// A client that has taken nothing for this long is evicted when a reply needs its memory.
+/// A client that has read nothing for this long is evicted when a reply needs its memory.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(1);
-/// How often such a client's connection checks for that.
+/// How often a stalled connection checks whether it is to be evicted.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
 /// An older refusal evicts no client: a read that still waits is refused again much sooner.
 const DEMAND_AGE_MAX: Duration = Duration::from_millis(200);
@@ -28,9 +28,9 @@ const DEMAND_AGE_MAX: Duration = Duration::from_millis(200);
 /// How much of the budget a charge may fill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Share {
-    /// All of it: for what cannot wait, that is, requests and the replies to writes.
+    /// The whole budget, for requests and the replies to writes, which cannot wait.
     All,
-    /// Most of it: replies to reads can wait, and must not crowd out the rest.
+    /// Most of the budget: replies to reads can wait, and must not crowd out the rest.
     Reads,
 }
 
@@ -71,7 +71,7 @@ impl Budget {
         self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
-    /// Completes when the caller, whose client has just stopped taking replies, is to disconnect
+    /// Completes when the caller, whose client has just stopped reading replies, is to disconnect
     /// it. Each refused reply evicts one client.
     pub(super) async fn eviction(&self) {
         tokio::time::sleep(EVICTABLE_AFTER).await;
@@ -80,7 +80,7 @@ impl Budget {
         }
     }
 
-    /// Forgets the last refused reply. True if it was refused just now and still does not fit.
+    /// Clears the last refused reply. True if it was refused just now and still does not fit.
     fn take_demand(&self, now: Instant) -> bool {
         let demand = self.demand.lock().take();
         demand.is_some_and(|(bytes, at)| {
@@ -126,7 +126,7 @@ impl ReplyMemory {
         self.cover(bytes, Share::Reads)
     }
 
-    /// Whether an otherwise empty budget has room for replies of this size.
+    /// Whether an otherwise empty budget could hold replies of this size.
     pub(super) fn could_hold(&self, bytes: usize) -> bool {
         bytes.saturating_sub(FREE_BYTES) <= self.budget.max
     }
@@ -136,12 +136,12 @@ impl ReplyMemory {
         self.wanted.fetch_max(bytes, Ordering::Relaxed);
     }
 
-    /// Returns and forgets what [`ReplyMemory::want`] recorded.
+    /// Returns and clears the size that [`ReplyMemory::want`] recorded.
     pub(super) fn take_wanted(&self) -> usize {
         self.wanted.swap(0, Ordering::Relaxed)
     }
 
-    /// Waits in line until replies of `bytes` are charged; false if that is not before `until`.
+    /// Waits in FIFO order until replies of `bytes` are charged. False if `until` passes first.
     pub(super) async fn reserve(&self, bytes: usize, until: Instant) -> bool {
         if bytes <= FREE_BYTES {
             return true;
@@ -155,7 +155,7 @@ impl ReplyMemory {
         Instant::now() < until && tokio::time::timeout_at(until.into(), reserved).await.is_ok()
     }
 
-    /// Gives back all that is charged.
+    /// Releases the whole charge.
     pub(super) fn release(&self) {
         let charged = self.charged.load(Ordering::Relaxed);
         if charged > 0 {
@@ -171,7 +171,7 @@ impl Drop for ReplyMemory {
     }
 }
 
-/// One connection's part; it is given back when this is dropped.
+/// One connection's share of the budget, released on drop.
 #[derive(Debug)]
 pub(super) struct Charge {
     budget: Arc<Budget>,
@@ -183,19 +183,19 @@ impl Charge {
         Charge { budget, held: 0 }
     }
 
-    /// Says how much the connection holds now. `false`: the budget does not allow it.
+    /// Sets the connection's memory use. Returns false if the budget does not allow it.
     #[must_use]
     pub(super) fn set(&mut self, bytes: usize) -> bool {
         self.set_below(bytes, self.budget.max)
     }
 
-    /// The same for input that is read ahead, which can wait as large replies do.
+    /// Like `set`, for input that is read ahead, which can wait as large replies do.
     #[must_use]
     pub(super) fn set_ahead(&mut self, bytes: usize) -> bool {
         self.set_below(bytes, self.budget.ceiling(Share::Reads, MEDIUM_BYTES + 1))
     }
 
-    /// The same for memory that is already in use, even beyond the budget.
+    /// Like `set`, for memory that is already in use, even beyond the budget.
     pub(super) fn force(&mut self, bytes: usize) {
         self.set_below(bytes, usize::MAX);
     }
@@ -208,7 +208,7 @@ impl Charge {
     fn set_below(&mut self, bytes: usize, ceiling: usize) -> bool {
         let wanted = bytes.saturating_sub(FREE_BYTES);
         if wanted == self.held {
-            return true; // nearly always, and all connections share the budget
+            return true; // the common case: avoid touching the shared counter
         }
         if wanted < self.held {
             self.budget.used.fetch_sub(self.held - wanted, Ordering::Relaxed);
@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holds_no_more_than_the_budget_and_gives_all_back() {
+    fn charges_stay_within_the_budget_and_are_released_on_drop() {
         let budget = Budget::new(1000);
         let mut a = Charge::new(budget.clone());
         let mut b = Charge::new(budget.clone());

@@ -1,7 +1,7 @@
 //! SELECT inside MULTI.
 //!
 //! A transaction is one log entry of one group, so all its commands on keys must be in one
-//! namespace. SELECT may stand before them to choose it, and after them to leave it. It takes effect
+//! namespace. SELECT may come before them to choose it, and after them to leave it. It takes effect
 //! only if the transaction is executed.
 
 use super::login::selected_by;

@@ -1,4 +1,4 @@
-//! Limits on the replies of one run of commands, applied to each reply as soon as it exists.
+//! Limits on the replies of one batch of commands, applied to each reply as soon as it exists.
 //!
 //! A reply's size is not known before it is built. So it is built, and then either charged to the
 //! clients' memory budget or dropped at once, with no wait in between. Uncharged replies are
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 /// A reply this small is never dropped: the error in its place would be no smaller.
 const TINY_REPLY_BYTES: usize = 160;
 
-/// What a run consists of.
+/// The kinds of commands in a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// One command, whose reply may come in parts from several groups.
@@ -31,7 +31,7 @@ enum Kind {
     Mixed(usize),
 }
 
-/// The memory and time that one run may take.
+/// The memory and time that one batch may take.
 #[derive(Debug)]
 pub struct RunLimits {
     kind: Kind,
@@ -42,7 +42,7 @@ pub struct RunLimits {
     postponing: AtomicBool,
 }
 
-/// The result of a run.
+/// The result of a batch.
 #[derive(Debug)]
 pub struct Executed {
     /// The replies to the first commands, or to all.
@@ -84,8 +84,7 @@ impl RunLimits {
         self.beyond(self.bytes.load(Relaxed)).or_else(|| self.deadline?.refusal())
     }
 
-    /// The reply to further commands once the run's replies have this many bytes, if that is too
-    /// many.
+    /// The reply to further commands, if `bytes` of replies exceed the batch's limit.
     fn beyond(&self, bytes: usize) -> Option<Reply> {
         match self.kind {
             Kind::Single if bytes > COMMAND_REPLY_BYTES_MAX => Some(Reply::too_large()),
@@ -127,8 +126,8 @@ impl RunLimits {
         })
     }
 
-    /// `counted` is compared with the run's limit, `total` is charged, and `alone` is what this
-    /// command would need in a run of its own.
+    /// `counted` is compared with the batch's limit, `total` is charged, and `alone` is what this
+    /// command would need in a batch of its own.
     fn admit_read(&self, counted: usize, total: usize, alone: usize) -> Option<Reply> {
         if let Some(refusal) = self.beyond(counted) {
             return Some(refusal);
@@ -152,7 +151,7 @@ impl RunLimits {
         out_of_memory()
     }
 
-    /// Ends the run. `commands` returns all of its commands.
+    /// Ends the batch. `commands` returns all of its commands.
     pub fn finish(
         &self,
         mut replies: Vec<Reply>,

@@ -19,16 +19,16 @@ use std::sync::Arc;
 /// The namespace of a connection that has not selected one.
 pub(super) const DEFAULT_NAMESPACE: &str = "default";
 
-/// What of its replies a client wants to see: CLIENT REPLY.
+/// Reply suppression, as set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Silence {
-    /// All replies are suppressed.
+    /// No reply is suppressed (CLIENT REPLY ON).
     Off,
-    /// No replies are suppressed.
+    /// All replies are suppressed (CLIENT REPLY OFF).
     On,
-    /// None for the command behind this one.
+    /// The reply to the next command is suppressed (CLIENT REPLY SKIP).
     Next,
-    /// None for this command, and then all again.
+    /// Only the reply to the current command is suppressed.
     This,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Session {
     pub(super) written: Written,
     pub(super) silence: Silence,
     pub(super) transaction: Pending,
-    /// Whether to close when what was answered is written.
+    /// Whether to close the connection once the pending replies are written.
     pub(super) closing: bool,
     /// How many of its commands are executed at a time.
     pub(super) pace: Pace,
@@ -87,7 +87,7 @@ impl Session {
         session
     }
 
-    /// RESET: as it was when it began, but for the client's library.
+    /// RESET: restores the initial state, except for the client library's name and version.
     pub(super) fn reset(&mut self) {
         self.protocol = Protocol::Resp2;
         self.log_out();
@@ -102,7 +102,8 @@ impl Session {
         });
     }
 
-    /// What a run of data commands needs to know; an error reply while the namespace is not there.
+    /// The state that the backend needs for data commands, or an error if the namespace is
+    /// unusable.
     pub(super) fn view(&self) -> Result<SessionView, Reply> {
         match self.shared.backend.routed_namespace(&self.namespace) {
             None => Err(self.no_namespace(&self.namespace)),
@@ -157,7 +158,7 @@ impl Session {
     /// Why a namespace cannot be used.
     pub(super) fn no_namespace(&self, name: &str) -> Reply {
         if self.shared.backend.map().is_none() {
-            // The prefix with which Redis says that it has just started; clients try again.
+            // Redis uses this prefix while it starts, so clients retry.
             return Reply::error(
                 "LOADING this node has not received its cluster's map yet, try again",
             );

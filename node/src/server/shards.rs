@@ -33,7 +33,7 @@ impl<'m> Shards<'m> {
         self.groups.iter().any(|group| leader_name(group) == node)
     }
 
-    /// The master that CLUSTER SLOTS lists first. Going by name keeps it the same across most
+    /// The master that CLUSTER SLOTS lists first. Choosing by name keeps it the same across most
     /// leader changes.
     pub(super) fn first_master(&self) -> Option<&'m str> {
         self.groups.iter().map(|group| leader_name(group)).min()

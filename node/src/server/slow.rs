@@ -79,7 +79,7 @@ impl Window {
     }
 }
 
-/// What has been recorded on this node.
+/// This node's slow log and latency samples.
 #[derive(Default)]
 pub(super) struct SlowCommands {
     /// The newest first.

@@ -16,28 +16,28 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
-/// Who has read so much at once lets others go first: a large value takes many such turns.
+/// A connection yields after a read of this size, so it yields many times during a large value.
 const TURN_BYTES: usize = 64 * 1024;
-/// From so many bytes of a request on its client takes turns with others like it.
+/// From this request size on, a connection takes turns with others that read large requests.
 const LARGE_BYTES: usize = 1 << 20;
-/// Replies are written when so much has been encoded: one write for most batches, and large
+/// Replies are written when this much has been encoded: one write for most batches, and large
 /// replies are not held twice.
 const WRITE_BYTES: usize = 256 * 1024;
-/// Who may send no more for want of memory is asked again so soon.
+/// How soon a connection that stopped reading for lack of memory checks the budget again.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// Replies that a client may leave unread while its commands are executed on, if these are larger: many send
-/// all of a pipeline before they read any of it.
+/// Unread reply bytes up to which a client's commands keep executing, if the commands are larger
+/// than their replies. Many clients send a whole pipeline before they read any reply.
 pub(super) const UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// What is read and thrown away after an error, so that the client sees the error and not a reset.
+/// Input that is read and discarded after an error, so that the client sees the error, not a reset.
 const LINGER_BYTES_MAX: usize = 1024 * 1024;
-/// How long that may take.
+/// The time limit for discarding that input.
 const LINGER_MAX: Duration = Duration::from_secs(1);
 /// The same limits for the rest of a request that is too large. Most clients read no reply before
 /// they have sent all of it, and Redis accepts up to 1 GiB.
 const LARGE_LINGER_BYTES_MAX: u64 = 1 << 30;
 const LARGE_LINGER_MAX: Duration = Duration::from_secs(30);
-/// Bytes that are kept of what a client sends behind a command that waits. Of a client that sends
-/// more, nothing is read before its wait is over, also not that it is gone.
+/// Input that is buffered while a command is blocked. Beyond it the socket is not read until the
+/// wait ends, so a disconnect goes unnoticed too.
 pub(super) const KEPT_BYTES_MAX: usize = BATCH_BYTES_MAX;
 
 /// Why a connection ends.
@@ -45,11 +45,12 @@ pub(super) const KEPT_BYTES_MAX: usize = BATCH_BYTES_MAX;
 pub(super) enum End {
     /// The client closed, or the socket broke.
     Gone,
-    /// Told, or asked to be.
+    /// The session ended it, for example after QUIT. No further error is sent.
     Closing,
-    /// There is no memory for what it sends; all that was executed is answered. It is still to be told.
+    /// The input exceeds the memory budget. All executed commands have been answered, and the error
+    /// has yet to be sent.
     Full,
-    /// By the server, for the reason that metrics and logs show.
+    /// The server closed it, for this reason in metrics and logs.
     Because(&'static str),
 }
 
@@ -57,13 +58,13 @@ pub(super) enum End {
 enum Moved {
     /// This many bytes were written.
     Out(usize),
-    /// So much was read; 0 is the end.
+    /// This many bytes were read; 0 means EOF.
     In(usize),
 }
 
 impl From<io::Error> for End {
     fn from(_: io::Error) -> End {
-        End::Gone // a client's broken connection is its own business
+        End::Gone // a broken client connection is not a server error
     }
 }
 
@@ -76,22 +77,22 @@ pub(super) struct Line<S> {
     /// Covers replies until [`Line::keep`] does.
     pub(super) replies: Arc<ReplyMemory>,
     pub(super) input: Input,
-    /// The client has ended its side; it may still read.
+    /// The client has half-closed the connection, and may still read.
     ended: bool,
-    /// Replies that the client has not taken.
+    /// Encoded replies that have not been sent.
     output: BytesMut,
-    /// As many of them as others are shown.
+    /// The length of `output` last published for CLIENT LIST.
     shown: usize,
-    /// Some were taken alone: the buffer is larger than it says.
+    /// `output` was partly written, so its allocation is larger than its capacity.
     parted: bool,
-    /// What the connection holds beside its input, as it said last.
+    /// The connection's memory use excluding its input buffer, as last charged.
     beside: usize,
-    /// Bytes of what was read and is being executed.
+    /// The size of the requests being executed.
     pub(super) batch_bytes: usize,
     /// A request was refused for its size, and may still be arriving.
     pub(super) refused_large: bool,
-    /// Since when the client has not told the password that is wanted. Such a one may hold little, and not for long:
-    /// it would take the memory and the places of those who have.
+    /// Since when the client has been unauthenticated. Such clients get little memory and time, so
+    /// that they cannot use up the memory and connection slots of authenticated ones.
     stranger_since: Option<Instant>,
     /// The client waits for pushes, so it is not closed for sending nothing.
     pub(super) is_listening: bool,
@@ -124,7 +125,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         }
     }
 
-    /// Whether the client has told the password, if one is wanted.
+    /// Starts or stops the authentication timeout.
     pub(super) fn set_known(&mut self, known: bool) {
         self.stranger_since = match known {
             true => None,
@@ -132,8 +133,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         };
     }
 
-    /// Reads what comes next, on the way to `needed` bytes if that is known and not 0. The connection
-    /// holds `queued` bytes beside. Returns without input when there are pushes.
+    /// Reads more input. `needed` is the length the buffer must reach, or 0 if unknown. `queued` is
+    /// the connection's other memory use. Returns without input when there are pushes.
     pub(super) async fn read(
         &mut self,
         needed: usize,
@@ -141,12 +142,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         stop: &CancellationToken,
     ) -> Result<(), End> {
         self.input.shrink();
-        // Less than before: the batch is gone.
+        // The charge only shrinks here, because the previous batch is gone.
         let _ = self.holds(queued);
         if !self.output.is_empty() {
             return self.read_ahead(stop).await;
         }
-        // Who says RESET may have sent much before.
+        // After RESET, an unauthenticated client may already have a large buffer.
         if self.stranger_since.is_some() && self.input.buffer.len() < FREE_BYTES {
             self.input.make_little_room();
         } else {
@@ -175,8 +176,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         Ok(())
     }
 
-    /// How long nothing may move, and as what the client is closed then: `most` and `reason`, but a stranger has only
-    /// what is left of its time.
+    /// The I/O timeout and its close reason: `most` and `reason`, unless the authentication timeout
+    /// expires sooner.
     fn patience(
         &self,
         most: Duration,
@@ -193,7 +194,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         }
     }
 
-    /// Reads what comes next while replies are still on their way, or writes some of these.
+    /// Reads more input while replies are unsent, or writes some of those replies.
     async fn read_ahead(&mut self, stop: &CancellationToken) -> Result<(), End> {
         tokio::select! {
             biased;
@@ -208,11 +209,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         Ok(())
     }
 
-    /// Of those who send large values only one at a time stands in line with everybody else, so that a hundred
-    /// of them hold up nobody longer than one does.
+    /// Yields. Only one reader of a large request is in the run queue at a time, so a hundred of
+    /// them delay other clients no more than one does.
     async fn let_others_go_first(&self) {
         let large = self.input.buffer.len() >= LARGE_BYTES;
-        // It is never closed.
+        // The semaphore is never closed.
         let _turn = if large { self.shared.large_turn.acquire().await.ok() } else { None };
         tokio::task::yield_now().await;
     }
@@ -223,7 +224,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     }
 
     /// Completes when there is more input, or the client is gone: the next read reports that again.
-    /// It may be given up at any time.
+    /// Cancel-safe.
     pub(super) async fn await_input(&mut self) {
         if !self.input.buffer.is_empty() {
             return;
@@ -236,8 +237,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         }
     }
 
-    /// Keeps what comes while a command waits, and tells why it need not wait any more. It may be
-    /// given up at any time. The connection holds `queued` bytes beside.
+    /// Buffers input while a command is blocked, and completes when the connection must end.
+    /// `queued` is the connection's other memory use. Cancel-safe.
     pub(super) async fn watch(&mut self, queued: usize, stop: &CancellationToken) -> End {
         loop {
             let room = KEPT_BYTES_MAX.saturating_sub(self.input.buffer.len());
@@ -257,13 +258,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
                 Ok(read) => self.received(read),
             }
             if !self.holds(self.batch_bytes + queued) {
-                self.input.clear(); // what the command may have popped by now needs room, too
+                self.input.clear(); // free memory for an element that may have been popped
                 return End::Full;
             }
         }
     }
 
-    /// Asks the budget for what this connection holds: what was read, replies that were not taken, and `more`.
+    /// Charges the input, the unsent replies and `more` bytes. False if the budget does not allow
+    /// it.
     #[must_use]
     pub(super) fn holds(&mut self, more: usize) -> bool {
         self.beside = self.output.len() + more;
@@ -279,7 +281,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         self.charge.is_within_budget()
     }
 
-    /// Writes replies, but for `left` bytes at most that the client does not take yet.
+    /// Writes replies. Up to `left` bytes may stay buffered if the client is not reading.
     pub(super) async fn write(&mut self, answers: Vec<Answer>, left: usize) -> Result<(), End> {
         let mut full = self.output.len() + WRITE_BYTES;
         for answer in answers {
@@ -296,7 +298,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         Ok(())
     }
 
-    /// Lets go of a large buffer if nothing is in it.
+    /// Frees a large output buffer once it is empty.
     fn shrink(&mut self) {
         if self.output.is_empty() && (self.parted || self.output.capacity() > FREE_BYTES) {
             (self.output, self.parted) = (BytesMut::new(), false);
@@ -330,12 +332,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         Ok(())
     }
 
-    /// Whether there are replies that the client has not taken.
+    /// Whether any replies are still unsent.
     pub(super) fn has_unread(&self) -> bool {
         !self.output.is_empty()
     }
 
-    /// Others see what a client does not take, which is nothing as a rule.
+    /// Publishes the number of unsent bytes for CLIENT LIST. It is usually zero, and unchanged.
     fn show_unread(&mut self) {
         let bytes = self.output.len();
         if self.shown != bytes {
@@ -344,11 +346,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         }
     }
 
-    /// Waits until the client takes some of its replies, or sends something, which is kept: it may be one that
-    /// reads nothing before it has sent everything.
+    /// Waits until the client reads some replies or sends more input. The input is buffered,
+    /// because the client may read nothing until it has sent everything.
     async fn exchange(&mut self) -> Result<(), End> {
         self.show_unread();
-        // The limit is on a time in which nothing moves: a slow client is no dead one.
+        // The timeout covers only time without progress, so a slow client is not taken for dead.
         let (stall, reason) = self.patience(self.shared.config.output_stall_max, "output_stall")?;
         let (budget, holds_memory) = (self.shared.budget.clone(), self.beside > FREE_BYTES);
         let record = self.record.clone();
@@ -388,7 +390,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
                 let mut room = (&mut input.buffer).limit(room);
                 pin!(stream.read_buf(&mut room)).poll(cx).map_ok(Moved::In)
             });
-            // Nobody tells when others give memory back.
+            // The budget sends no notification when memory is released, so poll it.
             let again = if room.is_none() { ASK_AGAIN } else { Duration::ZERO };
             if let Some(moved) = within(again, moved).await {
                 return moved;
@@ -396,9 +398,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         }
     }
 
-    /// How much may be read at once from a client that has not taken its replies. In all it is as much as one
-    /// request may be, and what the budget has left: beyond that the client waits in its own socket. None: the
-    /// budget has nothing left now.
+    /// The size of the next read from a client with unsent replies. Read-ahead is limited to the
+    /// size of one request and by the budget; beyond that the client gets TCP backpressure. `None`
+    /// if the budget is exhausted.
     fn room_ahead(&mut self) -> Option<usize> {
         let most = self.shared.config.limits.request_bytes;
         let most = most.saturating_sub(self.input.buffer.len());
@@ -410,17 +412,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         self.charge.set_ahead(self.input.held() + next + self.beside).then_some(next)
     }
 
-    /// Has one last line written when the connection ends, behind all that was answered.
+    /// Queues a final reply, which is written after all others when the connection closes.
     pub(super) fn say(&mut self, reply: &Reply, protocol: Protocol) {
         reply.encode(protocol, &mut self.output);
     }
 
-    /// Ends our side, and takes for a moment what the client still sends.
+    /// Sends the remaining replies, half-closes the socket, and briefly discards further input.
     pub(super) async fn linger(&mut self) {
         let most = self.shared.config.output_stall_max;
         let told = within(most, async {
             while !self.output.is_empty() {
-                self.input.clear(); // who is still sending comes to read once it is done
+                self.input.clear(); // let the client finish sending, so that it starts reading
                 self.exchange().await?;
             }
             Ok::<(), End>(())
@@ -439,8 +441,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     }
 }
 
-/// Ends our side of a stream so that what was written arrives: closing a socket with unread input
-/// resets it, and the client would lose the error that tells it why.
+/// Half-closes a stream and drains its input. Closing a socket with unread input resets it, and the
+/// client would lose the error that explains why.
 pub(super) async fn linger<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) {
     let drain = async {
         stream.shutdown().await?;
@@ -455,17 +457,17 @@ pub(super) async fn linger<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) {
         }
         io::Result::Ok(())
     };
-    // Whatever happens here, the connection is over.
+    // The connection is closed whatever the result.
     let _ = tokio::time::timeout(LINGER_MAX, drain).await;
 }
 
-/// `None` when it takes longer than `max`; zero means without end.
+/// Runs `work` with the timeout `max`; zero means no timeout.
 async fn within<T>(max: Duration, work: impl Future<Output = T>) -> Option<T> {
     let mut work = std::pin::pin!(work);
     if max.is_zero() {
         return Some(work.await);
     }
-    // Most writes are done at once: a timer is for the others.
+    // Most writes complete immediately, and need no timer.
     match futures::poll!(work.as_mut()) {
         Poll::Ready(done) => Some(done),
         Poll::Pending => tokio::time::timeout(max, work).await.ok(),

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// Error codes that are told apart; more of them count as OTHER, so that replies which quote
-/// clients cannot fill the memory.
+/// The most distinct error codes. Further ones count as OTHER, so that errors which quote client
+/// input cannot exhaust memory.
 const ERROR_CODES_MAX: usize = 64;
-/// Over how long the rate of commands is taken.
+/// The shortest interval over which rates are measured.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Counters of one command.
@@ -47,7 +47,7 @@ pub(super) struct Stats {
     commands: Vec<PerCommand>,
     errors: Mutex<BTreeMap<String, u64>>,
     pub(super) clients: AtomicUsize,
-    /// Of these, how many wait in a command.
+    /// The number of blocked clients.
     pub(super) waiting: AtomicUsize,
     pub(super) accepted: AtomicU64,
     pub(super) rejected: AtomicU64,
@@ -127,7 +127,7 @@ impl Stats {
         self.clients_gauge[door as usize].decrement(1.0);
     }
 
-    /// A client begins to wait in a command, or waits no more.
+    /// Counts a client as blocked, or as no longer blocked.
     pub(super) fn waits(&self, begins: bool) {
         if begins {
             self.waiting.fetch_add(1, Ordering::Relaxed);
@@ -160,7 +160,7 @@ impl Stats {
         self.bytes_out_counter.increment(bytes as u64);
     }
 
-    /// A command was answered, `took` after its batch was read.
+    /// Records a command that was answered `took` after its batch was read.
     pub(super) fn answered(&self, spec: &Spec, reply: &Reply, took: Duration) {
         let command = &self.commands[spec.id as usize];
         command.calls.fetch_add(1, Ordering::Relaxed);

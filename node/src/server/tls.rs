@@ -1,7 +1,8 @@
 //! TLS on a client's socket: the handshake, and a stream that needs no flush.
 //!
 //! A handshake is bounded in time by [`HANDSHAKE_MAX`], in size by rustls (64 KiB for a message),
-//! and in number by `connections_max`, since the client holds its place from the accept on.
+//! and in number by `connections_max`, since the client holds its connection slot from the accept
+//! on.
 
 use super::socket::linger;
 use flotilla_net::tls::client_port::ClientTls;
@@ -23,7 +24,7 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// A client of a port that has TLS.
 pub(super) enum Accepted {
     Encrypted(Box<Encrypted<TcpStream>>),
-    /// It does not use TLS, which the configuration allows.
+    /// The client does not use TLS, which the configuration allows.
     Plain(TcpStream),
 }
 
@@ -54,7 +55,7 @@ pub(super) async fn accept(mut stream: TcpStream, tls: &ClientTls) -> io::Result
 /// A TLS stream that behaves like a socket: when a write reports all bytes as written, all of them
 /// are in the kernel.
 ///
-/// rustls accepts bytes that the socket has no room for, and sends them only when it is polled
+/// rustls accepts bytes that the socket cannot take yet, and sends them only when it is polled
 /// again. So this stream withholds the last byte from its count until they are sent. The caller
 /// then writes that byte again, as after any partial write, and that drives the sending.
 pub(super) struct Encrypted<S> {

@@ -11,9 +11,9 @@ use flotilla_topology::ids::NamespaceId;
 
 /// A queued command.
 enum Queued {
-    /// The group carries it out.
+    /// Executed by the group.
     Group(Command),
-    /// The connection answers it by itself (PING, ECHO, TIME, UNWATCH).
+    /// Answered by the connection, like PING, ECHO, TIME and UNWATCH.
     Local(Command),
     /// A scripting command that the node answered when EXEC began.
     Answered(Command, Reply),
@@ -35,18 +35,18 @@ struct Queue {
 pub(super) struct Pending {
     queue: Option<Queue>,
     watches: Vec<(NamespaceId, Watch)>,
-    /// A key could not be watched: what relied on it must not be carried out.
+    /// A WATCH failed, so the transaction that relies on it must not execute.
     unwatched: bool,
 }
 
-/// What EXEC has to do.
+/// A complete transaction, ready for EXEC.
 pub(super) struct Closed {
     commands: Vec<Queued>,
     watches: Vec<Watch>,
 }
 
 impl Pending {
-    /// Whether commands are queued at the moment.
+    /// Whether the connection is between MULTI and EXEC.
     pub(super) fn is_open(&self) -> bool {
         self.queue.is_some()
     }
@@ -67,7 +67,7 @@ impl Pending {
         queued.any(|queued| matches!(queued, Queued::Group(command) if condition(command)))
     }
 
-    /// Bytes that it holds, about.
+    /// The approximate memory of the queued commands and watches.
     pub(super) fn bytes(&self) -> usize {
         let watched = |(_, watch): &(_, Watch)| size_of::<Watch>() + watch.key.len();
         let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
@@ -105,7 +105,8 @@ impl Pending {
         Reply::Ok
     }
 
-    /// A request was refused before it was looked at: with what it is answered. `exec`: it was EXEC.
+    /// Fails any open transaction because a request was refused before execution, and returns the
+    /// reply. `exec` says whether the request was EXEC.
     pub(super) fn refused(&mut self, exec: bool, reply: Reply) -> Reply {
         if let Some(queue) = &mut self.queue {
             queue.broken = true;
@@ -120,7 +121,7 @@ impl Pending {
         Reply::Error(Bytes::from([head, why].concat()))
     }
 
-    /// Queues a command; `may` says whether a group's command can be. The answer.
+    /// Queues a command and returns its reply. `may` checks commands that go to a group.
     pub(super) fn queue(
         &mut self,
         command: Command,
@@ -144,7 +145,7 @@ impl Pending {
             queue.broken = true;
             return reply;
         }
-        // Copies: slices would keep the whole buffers alive that they were read into.
+        // Copy the arguments, because slices would keep whole input buffers alive.
         let args = command.args.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
         let command = Command { spec: command.spec, args };
         queue.bytes = bytes;
@@ -152,7 +153,7 @@ impl Pending {
         Reply::status("QUEUED")
     }
 
-    /// Of these keys those that must still be watched. The error is the answer.
+    /// Returns the keys that are not watched yet. The error is the reply to WATCH.
     pub(super) fn not_watched(
         &mut self,
         namespace: NamespaceId,
@@ -177,7 +178,7 @@ impl Pending {
         Ok(new)
     }
 
-    /// What came of watching keys. The answer.
+    /// Records the result of a WATCH, and returns its reply.
     pub(super) fn watched(
         &mut self,
         namespace: NamespaceId,
@@ -189,7 +190,7 @@ impl Pending {
                 Reply::Ok
             }
             Err(reply) => {
-                // Who is sent elsewhere does the rest there too.
+                // A redirected client runs the whole transaction on the other node.
                 let moved = matches!(&reply, Reply::Error(line) if line.starts_with(b"MOVED "));
                 self.unwatched |= !moved;
                 reply
@@ -197,7 +198,7 @@ impl Pending {
         }
     }
 
-    /// EXEC: what is to be done. The error is the answer; either way the transaction is over.
+    /// Takes the transaction for EXEC, and resets the state. The error is the reply to EXEC.
     pub(super) fn close(&mut self) -> Result<Closed, Reply> {
         if !self.is_open() {
             return Err(Reply::error("ERR EXEC without MULTI"));
@@ -261,7 +262,8 @@ impl Closed {
         (!nothing).then(|| Transaction { watches, then, ..Transaction::default() })
     }
 
-    /// The answer, from the group's and the connection's own. `each` hears of every command.
+    /// Merges the group's replies with the local ones into the reply to EXEC. Calls `each` for
+    /// every command.
     pub(super) fn answer(
         self,
         reply: Reply,

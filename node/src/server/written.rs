@@ -7,7 +7,7 @@ use flotilla_topology::database::{DATABASES, database_name};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Where a connection has sent writes, whatever came of them.
+/// The namespaces to which a connection has sent writes, whatever their outcomes.
 #[derive(Default)]
 pub(super) struct Written {
     selected: AtomicBool,
@@ -15,7 +15,7 @@ pub(super) struct Written {
 }
 
 impl Written {
-    /// A write is sent to the selected namespace.
+    /// Records a write to the selected namespace.
     #[inline]
     pub(super) fn note(&self) {
         self.selected.store(true, Ordering::Relaxed);

@@ -52,7 +52,7 @@ impl EditError {
 }
 
 impl Edit {
-    /// What must change in `table`. `configured` is the hash of the node's `requirepass`.
+    /// The changes to make to `table`. `configured` is the hash of the node's `requirepass`.
     pub(super) fn changes(
         &self,
         table: &UserTable,
@@ -84,7 +84,9 @@ impl Edit {
         configured: Option<PasswordHash>,
     ) -> Result<(UserTable, usize), EditError> {
         let changes = self.changes(table, configured)?;
-        let next = table.changed(&changes, table.version + 1).expect("they are based on the table");
+        let next = table
+            .changed(&changes, table.version + 1)
+            .expect("the changes are based on this table");
         let json_bytes = serde_json::to_vec(&next).map_or(usize::MAX, |json| json.len());
         UserTable::check_size(json_bytes).map_err(EditError::Refused)?;
         Ok((next, changes.len()))

@@ -6,7 +6,7 @@
 //! * A node that cannot know the users serves no data ([`Accounts::is_known`]).
 //! * A change is in effect on this node when [`Users::edit`] returns.
 //!
-//! Not here: rules and checks (`flotilla_protocol::acl`), and logins (`server`).
+//! Rules and their checks are in `flotilla_protocol::acl`, and logins are in `server`.
 
 mod accounts;
 mod edit;

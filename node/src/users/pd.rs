@@ -91,7 +91,8 @@ impl Users {
         }
     }
 
-    /// Exchanges tables with PD so that both have the newer one. Returns false to be repeated.
+    /// Exchanges tables with PD so that both have the newer one. Returns false if it must be
+    /// retried.
     async fn synchronize(&self, pd: &PdClient, map: &ClusterMap) -> bool {
         let own = self.accounts().table().clone();
         if map.users_version == 0 && own.version == 0 && !self.is_cache_damaged {
@@ -106,7 +107,7 @@ impl Users {
                 Err(_) => return false,
             }
         }
-        // If it is not current, PD is waiting for another node's copy.
+        // If the table is not current, PD is waiting for another node's copy.
         let is_current = table.version.max(own.version) >= map.users_version;
         self.adopt(table, is_current).await && is_current
     }

@@ -27,9 +27,9 @@ use std::time::{Duration, Instant};
 
 /// Snapshots that a node keeps: two backups of the largest cluster.
 const SNAPSHOTS_MAX: usize = 4096;
-/// A snapshot pins deleted data on disk, so one that is not renewed for so long is released.
+/// A snapshot pins deleted data on disk, so one that is not renewed for this long is released.
 const SNAPSHOT_IDLE_MAX: Duration = Duration::from_secs(60);
-/// An answer is full with so many bytes of rows or entries.
+/// The bytes of rows or entries at which a response is full.
 const ANSWER_BYTES: usize = 1 << 20;
 /// A larger entry is sent in parts of this size, which fit a reply to a Redis client.
 const ENTRY_PART_BYTES: usize = 8 << 20;
@@ -190,7 +190,7 @@ async fn step(group: &Group, step: Step) -> io::Result<Answer> {
 }
 
 impl Places {
-    /// Answers a request of an operator who may make it.
+    /// Serves a request from an authorized operator.
     pub(crate) async fn serve_backup(&self, call: Call) -> Answer {
         let answer = self.try_backup(call).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read this node's data for a backup");

@@ -15,7 +15,7 @@ use flotilla_topology::api::{ClusterMap, GroupInfo};
 use futures::{StreamExt, stream};
 use std::sync::Arc;
 
-/// What all steps of one command have in common.
+/// The parameters shared by all steps of one command.
 #[derive(Clone, Copy)]
 struct Request<'r> {
     session: SessionView,

@@ -1,11 +1,12 @@
 //! Key counts for `INFO keyspace`.
 //!
 //! No counter is stored, because expiries and merges change the number of keys without a command.
-//! So INFO has one background thread visit the keys of each local replica that has changed since its
-//! last count, and asks other nodes for the other groups. That needs no leader and wakes no group.
+//! So INFO has one background thread visit the keys of each local replica that has changed since
+//! its last count, and asks other nodes for the other groups. That needs no leader and wakes no
+//! group.
 //!
-//! Small groups are counted for every INFO. A large one is counted again only after a rest, which
-//! bounds the cost of monitoring; until then INFO shows its previous count.
+//! Small groups are counted for every INFO. A large one is counted again only after a cooldown,
+//! which bounds the cost of monitoring; until then INFO shows its previous count.
 
 use crate::router::{Places, Router};
 use bytes::Bytes;
@@ -29,11 +30,11 @@ use std::time::{Duration, Instant};
 
 /// How long INFO waits for counts. It does not wait again for a group that took longer.
 const WAIT_MAX: Duration = Duration::from_millis(800);
-/// After counting a group that took several steps, the rest is so many times as long.
+/// The cooldown after a count of several steps, as a multiple of that count's duration.
 const REST_FACTOR: u32 = 50;
 /// Another node has this long to answer, which includes its own wait.
 const REMOTE_DEADLINE: Duration = WAIT_MAX.saturating_mul(2);
-/// The rest after asking another node.
+/// The cooldown after querying another node.
 const REMOTE_REST: Duration = Duration::from_secs(1);
 /// Groups in one request to another node.
 const REMOTE_GROUPS_MAX: usize = 256;
@@ -55,7 +56,7 @@ struct State {
 
 #[derive(Default)]
 struct Count {
-    /// The latest complete count, or else what the first one has found so far.
+    /// The latest complete count, or the partial result of the first one.
     tally: KeyTally,
     /// The applied index at which the latest complete count of a local replica began.
     index: Option<u64>,
@@ -65,7 +66,7 @@ struct Count {
 }
 
 impl Count {
-    /// Marks the count as in progress, unless it is already or has to rest.
+    /// Marks the count as in progress. Returns false if it already is, or is cooling down.
     fn begin(&mut self) -> bool {
         let rests = self.rests_until.is_some_and(|until| Instant::now() < until);
         !rests && !std::mem::replace(&mut self.in_progress, true)
@@ -87,7 +88,7 @@ struct Walk {
 }
 
 impl KeyCounts {
-    /// Starts counting a local replica, unless its count is current or has to rest.
+    /// Starts counting a local replica, unless its count is current or cooling down.
     fn start_local(self: &Arc<Self>, group: Arc<Group>) {
         let index = group.applied().log_id.index;
         let mut state = self.state.lock();
@@ -139,7 +140,7 @@ impl KeyCounts {
         self.finished.notify_all();
     }
 
-    /// Asks another node for the counts of its groups, except for those that have to rest.
+    /// Asks another node for the counts of its groups, except for those that are cooling down.
     fn start_remote(self: &Arc<Self>, places: &Places, node: &str, groups: &[GroupId]) {
         let Some(client) = places.client(Role::Node, node) else { return };
         let mut groups = groups.to_vec();
@@ -188,7 +189,7 @@ impl KeyCounts {
         groups.iter().map(tally).collect()
     }
 
-    /// Forgets the groups that the map no longer has.
+    /// Removes the counts of groups that are no longer in the map.
     fn forget_dropped(&self, map: &ClusterMap) {
         let is_listed = |id: &GroupId| map.groups.binary_search_by_key(id, |info| info.id).is_ok();
         self.state.lock().groups.retain(|id, _| is_listed(id));

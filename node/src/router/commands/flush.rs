@@ -1,8 +1,8 @@
 //! FLUSHDB and FLUSHALL: sends [`FlushStep`]s to each group until it is empty.
 //!
-//! Each key is deleted at some moment between the call and the reply, also with `ASYNC`. A step with
-//! an unknown outcome is not repeated: it could still be applied after the reply, and would then
-//! delete later writes.
+//! Each key is deleted at some moment between the call and the reply, also with `ASYNC`. A step
+//! with an unknown outcome is not repeated: it could still be applied after the reply, and would
+//! then delete later writes.
 
 use crate::router::Router;
 use crate::router::commands::keyspace::database_of;

@@ -1,9 +1,10 @@
 //! Waits for writes across clusters: `WAITDC`, `FLOTILLA TOKEN` and `FLOTILLA AFTER`.
 //!
-//! All three start from the marks of the groups of a namespace. `WAITDC` then polls each group's
-//! syncer, and `AFTER` the leaders of the groups that own a mark's slots. A poll is answered as soon
-//! as there is news, and after a second at the latest. Nothing here times out: the caller drops the
-//! future, which ends everything but the polls in flight.
+//! All three start from each group's `Mark`, a position that covers its acknowledged writes.
+//! `WAITDC` then polls each group's syncer, and `AFTER` the leaders of the groups that own a mark's
+//! slots. A poll is answered as soon as there is progress, and after a second at the latest.
+//! Nothing here times out: the caller drops the future, which cancels everything but the polls in
+//! flight.
 
 use crate::router::transact::no_map;
 use crate::router::{Places, RETRY_PAUSE_MIN, Target};
@@ -26,10 +27,10 @@ use tokio::time::sleep;
 
 /// Groups that the clients of a node may wait for at a time, counting each client's separately.
 const WAITS_MAX: usize = 16_384;
-/// Polls that other processes hold for this node. Further waiters ask without waiting, which leaves
-/// most of a connection's calls to blocking commands.
+/// Long polls that this node may have in flight. Further waiters use short polls, which leaves most
+/// of a connection's calls to blocking commands.
 const POLLS_MAX: usize = 1_024;
-/// The pause of a waiter that got no place for a poll.
+/// The pause between short polls, for a waiter that got no long-poll permit.
 const CROWDED_PAUSE: Duration = Duration::from_millis(100);
 /// The longest pause after a failure.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -146,7 +147,7 @@ impl Places {
         self.ask_leader(group, ask).await
     }
 
-    /// Waits until a group has the writes of a mark (true), or never can show that (false).
+    /// Waits until a group has the writes of a mark (true), or can never confirm them (false).
     pub(crate) async fn await_arrival(&self, request: ArrivalRequest) -> Result<bool, Reply> {
         let ask = |leader| async move {
             match leader {
@@ -284,7 +285,7 @@ fn token_requests(map: &ClusterMap, token: &Token) -> Result<Vec<ArrivalRequest>
             ))
         })?);
         if requests.len() > WAITS_MAX {
-            break; // it is refused for its size
+            break; // the caller refuses this many requests
         }
     }
     Ok(requests)
@@ -313,7 +314,8 @@ impl Delivery {
         let mut peers = self.peers.clone().unwrap_or_default();
         match answered {
             Some(answered) if !answered.is_subset(&peers) => {
-                // Peers acknowledge timestamps, which also pass writes that the group has lost.
+                // Peers acknowledge a watermark, which also advances past writes that this group
+                // has lost.
                 let (group, origin) = (self.group, self.origin);
                 let kept = ArrivalRequest { group, origin, mark, any_history: false, wait: true };
                 self.places.await_arrival(kept).await.ok().filter(|kept| *kept)?;
@@ -362,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn waiters_are_limited_and_give_their_places_back() {
+    fn waiters_are_limited_and_release_their_permits() {
         let limits = WaitLimits::default();
         let first = limits.admit(WAITS_MAX - 1).unwrap();
         assert!(limits.admit(2).is_err());

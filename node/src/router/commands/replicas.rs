@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 /// How long another node may take to answer.
 const CALL_DEADLINE: Duration = Duration::from_millis(500);
-/// The pause between two rounds of a WAIT doubles from the first to the second.
+/// The bounds of the backoff between two polling rounds of a WAIT.
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(1);
 const POLL_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// How long a node's replica port is cached. It changes only when that node restarts.
@@ -82,14 +82,14 @@ struct Progress {
     group: GroupId,
     /// An index at or after every write that was acknowledged before the WAIT.
     target: Option<u64>,
-    /// Replicas that are known to have it, besides the leader.
+    /// Followers that are known to have reached `target`.
     reached: usize,
     followers: usize,
 }
 
 impl Progress {
-    /// Starts from what an acknowledgement implies: a majority has the write. While replicas are
-    /// added or moved the map lists more than vote, hence the smallest of the counts.
+    /// Starts from the majority that an acknowledgement implies. While replicas are added or moved,
+    /// the map also lists non-voters, so this uses the smallest of the counts.
     fn new(map: &ClusterMap, group: &GroupInfo) -> Progress {
         let namespace = map.namespaces.iter().find(|namespace| namespace.id == group.namespace);
         let configured = namespace.map_or(1, |namespace| usize::from(namespace.spec.replicas));

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 
 /// The size of the cache. Beyond it, the least recently used scripts are dropped.
 const CACHE_BYTES_MAX: usize = 64 << 20;
-/// What an entry counts for in addition to its body.
+/// The bytes charged per entry in addition to its body.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// How many long scripts a node compiles at once, each with a Lua heap of its own.
 const COMPILERS_MAX: usize = 2;
@@ -89,7 +89,8 @@ impl ScriptCache {
 }
 
 impl Entries {
-    /// Drops the least recently used bodies. It sorts all of them, so callers leave room for more.
+    /// Drops the least recently used bodies. It sorts all of them, so callers free extra space each
+    /// time.
     fn evict(&mut self, bytes_max: usize) {
         let mut by_use: Vec<_> = self.bodies.iter().map(|(key, (_, used))| (*used, *key)).collect();
         by_use.sort_unstable_by_key(|(used, _)| *used);
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_recently_used_scripts_make_room() {
+    fn the_least_recently_used_scripts_are_evicted() {
         let (cache, body) = (ScriptCache::default(), vec![b' '; 1 << 20]);
         for number in 0..100 {
             cache.insert(Digest([number; 20]), &body);

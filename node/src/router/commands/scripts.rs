@@ -28,7 +28,7 @@ use std::time::Duration;
 const CACHE_DEADLINE: Duration = Duration::from_millis(500);
 /// A longer script is compiled on a thread of its own.
 const QUICK_BODY_BYTES: usize = 16 << 10;
-/// A forwarded command has at most 2^20 arguments, and sealing adds one.
+/// A forwarded command has at most 2^20 arguments, and [`seal`] adds one.
 const CALL_ARGS_MAX: usize = (1 << 20) - 1;
 /// How often the functions are copied to the other groups while other clients keep changing them.
 const COPIES_MAX: usize = 8;

@@ -33,7 +33,7 @@ struct Groups<'a> {
     router: &'a Arc<Router>,
     session: SessionView,
     map: &'a ClusterMap,
-    /// Not empty.
+    /// Never empty.
     ids: Vec<GroupId>,
     deadline: Option<Deadline>,
 }

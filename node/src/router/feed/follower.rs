@@ -53,10 +53,11 @@ struct Link {
     flight: Option<Flight>,
     /// The newest round that the node has completed.
     round: u64,
-    /// The changes of subscriptions that it lacks, in order; `None` if it needs all subscriptions.
+    /// The subscription changes not yet sent to the node, in order; `None` if it needs the full
+    /// set.
     changes: Option<Vec<SubscriptionCount>>,
     changes_bytes: usize,
-    /// Set while its last poll has failed: when to try again.
+    /// When to retry, if the last poll failed.
     retry_at: Option<Instant>,
 }
 
@@ -122,7 +123,7 @@ pub(in crate::router) async fn follow(places: Arc<Places>, space: Arc<Space>) {
         } else if now >= used + LINGER && space.retire_follower() {
             return;
         }
-        // Polls without keys wait so long that their silence means nothing.
+        // Polls that track no keys wait so long that a lack of responses is no sign of failure.
         if follower.positions.take_silence(now) && had_keys {
             space.invalidate(None);
         }
@@ -194,7 +195,7 @@ impl Follower {
         self.map = Some(map.clone());
     }
 
-    /// Polls a node for these cursors, unless its poll in flight will do.
+    /// Polls a node for these cursors, unless its poll in flight already covers them.
     fn poll(
         &mut self,
         node: &str,
@@ -277,7 +278,7 @@ impl Follower {
         polled.boxed()
     }
 
-    /// Takes the answer to a poll. True if it had messages or keys.
+    /// Handles the response to a poll. Returns whether it had messages or keys.
     fn take(&mut self, (node, serial, polled): Answer) -> bool {
         let now = Instant::now();
         let Some(link) = self.links.get_mut(&node) else { return false };

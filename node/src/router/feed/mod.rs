@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// How long a leader may take to confirm that it still leads.
 const CONFIRM_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// Takes the poll of another node at once, in the order of arrival, and returns its answer.
+/// Registers another node's poll immediately, preserving arrival order. The future answers it.
 pub fn accept(
     places: Arc<Places>,
     node: String,
@@ -66,7 +66,8 @@ async fn answer(
 }
 
 /// An empty page tells a tracking client that its cache is valid, so a leader that may have been
-/// deposed must not send one. A parked leader wakes by itself when it loses its majority.
+/// deposed must not send one. A parked (quiesced) leader wakes by itself when it loses its
+/// majority.
 async fn unless_deposed(group: Option<Arc<Group>>) -> Option<Arc<Group>> {
     let group = group?;
     if !group.leads() || group.raft.is_parked() {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Longest pause before a group without a leader is asked for again.
+/// The longest pause before a leaderless group is polled again.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Tracking clients must empty their caches when a group has been silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ struct Position {
     cursor: FeedCursor,
     /// The leader that the last refusal named.
     hint: Option<String>,
-    /// The group is not asked for before this time.
+    /// The group is not polled before this time.
     paused_until: Option<Instant>,
     pause: Duration,
     heard: Instant,
@@ -83,7 +83,7 @@ impl Positions {
         cursors
     }
 
-    /// When the first paused group is to be asked for again.
+    /// When the first paused group is to be polled again.
     pub(super) fn next_retry(&self) -> Option<Instant> {
         self.groups.values().filter_map(|position| position.paused_until).min()
     }
@@ -95,7 +95,7 @@ impl Positions {
         }
     }
 
-    /// Takes the answer to `asked`, and returns the page if it is to be delivered.
+    /// Handles the response to `asked`, and returns the page if it is to be delivered.
     pub(super) fn accept(
         &mut self,
         asked: FeedCursor,

@@ -39,8 +39,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.session.shared.timed(&self.session.record, commands, took);
     }
 
-    /// The same for commands that were complete this long after the batch started. They are charged
-    /// the time since the replies before them, which saves reading the clock again.
+    /// Like `timed`, for commands that completed `since_start` after the batch started. They are
+    /// charged the time since the previous replies, which saves reading the clock again.
     pub(super) fn timed_until(&mut self, commands: &[Command], since_start: Duration) {
         let before = std::mem::replace(&mut self.answered_after, since_start);
         if self.session.shared.settings.is_slow(since_start) {

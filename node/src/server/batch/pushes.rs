@@ -52,8 +52,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Whether a command must begin a new run. On the cluster port PUBLISH is forwarded, not
-    /// redirected, so it shares no run with other commands.
+    /// Whether a command must begin a new sub-batch. On the cluster port PUBLISH is forwarded, not
+    /// redirected, so it cannot share one with other commands.
     pub(super) fn changes_door(&self, command: &Command) -> bool {
         let is_publish = |command: &Command| command.spec.id == Id::Publish;
         self.session.door == Door::Cluster
@@ -82,7 +82,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.dispatch(command).await;
         if let Some(key) = forgotten {
             self.flush().await;
-            // The client keeps its copy if it sees that nothing was written, so it must be told
+            // The client keeps its copy if it sees that nothing was written, so it must be notified
             // that the key is no longer tracked.
             let reply = self.answers.last().and_then(|answer| answer.reply.as_ref());
             let is_refusal = |reply: &Reply| {
@@ -205,7 +205,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Waits for a round, unless the client sends more: that may be a SUBSCRIBE, which must not wait.
+    /// Waits for a polling round (see `push::space`), unless the client sends more input: that may
+    /// be a SUBSCRIBE, which must not wait.
     async fn round_or_input(&mut self) {
         let Some(pushes) = self.session.pushes.as_mut() else { return };
         let wrote = pushes.wrote;
@@ -233,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         Ok(())
     }
 
-    /// The reply; a repeated MONITOR has none.
+    /// Executes MONITOR or CLIENT TRACKING. A repeated MONITOR has no reply.
     async fn monitor_or_track(&mut self, command: &Command) -> Option<Reply> {
         if command.spec.id != Id::Monitor {
             return Some(self.track(command).await.map_or_else(|error| error, |()| Reply::Ok));
@@ -309,8 +310,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.take_pushes();
     }
 
-    /// After the last reply: a client gets the pushes that its own writes caused together with their
-    /// replies, so that its cache cannot hide these writes from it.
+    /// After the last reply: a client gets the pushes that its own writes caused together with
+    /// their replies, so that its cache cannot hide these writes from it.
     pub(super) async fn end_with_pushes(&mut self) {
         if self.end.is_none() && self.session.pushes.as_ref().is_some_and(|pushes| pushes.wrote) {
             self.catch_up().await;
@@ -319,7 +320,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Appends the mailbox to the answers. Nothing may wait to be flushed.
+    /// Appends the mailbox to the replies. The batch must have been flushed.
     fn take_pushes(&mut self) {
         if !self.session.may_keep_pushes() {
             self.session.closing = true;
@@ -335,7 +336,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Writes the mailbox while no request is being executed. The connection may end by that.
+    /// Writes the mailbox while no request is being executed. An error ends the connection.
     pub(in crate::server) async fn write_pushes(&mut self) -> Result<(), End> {
         let closed = self.session.record.mailbox.closed();
         self.take_pushes();

@@ -5,7 +5,7 @@ use flotilla_protocol::command::Command;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
-    /// Answers such a command. Everything before it has been executed.
+    /// Executes an `FT.*` command. All earlier commands have been executed.
     pub(super) async fn search(&mut self, command: Command) {
         let writes = command.spec.is_write();
         if writes {

@@ -102,8 +102,8 @@ pub fn node_id(name: &str) -> String {
     id[..40].to_owned()
 }
 
-/// Where the cluster door of a group's leader is, as far as the map knows, seen from `datacenter`:
-/// the address of a MOVED.
+/// The address for a MOVED: the cluster port of the group's leader according to the map, as seen
+/// from `datacenter`.
 pub fn leader_address<'m>(
     map: &'m ClusterMap,
     group: &GroupInfo,
@@ -121,7 +121,7 @@ fn split_address(address: &str) -> (&str, i64) {
     (host, port.parse().unwrap_or(0))
 }
 
-/// What clients take for one Redis server: a node's cluster port, or its replica port.
+/// One Redis server as clients see it: a node's cluster port, or its replica port.
 #[derive(Clone, Copy)]
 struct Endpoint<'m> {
     node: &'m NodeInfo,
@@ -356,7 +356,7 @@ mod tests {
             };
             fields[2..].iter().map(port).collect::<Vec<_>>()
         };
-        // It stays the master of the second group until another node is elected.
+        // The dead node stays the master of the second group until another node is elected.
         assert_eq!(ports(&rows[0]), [Reply::Int(7001)]);
         assert_eq!(ports(&rows[1]), [Reply::Int(7011), Reply::Int(7021)]);
         let Reply::Array(shards) = view.shards() else { panic!("no shards") };

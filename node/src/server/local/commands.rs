@@ -10,7 +10,7 @@ use flotilla_protocol::command::{
 };
 use flotilla_protocol::resp::Reply;
 
-/// Names that one question may have. Each is answered by a thousand times its own size.
+/// The most names in one request. The reply is about a thousand times larger than the names.
 const NAMES_MAX: usize = 1024;
 
 /// All commands.
@@ -46,7 +46,7 @@ fn find_subcommand(name: &[u8]) -> Option<&'static Subcommand> {
     SUBCOMMANDS.iter().find(|sub| name.eq_ignore_ascii_case(sub.full_name.as_bytes()))
 }
 
-/// The ten elements of a command.
+/// A command's ten-element entry in COMMAND INFO.
 fn entry(spec: &Spec) -> Reply {
     // Redis shows the keys of OBJECT with its subcommands.
     let bare = Spec { keys: KeySpec::NONE, flags: Flags::NONE, ..*spec };
@@ -85,7 +85,7 @@ fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
 }
 
-/// Redis' newer form of first, last and step.
+/// The key specifications of Redis 7, which supersede first, last and step.
 fn key_specs(spec: &Spec) -> Vec<Reply> {
     let KeySpec { first, last, step, counted, options, .. } = spec.keys;
     let (first, last, step) = (i64::from(first), i64::from(last), i64::from(step));
@@ -111,7 +111,7 @@ fn key_specs(spec: &Spec) -> Vec<Reply> {
     if first == 0 {
         return Vec::new();
     }
-    // The first key of these has another part to play than the others.
+    // In these commands the first key has a different role from the others.
     let stores = matches!(spec.id, Id::SinterStore | Id::SunionStore | Id::SdiffStore);
     let two = update && spec.keys == KeySpec::TWO;
     if stores || two || matches!(spec.id, Id::BitOp | Id::PfMerge) {
@@ -120,7 +120,7 @@ fn key_specs(spec: &Spec) -> Vec<Reply> {
     vec![key_range(update, first, last, step)]
 }
 
-/// A shard channel has a slot like a key, but is none.
+/// A shard channel has a slot like a key, but is not a key.
 fn not_a_key(mut key_spec: Reply) -> Reply {
     if let Reply::Map(fields) = &mut key_spec {
         fields[0].1 = Reply::words(["not_key"]);
@@ -129,7 +129,7 @@ fn not_a_key(mut key_spec: Reply) -> Reply {
 }
 
 fn key_range(update: bool, first: i64, last: i64, step: i64) -> Reply {
-    // Counted from the first key here; negative from the end.
+    // `lastkey` is relative to the first key, or to the end if it is negative.
     let last = if last < 0 { last } else { last - first };
     key_spec(update, "index", map([("index", Reply::Int(first))]), range(last, step))
 }
@@ -154,9 +154,10 @@ fn key_spec(
     ])
 }
 
-/// Keys behind words among the options.
+/// The key specifications for keys that follow an option keyword.
 fn named_specs(spec: &Spec) -> Vec<Reply> {
-    // Those of SORT's patterns nobody can name, and Redis does not name its target either.
+    // The keys of SORT's patterns are unknown in advance. Redis reports its destination as unknown
+    // too.
     let unknown = |update| key_spec(update, "unknown", map([]), ("unknown", map([])));
     match (spec.id, spec.keys.options) {
         (Id::Sort, _) => vec![unknown(false), unknown(true)],
@@ -176,7 +177,7 @@ fn named_specs(spec: &Spec) -> Vec<Reply> {
     }
 }
 
-/// The same where a number stands before the keys.
+/// The key specification for keys that follow a `numkeys` argument.
 fn counted_spec(spec: &Spec) -> Reply {
     let at = i64::from(spec.keys.counted);
     let number = [("keynumidx", 0), ("firstkey", 1), ("keystep", 1)];
@@ -229,7 +230,7 @@ fn get_keys(args: &[Bytes], with_flags: bool) -> Reply {
         Some(None) => return unknown(),
         Some(Some(sub)) => (sub.keys(), sub.takes(args.len())),
     };
-    // A shard channel is routed like a key, but is none.
+    // A shard channel is routed like a key, but is not a key.
     if !keys.has_keys() || spec.family == Family::PubSub {
         return Reply::error("ERR The command has no key arguments");
     }
@@ -249,7 +250,7 @@ fn get_keys(args: &[Bytes], with_flags: bool) -> Reply {
     Reply::bulks(keys.positions(args).map(|position| args[position].clone()))
 }
 
-/// Names of commands and, behind each, of its subcommands.
+/// COMMAND LIST: each command's name, followed by those of its subcommands.
 fn list(filter: &[Bytes]) -> Reply {
     type Matches<'f> = Box<dyn Fn(&str, &[&str]) -> bool + 'f>;
     let matches: Matches<'_> = match filter {

@@ -76,7 +76,7 @@ fn settings(session: &Session) -> BTreeMap<String, String> {
     let port = session.shared.ports.lock()[session.door as usize];
     let cluster = if session.door == Door::Cluster { "yes" } else { "no" };
     let own = [
-        // What clients and tools ask for. Durability is the Raft log's, synced before the reply.
+        // Settings that clients and tools query. The Raft log is synced before each reply.
         ("appendfsync", "always".to_owned()),
         ("appendonly", "yes".to_owned()),
         ("cluster-enabled", cluster.to_owned()),
@@ -114,7 +114,8 @@ fn changeable(values: &Values) -> [(&'static str, String); 7] {
 }
 
 fn get(settings: BTreeMap<String, String>, patterns: &[Bytes]) -> Reply {
-    // Each once, under its name as it was first given, or its own where a pattern matches.
+    // Each setting appears once: spelled as first requested, or canonically if a pattern matched
+    // it.
     let mut found: BTreeMap<&str, Bytes> = BTreeMap::new();
     for pattern in patterns {
         if pattern.iter().any(|byte| b"*?[".contains(byte)) {
@@ -148,7 +149,7 @@ fn check(session: &Session, pairs: &[Bytes]) -> Result<(), Reply> {
     if !pairs.len().is_multiple_of(2) {
         return Err(syntax_error());
     }
-    // Redis looks at all names before it looks at any value.
+    // Redis validates all names before any value.
     for (index, pair) in pairs.chunks(2).enumerate() {
         let name = &pair[0];
         if !settings.contains_key(&lower(name)) {

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use flotilla_protocol::command::CommandError;
 use flotilla_protocol::resp::{Protocol, Reply};
 
-/// The version of Redis that clients may take us for.
+/// The Redis version reported to clients.
 pub(super) const REDIS_VERSION: &str = "7.2.4";
-/// Bytes of a connection's or a library's name.
+/// The length limit of a client name or library name.
 const NAME_BYTES_MAX: usize = 256;
 
 const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
@@ -57,7 +57,7 @@ pub(super) fn auth(session: &mut Session, args: &[Bytes]) -> Reply {
     session.authenticate(user, password).err().unwrap_or(Reply::Ok)
 }
 
-/// What HELLO asks for.
+/// The arguments of HELLO.
 #[derive(Default)]
 struct Hello<'a> {
     protocol: Option<Protocol>,
@@ -128,7 +128,7 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Reply {
     about(session)
 }
 
-/// What HELLO tells of the server.
+/// The reply to HELLO.
 fn about(session: &Session) -> Reply {
     let version = if session.protocol == Protocol::Resp3 { 3 } else { 2 };
     let mode = super::info::mode(session.door);
@@ -145,8 +145,8 @@ fn about(session: &Session) -> Reply {
     Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect())
 }
 
-/// SELECT takes a namespace's name. Redis' numbers: 0 is the default namespace, and a number that
-/// is no namespace's name gets the error that clients know.
+/// SELECT takes a namespace name. 0 means the default namespace, and a number that names no
+/// namespace gets Redis' usual error.
 pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
     let given = &args[1];
     let account = session.login.account().clone();
@@ -154,8 +154,8 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
     let Ok(name) = std::str::from_utf8(name) else {
         return Reply::error("ERR a namespace name may contain only a-z A-Z 0-9 . _ -");
     };
-    // Many clients ignore a failed SELECT and go on in database 0. Before the first map it therefore
-    // succeeds, and the commands after it report whether the database exists.
+    // Many clients ignore a failed SELECT and go on in database 0. Before the first map it
+    // therefore succeeds, and the commands after it report whether the database exists.
     let backend = &session.shared.backend;
     let may_exist =
         flotilla_topology::database::database_number(name).is_some() && backend.map().is_none();
@@ -228,7 +228,7 @@ fn is_name(name: &[u8]) -> bool {
     name.len() <= NAME_BYTES_MAX && name.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// A copy: a slice would keep the whole buffer alive that it was read into.
+/// Copies the bytes, because a slice would keep the whole input buffer alive.
 fn owned(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
@@ -270,7 +270,7 @@ fn reply(session: &mut Session, mode: &Bytes) -> Reply {
     Reply::Ok
 }
 
-/// Ends the wait of another connection. 1 also if that is served at this very moment.
+/// CLIENT UNBLOCK. Returns 1 even if the blocked client is being served concurrently.
 fn unblock(session: &Session, args: &[Bytes]) -> Reply {
     let ended = match args {
         [_, _, _] => Ended::TimedOut,

@@ -103,7 +103,7 @@ fn fixed<const N: usize>(fields: [(&str, &str); N]) -> Fields {
     fields.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-/// What clients take the door for.
+/// The server mode that a port reports in INFO and HELLO.
 pub(super) fn mode(door: Door) -> &'static str {
     match door {
         Door::Plain => "standalone",

@@ -1,4 +1,4 @@
-//! CLIENT KILL, CLIENT PAUSE and the idle timeout: what affects other connections of this node.
+//! CLIENT KILL, CLIENT PAUSE and the idle timeout, which affect other connections of this node.
 
 use super::super::clients::{ClientKind, ClientRecord};
 use super::super::listener::Shared;
@@ -132,7 +132,8 @@ async fn close_idle_clients(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(IDLE_CHECK_INTERVAL).await;
         let Some(shared) = shared.upgrade() else { return };
-        // Under the settings' lock, so that a timeout that is set just now finds the flag right.
+        // Update the flag under the settings lock, so that a concurrent CONFIG SET sees the right
+        // value.
         let seconds = shared.settings.read(|values| {
             shared.settings.closing_idle.store(values.idle_max_seconds > 0, SeqCst);
             values.idle_max_seconds

@@ -28,8 +28,8 @@ use flotilla_protocol::command::{
 };
 use flotilla_protocol::resp::Reply;
 
-/// Whether the connection answers a command: also HELP, and what is wrong with a subcommand, of one
-/// whose other subcommands are answered by groups.
+/// Whether the connection answers a command itself. For container commands that groups execute, it
+/// still answers HELP and invalid subcommands.
 pub(super) fn answers(command: &Command) -> bool {
     match command.spec.id {
         Id::Flotilla if regions::is_one(command) => true,
@@ -43,7 +43,7 @@ pub(super) fn answers(command: &Command) -> bool {
     }
 }
 
-/// Answers such a command.
+/// Executes a command for which [`answers`] holds.
 pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
     let args = &command.args;
     match command.spec.id {
@@ -120,7 +120,7 @@ pub(super) fn help(command: &Command) -> Reply {
     Reply::Array(lines.map(|line| Reply::Simple(Bytes::from(line))).collect())
 }
 
-/// What the cluster commands say on the plain door: a client must not switch mode by itself.
+/// Refuses cluster commands on the plain port, so that clients do not auto-detect cluster mode.
 fn needs_cluster_door(session: &Session) -> Result<(), Reply> {
     match session.door {
         Door::Cluster => Ok(()),
@@ -128,7 +128,7 @@ fn needs_cluster_door(session: &Session) -> Result<(), Reply> {
     }
 }
 
-/// An error line around a client's bytes, which need not be text.
+/// An error that quotes a client's bytes, which need not be UTF-8.
 fn error_about(before: &str, given: &[u8], behind: &str) -> Reply {
     Reply::error([before.as_bytes(), given, behind.as_bytes()].concat())
 }
@@ -148,7 +148,7 @@ fn integer(arg: &[u8]) -> Option<i64> {
 
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 
-/// A timeout in milliseconds. Longer ones than a century count as that, so that no clock overflows.
+/// Parses a timeout in milliseconds, capped at a century so that no clock overflows.
 fn timeout(arg: &[u8]) -> Result<std::time::Duration, Reply> {
     const CENTURY_MS: i64 = 100 * 365 * 86_400_000;
     match integer(arg) {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-/// Memory and processor time; zeros where the system does not tell.
+/// Memory and CPU time; zero where the system does not report them.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Usage {
     pub(super) resident_bytes: u64,
@@ -38,7 +38,7 @@ fn kib(text: &str, name: &str) -> u64 {
 
 fn cpu() -> (f64, f64) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The program's name stands in brackets and may hold anything; the numbers stand behind it.
+    // The program name is in parentheses and may contain any character. The numbers follow it.
     let fields: Vec<&str> =
         stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace().collect();
     let seconds = |index: usize| {
@@ -56,7 +56,7 @@ pub(super) fn os() -> String {
     format!("{} {} {}", read("ostype"), read("osrelease"), std::env::consts::ARCH)
 }
 
-/// Bytes as people read them, in Redis' form.
+/// Formats a size like Redis' `*_human` fields.
 pub(super) fn human(bytes: u64) -> String {
     let value = bytes as f64;
     match bytes {

@@ -23,7 +23,8 @@ pub(in crate::server) fn subscription_change(id: Id) -> Option<(SubscriptionKind
     }
 }
 
-/// Executes such a command, and returns one confirmation for each name. An error is the last reply.
+/// Subscribes or unsubscribes, and returns one confirmation for each name. An error is the last
+/// reply.
 pub(in crate::server) fn change_subscriptions(
     pushes: &mut Pushes,
     command: &Command,
@@ -48,7 +49,8 @@ pub(in crate::server) fn change_subscriptions(
     replies
 }
 
-/// The same within EXEC, which takes the confirmations out of the push that holds them.
+/// Like [`change_subscriptions`], inside EXEC. Wraps the confirmations in one push, which EXEC
+/// unwraps.
 pub(super) fn in_transaction(session: &mut Session, id: Id, command: &Command) -> Reply {
     let change = |change| Reply::Push(change_subscriptions(session.pushes(), command, change));
     subscription_change(id).map_or_else(syntax_error, change)

@@ -61,7 +61,7 @@ impl Wanted {
     }
 }
 
-/// A command that may be executed. A timeout of zero is none.
+/// A validated command. A timeout of zero means no timeout.
 pub(in crate::server) enum Request {
     Wait { namespaces: Vec<NamespaceId>, wanted: Wanted, timeout: Duration },
     Token { namespaces: Vec<NamespaceId> },

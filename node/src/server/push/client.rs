@@ -1,5 +1,4 @@
-//! What one connection has asked to be pushed: its subscriptions, tracking and MONITOR. Dropping
-//! it ends all of them.
+//! One connection's push state: its subscriptions, tracking and MONITOR. Dropping it ends them all.
 
 use super::mailbox::Push;
 use super::space::{Interest, Space};
@@ -19,7 +18,7 @@ use std::sync::Arc;
 
 /// Longest pattern. Matching one costs up to its length times the channel's.
 const PATTERN_BYTES_MAX: usize = 1024;
-/// What a subscription takes beside its name, about.
+/// The approximate memory of a subscription, excluding its name.
 const SUBSCRIPTION_OVERHEAD_BYTES: usize = 384;
 /// The channel on which a RESP2 connection gets redirected invalidations.
 const INVALIDATIONS_CHANNEL: &str = "__redis__:invalidate";
@@ -41,7 +40,7 @@ pub(in crate::server) struct Pushes {
     is_monitor: bool,
     /// The previous command was CLIENT CACHING.
     pub(in crate::server) caching: bool,
-    /// The connection tracks keys, and has written since its last round.
+    /// The connection tracks keys, and has written since its last [`Pushes::round`].
     pub(in crate::server) wrote: bool,
     /// Other nodes may not count its latest subscriptions yet.
     pub(in crate::server) is_unannounced: bool,
@@ -49,7 +48,7 @@ pub(in crate::server) struct Pushes {
     pub(in crate::server) checked: Option<(Arc<Account>, String)>,
 }
 
-/// The reply to one subscription or its end.
+/// The reply to subscribing to, or unsubscribing from, one name.
 pub(in crate::server) fn confirmation(word: &'static str, name: Reply, count: usize) -> Reply {
     Reply::Push(vec![Reply::bulk(word), name, Reply::Int(count as i64)])
 }
@@ -110,7 +109,7 @@ impl Pushes {
         self.is_monitor
     }
 
-    /// Lets go of the space if there is no subscription. True if nothing is left to push.
+    /// Releases the space if there is no subscription. True if nothing is left to push.
     pub(in crate::server) fn release_if_unused(&mut self) -> bool {
         if !self.is_subscriber() {
             self.interest = None;
@@ -118,8 +117,8 @@ impl Pushes {
         self.space().is_none() && !self.is_monitor
     }
 
-    /// Waits until all that was acknowledged before is in the mailbox, and other nodes know of the
-    /// subscriptions.
+    /// Waits until the pushes for all previously acknowledged commands are in the mailbox, and
+    /// other nodes know of the subscriptions.
     pub(in crate::server) async fn round(&mut self) {
         self.wrote = false;
         if let Some(space) = self.space() {
@@ -127,7 +126,7 @@ impl Pushes {
         }
     }
 
-    /// Has the node follow a space, and waits until it misses nothing there.
+    /// Makes the node follow a channel space, and waits until it can miss no further event.
     async fn join(&self, space: Arc<Space>, keys: bool) -> Result<Interest, Reply> {
         let interest = self.interest_in(&space, keys);
         space.round().await.then_some(interest).ok_or_else(no_leader)
@@ -147,7 +146,7 @@ impl Pushes {
     }
 
     /// Waits until the node misses no message of the space. If that fails, no subscription has been
-    /// confirmed yet, and all are taken back.
+    /// confirmed yet, and all are removed.
     pub(in crate::server) async fn await_position(&mut self) -> Result<(), Reply> {
         let Some(space) = self.space().cloned() else { return Ok(()) };
         if space.is_positioned() || space.round().await {

@@ -18,7 +18,7 @@ struct Node {
     /// The instance and the serial of its newest poll.
     poll: (u64, u64),
     heard: Instant,
-    /// `None` until it has sent all of them.
+    /// `None` until the node has sent its full set of subscriptions.
     counts: Option<Counts>,
 }
 
@@ -62,7 +62,7 @@ impl Directory {
         self.nodes.values().filter_map(|node| node.counts.as_ref())
     }
 
-    /// Forgets the nodes that have stopped polling.
+    /// Removes the nodes that have stopped polling.
     pub(super) fn expire(&mut self, now: Instant) {
         self.nodes.retain(|_, node| now < node.heard + LEASE);
     }

@@ -58,7 +58,7 @@ impl Closed {
     }
 }
 
-/// What CLIENT LIST shows of a connection's pushes.
+/// A connection's push state, as shown by CLIENT LIST.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(in crate::server) struct Summary {
     /// Channels, patterns and shard channels.
@@ -76,7 +76,7 @@ impl Summary {
         self.subscriptions != [0; 3]
     }
 
-    /// Its flags in Redis' letters.
+    /// The push-related letters in the `flags` field of CLIENT LIST.
     pub(in crate::server) fn flags(&self) -> impl Iterator<Item = char> + use<> {
         let letters = [
             (self.monitor, 'O'),

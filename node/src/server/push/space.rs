@@ -1,5 +1,5 @@
-//! A channel space on one node: its subscriptions, its tracked keys, and the handshake with the task
-//! that follows the feeds of its groups (the *follower*).
+//! A channel space on one node: its subscriptions, its tracked keys, and the handshake with the
+//! task that follows the feeds of its groups (the *follower*).
 //!
 //! Connections ask for a *round* and wait for it. A round is complete when every reachable node has
 //! answered a poll that began after the request. So the messages that were acknowledged before it
@@ -24,10 +24,10 @@ use tokio::sync::{Notify, watch};
 
 /// Bytes of the distinct channels and patterns of one space on one node, so that all fit one poll.
 const NAMES_BYTES_MAX: usize = 32 << 20;
-/// What a name counts beside its length.
+/// The bytes charged per name in addition to its length.
 const NAME_OVERHEAD_BYTES: usize = 32;
-/// Steps of pattern matching, at worst, that counting the receivers of one message may take: it runs
-/// in a group's evaluator. Patterns beyond that are not counted.
+/// Steps of pattern matching, at worst, that counting the receivers of one message may take: it
+/// runs in a group's evaluator. Patterns beyond that are not counted.
 const COUNT_STEPS_MAX: usize = 32 << 20;
 /// How long a connection waits for a round.
 const ROUND_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ impl Hub {
         self.spaces.lock().entry(id).or_insert_with(|| Arc::new(Space::new(id))).clone()
     }
 
-    /// Forgets the subscriptions of silent nodes, and unused spaces.
+    /// Removes the subscriptions of silent nodes, and unused spaces.
     pub fn trim(&self, now: Instant) {
         self.spaces.lock().retain(|_, space| {
             let mut state = space.state.lock();
@@ -85,7 +85,7 @@ impl Hub {
     }
 }
 
-/// What connections want of the follower.
+/// The connections' current requirements on the follower task.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Demand {
     /// The newest round that was asked for.
@@ -98,12 +98,13 @@ pub struct Demand {
     pub changes: Vec<SubscriptionCount>,
 }
 
-/// How far the follower is.
+/// The follower task's progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
     /// The newest complete round.
     pub round: u64,
-    /// Whether it has a position in every group, so that it misses no message from now on.
+    /// Whether the follower has a position in every group, so that it misses no message from now
+    /// on.
     pub is_positioned: bool,
 }
 
@@ -141,7 +142,7 @@ impl State {
 /// One channel space on this node.
 #[derive(Debug)]
 pub struct Space {
-    /// Which one.
+    /// Identifies the space across nodes.
     pub id: SpaceId,
     /// Notified when a local group's feed has grown, or a poll has been superseded.
     pub readers: Arc<Notify>,
@@ -166,7 +167,7 @@ impl Drop for Interest {
     }
 }
 
-/// The side of connections.
+/// Methods for connections.
 impl Space {
     fn new(id: SpaceId) -> Space {
         Space {
@@ -243,7 +244,7 @@ impl Space {
         state.note_change(kind, name);
     }
 
-    /// A connection has got its first subscription, or has lost its last.
+    /// Records that a connection gained its first subscription or lost its last.
     pub(super) fn count_subscriber(&self, begins: bool) {
         let mut state = self.state.lock();
         state.subscribers = if begins { state.subscribers + 1 } else { state.subscribers - 1 };
@@ -276,14 +277,14 @@ impl Space {
     }
 }
 
-/// The side of the follower, and of other nodes' polls.
+/// Methods for the follower task and for other nodes' polls.
 impl Space {
     /// Completes when a round has been asked for since the last call.
     pub async fn demanded(&self) {
         self.demanded.notified().await;
     }
 
-    /// What connections want now.
+    /// Returns the current demand, and clears the list of changed subscriptions.
     pub fn take_demand(&self) -> Demand {
         let mut state = self.state.lock();
         let changed = std::mem::take(&mut state.changed).into_iter();

@@ -50,7 +50,7 @@ fn a_mailbox_is_charged_and_closes_at_its_limit_or_when_memory_runs_out() {
     assert!(budget.used() > 500_000);
     let other = client(&budget, usize::MAX);
     other.mailbox.push(frame(700_000));
-    assert_eq!(other.mailbox.closed(), None, "it had kept up");
+    assert_eq!(other.mailbox.closed(), None, "an empty queue takes any message");
     other.mailbox.push(frame(1));
     assert_eq!(other.mailbox.closed(), Some(Closed::Memory));
     slow.mailbox.push(frame(1));
@@ -87,7 +87,7 @@ fn other_nodes_subscriptions_count_while_they_are_complete_and_recent() {
     assert_eq!(receivers(), 0);
     assert!(space.admit_poll("n2", &mut poll(2, true, "n*", 2)));
     assert!(space.admit_poll("n2", &mut poll(4, false, "*s", 1)));
-    assert!(!space.admit_poll("n2", &mut poll(3, true, "x", 1)), "it was overtaken");
+    assert!(!space.admit_poll("n2", &mut poll(3, true, "x", 1)), "an outdated poll");
     assert_eq!(receivers(), 3);
     assert!(space.admit_poll("n2", &mut poll(5, false, "n*", 0)));
     assert_eq!(receivers(), 1);

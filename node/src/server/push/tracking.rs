@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 
 /// Bytes of the table of one channel space on one node: about 400,000 short keys.
 const TABLE_BYTES_MAX: usize = 96 << 20;
-/// What a key takes in the table beside its name, and what each of its clients takes.
+/// The table's memory per key, excluding its name, and per client of a key.
 const KEY_OVERHEAD_BYTES: usize = 192;
 const ITEM_BYTES: usize = 16;
 
@@ -48,7 +48,7 @@ pub(super) struct Tracking {
     trackers: BTreeMap<u64, Tracker>,
     /// The trackers in broadcast mode.
     broadcast: BTreeSet<u64>,
-    /// It may name clients that are gone; they leave with their keys.
+    /// The clients of each key. Disconnected clients stay listed until the key is removed.
     table: BTreeMap<Bytes, BTreeSet<u64>>,
     items: usize,
     bytes: usize,

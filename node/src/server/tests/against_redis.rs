@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::process::{Child, Command as Process, Stdio};
 
-/// A real Redis on a free port; it ends with this.
+/// A real Redis on a free port, killed on drop.
 pub(super) struct Redis {
     child: Child,
     pub(super) address: SocketAddr,
@@ -16,7 +16,7 @@ pub(super) struct Redis {
 
 impl Redis {
     pub(super) async fn start(settings: &[&str]) -> Redis {
-        // Another process may take the port between our look and Redis' start: then once more.
+        // Retry, because another process may take the free port before Redis binds it.
         for _ in 0..5 {
             if let Some(redis) = Redis::try_start(settings).await {
                 return redis;
@@ -50,13 +50,13 @@ impl Redis {
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        // It may have ended by itself; then there is nothing to end.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// HELLO tells versions and ids, which differ: they are left out.
+/// Removes the version and the client id from HELLO replies, since those differ.
 fn without_identity(text: &str) -> String {
     let mut out = String::new();
     let mut skip = 0;
@@ -278,7 +278,7 @@ async fn connections_answer_as_redis() {
 }
 
 #[tokio::test]
-async fn strangers_are_answered_as_by_redis() {
+async fn unauthenticated_clients_are_answered_as_by_redis() {
     let redis = Redis::start(&["--requirepass", "secret"]).await;
     let config = ServerConfig { requirepass: Some("secret".into()), ..ServerConfig::default() };
     let (_server, plain, _) = start(Fake::new(), config).await;
@@ -317,7 +317,7 @@ async fn strangers_are_answered_as_by_redis() {
 }
 
 #[tokio::test]
-async fn the_cluster_door_answers_as_redis_cluster() {
+async fn the_cluster_port_answers_as_redis_cluster() {
     let redis = Redis::start(&["--cluster-enabled", "yes"]).await;
     let (_server, _, cluster) = start(Fake::new(), ServerConfig::default()).await;
     same(
@@ -364,7 +364,7 @@ fn words(frame: &BytesFrame) -> Vec<String> {
     words
 }
 
-/// In steps: of a longer answer Redis drops the end when the client has closed its side.
+/// Queries in chunks: Redis truncates a long reply once the client has half-closed.
 async fn command_info(address: SocketAddr, names: &[&str]) -> Vec<BytesFrame> {
     let mut all = Vec::new();
     for names in names.chunks(40) {
@@ -407,7 +407,7 @@ async fn the_tables_are_those_of_redis() {
         }
         compare("flags", name, &words(&our[2]), &words(&their[2]));
         compare("categories", name, &words(&our[6]), &words(&their[6]));
-        // All but the flags of the keys, which tell apart more than COMMAND's users look at.
+        // Skip the key flags, which make finer distinctions than users of COMMAND need.
         let place = |entry: &[BytesFrame]| -> Vec<BytesFrame> {
             let specs = elements(&entry[8]).iter().map(elements);
             specs.flat_map(|spec| spec[spec.len() - 4..].to_vec()).collect()

@@ -7,7 +7,7 @@ use crate::process::Node;
 use flotilla_group::leader::blocking::WAIT_KEYS_MAX;
 use std::time::Instant;
 
-/// A node that needs nothing else, until this is dropped.
+/// A standalone node in a temporary directory.
 pub(super) struct Whole {
     pub(super) node: Node,
     pub(super) plain: SocketAddr,
@@ -26,7 +26,7 @@ impl Whole {
         (config.listen.resp, config.listen.cluster_resp) = (any(), any());
         config.listen.http = any();
         config.partitions = partitions;
-        config.threads = Some(4); // Raft apart: processes on a small machine have it take turns
+        config.threads = Some(4); // separate Raft threads, which small machines lack by default
         let node = Node::start(config, true).await.unwrap();
         let plain = node.addresses().resp.parse().unwrap();
         Whole { node, plain, _dir: dir }
@@ -34,13 +34,13 @@ impl Whole {
 }
 
 impl Client {
-    /// One command, as a line, and its reply.
+    /// Sends one inline command and returns its reply.
     pub(super) async fn ask(&mut self, line: &str) -> String {
         self.send(format!("{line}\r\n").as_bytes()).await;
         self.reply().await
     }
 
-    /// How many clients the server says to wait.
+    /// The server's `blocked_clients`.
     pub(super) async fn waiting(&mut self) -> usize {
         let info = self.ask("INFO clients").await;
         let field = info.lines().find_map(|line| line.strip_prefix("blocked_clients:"));
@@ -50,7 +50,7 @@ impl Client {
     pub(super) async fn until_waiting(&mut self, wanted: usize) {
         let deadline = Instant::now() + PATIENCE;
         while self.waiting().await != wanted {
-            assert!(Instant::now() < deadline, "{wanted} wait");
+            assert!(Instant::now() < deadline, "expected {wanted} blocked clients");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
@@ -60,8 +60,9 @@ impl Client {
     }
 }
 
-/// Three connections to one server, and one that looks on: steps in order, and all that was answered.
-/// `a LINE` asks; `a> LINES` sends, until one more client waits; `a<` takes a reply; `$a` is a number.
+/// Runs steps on the connections `a`, `b` and `c`, and returns all replies. `a LINE` sends a
+/// command and reads its reply; `a> LINES` sends commands and waits until one more client is
+/// blocked; `a<` reads a reply; `$a` stands for the client id of `a`.
 async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> {
     let names = ["a", "b", "c"];
     let mut clients = Vec::new();
@@ -227,7 +228,7 @@ const IN_MULTI: &[&str] = &[
     "a EXEC",
 ];
 
-/// Each with what comes while others wait.
+/// Scenarios in which commands arrive while other clients are blocked.
 const WAITS: &[&[&str]] = &[
     &["a> BLPOP k j 0", "b RPUSH j 1 2", "a<", "b LRANGE j 0 -1", "a BLPOP j 0"],
     &["a> BRPOP k k 0", "b RPUSH k 1 2", "a<", "b LRANGE k 0 -1"],
@@ -238,7 +239,7 @@ const WAITS: &[&[&str]] = &[
     &["a> BZPOPMIN k z 0", "b ZADD z 2 y 1.5 x", "a<", "b ZRANGE z 0 -1 WITHSCORES"],
     &["a> BZPOPMAX z k 0", "b ZADD z 2 y 1.5 x", "a<", "b ZRANGE z 0 -1 WITHSCORES"],
     &["a> BZMPOP 0 2 k z MIN COUNT 2", "b ZADD z 2 y 1.5 x 7 v", "a<", "b ZCARD z"],
-    // Who pops and pushes lets the next one go on.
+    // An unblocked BLMOVE wakes the client that is blocked on its destination.
     &[
         "a> BLMOVE k j LEFT RIGHT 0",
         "c> BLMOVE j z LEFT RIGHT 0",
@@ -248,7 +249,7 @@ const WAITS: &[&[&str]] = &[
         "b EXISTS k j",
         "b LRANGE z 0 -1",
     ],
-    // Other types do not disturb who waits, and only tell who moves to them.
+    // A key of another type does not unblock a client. It is an error only as a move's destination.
     &["a> BLPOP k j 0", "b SET k x", "b RPUSH j y", "a<", "b GET k"],
     &["a> BLPOP k 0", "b ZADD k 1 x", "b DEL k", "b RPUSH k y", "a<"],
     &["a> BZPOPMIN k 0", "b RPUSH k x", "b DEL k", "b ZADD k 1 y", "a<"],
@@ -275,7 +276,7 @@ const WAITS: &[&[&str]] = &[
         "b LPUSH k 3",
         "a<",
     ],
-    // What stands before it is answered, and what stands behind it waits.
+    // Commands before a blocking one are answered, and those after it wait.
     &["a> PING;BLPOP k 0;ECHO behind;LLEN k", "a<", "b RPUSH k 1 2", "a<", "a<", "a<"],
     &["a> RPUSH j 1;BLPOP k 0;BLPOP j 0;GET nokey", "a<", "b LPUSH k 1", "a<", "a<", "a<"],
     &["a> CLIENT REPLY SKIP;BLPOP k 0;ECHO x", "b RPUSH k 1", "a<", "b EXISTS k"],
@@ -301,7 +302,7 @@ async fn waiting_clients_are_answered_as_by_redis() {
     let stories = [AT_ONCE, TIMES_UP, WRONG, IN_MULTI, KEYS_IN_TURN, STREAMS];
     for hello in ["HELLO 2", "HELLO 3"] {
         for steps in stories.iter().chain(WAITS) {
-            // All keys in one slot here, under the same names there.
+            // Flotilla needs all keys in one slot. Redis gets the same names.
             let tagged: Vec<String> = steps.iter().map(|step| in_one_slot(step)).collect();
             let tagged: Vec<&str> = tagged.iter().map(String::as_str).collect();
             let ours = story(whole.plain, hello, &tagged).await;
@@ -328,11 +329,11 @@ fn in_one_slot(step: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_waited_longest_is_served_first() {
+async fn blocked_clients_are_served_in_fifo_order() {
     const CLIENTS: usize = 6;
     let whole = Whole::start().await;
     let mut observer = Client::connect(whole.plain).await;
-    // On a machine that is busy enough somebody may not come in time, and then another one is woken.
+    // Retry: on a busy machine a woken client may be late, and the next one is then woken.
     for _ in 0..8 {
         let mut clients = Vec::new();
         for number in 0..CLIENTS {
@@ -341,7 +342,7 @@ async fn who_has_waited_longest_is_served_first() {
             observer.until_waiting(number + 1).await;
             clients.push(client);
         }
-        // Polls are renewed in another order than that in which the clients came.
+        // Let the polls be renewed, which happens in a different order than the clients arrived.
         tokio::time::sleep(Duration::from_millis(1500)).await;
         let elements: Vec<String> = (0..CLIENTS).map(|number| number.to_string()).collect();
         observer.ask(&format!("RPUSH q {}", elements.join(" "))).await;
@@ -355,13 +356,13 @@ async fn who_has_waited_longest_is_served_first() {
         }
         let mut all = served.clone();
         all.sort_unstable();
-        assert_eq!(all, elements, "each one once");
+        assert_eq!(all, elements, "each element is popped once");
     }
     panic!("clients are not served in the order in which they came");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_leaves_loses_nothing() {
+async fn no_element_is_popped_for_a_disconnected_client() {
     let whole = Whole::start().await;
     let mut observer = Client::connect(whole.plain).await;
     for round in 0..20 {
@@ -378,7 +379,7 @@ async fn a_client_that_leaves_loses_nothing() {
     }
 }
 
-/// And not when its poll is renewed, which would hide that a wake-up was lost.
+/// Checks the latency, because the periodic renewal of polls would hide a lost wake-up.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_wakes_at_once() {
     const ROUNDS: usize = 20;
@@ -398,7 +399,7 @@ async fn a_push_wakes_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_who_wait_get_all_that_is_pushed_each_once() {
+async fn many_blocked_clients_pop_each_element_exactly_once() {
     const CLIENTS: usize = 40;
     const ELEMENTS: usize = 400;
     let whole = Whole::start().await;
@@ -434,7 +435,7 @@ async fn many_who_wait_get_all_that_is_pushed_each_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_takes_as_long_as_it_was_asked_for() {
+async fn a_blocking_command_waits_for_its_timeout() {
     let whole = Whole::start().await;
     let mut client = Client::connect(whole.plain).await;
     for seconds in [0.05, 1.3, 2.0] {
@@ -443,7 +444,7 @@ async fn a_wait_takes_as_long_as_it_was_asked_for() {
         let took = began.elapsed().as_secs_f64();
         assert!((seconds..seconds + 5.0).contains(&took), "{took} for {seconds}");
     }
-    // What it waited is nobody's work.
+    // Time spent blocked does not count as execution time.
     let stats = client.ask("INFO commandstats").await;
     let line = stats.lines().find(|line| line.starts_with("cmdstat_blpop:calls=3,")).unwrap();
     let usec = line.split(',').find_map(|field| field.strip_prefix("usec=")).unwrap();

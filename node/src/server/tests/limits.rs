@@ -4,7 +4,7 @@ use super::*;
 use std::sync::atomic::Ordering;
 
 #[tokio::test]
-async fn too_many_clients_are_told_so() {
+async fn clients_beyond_the_connection_limit_get_an_error() {
     let config = ServerConfig { clients_max: 2, ..ServerConfig::default() };
     let (server, plain, cluster) = start(Fake::new(), config).await;
     let mut first = Client::connect(plain).await;
@@ -19,12 +19,12 @@ async fn too_many_clients_are_told_so() {
         third.expect_end().await;
     }
     drop(first);
-    until("a place is free", || server.clients() == 1).await;
+    until("a connection slot is free", || server.clients() == 1).await;
     assert_eq!(talk(plain, b"PING\r\n").await, "+PONG\r\n");
 }
 
 #[tokio::test]
-async fn oversized_requests_are_refused_before_they_come() {
+async fn oversized_requests_are_refused_by_their_announced_length() {
     let mut config = ServerConfig::default();
     config.limits.bulk_bytes = 1000;
     config.limits.request_bytes = 2000;
@@ -42,7 +42,7 @@ async fn oversized_requests_are_refused_before_they_come() {
 }
 
 #[tokio::test]
-async fn half_sent_values_come_off_one_budget() {
+async fn partly_sent_values_share_one_memory_budget() {
     let mut config = ServerConfig::default();
     config.limits.bulk_bytes = 300_000;
     config.limits.request_bytes = 400_000;
@@ -69,14 +69,14 @@ async fn half_sent_values_come_off_one_budget() {
     }
 }
 
-/// Waits until so many connections have so many bytes of an unfinished request.
-/// What clients hold beyond what each may.
+/// The bytes charged to the clients' memory budget.
 async fn held(plain: SocketAddr) -> usize {
     let info = talk(plain, b"AUTH secret\r\nINFO memory\r\n").await;
     let held = info.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
     held.unwrap().trim().parse().unwrap()
 }
 
+/// Waits until the budget is charged for `wanted` connections that hold `bytes` each.
 async fn until_held(plain: SocketAddr, wanted: usize, bytes: usize) {
     let wait = async { while held(plain).await < wanted * (bytes - 64 * 1024) {} };
     tokio::time::timeout(PATIENCE, wait).await.expect("the server reads what was sent");
@@ -97,7 +97,7 @@ async fn a_read_beyond_the_output_limit_is_refused_and_the_connection_stays_open
     assert_eq!(talk(plain, input.as_bytes()).await, output);
     let fits = format!("MGET{}\r\n", " k".repeat(15));
     assert_eq!(talk(plain, fits.as_bytes()).await.len(), 5 + 15 * (value.len() + 12));
-    until("they are gone", || server.clients() == 0).await;
+    until("all clients are disconnected", || server.clients() == 0).await;
 }
 
 #[tokio::test]
@@ -159,7 +159,7 @@ async fn every_client_of_a_burst_beyond_the_limit_gets_the_error() {
     let config = ServerConfig { clients_max: 1, ..ServerConfig::default() };
     let (server, plain, _) = start(Fake::new(), config).await;
     let _first = Client::connect(plain).await;
-    until("it is served", || server.clients() == 1).await;
+    until("the client is connected", || server.clients() == 1).await;
     let mut refused = Vec::new();
     for _ in 0..2 * crate::server::REFUSALS_MAX {
         let mut client = Client::connect(plain).await;
@@ -168,7 +168,7 @@ async fn every_client_of_a_burst_beyond_the_limit_gets_the_error() {
     }
 }
 
-/// What a pipeline asks for is not gathered before any of it is written.
+/// The replies to a pipeline are not all buffered before the first is written.
 #[tokio::test]
 async fn large_replies_of_many_commands_are_written_as_they_come() {
     let mut config = ServerConfig { output_bytes_max: 80 << 20, ..ServerConfig::default() };
@@ -180,12 +180,12 @@ async fn large_replies_of_many_commands_are_written_as_they_come() {
     let many = request(&["GET", "k"]).repeat(150);
     assert_eq!(talk(plain, &many).await.len(), 150 * (value.len() + 12));
     let runs: Vec<usize> = fake.runs.lock().iter().map(|(_, names)| names.len()).collect();
-    assert_eq!(runs[..3], [1, 8, 1], "SET, then as little is known, then as it is known: {runs:?}");
+    assert_eq!(runs[..3], [1, 8, 1], "SET, the initial size, then the adapted size: {runs:?}");
     assert_eq!(runs.iter().sum::<usize>(), 151);
 }
 
 #[tokio::test]
-async fn who_does_not_read_is_not_worked_for() {
+async fn client_that_never_reads_is_throttled_and_disconnected() {
     let stall = Duration::from_millis(200);
     let config = ServerConfig { output_stall_max: stall, ..ServerConfig::default() };
     let fake = Fake::new();
@@ -194,14 +194,14 @@ async fn who_does_not_read_is_not_worked_for() {
     assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
     let mut deaf = Client::connect(plain).await;
     deaf.send(&request(&["GET", "k"]).repeat(300)).await;
-    until("it is served", || server.clients() == 1).await;
-    until("it is closed without having read", || server.clients() == 0).await;
+    until("the client is connected", || server.clients() == 1).await;
+    until("the stalled client is disconnected", || server.clients() == 0).await;
     let served: usize = fake.runs.lock().iter().map(|(_, names)| names.len()).sum();
-    assert!(served < 100, "its socket takes a few: {served}");
+    assert!(served < 100, "only a few replies fit the socket: {served}");
 }
 
 #[tokio::test]
-async fn who_sends_without_end_and_reads_nothing_is_held_back_and_closed() {
+async fn client_that_floods_without_reading_is_throttled_and_disconnected() {
     let stall = Duration::from_millis(200);
     let mut config = ServerConfig { output_stall_max: stall, ..ServerConfig::default() };
     config.limits.bulk_bytes = 1 << 20;
@@ -212,13 +212,13 @@ async fn who_sends_without_end_and_reads_nothing_is_held_back_and_closed() {
     let mut deaf = Client::connect(plain).await;
     let piece = request(&["GET", "k"]).repeat(1000);
     let pour = async { while deaf.0.write_all(&piece).await.is_ok() {} };
-    tokio::time::timeout(PATIENCE, pour).await.expect("it is closed");
-    until("it is gone", || server.clients() == 0).await;
+    tokio::time::timeout(PATIENCE, pour).await.expect("the server closes the connection");
+    until("the client is disconnected", || server.clients() == 0).await;
     let served: usize = fake.runs.lock().iter().map(|(_, names)| names.len()).sum();
-    assert!(served < 100, "its socket takes a few: {served}");
+    assert!(served < 100, "only a few replies fit the socket: {served}");
 }
 
-/// Sends and reads nothing until nothing more is taken.
+/// Sends requests without reading replies, until the server stops accepting input.
 async fn pour(client: &mut Client) {
     let piece = request(&["GET", "k"]).repeat(10_000);
     let mut moves =
@@ -227,13 +227,13 @@ async fn pour(client: &mut Client) {
 }
 
 #[tokio::test]
-async fn a_stranger_takes_no_memory_from_those_who_are_known() {
+async fn unauthenticated_clients_use_none_of_the_memory_budget() {
     let config = ServerConfig { requirepass: Some("secret".into()), ..ServerConfig::default() };
     let (_server, plain, _) = start(Fake::new(), config).await;
     let mut stranger = Client::connect(plain).await;
     pour(&mut stranger).await;
     assert_eq!(held(plain).await, 0);
-    // All that a request may have before AUTH, but for its end.
+    // An incomplete request of nearly the largest size allowed before AUTH.
     let argument = format!("$16000\r\n{}\r\n", "x".repeat(16_000));
     let small = format!("$7900\r\n{}", "x".repeat(7_900));
     let mut silent = Client::connect(plain).await;
@@ -247,7 +247,7 @@ async fn a_stranger_takes_no_memory_from_those_who_are_known() {
 }
 
 #[tokio::test]
-async fn who_does_not_tell_the_password_keeps_its_place_for_a_while_only() {
+async fn unauthenticated_clients_are_disconnected_after_a_timeout() {
     let config = ServerConfig {
         requirepass: Some("secret".into()),
         stranger_max: Duration::from_millis(300),
@@ -260,15 +260,15 @@ async fn who_does_not_tell_the_password_keeps_its_place_for_a_while_only() {
     Client::connect(plain).await.expect_end().await;
     let mut talks = Client::connect(plain).await;
     let talk = async { while talks.0.write_all(b"PING\r\n").await.is_ok() {} };
-    tokio::time::timeout(PATIENCE, talk).await.expect("it is closed");
-    until("one is left", || server.clients() == 1).await;
+    tokio::time::timeout(PATIENCE, talk).await.expect("the server closes the connection");
+    until("only the authenticated client is left", || server.clients() == 1).await;
     known.send(b"PING\r\nRESET\r\n").await;
     known.expect("+PONG\r\n+RESET\r\n").await;
     known.expect_end().await;
 }
 
 #[tokio::test]
-async fn who_was_held_back_for_want_of_memory_goes_on_when_others_have_left() {
+async fn a_throttled_client_resumes_when_memory_is_released() {
     let mut config = ServerConfig { clients_memory_max: 9 << 20, ..ServerConfig::default() };
     config.limits.bulk_bytes = 1 << 20;
     config.limits.request_bytes = 4 << 20;
@@ -282,11 +282,11 @@ async fn who_was_held_back_for_want_of_memory_goes_on_when_others_have_left() {
     pour(&mut client).await;
     drop(other);
     let goes_on = tokio::time::timeout(PATIENCE, client.0.write(b"GET k\r\n")).await;
-    assert!(goes_on.expect("it is asked again").is_ok(), "and not closed");
+    assert!(goes_on.expect("the server resumes reading").is_ok(), "the connection stays open");
 }
 
 #[tokio::test]
-async fn who_does_not_read_is_closed() {
+async fn client_that_stalls_on_a_large_reply_is_disconnected() {
     let stall = Duration::from_millis(200);
     let config = ServerConfig { output_stall_max: stall, ..ServerConfig::default() };
     let (server, plain, _) = start(Fake::new(), config).await;
@@ -294,12 +294,12 @@ async fn who_does_not_read_is_closed() {
     assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
     let mut client = Client::connect(plain).await;
     client.send(&request(&["MGET", "k", "k"])).await;
-    until("it is served", || server.clients() == 1).await;
-    until("it is closed without having read", || server.clients() == 0).await;
+    until("the client is connected", || server.clients() == 1).await;
+    until("the stalled client is disconnected", || server.clients() == 0).await;
 }
 
 #[tokio::test]
-async fn idle_clients_are_closed_if_asked_for() {
+async fn idle_clients_are_closed_if_a_timeout_is_set() {
     let idle = Duration::from_millis(100);
     let config = ServerConfig { idle_max: idle, ..ServerConfig::default() };
     let (_server, plain, _) = start(Fake::new(), config).await;
@@ -310,13 +310,13 @@ async fn idle_clients_are_closed_if_asked_for() {
 }
 
 #[tokio::test]
-async fn shutdown_finishes_what_is_under_way() {
+async fn shutdown_finishes_commands_in_flight() {
     let fake = Fake::build(0, true);
     let (server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
     let mut idle = Client::connect(plain).await;
     let mut busy = Client::connect(plain).await;
     busy.send(b"SET a 1\r\n").await;
-    until("it is under way", || fake.begun.load(Ordering::Relaxed) == 1).await;
+    until("the command is in flight", || fake.begun.load(Ordering::Relaxed) == 1).await;
     assert_eq!(server.clients(), 2);
     let finish = async {
         idle.expect_end().await;
@@ -326,12 +326,12 @@ async fn shutdown_finishes_what_is_under_way() {
     };
     tokio::join!(server.shutdown(PATIENCE, PATIENCE), finish);
     assert_eq!(server.clients(), 0);
-    assert!(TcpStream::connect(plain).await.is_err(), "the door is closed");
+    assert!(TcpStream::connect(plain).await.is_err(), "the port is closed");
 }
 
-/// What it has popped nobody else can have.
+/// A popped element would be lost with its reply.
 #[tokio::test]
-async fn a_server_that_stops_waits_longer_for_who_changes_something() {
+async fn shutdown_waits_longer_for_writes_than_for_reads() {
     let grace = Duration::from_millis(50);
     for (line, reply, waits) in [
         ("SET a 1", "+OK\r\n", true),
@@ -343,7 +343,7 @@ async fn a_server_that_stops_waits_longer_for_who_changes_something() {
         let (server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
         let mut client = Client::connect(plain).await;
         client.send(format!("{line}\r\n").as_bytes()).await;
-        until("it is under way", || fake.begun.load(Ordering::Relaxed) == 1).await;
+        until("the command is in flight", || fake.begun.load(Ordering::Relaxed) == 1).await;
         let mut stopping = std::pin::pin!(server.shutdown(grace, PATIENCE));
         let stopped = tokio::time::timeout(10 * grace, &mut stopping).await.is_ok();
         assert_eq!(stopped, !waits, "{line}");

@@ -39,16 +39,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
-/// Nothing in these tests takes as long.
+/// A timeout that no passing test reaches.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Keys in a map, and a record of what was asked.
+/// A backend that keeps keys in a map and records the batches it executes.
 pub(super) struct Fake {
     data: Mutex<BTreeMap<(NamespaceId, Bytes), Bytes>>,
     pub(super) runs: Mutex<Vec<(SessionView, Vec<&'static str>)>>,
-    /// Each run takes a permit, and keeps it.
+    /// Each batch consumes a permit, so a test can stall execution.
     pub(super) gate: Semaphore,
-    /// Runs that were asked for.
+    /// The number of batches submitted.
     pub(super) begun: AtomicUsize,
     with_map: bool,
 }
@@ -116,7 +116,7 @@ impl Backend for Fake {
     ) -> BoxFuture<'static, Option<Reply>> {
         async move {
             let ended = patience.ended().await;
-            // As if it was being popped just then.
+            // Simulates a pop that races with the end of the wait.
             let popped = command.args[1] == "popped";
             if popped { Some(Reply::bulk("element")) } else { ended.reply() }
         }
@@ -224,7 +224,7 @@ pub(super) fn map() -> ClusterMap {
     }
 }
 
-/// A server on free ports: `(it, plain, cluster)`.
+/// Starts a server on free ports, and returns it with its plain and cluster addresses.
 pub(super) async fn start(
     backend: Arc<impl Backend>,
     config: ServerConfig,
@@ -235,7 +235,7 @@ pub(super) async fn start(
     (server, plain, cluster)
 }
 
-/// Sends everything, ends our side, and returns all that comes back.
+/// Sends `input`, half-closes the connection, and returns all output.
 pub(super) async fn talk(address: SocketAddr, input: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let mut output = Vec::new();
@@ -248,7 +248,7 @@ pub(super) async fn talk(address: SocketAddr, input: &[u8]) -> String {
     String::from_utf8_lossy(&output).into_owned()
 }
 
-/// A request as clients send it.
+/// Encodes a request as a RESP array.
 pub(super) fn request(words: &[&str]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -257,7 +257,7 @@ pub(super) fn request(words: &[&str]) -> Vec<u8> {
     out
 }
 
-/// Waits until something holds.
+/// Waits until a condition holds.
 pub(super) async fn until(what: &str, holds: impl Fn() -> bool) {
     let wait = async {
         while !holds() {
@@ -279,7 +279,7 @@ impl Client {
         self.0.write_all(bytes).await.unwrap();
     }
 
-    /// The next bytes must be these.
+    /// Asserts that the next bytes are `text`.
     pub(super) async fn expect(&mut self, text: &str) {
         let mut bytes = vec![0; text.len()];
         let read = self.0.read_exact(&mut bytes);
@@ -287,7 +287,7 @@ impl Client {
         assert_eq!(String::from_utf8_lossy(&bytes), text);
     }
 
-    /// Nothing but the end must come.
+    /// Asserts that the server closes the connection without further output.
     pub(super) async fn expect_end(&mut self) {
         let mut rest = Vec::new();
         let read = self.0.read_to_end(&mut rest);

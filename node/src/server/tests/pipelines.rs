@@ -7,7 +7,7 @@ use super::super::{connection, listener};
 use super::*;
 use tokio_util::sync::CancellationToken;
 
-/// Sends everything over a pipe that holds next to nothing, and only then reads.
+/// Sends all input over a pipe with a tiny buffer, and only then reads.
 async fn send_then_read(config: ServerConfig, input: &[u8]) -> String {
     let shared = Arc::new(Shared::new(Fake::new(), config));
     let _place = listener::Place::take(&shared, Door::Plain).unwrap();
@@ -29,9 +29,9 @@ async fn send_then_read(config: ServerConfig, input: &[u8]) -> String {
     String::from_utf8(output).unwrap()
 }
 
-/// Small replies are kept, so that what they answer need not be.
+/// The server buffers small replies instead of their larger requests.
 #[tokio::test]
-async fn writes_are_carried_out_before_their_replies_are_read() {
+async fn writes_are_executed_before_their_replies_are_read() {
     const COUNT: usize = 20_000;
     let mut config = ServerConfig::default();
     config.limits.bulk_bytes = 2000;
@@ -41,7 +41,7 @@ async fn writes_are_carried_out_before_their_replies_are_read() {
     assert!(output == "+OK\r\n".repeat(COUNT), "{} bytes", output.len());
 }
 
-/// Where replies are larger than requests these are kept.
+/// The server buffers small requests instead of their larger replies.
 #[tokio::test]
 async fn reads_wait_until_their_client_reads() {
     const COUNT: usize = 5000;

@@ -24,7 +24,7 @@ async fn over_a_pipe(input: Vec<u8>, cuts: Vec<usize>) -> Vec<u8> {
         cuts.sort_unstable();
         let mut fed = 0;
         for cut in cuts {
-            // The server may have closed already: that is its answer.
+            // The server may already have closed the connection, which is a valid response.
             if write.write_all(&input[fed..cut]).await.is_err() {
                 return;
             }
@@ -62,7 +62,7 @@ async fn replies_leave_in_the_order_of_requests() {
     }
     assert_eq!(talk(plain, &input).await, expected);
     let runs = fake.runs.lock();
-    assert!(runs.len() < 3000, "data commands go in runs, local ones do not cut them");
+    assert!(runs.len() < 3000, "local commands do not split batches of data commands");
     assert!(runs.iter().all(|(_, names)| names.len() <= super::super::COMMANDS_MAX));
 }
 
@@ -143,12 +143,12 @@ fn pipeline() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
     #[test]
-    fn any_bytes_in_any_pieces_give_one_answer(
+    fn replies_do_not_depend_on_how_input_is_fragmented(
         input in pipeline(), cuts in prop::collection::vec(any::<usize>(), 0..10)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let whole = runtime.block_on(over_a_pipe(input.clone(), vec![]));
         let pieces = runtime.block_on(over_a_pipe(input, cuts));
-        // HELLO tells the connection's id: 1, since each has a server of its own.
+        // HELLO reports the client id, which is 1 both times because each has its own server.
         prop_assert_eq!(String::from_utf8_lossy(&whole), String::from_utf8_lossy(&pieces));
     }
 }
@@ -165,7 +165,7 @@ async fn commands_over_all_groups_run_alone() {
 }
 
 #[tokio::test]
-async fn a_small_question_gets_no_huge_answer() {
+async fn command_info_limits_the_number_of_names() {
     let (_server, plain, _) = start(Fake::new(), ServerConfig::default()).await;
     let of = |names: usize| request(&[&["COMMAND", "INFO"][..], &vec!["client"; names]].concat());
     assert!(talk(plain, &of(1024)).await.starts_with("*1024\r\n"));

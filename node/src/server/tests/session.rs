@@ -4,7 +4,7 @@ use super::*;
 use flotilla_protocol::resp::Protocol;
 
 #[tokio::test]
-async fn strangers_must_authenticate() {
+async fn requirepass_makes_clients_authenticate() {
     let config = ServerConfig { requirepass: Some("secret".into()), ..ServerConfig::default() };
     let (_server, plain, _) = start(Fake::new(), config).await;
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
@@ -20,7 +20,7 @@ async fn strangers_must_authenticate() {
     ] {
         assert_eq!(talk(plain, input.as_bytes()).await, expected);
     }
-    // A large request may stand right behind AUTH, but not before it.
+    // A large request may directly follow AUTH, but not precede it.
     let value = "v".repeat(20_000);
     let set = request(&["SET", "a", &value]);
     let known = [b"AUTH secret\r\n".to_vec(), set.clone()].concat();
@@ -55,11 +55,11 @@ async fn select_chooses_a_namespace() {
         -ERR DB index is out of range\r\n$1\r\n1\r\n";
     assert_eq!(talk(plain, input).await, expected);
     let namespaces: Vec<u32> = fake.runs.lock().iter().map(|(view, _)| view.namespace.0).collect();
-    assert_eq!(namespaces, [1, 2, 1, 1], "a run ends where SELECT stands");
+    assert_eq!(namespaces, [1, 2, 1, 1], "SELECT ends a sub-batch");
 }
 
 #[tokio::test]
-async fn views_tell_door_protocol_and_readonly() {
+async fn session_views_carry_port_protocol_and_readonly() {
     let fake = Fake::new();
     let (_server, plain, cluster) = start(fake.clone(), ServerConfig::default()).await;
     talk(plain, b"READONLY\r\nGET a\r\n").await;
@@ -134,9 +134,9 @@ async fn info_has_the_fields_that_tools_look_for() {
     assert!(!talk(plain, b"INFO all\r\n").await.contains("errorstat_"));
 }
 
-/// As the fake gives what a node should.
+/// Checks on a real node the keyspace section that the fake backend hard-codes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_tells_how_many_keys_there_are() {
+async fn info_keyspace_reports_the_key_count() {
     let whole = super::blocking::Whole::start().await;
     let mut client = Client::connect(whole.plain).await;
     client.ask("MSET a 1 b 2 c 3").await;
@@ -166,7 +166,7 @@ async fn config_shows_settings_and_changes_none() {
 }
 
 #[tokio::test]
-async fn the_cluster_door_tells_the_map() {
+async fn the_cluster_port_reports_the_partition_map() {
     let (_server, _, cluster) = start(Fake::new(), ServerConfig::default()).await;
     let ids: Vec<String> =
         ["n1", "n2", "n3"].iter().map(|name| super::super::node_id(name)).collect();
@@ -237,10 +237,10 @@ async fn flotilla_is_a_container_that_groups_and_the_connection_share() {
         let arity = "-ERR wrong number of arguments for 'flotilla' command\r\n";
         assert_eq!(wrong, format!("{unknown}{arity}"));
     }
-    assert!(fake.runs.lock().is_empty(), "nothing of this concerns groups");
+    assert!(fake.runs.lock().is_empty(), "none of these commands reaches a group");
     talk(plain, b"GET a\r\nFLOTILLA CONFLICTS\r\nGET a\r\n").await;
     let runs: Vec<_> = fake.runs.lock().iter().map(|(_, names)| names.clone()).collect();
-    assert_eq!(runs, [["get"], ["flotilla"], ["get"]], "what asks every group comes alone");
+    assert_eq!(runs, [["get"], ["flotilla"], ["get"]], "CONFLICTS is its own sub-batch");
 }
 
 #[tokio::test]

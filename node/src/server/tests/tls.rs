@@ -100,7 +100,7 @@ async fn a_client_without_tls_gets_an_error_unless_plaintext_is_allowed() {
 }
 
 #[tokio::test]
-async fn an_unfinished_handshake_loses_its_place() {
+async fn an_unfinished_handshake_loses_its_connection_slot() {
     let (_dir, own) = certificate();
     let (server, address) = serve(&settings(&own)).await;
     let mut client = Client::connect(address).await;
@@ -110,7 +110,7 @@ async fn an_unfinished_handshake_loses_its_place() {
     assert_eq!(server.clients(), 1);
     let closed = tokio::time::timeout(HANDSHAKE_MAX + PATIENCE, client.0.read(&mut [0])).await;
     assert_eq!(closed.unwrap().unwrap(), 0);
-    until("its place is free", || server.clients() == 0).await;
+    until("the connection slot is free", || server.clients() == 0).await;
 }
 
 #[tokio::test]

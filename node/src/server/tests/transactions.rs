@@ -6,7 +6,7 @@ use super::*;
 use flotilla_group::messages::transaction::{Ask, TRANSACTION_COMMANDS_MAX, WATCHES_MAX};
 use flotilla_group::testing::Solo;
 
-/// One group in memory that takes the wall's time, behind a server.
+/// A backend with one in-memory group that follows the wall clock.
 struct Real(Mutex<Solo>);
 
 impl Real {
@@ -92,7 +92,7 @@ impl Backend for Real {
     }
 }
 
-/// Two connections to one server: steps of both, in order, and all that they answer.
+/// Runs steps on two connections to one server, and returns all replies.
 async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> {
     let mut connections = [Client::connect(address).await, Client::connect(address).await];
     let mut said = Vec::new();
@@ -103,8 +103,8 @@ async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> 
     for step in steps {
         let (who, line) = step.split_at(2);
         let connection = &mut connections[usize::from(who == "b ")];
-        if line == "ends k" {
-            // Both servers let it end by their own clocks.
+        if line == "expires k" {
+            // Each server expires the key by its own clock.
             loop {
                 connection.send(b"EXISTS k\r\nECHO end\r\n").await;
                 if connection.until("$3\r\nend\r\n").await.starts_with(":0") {
@@ -124,7 +124,7 @@ async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> 
 }
 
 impl Client {
-    /// All bytes up to these, with them.
+    /// Reads up to and including `end`.
     pub(super) async fn until(&mut self, end: &str) -> String {
         let mut text = Vec::new();
         let read = async {
@@ -136,7 +136,7 @@ impl Client {
         String::from_utf8_lossy(&text).into_owned()
     }
 
-    /// One reply, whole, as it is written.
+    /// Reads one complete reply in its wire form.
     pub(super) async fn reply(&mut self) -> String {
         let mut text = String::new();
         let mut left = 1;
@@ -240,7 +240,7 @@ const STORIES: &[&[&str]] = &[
     &["a HSET h f 1", "a WATCH h", "b HDEL h g", "a MULTI", "a HLEN h", "a EXEC"],
     &["a SET k v", "a WATCH k", "b EXPIRE k 100", "a MULTI", "a GET k", "a EXEC"],
     &["a SET k v", "a WATCH k", "b PERSIST k", "a MULTI", "a GET k", "a EXEC"],
-    &["a SET k v PX 60", "a WATCH k", "b ends k", "a MULTI", "a SET k 2", "a EXEC", "a GET k"],
+    &["a SET k v PX 60", "a WATCH k", "b expires k", "a MULTI", "a SET k 2", "a EXEC", "a GET k"],
     &["a SET k v", "a WATCH k", "b SETNX k w", "a MULTI", "a GET k", "a EXEC"],
     &["a SET k v", "a WATCH k", "b GETDEL k", "b SET k v", "a MULTI", "a GET k", "a EXEC"],
     // The whole transaction in one piece.
@@ -281,7 +281,7 @@ async fn a_transaction_is_one_entry_and_commands_beside_it_are_not_in_it() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_part_of_a_transaction_aborts_it() {
+async fn a_command_that_cannot_be_queued_aborts_the_transaction() {
     let (_server, plain, _) = start(Real::new(true), ServerConfig::default()).await;
     for (line, why) in [
         ("SCAN 0", "every group"),
@@ -303,14 +303,14 @@ async fn what_cannot_be_part_of_a_transaction_aborts_it() {
 }
 
 #[tokio::test]
-async fn a_watch_that_failed_lets_exec_carry_out_nothing() {
+async fn a_failed_watch_aborts_the_next_exec() {
     let (_server, plain, _) = start(Real::new(true), ServerConfig::default()).await;
     let rest = "MULTI\r\nSET k 1\r\nEXEC\r\nEXISTS k\r\n";
     let text = talk(plain, format!("WATCH down\r\n{rest}{rest}").as_bytes()).await;
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines[0], "-TRYAGAIN not applied");
     assert!(lines[3].starts_with("-EXECABORT Transaction discarded because WATCH"), "{text}");
-    assert_eq!((lines[4], *lines.last().unwrap()), (":0", ":1"), "only that one: {text}");
+    assert_eq!((lines[4], *lines.last().unwrap()), (":0", ":1"), "only one EXEC aborts: {text}");
     for forgotten in ["WATCH down\r\nUNWATCH\r\n", "WATCH moved\r\n"] {
         let text = talk(plain, format!("DEL k\r\n{forgotten}{rest}").as_bytes()).await;
         assert!(text.ends_with("*1\r\n+OK\r\n:1\r\n"), "{text}");
@@ -325,7 +325,7 @@ async fn a_watch_that_failed_lets_exec_carry_out_nothing() {
 }
 
 #[tokio::test]
-async fn what_is_queued_has_a_limit_and_counts_as_memory() {
+async fn queued_commands_are_limited_in_number_and_size() {
     let config = ServerConfig { clients_memory_max: 600 << 20, ..ServerConfig::default() };
     let (_server, plain, _) = start(Real::new(true), config).await;
     let many = "GET k\r\n".repeat(TRANSACTION_COMMANDS_MAX);

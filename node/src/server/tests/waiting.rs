@@ -5,7 +5,7 @@ use crate::server::socket::KEPT_BYTES_MAX;
 use std::time::Instant;
 
 #[tokio::test]
-async fn who_waits_is_seen_to_wait() {
+async fn client_list_shows_a_blocked_client() {
     let (_server, plain, _) = start(Fake::new(), ServerConfig::default()).await;
     let mut client = Client::connect(plain).await;
     let mut observer = Client::connect(plain).await;
@@ -23,7 +23,7 @@ async fn who_waits_is_seen_to_wait() {
 }
 
 #[tokio::test]
-async fn who_asks_while_nobody_leads_waits_as_if_nothing_were_there() {
+async fn a_blocking_command_blocks_while_its_group_has_no_leader() {
     let (_server, plain, _) = start(Fake::new(), ServerConfig::default()).await;
     let mut client = Client::connect(plain).await;
     let mut observer = Client::connect(plain).await;
@@ -35,7 +35,7 @@ async fn who_asks_while_nobody_leads_waits_as_if_nothing_were_there() {
 }
 
 #[tokio::test]
-async fn what_comes_meanwhile_is_kept_up_to_a_limit() {
+async fn input_of_a_blocked_client_is_buffered_up_to_a_limit() {
     let fake = Fake::new();
     let (server, plain, _) = start(fake, ServerConfig::default()).await;
     let mut client = Client::connect(plain).await;
@@ -43,7 +43,7 @@ async fn what_comes_meanwhile_is_kept_up_to_a_limit() {
     let id = client.id().await;
     client.send(b"BLPOP q 0\r\n").await;
     observer.until_waiting(1).await;
-    // More than is kept: the rest waits in the sockets.
+    // Send more than the server buffers. The rest waits in the sockets.
     let (read, mut write) = client.0.into_split();
     let set = request(&["SET", "k", &"v".repeat(1 << 20)]);
     let count = KEPT_BYTES_MAX / set.len() + 20;
@@ -59,7 +59,7 @@ async fn what_comes_meanwhile_is_kept_up_to_a_limit() {
     };
     let deadline = Instant::now() + PATIENCE;
     while held(observer.ask("INFO memory").await) < KEPT_BYTES_MAX - (1 << 20) {
-        assert!(Instant::now() < deadline, "it reads what comes");
+        assert!(Instant::now() < deadline, "the server reads input while the client is blocked");
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert!(held(observer.ask("INFO memory").await) < KEPT_BYTES_MAX + (1 << 20));
@@ -70,11 +70,11 @@ async fn what_comes_meanwhile_is_kept_up_to_a_limit() {
     client.expect("*-1\r\n").await;
     client.expect(&"+OK\r\n".repeat(count)).await;
     drop(client);
-    until("it is gone", || server.clients() == 1).await;
+    until("the client is disconnected", || server.clients() == 1).await;
 }
 
 #[tokio::test]
-async fn what_comes_meanwhile_comes_off_the_budget() {
+async fn input_of_a_blocked_client_is_charged_to_the_budget() {
     let mut config = ServerConfig::default();
     config.limits.bulk_bytes = 300_000;
     config.limits.request_bytes = 400_000;
@@ -86,16 +86,16 @@ async fn what_comes_meanwhile_comes_off_the_budget() {
     client.expect("+PONG\r\n").await;
     observer.until_waiting(1).await;
     let set = request(&["SET", "k", &"v".repeat(290_000)]);
-    let _ = client.0.write_all(&set.repeat(2)).await; // it may be closed before all has left
+    let _ = client.0.write_all(&set.repeat(2)).await; // the server may close it first
     let line = "-ERR this node's clients together have reached clients_memory_max: closing this connection";
     client.expect(&format!("{line}\r\n")).await;
     client.expect_end().await;
     observer.until_waiting(0).await;
-    until("it is gone", || server.clients() == 1).await;
+    until("the client is disconnected", || server.clients() == 1).await;
 }
 
 #[tokio::test]
-async fn a_server_that_stops_lets_nobody_wait() {
+async fn shutdown_disconnects_blocked_clients() {
     let (server, plain, _) = start(Fake::new(), ServerConfig::default()).await;
     let mut clients = Vec::new();
     let mut observer = Client::connect(plain).await;
@@ -118,7 +118,7 @@ async fn a_server_that_stops_lets_nobody_wait() {
 }
 
 #[tokio::test]
-async fn what_was_popped_while_the_server_stops_is_told() {
+async fn an_element_popped_during_shutdown_is_delivered() {
     let (server, plain, _) = start(Fake::new(), ServerConfig::default()).await;
     let mut client = Client::connect(plain).await;
     let mut observer = Client::connect(plain).await;
