@@ -5,6 +5,7 @@ use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::split::Part;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Deadline, Door, RunLimits, SessionView, unknown_outcome};
+use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::messages::script::without_bodies;
 use flotilla_group::replica::{Group, ReadError};
@@ -62,7 +63,7 @@ impl Router {
         limits: &RunLimits,
     ) -> Vec<Reply> {
         let mut deadline = Instant::now() + RETRY_DEADLINE;
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut next = Try::First;
         let mut redirected = false;
         let mut replies = Vec::with_capacity(commands.len());
@@ -99,7 +100,8 @@ impl Router {
             }
             if left.len() < asked {
                 // A partial result is progress: a group stops at its limit on reply bytes.
-                (pause, deadline) = (RETRY_PAUSE_MIN, Instant::now() + RETRY_DEADLINE);
+                backoff.reset();
+                deadline = Instant::now() + RETRY_DEADLINE;
             }
             // Blocking commands wait for a leader in `wait`, which notices a client disconnect.
             let waits = hint.is_none() && left.iter().any(Command::may_block);
@@ -111,8 +113,7 @@ impl Router {
                 return replies;
             }
             if hint.is_none() {
-                tokio::time::sleep(pause).await;
-                pause = (pause * 2).min(RETRY_PAUSE_MAX);
+                tokio::time::sleep(backoff.next_pause()).await;
             } else if std::mem::replace(&mut redirected, true) {
                 // The first hint is followed at once. Stale hints must not bounce a command between
                 // two nodes at full speed.

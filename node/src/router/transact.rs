@@ -8,6 +8,7 @@ use crate::router::split::place;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Deadline, Door, SessionView};
 use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::{Outcome, decode_outcomes};
 use flotilla_group::messages::transaction::{Ask, AskRequest, Transaction, Watch, watched};
 use flotilla_net::transport::{Class, RpcError, kinds};
@@ -96,7 +97,7 @@ impl Router {
     ) -> Reply {
         let deadline = Instant::now() + RETRY_DEADLINE;
         let reply_deadline = self.deadline();
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut hint: Option<String> = None;
         let mut redirected = false;
         loop {
@@ -130,9 +131,10 @@ impl Router {
             if hint.is_some() && !std::mem::replace(&mut redirected, true) {
                 continue;
             }
-            tokio::time::sleep(if hint.is_some() { RETRY_PAUSE_MIN } else { pause }).await;
-            if hint.is_none() {
-                pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            if hint.is_some() {
+                tokio::time::sleep(RETRY_PAUSE_MIN).await;
+            } else {
+                tokio::time::sleep(backoff.next_pause()).await;
                 hint = self.any_replica(session, group);
             }
         }

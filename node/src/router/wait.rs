@@ -13,6 +13,7 @@ use crate::router::split::group_of;
 use crate::router::{RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{Door, Patience, SessionView};
 use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
 use flotilla_eval::{Awaited, StreamWait};
 use flotilla_group::leader::blocking::{
     ROOM_BYTES_MAX, Told, WAIT_KEYS_MAX, WAIT_MAX, WAITERS_MAX, Wait, WaitRequest,
@@ -57,7 +58,7 @@ struct Waiting {
     /// A poll was accepted before, so a full wait queue no longer fails the command.
     admitted: bool,
     hint: Option<String>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl Waiting {
@@ -82,9 +83,7 @@ impl Waiting {
         if self.hint.is_some() {
             return RETRY_PAUSE_MIN; // stale hints must not cause a busy loop between two nodes
         }
-        let pause = self.pause;
-        self.pause = (pause * 2).min(POLL_PAUSE_MAX);
-        pause
+        self.backoff.next_pause()
     }
 }
 
@@ -101,8 +100,8 @@ impl Router {
             Ok(awaited) => awaited,
             Err(reply) => return Some(reply),
         };
-        let (began, pause) = (Instant::now(), RETRY_PAUSE_MIN);
-        let mut waiting = Waiting { command, awaited, began, admitted: false, hint: None, pause };
+        let (began, backoff) = (Instant::now(), Backoff::new(RETRY_PAUSE_MIN, POLL_PAUSE_MAX));
+        let mut waiting = Waiting { command, awaited, began, admitted: false, hint: None, backoff };
         while let Some(left) = waiting.left() {
             if let Some(resolving) = StreamWait::resolving(&waiting.command) {
                 // The first attempt found no leader. This one is a read, so it can be abandoned.
@@ -133,11 +132,13 @@ impl Router {
                 Polled::Full(_) => POLL_PAUSE_MAX,
                 Polled::Elsewhere(leader) => waiting.pause(leader),
                 Polled::Nothing => {
-                    (waiting.admitted, waiting.pause) = (true, RETRY_PAUSE_MIN);
+                    waiting.admitted = true;
+                    waiting.backoff.reset();
                     continue;
                 }
                 Polled::Ready(key) => {
-                    (waiting.admitted, waiting.pause) = (true, RETRY_PAUSE_MIN);
+                    waiting.admitted = true;
+                    waiting.backoff.reset();
                     match self.try_key(session, &waiting.command, &key).await {
                         None => continue,
                         // Definitely not applied: poll the next leader.

@@ -9,6 +9,7 @@
 use crate::router::transact::no_map;
 use crate::router::{Places, RETRY_PAUSE_MIN, Target};
 use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::marks::{
     Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers,
 };
@@ -32,6 +33,8 @@ const WAITS_MAX: usize = 16_384;
 const POLLS_MAX: usize = 1_024;
 /// The pause between short polls, for a waiter that got no long-poll permit.
 const CROWDED_PAUSE: Duration = Duration::from_millis(100);
+/// The first pause after a failed poll of a syncer.
+const SYNCER_PAUSE_MIN: Duration = Duration::from_millis(4);
 /// The longest pause after a failure.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How long another process may take to answer.
@@ -115,7 +118,8 @@ impl Places {
     where
         F: Future<Output = Option<Answer<T>>>,
     {
-        let (mut hint, mut pause) = (None::<String>, RETRY_PAUSE_MIN);
+        let mut hint = None::<String>;
+        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         loop {
             let map = self.map().filter(|map| map.groups.iter().any(|it| it.id == group));
             let leader = self.leader(&*map.ok_or_else(dropped)?, group, hint.as_deref());
@@ -127,8 +131,7 @@ impl Places {
                 Some(Answer::NotLeader(leader)) => leader.node,
                 None => None,
             };
-            sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            sleep(backoff.next_pause()).await;
         }
     }
 
@@ -237,8 +240,15 @@ impl Places {
         let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
         let mut each: Vec<BoxStream<'static, (usize, Peers)>> = Vec::new();
         for (index, group) in groups.iter().copied().enumerate() {
-            let delivery =
-                Delivery { places: self.clone(), origin, group, mark: None, peers: None, turn: 0 };
+            let delivery = Delivery {
+                places: self.clone(),
+                origin,
+                group,
+                mark: None,
+                peers: None,
+                turn: 0,
+                backoff: Backoff::new(SYNCER_PAUSE_MIN, RETRY_PAUSE_MAX),
+            };
             let polls = stream::unfold(delivery, move |mut delivery| async move {
                 let peers = delivery.poll().await?;
                 Some(((index, peers), delivery))
@@ -301,6 +311,7 @@ struct Delivery {
     peers: Option<Peers>,
     /// Which of the group's learners to ask.
     turn: usize,
+    backoff: Backoff,
 }
 
 impl Delivery {
@@ -324,7 +335,7 @@ impl Delivery {
             Some(_) => {}
             None => {
                 self.turn += 1;
-                sleep(RETRY_PAUSE_MAX.min(RETRY_PAUSE_MIN * (1 << self.turn.min(8)))).await;
+                sleep(self.backoff.next_pause()).await;
             }
         }
         Some(self.peers.insert(peers).clone())

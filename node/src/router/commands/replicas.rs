@@ -2,6 +2,7 @@
 
 use crate::router::{Places, Router, Target};
 use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::encode_barriers_request;
 use flotilla_group::replica::transfer::decode_applied;
 use flotilla_net::transport::{Class, kinds};
@@ -124,7 +125,7 @@ impl Router {
     async fn next_count(&self, groups: &mut [Progress]) -> Option<usize> {
         let before = least(groups);
         groups.iter().map(|group| group.followers).min().filter(|most| *most > before)?;
-        let mut pause = POLL_PAUSE_MIN;
+        let mut backoff = Backoff::new(POLL_PAUSE_MIN, POLL_PAUSE_MAX);
         loop {
             let behind = groups.iter_mut().filter(|group| group.reached == before);
             let polls: Vec<_> = behind.map(|group| self.poll_replicas(group)).collect();
@@ -132,8 +133,7 @@ impl Router {
             if least(groups) > before {
                 return Some(least(groups));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(POLL_PAUSE_MAX);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 

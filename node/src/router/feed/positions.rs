@@ -4,6 +4,7 @@
 //! then moves to its end. So polls that overlap during a change of leader deliver nothing twice.
 
 use crate::router::RETRY_PAUSE_MIN;
+use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::feed::{FeedCursor, FeedPage, FeedRead};
 use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ struct Position {
     hint: Option<String>,
     /// The group is not polled before this time.
     paused_until: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
     heard: Instant,
 }
 
@@ -45,7 +46,7 @@ impl Positions {
                 cursor: FeedCursor { group, index, keys_ms: 0 },
                 hint: None,
                 paused_until: None,
-                pause: RETRY_PAUSE_MIN,
+                backoff: Backoff::new(RETRY_PAUSE_MIN, PAUSE_MAX),
                 heard: now,
             });
         }
@@ -111,7 +112,8 @@ impl Positions {
             }
         };
         (position.cursor.index, position.cursor.keys_ms) = (Some(page.index), page.keys_ms);
-        (position.pause, position.heard) = (RETRY_PAUSE_MIN, now);
+        position.backoff.reset();
+        position.heard = now;
         if !self.is_positioned {
             self.is_positioned = self.groups.values().all(|known| known.cursor.index.is_some());
         }
@@ -130,8 +132,7 @@ impl Positions {
 
 impl Position {
     fn back_off(&mut self, hint: Option<String>, now: Instant) {
-        (self.hint, self.paused_until) = (hint, Some(now + self.pause));
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        (self.hint, self.paused_until) = (hint, Some(now + self.backoff.next_pause()));
     }
 }
 
