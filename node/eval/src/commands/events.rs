@@ -1,11 +1,11 @@
-//! The events of each write command, with the names, classes and order of Redis.
+//! Publishes the [`Events`] of a command's table row, with the names, classes and order of Redis.
 
 use crate::commands::shared::args::{Outcome, is};
 use crate::commands::streams::rows;
 use crate::notify::{Class, KeyState, expired};
 use crate::txn::Txn;
 use bytes::Bytes;
-use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::command::{Command, Events, Family, Id, events_of};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::TransferStep;
 use std::collections::BTreeMap;
@@ -47,18 +47,18 @@ fn probe(txn: &Txn<'_>, command: &Command) -> io::Result<Vec<Option<Bytes>>> {
         // Counted from the end, so that options need no parsing.
         args[first..].iter().rev().step_by(step).map(|name| txn.field(&key, name)).collect()
     };
-    match command.spec.id {
-        Id::SetBit | Id::BitField => Ok(vec![txn.load(&args[1])?.string_or_summary()]),
-        Id::Zadd | Id::ZincrBy => members(&args[1], 3, 2),
-        Id::GeoAdd => members(&args[1], 4, 3),
-        Id::Smove => members(&args[2], 3, 1),
-        Id::HgetEx | Id::HsetEx => {
-            let (key, step) = (txn.load(&args[1])?, 1 + usize::from(command.spec.id == Id::HsetEx));
+    match events_of(command.spec.id) {
+        Events::Bits => Ok(vec![txn.load(&args[1])?.string_or_summary()]),
+        Events::Scores if command.spec.family == Family::Geo => members(&args[1], 4, 3),
+        Events::Scores => members(&args[1], 3, 2),
+        Events::SetMove => members(&args[2], 3, 1),
+        events @ (Events::FieldGetEx | Events::FieldSetEx) => {
+            let (key, step) = (txn.load(&args[1])?, 1 + usize::from(events == Events::FieldSetEx));
             let names = args.iter().skip(2 + field_options(args).len() + 2).step_by(step);
             // Only their presence matters, and values can be large.
             names.map(|name| Ok(txn.field(&key, name)?.map(|_| Bytes::new()))).collect()
         }
-        Id::XreadGroup | Id::Xclaim | Id::XautoClaim => {
+        Events::NewConsumer => {
             let at = match command.spec.id {
                 Id::XreadGroup => {
                     args.iter().position(|arg| is(arg, "GROUP")).map_or(0, |at| at + 1)
@@ -78,6 +78,24 @@ fn field_options(args: &[Bytes]) -> &[Bytes] {
     args[2..].split(|arg| is(arg, "FIELDS")).next().unwrap_or_default()
 }
 
+fn class_of(family: Family) -> Class {
+    match family {
+        Family::String | Family::Bitmap | Family::HyperLogLog => Class::STRING,
+        Family::Hash => Class::HASH,
+        Family::List => Class::LIST,
+        Family::Set => Class::SET,
+        Family::SortedSet | Family::Geo => Class::ZSET,
+        Family::Stream => Class::STREAM,
+        Family::Keyspace
+        | Family::Transaction
+        | Family::Connection
+        | Family::Server
+        | Family::PubSub
+        | Family::Scripting
+        | Family::Search => Class::GENERIC,
+    }
+}
+
 /// An executed command. Keys are addressed by their position among its keys.
 struct Report<'r, 't> {
     txn: &'r mut Txn<'t>,
@@ -94,172 +112,124 @@ struct Report<'r, 't> {
 impl Report<'_, '_> {
     fn all(&mut self, reply: &Reply) {
         let counted = matches!(reply, Reply::Int(1..));
-        match self.command.spec.id {
-            // Redis reports these also if they had nothing to do.
-            Id::Ltrim if self.existed(0) => self.removed(0, Class::LIST, "ltrim"),
-            Id::Append => self.written(0, Class::STRING, "append"),
-            Id::PfMerge => self.written(0, Class::STRING, "pfadd"),
-            Id::Lmove | Id::BlMove | Id::RpopLpush | Id::BrpopLpush if self.existed(0) => {
-                self.list_move();
-            }
-            Id::Xgroup => self.consumer_group(counted),
+        let (class, last) = (class_of(self.command.spec.family), self.keys.len().saturating_sub(1));
+        match events_of(self.command.spec.id) {
+            Events::Silent => {}
+            // Redis reports these even if they had nothing to do.
+            Events::ListTrim | Events::ListMove if !self.existed(0) => {}
+            Events::ListTrim => self.removed(0, class, "ltrim"),
+            Events::ListMove => self.list_move(),
+            Events::WrittenAlways(event) => self.written(0, class, event),
+            Events::ConsumerGroup => self.consumer_group(counted),
+
             _ if !self.wrote => {}
-            // A synced group writes these also if they change nothing.
-            Id::PfAdd | Id::Sadd | Id::HsetNx if !counted => {}
-            Id::SetBit | Id::BitField | Id::Zadd | Id::ZincrBy | Id::GeoAdd if !self.changed() => {}
-            _ => {
-                self.strings();
-                self.any_type();
-                self.collections(reply);
-                self.field_expiry(reply);
-                self.streams(counted);
-            }
-        }
-    }
+            // A synced group may write these even if they change nothing.
+            Events::WrittenIfCounted(_) | Events::ChangedIfCounted(_) if !counted => {}
+            Events::Bits | Events::Scores if !self.changed() => {}
 
-    fn strings(&mut self) {
-        let class = Class::STRING;
-        match self.command.spec.id {
-            Id::Set | Id::SetEx | Id::PsetEx | Id::SetNx | Id::GetSet | Id::Cas => self.set(),
-            Id::Mset | Id::MsetNx => {
-                (0..self.keys.len()).for_each(|at| self.written(at, class, "set"))
+            Events::Changed(event) | Events::ChangedIfCounted(event) => self.event(0, class, event),
+            Events::Written(event) | Events::WrittenIfCounted(event) => {
+                self.written(0, class, event)
             }
-            Id::Incr | Id::Decr | Id::IncrBy | Id::DecrBy => self.written(0, class, "incrby"),
-            Id::IncrByFloat | Id::SetRange => self.written(0, class, self.command.spec.name),
-            Id::SetBit | Id::BitField => self.written(0, class, "setbit"),
-            Id::BitOp => self.stored(0, class, "set"),
-            Id::PfAdd => self.written(0, class, "pfadd"),
-            _ => {}
-        }
-    }
-
-    fn any_type(&mut self) {
-        let class = Class::GENERIC;
-        let transfer = self.txn.policy.events.transfer;
-        match self.command.spec.id {
-            Id::Del if transfer == Some(TransferStep::MoveFrom) => {
-                self.event(0, class, "move_from")
-            }
-            Id::Restore if transfer == Some(TransferStep::MoveTo) => self.replaced(0, "move_to"),
-            Id::Restore if transfer == Some(TransferStep::CopyTo) => self.replaced(0, "copy_to"),
-            Id::Del | Id::Unlink | Id::GetDel | Id::Cad | Id::DelIfEq | Id::DelEx => {
-                (0..self.keys.len()).for_each(|at| self.deleted(at));
-            }
-            Id::Expire | Id::Pexpire | Id::ExpireAt | Id::PexpireAt | Id::Persist | Id::GetEx => {
-                match self.after[self.keys[0]] {
-                    KeyState { ty: None, .. } => self.deleted(0),
-                    KeyState { deadline: None, .. } => self.event(0, class, "persist"),
-                    _ => self.event(0, class, "expire"),
-                }
-            }
-            Id::Rename | Id::RenameNx => {
-                self.event(1, Class::NEW, "new");
-                self.event(0, class, "rename_from");
-                self.event(1, class, "rename_to");
-            }
-            Id::Copy => self.replaced(1, "copy_to"),
-            Id::Restore | Id::RestoreAsking => self.replaced(0, "restore"),
-            Id::Sort => self.stored(self.keys.len() - 1, Class::LIST, "sortstore"),
-            _ => {}
-        }
-    }
-
-    fn collections(&mut self, reply: &Reply) {
-        let (name, last) = (self.command.spec.name, self.keys.len().saturating_sub(1));
-        match self.command.spec.id {
-            Id::Hset | Id::HsetNx | Id::HmSet => self.written(0, Class::HASH, "hset"),
-            Id::HincrBy | Id::HincrByFloat => self.written(0, Class::HASH, name),
-            Id::Hdel => self.removed(0, Class::HASH, name),
-
-            Id::Lpush | Id::LpushX => self.written(0, Class::LIST, "lpush"),
-            Id::Rpush | Id::RpushX => self.written(0, Class::LIST, "rpush"),
-            Id::Lset | Id::Linsert => self.written(0, Class::LIST, name),
-            Id::Lrem => self.removed(0, Class::LIST, name),
-            Id::Lpop | Id::BlPop => self.popped(Class::LIST, "lpop"),
-            Id::Rpop | Id::BrPop => self.popped(Class::LIST, "rpop"),
-            Id::Lmpop | Id::BlmPop if self.word_is(0, "LEFT") => self.popped(Class::LIST, "lpop"),
-            Id::Lmpop | Id::BlmPop => self.popped(Class::LIST, "rpop"),
-
-            Id::Sadd => self.written(0, Class::SET, name),
-            Id::Srem | Id::Spop => self.removed(0, Class::SET, name),
-            Id::Smove if self.keys[0] != self.keys[1] => {
-                self.removed(0, Class::SET, "srem");
-                if self.changed() {
-                    self.written(1, Class::SET, "sadd");
-                }
-            }
-            Id::SinterStore | Id::SunionStore | Id::SdiffStore => self.stored(0, Class::SET, name),
-
-            Id::Zadd | Id::ZincrBy | Id::GeoAdd => {
-                let increments = !matches!(reply, Reply::Int(_));
-                self.written(0, Class::ZSET, if increments { "zincr" } else { "zadd" });
-            }
-            Id::Zrem | Id::ZremRangeByRank | Id::ZremRangeByScore | Id::ZremRangeByLex => {
-                self.removed(0, Class::ZSET, name);
-            }
-            Id::ZpopMin | Id::BzPopMin => self.popped(Class::ZSET, "zpopmin"),
-            Id::ZpopMax | Id::BzPopMax => self.popped(Class::ZSET, "zpopmax"),
-            Id::Zmpop | Id::BzmPop if self.word_is(0, "MIN") => self.popped(Class::ZSET, "zpopmin"),
-            Id::Zmpop | Id::BzmPop => self.popped(Class::ZSET, "zpopmax"),
-            Id::ZunionStore
-            | Id::ZinterStore
-            | Id::ZdiffStore
-            | Id::ZrangeStore
-            | Id::GeoSearchStore => self.stored(0, Class::ZSET, name),
-            Id::GeoRadius | Id::GeoRadiusByMember => {
-                self.stored(last, Class::ZSET, "georadiusstore")
-            }
-            _ => {}
-        }
-    }
-
-    fn field_expiry(&mut self, reply: &Reply) {
-        let (class, id) = (Class::HASH, self.command.spec.id);
-        match id {
-            Id::Hexpire | Id::HpExpire | Id::HexpireAt | Id::HpExpireAt => match reply {
+            Events::Removed(event) => self.removed(0, class, event),
+            Events::Popped(event) => self.popped(class, event),
+            Events::Stored(event) => self.stored(0, class, event),
+            Events::Deleted => self.delete(),
+            Events::Expiry => self.expiry(),
+            Events::Rename => self.rename(),
+            Events::Copy => self.replaced(1, "copy_to"),
+            Events::Restore => self.restore(),
+            Events::Sort => self.stored(last, Class::LIST, "sortstore"),
+            Events::StringSet => self.set(),
+            Events::StringSetEach => (0..=last).for_each(|at| self.written(at, class, "set")),
+            Events::Bits => self.written(0, class, "setbit"),
+            Events::FieldExpiry => match reply {
                 Reply::Array(all) if all.contains(&Reply::Int(2)) => self.removed(0, class, "hdel"),
                 _ => self.event(0, class, "hexpire"),
             },
-            Id::Hpersist => self.event(0, class, "hpersist"),
-            Id::HgetDel => self.removed(0, class, "hdel"),
-            Id::HgetEx | Id::HsetEx => {
-                let options = field_options(&self.command.args);
-                let has = |word: &str| options.iter().any(|option| is(option, word));
-                if id == Id::HsetEx {
-                    self.written(0, class, "hset");
-                }
-                if self.probed.1.iter().all(Option::is_none) {
-                    self.removed(0, class, "hdel");
-                } else if has("PERSIST") {
-                    self.event(0, class, "hpersist");
-                } else if ["EX", "PX", "EXAT", "PXAT"].into_iter().any(has) {
-                    self.event(0, class, "hexpire");
-                }
+            Events::FieldGetEx => self.field_expiry_option(),
+            Events::FieldSetEx => {
+                self.written(0, class, "hset");
+                self.field_expiry_option();
             }
-            _ => {}
+            Events::ListMultiPop if self.word_is(0, "LEFT") => self.popped(class, "lpop"),
+            Events::ListMultiPop => self.popped(class, "rpop"),
+            Events::SetMove => self.set_move(),
+            Events::Scores if matches!(reply, Reply::Int(_)) => self.written(0, class, "zadd"),
+            Events::Scores => self.written(0, class, "zincr"),
+            Events::ScoreMultiPop if self.word_is(0, "MIN") => self.popped(class, "zpopmin"),
+            Events::ScoreMultiPop => self.popped(class, "zpopmax"),
+            Events::GeoRadius => self.stored(last, class, "georadiusstore"),
+            Events::StreamAdd => self.stream_add(),
+            Events::NewConsumer => self.new_consumers(),
         }
     }
 
-    fn streams(&mut self, counted: bool) {
-        let (class, name) = (Class::STREAM, self.command.spec.name);
-        match self.command.spec.id {
-            Id::Xadd => {
-                let before = self.before[self.keys[0]].count;
-                self.written(0, class, name);
-                if before.zip(self.after[self.keys[0]].count).is_some_and(|(old, new)| new <= old) {
-                    self.event(0, class, "xtrim");
-                }
+    fn delete(&mut self) {
+        match (self.command.spec.id, self.txn.policy.events.transfer) {
+            (Id::Del, Some(TransferStep::MoveFrom)) => self.event(0, Class::GENERIC, "move_from"),
+            _ => (0..self.keys.len()).for_each(|at| self.deleted(at)),
+        }
+    }
+
+    fn restore(&mut self) {
+        let event = match (self.command.spec.id, self.txn.policy.events.transfer) {
+            (Id::Restore, Some(TransferStep::MoveTo)) => "move_to",
+            (Id::Restore, Some(TransferStep::CopyTo)) => "copy_to",
+            _ => "restore",
+        };
+        self.replaced(0, event);
+    }
+
+    fn expiry(&mut self) {
+        match self.after[self.keys[0]] {
+            KeyState { ty: None, .. } => self.deleted(0),
+            KeyState { deadline: None, .. } => self.event(0, Class::GENERIC, "persist"),
+            _ => self.event(0, Class::GENERIC, "expire"),
+        }
+    }
+
+    fn rename(&mut self) {
+        self.event(1, Class::NEW, "new");
+        self.event(0, Class::GENERIC, "rename_from");
+        self.event(1, Class::GENERIC, "rename_to");
+    }
+
+    fn field_expiry_option(&mut self) {
+        let options = field_options(&self.command.args);
+        let has = |word: &str| options.iter().any(|option| is(option, word));
+        if self.probed.1.iter().all(Option::is_none) {
+            self.removed(0, Class::HASH, "hdel");
+        } else if has("PERSIST") {
+            self.event(0, Class::HASH, "hpersist");
+        } else if ["EX", "PX", "EXAT", "PXAT"].into_iter().any(has) {
+            self.event(0, Class::HASH, "hexpire");
+        }
+    }
+
+    fn set_move(&mut self) {
+        if self.keys[0] == self.keys[1] {
+            return;
+        }
+        self.removed(0, Class::SET, "srem");
+        if self.changed() {
+            self.written(1, Class::SET, "sadd");
+        }
+    }
+
+    fn stream_add(&mut self) {
+        let before = self.before[self.keys[0]].count;
+        self.written(0, Class::STREAM, "xadd");
+        if before.zip(self.after[self.keys[0]].count).is_some_and(|(old, new)| new <= old) {
+            self.event(0, Class::STREAM, "xtrim");
+        }
+    }
+
+    fn new_consumers(&mut self) {
+        for at in 0..self.probed.0.len() {
+            if self.probed.0[at].is_none() && self.probed.1[at].is_some() {
+                self.event(at, Class::STREAM, "xgroup-createconsumer");
             }
-            Id::Xtrim | Id::Xdel if counted => self.event(0, class, name),
-            Id::XsetId => self.event(0, class, name),
-            Id::XreadGroup | Id::Xclaim | Id::XautoClaim => {
-                for at in 0..self.probed.0.len() {
-                    if self.probed.0[at].is_none() && self.probed.1[at].is_some() {
-                        self.event(at, class, "xgroup-createconsumer");
-                    }
-                }
-            }
-            _ => {}
         }
     }
 

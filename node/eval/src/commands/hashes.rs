@@ -6,12 +6,10 @@ mod expiry_args;
 use super::shared::args::{Outcome, Stop, integer};
 use super::shared::collection::{self, Budget};
 use crate::commands::keys::element_scan;
-use crate::commands::shared::args::no_handler;
 use crate::commands::shared::randfield;
 use crate::commands::strings::floats;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
-use expiry_args::Form;
 use flotilla_base::integer::{format_integer, parse_integer};
 use flotilla_model::Type;
 use flotilla_protocol::command::{Command, Id};
@@ -37,19 +35,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Id::HrandField => randfield::rand_elements(txn, args, Type::Hash),
         Id::Hscan => element_scan::element_scan(txn, args, Type::Hash),
         Id::HincrByFloat => floats::hincrbyfloat(txn, args),
-        Id::Hexpire => expiry::expire(txn, args, Form::SECONDS, name),
-        Id::HpExpire => expiry::expire(txn, args, Form::MILLISECONDS, name),
-        Id::HexpireAt => expiry::expire(txn, args, Form::UNIX_SECONDS, name),
-        Id::HpExpireAt => expiry::expire(txn, args, Form::UNIX_MILLISECONDS, name),
-        Id::Httl => expiry::ttl(txn, args, Form::SECONDS),
-        Id::HpTtl => expiry::ttl(txn, args, Form::MILLISECONDS),
-        Id::HexpireTime => expiry::ttl(txn, args, Form::UNIX_SECONDS),
-        Id::HpExpireTime => expiry::ttl(txn, args, Form::UNIX_MILLISECONDS),
-        Id::Hpersist => expiry::persist(txn, args),
-        Id::HgetEx => expiry::hgetex(txn, args),
-        Id::HsetEx => expiry::hsetex(txn, args),
-        Id::HgetDel => expiry::hgetdel(txn, args),
-        _ => Err(no_handler(command)),
+        _ => expiry::dispatch(txn, command),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Keyspace notifications: messages that a leader adds to the entry of the change that they report.
 //!
-//! Handlers know nothing of them. The events of a command follow from its name, its reply, and its
-//! keys before and after (`commands::events`); those of merged effects from the keys alone (`merged`).
-//! Invariants:
+//! Handlers know nothing of them. The events of a command follow from its table row, its reply, and
+//! its keys before and after (`commands::events`); those of merged effects from the keys alone
+//! (`merged`). Invariants:
 //! * While notifications are off, a write pays for one test of [`Policy::events`].
 //! * An event is part of the overlay, so it is dropped with the write that it reports.
 //! * Each expiry is reported once, and before the next write to its key (`expired`).

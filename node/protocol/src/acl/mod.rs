@@ -23,9 +23,10 @@ mod selector;
 mod tests;
 mod user;
 
+pub use crate::command::KeyAccess;
 pub use catalog::{CATEGORIES, commands_in};
 pub use denied::Denied;
-pub use key_access::{KeyAccess, key_accesses};
+pub use key_access::key_accesses;
 pub use password::PasswordHash;
 pub use rights::{Rights, namespace_named};
 pub use rule_error::RuleError;

@@ -3,9 +3,9 @@
 //! Wire format: no bytes for unrestricted rights. Otherwise a version byte, the number of rules,
 //! and each rule as length-prefixed text.
 
+use super::KeyAccess;
 use super::catalog::entry_of;
 use super::denied::Denied;
-use super::key_access::KeyAccess;
 use super::rule_error::{Fault, has_separator, push_within};
 use super::selector::Selector;
 use crate::command::{Command, Flags, glob_matches};
@@ -81,7 +81,7 @@ impl Rights {
     /// Checks that `command` may read a key that its key specification does not show.
     pub fn check_read(&self, command: &Command, key: &Bytes) -> Result<(), Denied> {
         let allows = |selector: &Selector| {
-            selector.check_name(command).is_ok() && selector.allows_key(key, KeyAccess::READ)
+            selector.check_name(command).is_ok() && selector.allows_key(key, KeyAccess::READS)
         };
         if self.selectors.iter().any(allows) { Ok(()) } else { Err(Denied::Key(key.clone())) }
     }

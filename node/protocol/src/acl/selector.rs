@@ -1,8 +1,9 @@
 //! A selector: a set of commands, with the keys and channels that they may use.
 
+use super::KeyAccess;
 use super::catalog::{self, Entry};
 use super::denied::Denied;
-use super::key_access::{KeyAccess, key_accesses, sort_pattern};
+use super::key_access::{key_accesses, sort_pattern};
 use super::rule_error::{Fault, has_separator, push_within};
 use crate::command::glob_covers;
 use crate::command::{Command, Id, glob_matches, is_container, lookup, refusal_of};

@@ -7,9 +7,12 @@
 //!
 //! Commands are not executed here: the connection answers some (`server`), and groups the rest.
 
+mod access;
+mod events;
 mod glob;
 mod keys;
 mod markdown;
+mod origin;
 mod parse;
 mod refused;
 mod spec;
@@ -18,12 +21,17 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use access::KeyAccess;
+pub use events::Events;
 pub use glob::{glob_covers, glob_matches, glob_prefix};
 pub use markdown::markdown;
+pub use origin::BEYOND_REDIS;
 pub use parse::{Command, CommandError};
-pub use refused::{BEYOND_REDIS, REDIS_COUNTED, REFUSED, Refused, refusal_of};
+pub use refused::{REDIS_COUNTED, REFUSED, Refused, refusal_of};
 pub use spec::{Family, Flags, KeySpec, Place, Spec, Split};
+pub(crate) use subcommands::SUBCOMMAND_DETAILS;
 pub use subcommands::{
     SUBCOMMANDS, Subcommand, is_container, named_subcommand, subcommand, subcommands_of,
 };
-pub use table::{Id, TABLE, lookup};
+pub(crate) use table::ROWS;
+pub use table::{Id, TABLE, events_of, lookup};

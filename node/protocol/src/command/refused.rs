@@ -1,4 +1,4 @@
-//! The Redis 7.0 commands that Flotilla lacks, and the commands that it adds.
+//! The Redis 7.0 commands that Flotilla lacks.
 //!
 //! The documentation counts supported commands from these lists, and the error reply to an
 //! unsupported command takes its reason from them. A test checks against a running Redis that they
@@ -52,46 +52,6 @@ refused! {
         "pfdebug" "pfselftest";
 }
 
-/// What the table has beyond Redis 7.0.
-pub const BEYOND_REDIS: &[&str] = &[
-    "cad",
-    "cas",
-    "client|no-touch",
-    "client|setinfo",
-    "cluster|myshardid",
-    "delex",
-    "delifeq",
-    "flotilla",
-    "flotilla|after",
-    "flotilla|backup",
-    "flotilla|clean",
-    "flotilla|conflicts",
-    "flotilla|help",
-    "flotilla|range",
-    "flotilla|restore",
-    "flotilla|token",
-    "ft._list",
-    "ft.create",
-    "ft.dropindex",
-    "ft.info",
-    "ft.search",
-    "hexpire",
-    "hexpireat",
-    "hexpiretime",
-    "hgetdel",
-    "hgetex",
-    "hpersist",
-    "hpexpire",
-    "hpexpireat",
-    "hpexpiretime",
-    "hpttl",
-    "hsetex",
-    "httl",
-    "txn",
-    "waitaof",
-    "waitdc",
-];
-
 /// Why a command of Redis is not there, if it is one of those refused.
 pub fn refusal_of(name: &[u8]) -> Option<&'static Refused> {
     REFUSED.iter().find(|refused| {
@@ -102,7 +62,7 @@ pub fn refusal_of(name: &[u8]) -> Option<&'static Refused> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{SUBCOMMANDS, TABLE};
+    use crate::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
     use std::collections::BTreeSet;
 
     #[test]

@@ -312,7 +312,7 @@ impl KeySpec {
     }
 
     /// Whether the command takes any keys.
-    pub fn has_keys(self) -> bool {
+    pub const fn has_keys(self) -> bool {
         self.first > 0 || self.counted > 0 || self.options.is_some()
     }
 

@@ -1,6 +1,8 @@
 //! The table of subcommands. Any subcommand that is not listed is rejected by name, and the
 //! documentation, COMMAND and HELP are all derived from these rows. Arity and flags match Redis.
 
+use super::access::KeyAccess;
+use super::origin::Origin;
 use super::parse::CommandError;
 use super::spec::{Flags, KeySpec, Spec, arity_fits};
 use super::table::{Id, TABLE};
@@ -62,6 +64,15 @@ impl Subcommand {
     }
 }
 
+/// The optional fields of a subcommand's row. Each overrides that field of the container's row.
+pub(crate) struct Details {
+    pub(super) origin: Option<Origin>,
+    pub(crate) access: Option<KeyAccess>,
+    pub(super) between_clusters: Option<&'static str>,
+}
+
+const INHERITED: Details = Details { origin: None, access: None, between_clusters: None };
+
 const ANY_TIME: Flags = Flags::LOADING.and(Flags::STALE);
 const SESSION: Flags = ANY_TIME.and(Flags::NOSCRIPT);
 const ADMIN: Flags = SESSION.and(Flags::ADMIN);
@@ -71,10 +82,16 @@ const CHANNELS: Flags = ANY_TIME.and(Flags::PUBSUB);
 const KILLS: Flags = Flags::NOSCRIPT.and(Flags::ALLOW_BUSY);
 const UNLOADS: Flags = Flags::NOSCRIPT.and(Flags::WRITE);
 const LOADS: Flags = UNLOADS.and(Flags::DENYOOM);
+const TOKEN: &str = "a token is valid in every linked cluster";
 const LIST_NAMES: &str = "Lists the subcommands.";
 
 macro_rules! subcommands {
-    ($($container:ident $full_name:literal $arity:literal $flags:expr, $summary:expr;)*) => {
+    ($($container:ident $full_name:literal $arity:literal $flags:expr, $summary:expr
+       $(, $field:ident: $value:expr)*;)*) => {
+        /// The optional fields, in the order of [`SUBCOMMANDS`].
+        pub(crate) static SUBCOMMAND_DETAILS: &[Details] =
+            &[$(Details { $($field: Some($value),)* ..INHERITED },)*];
+
         /// All supported subcommands.
         pub const SUBCOMMANDS: &[Subcommand] = &[$(Subcommand {
             container: Id::$container,
@@ -108,10 +125,13 @@ subcommands! {
 
     Xgroup "xgroup|create" -5 Flags::WRITE.and(Flags::DENYOOM), "key group id [MKSTREAM] [ENTRIESREAD n]: creates a consumer group that reads after an ID, or after the last one if that is $.";
     Xgroup "xgroup|createconsumer" 5 Flags::WRITE.and(Flags::DENYOOM), "key group consumer: creates a consumer.";
-    Xgroup "xgroup|delconsumer" 5 Flags::WRITE, "key group consumer: removes a consumer and its pending entries.";
-    Xgroup "xgroup|destroy" 4 Flags::WRITE, "key group: removes a consumer group.";
+    Xgroup "xgroup|delconsumer" 5 Flags::WRITE, "key group consumer: removes a consumer and its pending entries.",
+        access: KeyAccess::REMOVES;
+    Xgroup "xgroup|destroy" 4 Flags::WRITE, "key group: removes a consumer group.",
+        access: KeyAccess::REMOVES;
     Xgroup "xgroup|help" 2 ANY_TIME, LIST_NAMES;
-    Xgroup "xgroup|setid" -5 Flags::WRITE, "key group id [ENTRIESREAD n]: sets a group's last delivered ID.";
+    Xgroup "xgroup|setid" -5 Flags::WRITE, "key group id [ENTRIESREAD n]: sets a group's last delivered ID.",
+        access: KeyAccess::UPDATES;
 
     Xinfo "xinfo|consumers" 4 Flags::READONLY, "key group: the consumers of a group.";
     Xinfo "xinfo|groups" 3 Flags::READONLY, "key: the consumer groups of a stream.";
@@ -127,11 +147,13 @@ subcommands! {
     Client "client|kill" -3 ADMIN, "Closes connections of this node, by ID, TYPE, USER, ADDR, LADDR, MAXAGE and SKIPME.";
     Client "client|list" -2 ADMIN, "A line for each connection of this node, by TYPE or by ID.";
     Client "client|no-evict" 3 ADMIN, "ON or OFF: no connection is ever evicted, so there is nothing to change.";
-    Client "client|no-touch" 3 SESSION, "ON or OFF: no access times are kept, so only the flag in CLIENT LIST changes.";
+    Client "client|no-touch" 3 SESSION, "ON or OFF: no access times are kept, so only the flag in CLIENT LIST changes.",
+        origin: Origin::Redis(7, 2);
     Client "client|pause" -3 ADMIN, "Holds back ALL commands, or each WRITE, of this node's clients for so many milliseconds.";
     Client "client|unpause" 2 ADMIN, "Ends CLIENT PAUSE.";
     Client "client|reply" 3 SESSION, "ON, OFF or SKIP: which replies are sent.";
-    Client "client|setinfo" 4 SESSION, "LIB-NAME or LIB-VER: what CLIENT LIST says of the client's library.";
+    Client "client|setinfo" 4 SESSION, "LIB-NAME or LIB-VER: what CLIENT LIST says of the client's library.",
+        origin: Origin::Redis(7, 2);
     Client "client|setname" 3 SESSION, "Names the connection, for CLIENT LIST.";
     Client "client|tracking" -3 SESSION, "ON or OFF: invalidations for client-side caching, with REDIRECT, BCAST, PREFIX, OPTIN, OPTOUT and NOLOOP.";
     Client "client|trackinginfo" 2 SESSION, "The connection's tracking options.";
@@ -194,19 +216,24 @@ subcommands! {
     Function "function|restore" -3 LOADS, "Stores the libraries of a payload, with APPEND, REPLACE or FLUSH.";
     Function "function|stats" 2 KILLS, "The numbers of libraries and functions.";
 
-    Flotilla "flotilla|after" 4 Flags::NOSCRIPT, "token timeout: waits until this cluster has the writes of a token.";
+    Flotilla "flotilla|after" 4 Flags::NOSCRIPT, "token timeout: waits until this cluster has the writes of a token.",
+        between_clusters: TOKEN;
     Flotilla "flotilla|backup" -3 ADMIN, "A request of `flotilla backup` to a standalone node. Needs the right to read all keys.";
-    Flotilla "flotilla|clean" -3 Flags::WRITE.and(Flags::NOSCRIPT), "PREFIX prefix or ALLKEYS, then [FROM name] [TO name] [TIME start end [FIELD n] [SEPARATOR c]] [WRITTEN start end] [DRYRUN] [CURSOR cursor]: deletes the selected keys as DEL does, and counts them.";
-    Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.";
+    Flotilla "flotilla|clean" -3 Flags::WRITE.and(Flags::NOSCRIPT), "PREFIX prefix or ALLKEYS, then [FROM name] [TO name] [TIME start end [FIELD n] [SEPARATOR c]] [WRITTEN start end] [DRYRUN] [CURSOR cursor]: deletes the selected keys as DEL does, and counts them.",
+        between_clusters: "a DEL of each key";
+    Flotilla "flotilla|conflicts" -2 Flags::READONLY, "[KEY key] [COUNT n]: writes that lost against another cluster's, the newest first.",
+        between_clusters: "lists the writes that lost when this cluster merged; another cluster may know of others";
     Flotilla "flotilla|help" 2 ANY_TIME, LIST_NAMES;
     Flotilla "flotilla|range" -3 Flags::READONLY, "prefix [AFTER key] [FROM a] [TO b] [COUNT n] [TYPE type] [REV] [WITHVALUES]: a page of the keys under a prefix that fixes their slot, in key order.";
     Flotilla "flotilla|restore" -3 ADMIN.and(Flags::WRITE), "A request of `flotilla restore` to a standalone node. Needs the right to write all keys.";
-    Flotilla "flotilla|token" 2 Flags::NOSCRIPT, "A token for the connection's writes so far, for AFTER in another cluster.";
+    Flotilla "flotilla|token" 2 Flags::NOSCRIPT, "A token for the connection's writes so far, for AFTER in another cluster.",
+        between_clusters: TOKEN;
 
     Cluster "cluster|count-failure-reports" 3 TOPOLOGY, "1 if the placement driver considers the node dead, else 0.";
     Cluster "cluster|countkeysinslot" 3 Flags::STALE, "How many keys a slot has, whichever node serves it. Visits them all.";
     Cluster "cluster|getkeysinslot" 4 Flags::STALE, "So many keys of a slot, whichever node serves it.";
-    Cluster "cluster|myshardid" 2 Flags::STALE, "An id that a master shares with its replicas in CLUSTER NODES.";
+    Cluster "cluster|myshardid" 2 Flags::STALE, "An id that a master shares with its replicas in CLUSTER NODES.",
+        origin: Origin::Redis(7, 2);
     Cluster "cluster|replicas" 3 TOPOLOGY, "The lines of CLUSTER NODES for a master's replicas.";
     Cluster "cluster|slaves" 3 TOPOLOGY, "The old name of CLUSTER REPLICAS.";
     Cluster "cluster|help" 2 ANY_TIME, LIST_NAMES;

@@ -122,15 +122,47 @@ fn the_documentation_names_every_command() {
     let text = markdown();
     let subs = SUBCOMMANDS.iter().map(|sub| sub.full_name.replace('|', " "));
     for name in TABLE.iter().map(|spec| spec.name.to_owned()).chain(subs) {
-        let row = format!("| `{}` | ", name.to_ascii_uppercase());
-        assert_eq!(text.matches(&row).count(), 1, "{name}");
+        let name = name.to_ascii_uppercase();
+        match name.ends_with(" HELP") {
+            true => assert!(text.contains(&format!("`{name}`")), "{name}"),
+            false => assert_eq!(text.matches(&format!("| `{name}` | ")).count(), 1, "{name}"),
+        }
     }
-    let (table, refused) = text.split_once("\n\n").unwrap();
-    assert!(table.lines().all(|line| line.matches('|').count() == 5));
-    let (count, refused) = refused.split_once("\n\n").unwrap();
-    assert!(count.contains(" of the 366 commands and subcommands of Redis 7.0.15 "), "{count}");
-    assert!(refused.lines().all(|line| line.matches('|').count() == 4));
+    let (supported, refused) = text.split_once("## Refused commands").unwrap();
+    for (part, bars) in [(supported, 3), (refused, 4)] {
+        for row in part.lines().filter(|line| line.starts_with('|')) {
+            assert_eq!(row.matches('|').count(), bars, "{row}");
+        }
+    }
+    assert!(refused.contains(" of the 366 commands and subcommands of Redis 7.0.15 "), "{refused}");
     assert!(refused.contains(", `MODULE LOADEX`, "));
+}
+
+#[test]
+fn the_documentation_states_each_cross_cluster_rule_once() {
+    let text = markdown();
+    for spec in TABLE {
+        let note = spec.between_clusters;
+        let is_listed = !table::is_local_note(note) && spec.id != Id::Flotilla;
+        assert_eq!(
+            text.matches(&format!("`: {note}.\n")).count(),
+            usize::from(is_listed),
+            "{note}"
+        );
+    }
+    assert!(text.contains("\n* `FLOTILLA CLEAN`: a DEL of each key.\n"));
+    assert!(text.contains("\n* `HINCRBY`: as `INCR`.\n"));
+}
+
+#[test]
+fn additions_to_redis_are_collected_from_the_rows_and_sorted() {
+    assert!(BEYOND_REDIS.is_sorted());
+    for name in ["hgetdel", "client|setinfo", "flotilla", "flotilla|help"] {
+        assert!(BEYOND_REDIS.contains(&name), "{name}");
+    }
+    for name in ["", "hdel", "client", "client|id"] {
+        assert!(!BEYOND_REDIS.contains(&name), "{name}");
+    }
 }
 
 proptest! {

@@ -5,12 +5,13 @@
 
 use super::expiry_args::{Access, Form, access_options, expire_options, only_fields};
 use super::{load, load_to_write};
-use crate::commands::shared::args::{Outcome, Stop};
+use crate::commands::shared::args::{Outcome, Stop, no_handler};
 use crate::commands::shared::collection::{self, Budget};
 use crate::txn::field_expiry::{FieldExpiry, TimedField};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
+use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 
 /// The replies for one field.
@@ -19,6 +20,25 @@ const NO_EXPIRY: i64 = -1;
 const CONDITION_FAILED: i64 = 0;
 const CHANGED: i64 = 1;
 const REMOVED: i64 = 2;
+
+pub(super) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
+    let (args, name) = (&command.args[..], command.spec.name);
+    match command.spec.id {
+        Id::Hexpire => expire(txn, args, Form::SECONDS, name),
+        Id::HpExpire => expire(txn, args, Form::MILLISECONDS, name),
+        Id::HexpireAt => expire(txn, args, Form::UNIX_SECONDS, name),
+        Id::HpExpireAt => expire(txn, args, Form::UNIX_MILLISECONDS, name),
+        Id::Httl => ttl(txn, args, Form::SECONDS),
+        Id::HpTtl => ttl(txn, args, Form::MILLISECONDS),
+        Id::HexpireTime => ttl(txn, args, Form::UNIX_SECONDS),
+        Id::HpExpireTime => ttl(txn, args, Form::UNIX_MILLISECONDS),
+        Id::Hpersist => persist(txn, args),
+        Id::HgetEx => hgetex(txn, args),
+        Id::HsetEx => hsetex(txn, args),
+        Id::HgetDel => hgetdel(txn, args),
+        _ => Err(no_handler(command)),
+    }
+}
 
 /// A hash whose existing fields one command changes.
 struct Edit {
@@ -88,7 +108,7 @@ impl Edit {
 }
 
 /// HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT.
-pub(super) fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, command: &str) -> Outcome {
+fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, command: &str) -> Outcome {
     let edit = Edit::begin(txn, &args[1])?;
     let ms = form.parse(&args[2], txn.context.now_ms, command)?;
     let (condition, names) = expire_options(&args[3..])?;
@@ -101,7 +121,7 @@ pub(super) fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, command: &st
 }
 
 /// HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
-pub(super) fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
+fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
     let key = load(txn, &args[1])?;
     let now_ms = txn.context.now_ms;
     collection::array(only_fields(&args[2..])?.iter().map(|name| {
@@ -112,14 +132,14 @@ pub(super) fn ttl(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
     }))
 }
 
-pub(super) fn persist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn persist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let edit = Edit::begin(txn, &args[1])?;
     edit.each(txn, only_fields(&args[2..])?, &Reply::Int(NO_FIELD), |edit, txn, field| {
         edit.set_expiry(txn, field, FieldExpiry::Never).map(Reply::Int)
     })
 }
 
-pub(super) fn hgetdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn hgetdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let edit = Edit::begin(txn, &args[1])?;
     edit.each(txn, only_fields(&args[2..])?, &Reply::Null, |edit, txn, field| {
         edit.remove(txn, &field.name)?;
@@ -127,7 +147,7 @@ pub(super) fn hgetdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     })
 }
 
-pub(super) fn hgetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn hgetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let edit = Edit::begin(txn, &args[1])?;
     let options = access_options(Access::Get, &args[2..], txn.context.now_ms)?;
     edit.each(txn, options.fields, &Reply::Null, |edit, txn, field| {
@@ -139,7 +159,7 @@ pub(super) fn hgetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     })
 }
 
-pub(super) fn hsetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
+fn hsetex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let options = access_options(Access::Set, &args[2..], txn.context.now_ms)?;
     let mut key = load_to_write(txn, &args[1])?;
     let names = || options.fields.iter().step_by(2);
