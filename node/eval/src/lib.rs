@@ -15,6 +15,8 @@
 //! evaluated here, and counts and index rows are recomputed, since those are local to each cluster.
 //!
 //! Replies and errors match Redis 7.0, which a differential test checks.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 pub mod admission;
 pub mod colocation;

@@ -4,30 +4,31 @@ use bytes::Bytes;
 use flotilla_model::view::{Row, RowIter};
 use std::io;
 
-/// Largest value that a command may make, in bytes: an entry of the log takes it with its key.
+/// The largest value that a command may create, in bytes. It must fit a log entry with its key.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// Longest channel name: that of a keyspace notification on the longest key fits.
 pub const CHANNEL_BYTES_MAX: usize = 128 << 10;
 
-/// Largest write that one command may be, counted as the rows that it would make.
+/// The largest write of one command, measured as the rows that it would produce.
 pub const WRITE_BYTES_MAX: usize = 20 << 20;
 
-/// Strings of Redis may have so many bytes, and so a bit's place is in range; writing one there still
-/// has to fit [`VALUE_BYTES_MAX`].
+/// Redis' string size limit, which bounds valid bit offsets. A write at such an offset must still
+/// fit [`VALUE_BYTES_MAX`].
 pub(crate) const BIT_OFFSET_BYTES_MAX: u64 = 512 << 20;
 
-/// All that one command may write to the log, with what derives from its rows: a message to another replica takes an
-/// entry whole, and what no follower can be sent would stop its group.
+/// The most that one command may write to the log, including derived rows. An entry must fit one
+/// message between replicas: an entry that cannot be sent to followers would stall the group.
 pub const COMMAND_BYTES_MAX: usize = 62 << 20;
 
-/// What a leader deletes or collects by itself goes in steps that read and write so many bytes each, about.
+/// The approximate bytes read and written by one step of background expiry or garbage collection.
 pub const STEP_BYTES_MAX: usize = 1 << 20;
 
-/// What a row takes besides its key and value, about.
+/// The approximate size of a row apart from its key and value.
 pub(crate) const ROW_OVERHEAD_BYTES: usize = 48;
 
-/// Rows that a step may work on, no more than `most` and about [`STEP_BYTES_MAX`] of them, and the first that is left.
+/// Takes the rows for one step: up to `most` rows and about [`STEP_BYTES_MAX`] bytes. Also returns
+/// the key of the first remaining row.
 pub(crate) fn step(rows: RowIter<'_>, most: usize) -> io::Result<(Vec<Row>, Option<Bytes>)> {
     let (mut some, mut bytes) = (Vec::new(), 0);
     for row in rows {
@@ -41,11 +42,11 @@ pub(crate) fn step(rows: RowIter<'_>, most: usize) -> io::Result<(Vec<Row>, Opti
     Ok((some, None))
 }
 
-/// What one call did.
+/// The result of one step of active expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DueOutcome {
     /// Keys deleted; from `expire_fields`, fields.
     pub deleted: usize,
-    /// Whether more may have ended than the limit allowed to delete.
+    /// Whether the step reached its limit, so that more may have expired.
     pub more: bool,
 }

@@ -7,6 +7,8 @@
 //!   and a function's library is executed again for every call.
 //! * No Rust function calls code of the script, and no parser recurses without a small bound, so
 //!   Lua's own limit of 200 nested C calls bounds the native stack.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 mod digest;
 mod limits;

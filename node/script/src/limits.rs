@@ -24,17 +24,17 @@ pub(crate) const VALUE_WORK: usize = 64;
 /// Why a call was ended. Its effects must be discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stop {
-    /// It ran for too long.
+    /// The call ran for too long.
     Time = 1,
-    /// It allocated too much.
+    /// The call allocated too much.
     Memory,
-    /// Its calls were nested too deeply.
+    /// Function calls were nested too deeply.
     Recursion,
-    /// Its reply is too large.
+    /// The reply is too large.
     ReplySize,
-    /// Its reply is nested too deeply.
+    /// The reply is nested too deeply.
     ReplyDepth,
-    /// The host ended it, and knows why.
+    /// The host ended the call, and knows why.
     Host,
 }
 

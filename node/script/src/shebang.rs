@@ -12,9 +12,9 @@ const QUOTED_BYTES_MAX: usize = 128;
 pub struct ScriptFlags(pub u8);
 
 impl ScriptFlags {
-    /// It may not write.
+    /// The script may not write.
     pub const NO_WRITES: ScriptFlags = ScriptFlags(1);
-    /// It may not be called through the cluster port.
+    /// The script may not be called through the cluster port.
     pub const NO_CLUSTER: ScriptFlags = ScriptFlags(1 << 3);
 
     /// The position of a name is the number of its bit, which is stored with functions.

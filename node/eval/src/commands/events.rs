@@ -101,7 +101,7 @@ struct Report<'r, 't> {
     txn: &'r mut Txn<'t>,
     command: &'r Command,
     keys: Vec<&'r Bytes>,
-    /// Follows the events, so that a key that is named twice is created or deleted once.
+    /// Updated as events are published, so that a key named twice is created or deleted once.
     before: States<'r>,
     after: States<'r>,
     wrote: bool,
@@ -268,7 +268,7 @@ impl Report<'_, '_> {
         self.removed(0, Class::LIST, if from_left { "lpop" } else { "rpop" });
     }
 
-    /// Whether the argument that many places after the keys is this word.
+    /// Whether the argument at `offset` after the last key is `word`.
     fn word_is(&self, offset: usize, word: &str) -> bool {
         let args = &self.command.args;
         let last_key = self.command.spec.keys.positions(args).last().unwrap_or(0);
@@ -283,7 +283,7 @@ impl Report<'_, '_> {
         self.txn.notify(class, event, self.keys[at]);
     }
 
-    /// Reports `event` if the key has come to exist (`true`) or has ceased to.
+    /// Publishes `event` if the command created the key (`exists`), or else deleted it.
     fn became(&mut self, at: usize, exists: bool, class: Class, event: &'static str) {
         let (key, after) = (self.keys[at], self.after[self.keys[at]]);
         if after.exists() == exists && self.existed(at) != exists {
@@ -323,7 +323,7 @@ impl Report<'_, '_> {
         }
     }
 
-    /// A whole key that Redis counts as new, whatever had its name.
+    /// A write of a whole key, which Redis reports as new even if the key existed.
     fn replaced(&mut self, at: usize, event: &'static str) {
         if !self.after[self.keys[at]].exists() {
             return self.deleted(at);

@@ -47,7 +47,7 @@ pub(crate) fn load_to_write(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop
     collection::load_to_write(txn, name, Type::Hash)
 }
 
-/// HSET and HMSET, which differ in their answer.
+/// HSET and HMSET, which differ only in their reply.
 pub(crate) fn hset(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> Outcome {
     if !args.len().is_multiple_of(2) {
         return Err(Stop::arity(name));

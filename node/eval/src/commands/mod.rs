@@ -37,7 +37,8 @@ pub fn command(txn: &mut Txn<'_>, command: &Command) -> io::Result<Reply> {
     }
 }
 
-/// Why a command is refused for its own size, whatever is stored: to be asked before it is split by group.
+/// The error for a write whose arguments alone exceed the size limit. Call it before splitting the
+/// command by group.
 pub fn too_large(command: &Command) -> Option<Reply> {
     match check_size(command) {
         Err(Stop::Reply(reply)) if command.spec.is_write() => Some(reply),
@@ -108,7 +109,7 @@ fn with_indexes(txn: &mut Txn<'_>, outcome: Outcome) -> Outcome {
     within_limits(txn.update_indexes().map(|()| reply).map_err(Stop::Io))
 }
 
-/// An entry holds a command whole, and a key stands in every row of its elements.
+/// Checks that a write fits one log entry. The key is counted once for each element row.
 fn check_size(command: &Command) -> Result<(), Stop> {
     let args: usize = command.args.iter().map(|arg| arg.len()).sum();
     let key = match command.spec.family {

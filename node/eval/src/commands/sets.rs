@@ -126,7 +126,7 @@ pub(crate) fn srandmember(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     })
 }
 
-/// Sets by name. All are looked at, so that a wrong type is found wherever it is.
+/// Loads all named sets, so that a wrong type in any of them is reported.
 fn load_all(txn: &mut Txn<'_>, names: &[Bytes]) -> Result<Vec<Key>, Stop> {
     names.iter().map(|name| load(txn, name, Type::Set)).collect()
 }

@@ -1,9 +1,9 @@
 //! Keeps WATCH from seeing a write that changes nothing, where Redis does not count it either.
 //!
 //! Such a command still writes rows: SADD of an existing member needs a new timestamp, so that it
-//! wins against an older removal in another cluster. If one of its keys is watched, it runs with the
-//! watches muted, and what it can change is compared before and after. Consumer groups are not part
-//! of a stream's value for WATCH, as in Redis.
+//! wins against an older removal in another cluster. If one of its keys is watched, it runs with
+//! the watches muted, and what it can change is compared before and after. Consumer groups are not
+//! part of a stream's value for WATCH, as in Redis.
 
 use super::shared::args::Outcome;
 use crate::txn::Txn;

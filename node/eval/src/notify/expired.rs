@@ -1,10 +1,10 @@
 //! The event `expired`.
 //!
 //! An unsynced group reports a key when it deletes it. A synced group writes nothing when a key
-//! expires, so its leader walks the expiry index, and stores how far it has come in a *mark*: the
-//! first index row that is not reported. A write to a key that neither has reached reports the
-//! expiry itself, and leaves the key in a state that is not reported again. For strings that expire
-//! locally, the horizon serves as the mark.
+//! expires, so its leader walks the expiry index and stores a cursor: the first index row that is
+//! not reported yet. A write to a key that neither has reached reports the expiry itself, and
+//! leaves the key in a state that is not reported again. For strings that expire locally, the
+//! expiry horizon serves as the cursor.
 
 use super::Class;
 use crate::limits::{DueOutcome, step};
@@ -38,7 +38,7 @@ pub(crate) fn report_fields(txn: &mut Txn<'_>, key: &Bytes) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves the mark to the present, so that keys that expired earlier are not reported.
+/// Moves the cursor to the present, so that keys that expired earlier are not reported.
 pub(super) fn skip_past_expiries(txn: &mut Txn<'_>) {
     txn.put_row(MARK, keys::expiries_until(txn.context.now_ms).end, Parts::NONE);
 }

@@ -1,6 +1,6 @@
 //! The events of effects from other clusters. An effect does not say which command made it, so a
-//! key gets the plain events of its type, once for all the effects that are merged together. A write
-//! that loses its conflict gives none.
+//! key gets the plain events of its type, once for all the effects that are merged together. A
+//! write that loses its conflict gives none.
 
 use super::{Class, KeyState, expired};
 use crate::limits::WRITE_BYTES_MAX;

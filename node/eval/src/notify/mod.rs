@@ -45,14 +45,14 @@ impl Class {
     }
 }
 
-/// What events depend on of a key, before or after a write.
+/// The properties of a key that events depend on, before or after a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct KeyState {
     pub(crate) ty: Option<Type>,
     pub(crate) deadline: Option<u64>,
     /// The number of its elements, if that is known without counting.
     pub(crate) count: Option<u64>,
-    /// It has expired, and no event has said so yet.
+    /// The key has expired, and that has not been reported yet.
     pub(crate) expired: bool,
 }
 

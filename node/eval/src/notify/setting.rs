@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_shown_can_be_set_again(flags in 0u16..1 << 13, garbage: Vec<u8>) {
+        fn formatted_flags_can_be_set_again(flags in 0u16..1 << 13, garbage: Vec<u8>) {
             prop_assert_eq!(parse_flags(format_flags(flags).as_bytes()), Ok(flags));
             let _ = (parse_flags(&garbage), decode(&garbage));
         }

@@ -29,7 +29,7 @@ const NAMES: &[&str] = &[
 
 fn random_command(dice: &mut Dice) -> Vec<String> {
     let name = dice.pick(NAMES);
-    // Half of them are in order, as far as that goes.
+    // At least half of the commands get a valid timeout.
     let timeouts = if dice.roll(2) == 0 { &TIMEOUTS[..2] } else { TIMEOUTS };
     let mut words = vec![name.to_owned()];
     let mut add = |lists: &[&[&str]]| {
@@ -75,7 +75,7 @@ fn in_multi(redis: &mut Redis, command: &[Vec<u8>]) -> Value {
 }
 
 #[test]
-fn what_waits_is_evaluated_as_in_a_transaction_of_redis() {
+fn blocking_commands_evaluate_as_in_a_redis_transaction() {
     let mut redis = Redis::start();
     for seed in 1..=SEEDS {
         redis.ask(&[b"FLUSHALL".to_vec()]);

@@ -8,7 +8,7 @@ fn both() -> [World; 2] {
     [World::new(1, true), World::new(1, false)]
 }
 
-/// Index rows that a group has, as (end, key).
+/// The group's expiry index rows, as (expiry, key).
 fn index(world: &World) -> Vec<(u64, String)> {
     let rows = world.rows.keys().filter_map(|row| match keys::decode(row).unwrap() {
         keys::RowKey::Expiry { at, key, .. } => Some((at, String::from_utf8_lossy(&key).into())),
@@ -18,7 +18,7 @@ fn index(world: &World) -> Vec<(u64, String)> {
 }
 
 #[test]
-fn a_key_ends_at_its_time_and_is_created_anew() {
+fn a_key_expires_on_time_and_can_be_recreated() {
     for mut world in both() {
         world.at(1000);
         world.cmd("HSET h f 1 g 2");
@@ -26,16 +26,16 @@ fn a_key_ends_at_its_time_and_is_created_anew() {
         assert_eq!(world.at(1999).cmd("HLEN h"), "2");
         assert_eq!(world.at(2000).cmd("HLEN h"), "0");
         assert_eq!(world.cmd("EXISTS h"), "0");
-        assert_eq!(world.cmd("PEXPIREAT h 9000"), "0", "what has ended cannot be revived");
+        assert_eq!(world.cmd("PEXPIREAT h 9000"), "0", "an expired key cannot be revived");
         assert_eq!(world.cmd("HSET h g 3"), "1");
         assert_eq!(world.cmd("HGETALL h"), "{\"g\"=\"3\"}");
-        assert_eq!(world.cmd("TTL h"), "-1", "and has no expiry of its own");
+        assert_eq!(world.cmd("TTL h"), "-1", "the new key has no expiry");
         assert_eq!(world.cmd("HLEN h"), "1");
     }
 }
 
 #[test]
-fn a_string_that_has_ended_counts_from_zero() {
+fn an_expired_counter_restarts_from_zero() {
     for mut world in both() {
         world.cmd("SET n 41 PXAT 100");
         assert_eq!(world.cmd("INCR n"), "42");
@@ -48,7 +48,7 @@ fn a_string_that_has_ended_counts_from_zero() {
 }
 
 #[test]
-fn the_expiry_index_follows_the_heads() {
+fn the_expiry_index_follows_key_metadata() {
     for mut world in both() {
         world.cmd("SET a 1 PXAT 5000");
         world.cmd("SET b 1 PXAT 6000");
@@ -65,7 +65,7 @@ fn the_expiry_index_follows_the_heads() {
 }
 
 #[test]
-fn what_has_ended_is_deleted_where_nothing_is_synced() {
+fn an_unsynced_group_deletes_expired_keys() {
     let mut world = World::new(1, false);
     for key in 0..10 {
         world.cmd(&format!("SET s{key} v PXAT {}", 100 + key));
@@ -78,11 +78,11 @@ fn what_has_ended_is_deleted_where_nothing_is_synced() {
     let rest = due(1000, 100);
     assert_eq!((rest.deleted, rest.more), (17, false));
     assert_eq!(world.cmd("GET stays"), "\"v\"");
-    assert_eq!(world.rows.len(), 1, "neither heads, fields nor index rows are left");
+    assert_eq!(world.rows.len(), 1, "no metadata, field or index row is left");
 }
 
 #[test]
-fn without_sync_nothing_is_left_of_what_is_deleted() {
+fn an_unsynced_delete_leaves_no_rows() {
     let mut world = World::new(1, false);
     for line in ["HSET h f 1 g 2", "DEL h", "HSET h f 1", "HDEL h f", "SET s 1", "GETDEL s"] {
         world.cmd(line);
@@ -93,7 +93,8 @@ fn without_sync_nothing_is_left_of_what_is_deleted() {
     assert!(world.rows.is_empty(), "{:?}", world.rows);
 }
 
-/// A reader that finds a key ended asks for a tick, unless the log already knows.
+/// A read that finds an expired key asks for a clock tick, unless the log's clock is past the
+/// expiry.
 #[test]
 fn a_key_that_is_due_asks_for_a_tick_once() {
     for mut world in both() {
@@ -108,13 +109,16 @@ fn a_key_that_is_due_asks_for_a_tick_once() {
 }
 
 #[test]
-fn an_increment_ships_a_sum_and_a_value_absorbs_it() {
+fn an_increment_ships_a_total_and_an_overwrite_absorbs_it() {
     let mut world = World::new(1, true);
     world.cmd("SET n 10");
     let (_, effects) = world.ship("INCRBY n 5");
     let [Effect::Head { head, .. }] = &effects[..] else { panic!("{effects:?}") };
     assert!(head.string.register.is_none() && head.string.sums.len() == 1);
-    assert!(head.claim.is_some() && head.floor.is_none(), "no floor: others' sums stay");
+    assert!(
+        head.claim.is_some() && head.floor.is_none(),
+        "no key tombstone: other clusters' totals stay"
+    );
     let (reply, effects) = world.ship("APPEND n 0");
     assert_eq!(show(&reply), "3");
     let [Effect::Head { head, .. }] = &effects[..] else { panic!("{effects:?}") };

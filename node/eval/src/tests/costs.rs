@@ -5,7 +5,7 @@ use super::world::World;
 /// Elements of a large key: more than a command counts to repair a count.
 const MANY: usize = 3000;
 
-/// Two clusters whose groups have both collected ends of other keys.
+/// Two clusters with these GC horizons.
 fn two(forgotten_ms: [u64; 2]) -> [World; 2] {
     let mut worlds = [World::new(1, true), World::new(2, true)];
     for (world, forgotten_ms) in worlds.iter_mut().zip(forgotten_ms) {
@@ -14,7 +14,7 @@ fn two(forgotten_ms: [u64; 2]) -> [World; 2] {
     worlds
 }
 
-/// Words with a number each, behind others.
+/// A command line: `first`, followed by [`MANY`] numbered words.
 fn many(first: &str, word: impl Fn(usize) -> String) -> String {
     (0..MANY).fold(first.to_owned(), |line, number| line + " " + &word(number))
 }
@@ -48,9 +48,10 @@ fn an_expiry_from_elsewhere_leaves_a_key_its_count() {
     }
 }
 
-/// What the expiry hides was not collected here yet, and is not counted.
+/// The expiry hides writes below the sender's GC horizon. The receiver still stores them, but must
+/// not count them.
 #[test]
-fn an_expiry_from_elsewhere_hides_what_was_forgotten_there() {
+fn a_remote_expiry_hides_writes_below_the_senders_gc_horizon() {
     let [mut west, mut east] = two([150, 0]);
     east.cmd("HSET h old v");
     west.at(200);
@@ -63,9 +64,9 @@ fn an_expiry_from_elsewhere_hides_what_was_forgotten_there() {
     assert_eq!(east.cmd("HGETALL h"), "{\"new\"=\"v\"}");
 }
 
-/// A list whose count is open is walked over once, not by each push.
+/// A list whose count is unknown is scanned once, not by each push.
 #[test]
-fn a_push_keeps_what_it_counted() {
+fn a_push_stores_the_recomputed_count() {
     let [mut west, mut east] = two([50, 0]);
     east.take(&west.ship(&many("RPUSH q", |number| format!("v{number}"))).1);
     east.take(&west.ship("PEXPIRE q 100000").1);
@@ -74,7 +75,7 @@ fn a_push_keeps_what_it_counted() {
 }
 
 #[test]
-fn lists_do_not_walk_over_what_was_removed() {
+fn list_commands_do_not_scan_tombstones() {
     let [mut west, _] = two([0, 0]);
     west.cmd(&many("RPUSH p", |number| format!("v{number}")));
     west.cmd("LTRIM p 1498 1501");
@@ -104,9 +105,9 @@ fn a_key_that_was_deleted_and_rebuilt_elsewhere_is_not_searched_for_rows() {
     costs(&mut east, 10, "HLEN h", "1");
 }
 
-/// A key that lapses and is built anew elsewhere is such, too.
+/// The same holds for a key that expires and is rebuilt in another cluster.
 #[test]
-fn a_key_that_lapsed_and_was_rebuilt_elsewhere_is_not_searched_for_rows() {
+fn a_key_that_expired_and_was_rebuilt_elsewhere_is_not_searched_for_rows() {
     let [mut west, mut east] = two([0, 0]);
     east.take(&west.ship(&many("HSET h", |number| format!("f{number} v"))).1);
     east.take(&west.ship("PEXPIREAT h 200").1);
@@ -117,7 +118,7 @@ fn a_key_that_lapsed_and_was_rebuilt_elsewhere_is_not_searched_for_rows() {
 }
 
 #[test]
-fn many_members_by_chance_are_read_once() {
+fn a_large_random_sample_reads_each_member_once() {
     for synced in [true, false] {
         let mut world = World::new(1, synced);
         world.at(100).cmd(&many("SADD s", |number| format!("member:{number:06}")));

@@ -5,8 +5,8 @@ use crate::merge::rejoin::{Coverage, cover};
 use flotilla_model::{Effect, keys};
 use flotilla_topology::slot::SlotRange;
 
-/// Covers everything with a state that holds `effects` and had what was stamped up to `had_ms`, in
-/// as many steps as the budget makes of it; how many these were.
+/// Drops the rows that a peer has already deleted. The peer holds `effects` and has seen all writes
+/// up to `had_ms`. Returns the number of steps under this budget.
 fn covered(world: &mut World, effects: &[Effect], had_ms: u64, budget: usize) -> usize {
     let mut heads = keys::of_slots(keys::HEAD, SlotRange::ALL);
     let mut elements = keys::of_slots(keys::ELEMENT, SlotRange::ALL);
@@ -20,11 +20,11 @@ fn covered(world: &mut World, effects: &[Effect], had_ms: u64, budget: usize) ->
         let Some(next) = left else { return step };
         (heads.start, elements.start) = next;
     }
-    unreachable!("a stretch ends")
+    unreachable!("a row range is finite")
 }
 
 #[test]
-fn what_the_other_had_and_has_not_goes_and_what_it_never_saw_stays() {
+fn rejoin_drops_rows_the_peer_deleted_and_keeps_those_it_never_saw() {
     for (budget, least) in [(100, 1), (2, 3), (1, 6)] {
         let mut world = World::new(1, true);
         world.at(100);
@@ -45,12 +45,12 @@ fn what_the_other_had_and_has_not_goes_and_what_it_never_saw_stays() {
         assert_eq!(world.cmd("GET t"), "\"new\"");
         assert_eq!(world.cmd("EXISTS s"), "0");
         assert_eq!(world.cmd("EXISTS gone"), "0");
-        assert_eq!(world.cmd("EXISTS n"), "0", "to go on would bring back what was deleted");
+        assert_eq!(world.cmd("EXISTS n"), "0", "continuing would revive deleted data");
     }
 }
 
 #[test]
-fn of_what_goes_the_older_state_that_the_other_has_is_left() {
+fn a_dropped_row_falls_back_to_the_peers_older_state() {
     let mut world = World::new(1, true);
     world.at(100);
     let (_, mut theirs) = world.run(&[b"HSET", b"h", b"f", b"older"]);
@@ -65,7 +65,7 @@ fn of_what_goes_the_older_state_that_the_other_has_is_left() {
 }
 
 #[test]
-fn a_removal_stays_whoever_has_it() {
+fn rejoin_keeps_tombstones() {
     let mut world = World::new(1, true);
     world.at(100);
     let (_, written) = world.run(&[b"HSET", b"h", b"f", b"1"]);
@@ -75,10 +75,10 @@ fn a_removal_stays_whoever_has_it() {
     assert_eq!(world.cmd("HLEN h"), "0", "the older value comes and stays removed");
 }
 
-/// Seed 51226 of the simulator: what the other had forgotten of a key came with its head, and the next
-/// change of the expiry hid what was written here meanwhile.
+/// The peer's GC horizon arrives with a key's metadata. It must not make the next expiry change
+/// hide what the fenced cluster wrote meanwhile.
 #[test]
-fn what_stays_is_not_hidden_by_what_the_other_forgot() {
+fn surviving_rows_are_not_hidden_by_the_peers_gc_horizon() {
     for budget in [100, 1] {
         let (mut away, mut other) = (World::new(1, true), World::new(2, true));
         away.at(30);

@@ -11,7 +11,7 @@ use flotilla_protocol::resp::Reply;
 const KEYS_PER_SEED: usize = 80;
 const SEEDS: u64 = 4;
 
-/// A payload with this body, of Redis 7.0.
+/// A Redis 7.0 payload with this body.
 pub(super) fn sealed(body: &[u8]) -> Vec<u8> {
     versioned(body, 10)
 }
@@ -72,7 +72,7 @@ pub(super) fn contents(key: &str, mut ask: impl FnMut(&[Vec<u8>]) -> Value) -> V
     match (&ty[1..], read) {
         ("set", Value::Array(items)) => pairs(items, 1),
         ("hash", Value::Array(items)) => pairs(items, 2),
-        // Their order follows from the scores, unless a payload has lied about it.
+        // The order follows from the scores, unless the payload is corrupt.
         ("zset", Value::Array(items)) => {
             let known = items.chunks(2).flat_map(|pair| [pair[0].clone(), score(&pair[1])]);
             pairs(known.collect(), 2)
@@ -81,7 +81,7 @@ pub(super) fn contents(key: &str, mut ask: impl FnMut(&[Vec<u8>]) -> Value) -> V
     }
 }
 
-/// Redis 7.0 writes scores with other digits; there is one zero here.
+/// Normalises a score: Redis 7.0 prints other digits, and Flotilla has no negative zero.
 fn score(text: &Value) -> Value {
     let Value::Bulk(Some(text)) = text else { panic!("no score: {text:?}") };
     let score: f64 = std::str::from_utf8(text).unwrap().parse().unwrap();
@@ -161,7 +161,7 @@ fn random_settings(dice: &mut Dice, redis: &mut Redis) {
 }
 
 #[test]
-fn payloads_go_both_ways() {
+fn payloads_round_trip_through_redis() {
     let mut redis = Redis::start();
     let mut forms = std::collections::BTreeSet::new();
     for seed in 1..=SEEDS {
@@ -298,7 +298,7 @@ fn between_clusters_restore_is_an_overwrite() {
         assert_eq!(world.cmd("HGETALL h"), "{\"later\"=\"1\" \"new\"=\"1\"}");
     }
     assert_eq!(west.digest(1_000), east.digest(1_000));
-    // A payload over a key with an expiry takes that away, and an end in the past the key.
+    // RESTORE without a TTL clears the key's expiry; with a past one it deletes the key.
     west.cmd("PEXPIREAT h 999999");
     for (ttl, left, kind) in [("0", "-1", "hash"), ("1", "-2", "none")] {
         let command = restore("h", ttl, &sealed(body), "REPLACE ABSTTL");
@@ -309,7 +309,7 @@ fn between_clusters_restore_is_an_overwrite() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_and_the_rest_passes() {
+fn only_oversized_payloads_are_refused() {
     let mut world = World::new(1, false);
     let dump = |world: &mut World, key: &str| {
         let words = [b"DUMP", key.as_bytes()].map(Bytes::copy_from_slice);

@@ -130,7 +130,8 @@ fn field_expiries_are_not_restored_before_format_level_2() {
     assert_eq!(reply(&policy, "000568656c6c6f5000ac5816e7fb6647fe"), ("OK".to_owned(), true));
 }
 
-/// An item of exactly 16383 bytes is followed by two bytes in current servers and three in old ones.
+/// An item of exactly 16383 bytes is followed by two bytes in current servers and three in old
+/// ones.
 #[test]
 fn both_encodings_of_a_listpack_length_at_its_bound_are_read() {
     for (back, valid) in [(&b"\x7F\xFF"[..], true), (b"\0\xFF\xFF", true), (b"\x7F\xFE", false)] {

@@ -51,7 +51,7 @@ const NAMES: &[&str] = &[
     "ZCARD",
 ];
 
-/// One command as it is made.
+/// Builds one random command.
 struct Words<'d> {
     dice: &'d mut Dice,
     words: Vec<String>,
@@ -69,7 +69,7 @@ impl Words<'_> {
         self.add(&[list]);
     }
 
-    /// One of a few, so that distances are alike, or any; now and then a wrong one.
+    /// Adds coordinates: from a small set, so that distances tie, or random, and sometimes invalid.
     fn place(&mut self) {
         for (list, max) in [(LONGITUDES, 180_000), (LATITUDES, 85_000)] {
             match self.dice.roll(3) {
@@ -100,7 +100,7 @@ impl Words<'_> {
         self.words.push(word.to_owned());
     }
 
-    /// Where and what, in any order, now and then twice or not at all.
+    /// Adds the centre and the shape in any order, sometimes twice or not at all.
     fn search(&mut self) {
         let first = self.dice.roll(2);
         for part in [first, 1 - first] {
@@ -207,7 +207,7 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
     all.words
 }
 
-/// Coordinates and scores have 17 digits in Redis 7.0 and as few as say the same here.
+/// Normalises floats: Redis 7.0 prints 17 digits, Flotilla the shortest form that round-trips.
 fn alike(value: Value) -> Value {
     match value {
         Value::Array(items) => Value::Array(items.into_iter().map(alike).collect()),
@@ -221,13 +221,13 @@ fn alike(value: Value) -> Value {
 }
 
 #[test]
-fn replies_on_places_are_those_of_redis() {
+fn geo_replies_are_those_of_redis() {
     replies_are_the_same((8, 5_000), random_command, alike);
 }
 
-/// Where Redis 7.0 finds less than there is: beside the cell of a place near a pole, and on the date line.
+/// Redis 7.0 misses these members: in neighbouring cells near a pole, and on the date line.
 #[test]
-fn what_is_near_a_pole_or_on_the_date_line_is_found() {
+fn members_near_a_pole_or_on_the_date_line_are_found() {
     let mut world = World::new(1, true);
     world.at(100);
     world.cmd("GEOADD p 89 85.05 here 91 85.05 there 150 85.05 aside -91 85.05 behind");
@@ -241,7 +241,7 @@ fn what_is_near_a_pole_or_on_the_date_line_is_found() {
     assert!(["east", "west", "near"].iter().all(|name| all.contains(name)), "{all}");
 }
 
-/// More than fits the spare room beside the nearest: the same as what a plain look at all says.
+/// With enough matches to be truncated during the search, the result equals that of a full sort.
 #[test]
 fn the_nearest_of_many_are_kept() {
     let mut world = World::new(1, false);

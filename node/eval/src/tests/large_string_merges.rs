@@ -1,6 +1,6 @@
-//! Large strings between three clusters. Each has a twin at format level 1, which ships whole values
-//! and is the oracle: after every step both must show the same. No patch may lack its base, and no
-//! chunk may be left over.
+//! Large strings between three clusters. Each has a twin at format level 1, which ships whole
+//! values and is the oracle: after every step both must show the same. No patch may lack its base,
+//! and no chunk may be left over.
 
 use super::large_strings::{chunk_rows, filled, position, seeds, set_level, words};
 use super::redis::Dice;
@@ -47,7 +47,8 @@ struct Mesh {
     clusters: Vec<Cluster>,
     now: u64,
     is_fenced: bool,
-    /// After a fence, results depend on when tombstones were collected, which differs between twins.
+    /// After a fence, results depend on when tombstones were collected, which differs between
+    /// twins.
     compares_twins: bool,
     /// Every value that a key had after a command.
     written: Vec<Reply>,
@@ -300,7 +301,7 @@ fn pair() -> (World, World) {
 }
 
 #[test]
-fn a_later_patch_wins_with_its_whole_value_and_the_loser_is_reported() {
+fn a_later_patch_wins_with_its_whole_value_and_the_conflict_is_reported() {
     for concurrent in ["SETRANGE k 0 west", "DEL k", "SET k small"] {
         let (mut east, mut west) = pair();
         let lost = west.at(20).ship(concurrent).1;

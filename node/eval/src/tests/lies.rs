@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 const DAMAGED: usize = 30_000;
 
-/// A length of RDB in the form that takes any.
+/// An RDB length in the encoding that fits any value.
 fn len(value: u64) -> Vec<u8> {
     [&[0x81][..], &value.to_be_bytes()].concat()
 }
@@ -104,7 +104,7 @@ fn old_forms_are_read_as_by_redis() {
     }
 }
 
-/// Payloads of all forms, of Redis and of here.
+/// Payloads in all encodings, from both Redis and Flotilla.
 fn samples(redis: &mut Redis, world: &mut World) -> Vec<Vec<u8>> {
     let long = "long and long and long and ".repeat(20);
     let lines = [
@@ -145,7 +145,7 @@ fn damaged(dice: &mut Dice, samples: &[Vec<u8>]) -> Vec<u8> {
         }
         let at = match dice.roll(2) {
             0 => dice.roll(body.len()),
-            _ => dice.roll(body.len().min(16)), // where lengths stand
+            _ => dice.roll(body.len().min(16)), // where the lengths are
         };
         match dice.roll(8) {
             0 => body.truncate(at),
@@ -159,8 +159,9 @@ fn damaged(dice: &mut Dice, samples: &[Vec<u8>]) -> Vec<u8> {
     body
 }
 
-/// What is taken here, Redis takes too where it looks at everything, and reads the same. The rest is not
-/// given to it: a number of members that lies keeps it busy for minutes.
+/// Any payload that Flotilla accepts, Redis with full validation accepts too, with the same
+/// contents. Rejected payloads are not sent to Redis: a false member count keeps it busy for
+/// minutes.
 #[test]
 fn damaged_payloads_are_refused_or_read_as_by_redis() {
     let mut redis = Redis::start();
@@ -190,9 +191,9 @@ fn damaged_payloads_are_refused_or_read_as_by_redis() {
     assert!(taken > DAMAGED / 100 && taken + newer < DAMAGED / 2, "{taken} and {newer}");
 }
 
-/// Lengths that promise more than there is, or than may be.
+/// Declared lengths that exceed the input or the limits.
 #[test]
-fn bombs_do_not_go_off() {
+fn oversized_lengths_and_compression_bombs_are_refused() {
     let mut world = World::new(1, true);
     let ones = |many: usize| -> Vec<u8> {
         // 264 bytes of x for each three.

@@ -100,7 +100,7 @@ fn replies_on_lists_are_those_of_redis() {
     replies_are_the_same((SEEDS, COMMANDS), random_command, |reply| reply);
 }
 
-/// Elements by index from both ends against a plain model, while they come and go anywhere.
+/// Compares index lookups from both ends with a model, under random inserts and removals.
 #[test]
 fn blocks_of_a_long_list_count_its_elements() {
     for (seed, synced) in [(1, true), (2, false)] {
@@ -159,7 +159,7 @@ fn both() -> (World, World) {
 }
 
 #[test]
-fn what_two_clusters_push_stays_in_one_order() {
+fn concurrent_pushes_all_survive_in_one_order() {
     let (mut west, mut east) = both();
     let (_, right) = west.run(&[b"RPUSH", b"l", b"w1", b"w2"]);
     let (_, left) = west.run(&[b"LPUSH", b"l", b"w0"]);
@@ -180,10 +180,10 @@ fn what_two_clusters_push_stays_in_one_order() {
     assert!(list.starts_with("[\"w0\" \"a\""), "{list}");
 }
 
-/// A consumer has it, so nobody may find it again: a removal wins against any value, also a later one,
-/// in whatever order they come, and also where a delete that neither has seen comes between.
+/// A consumer has the popped element, so it must never reappear. A removal wins against any value,
+/// even a later one, in any delivery order, and even across a concurrent delete of the key.
 #[test]
-fn what_was_popped_is_not_brought_back_by_a_later_lset() {
+fn a_later_lset_does_not_revive_a_popped_element() {
     for removed_first in [true, false] {
         for deleted in [None, Some(true), Some(false)] {
             let (mut west, mut east) = both();

@@ -9,7 +9,7 @@ use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 
-/// Clusters with one group each, and what each has shipped and taken.
+/// Clusters with one group each, and the effects that each has shipped and merged.
 struct Clusters {
     worlds: Vec<World>,
     shipped: Vec<Vec<Vec<Effect>>>,
@@ -25,7 +25,7 @@ impl Clusters {
         }
     }
 
-    /// Runs a command in a cluster at a time; its reply.
+    /// Runs a command in a cluster at time `ms`, and returns its reply.
     fn run(&mut self, cluster: usize, ms: u64, line: &str) -> String {
         let (reply, effects) = self.worlds[cluster].at(ms).ship(line);
         self.shipped[cluster].push(effects);
@@ -74,8 +74,8 @@ impl Clusters {
     }
 }
 
-/// A reset is joined per slot, whichever register wins: cluster 1 removes a counter that cluster 0
-/// had counted; a register of cluster 1 which knows nothing of the counter must not revive it.
+/// The counter totals that a removal has seen are merged whichever value wins. One cluster removes
+/// its counter; another cluster's later write, which never saw the counter, must not revive it.
 #[test]
 fn later_write_does_not_revive_a_deleted_counter() {
     for zero_first in [true, false] {
@@ -92,7 +92,7 @@ fn later_write_does_not_revive_a_deleted_counter() {
     }
 }
 
-/// What a passed expiry hid stays hidden when the expiry is replaced.
+/// Fields hidden by an expiry stay hidden when the expiry is replaced.
 #[test]
 fn new_expiry_does_not_reveal_expired_fields() {
     let mut clusters = Clusters::new(2);
@@ -107,7 +107,7 @@ fn new_expiry_does_not_reveal_expired_fields() {
     assert_eq!(clusters.settle(2000, "HLEN h"), "1");
 }
 
-/// A hash that was emptied field by field and created anew has no expiry.
+/// A hash that was emptied field by field and created again has no expiry.
 #[test]
 fn recreated_key_does_not_inherit_an_expiry() {
     let mut clusters = Clusters::new(2);
@@ -121,7 +121,7 @@ fn recreated_key_does_not_inherit_an_expiry() {
     assert_eq!(clusters.settle(200, "HGETALL h"), "{\"g\"=\"b\"}");
 }
 
-/// Floor and value of an overwrite have one stamp: a floor hides what is below it only.
+/// An overwrite's key tombstone and value share a timestamp: a tombstone hides only older writes.
 #[test]
 fn overwrite_does_not_hide_its_own_value() {
     let mut clusters = Clusters::new(2);
@@ -131,7 +131,7 @@ fn overwrite_does_not_hide_its_own_value() {
     assert_eq!(clusters.settle(3, "TYPE k"), "string");
 }
 
-/// Two lives of a cluster that issue one stamp twice still agree: the greater encoding wins.
+/// If two incarnations of a cluster issue the same timestamp, the greater encoding wins everywhere.
 #[test]
 fn equal_timestamps_fall_back_to_the_greater_value() {
     let mut clusters = Clusters::new(2);
@@ -141,8 +141,8 @@ fn equal_timestamps_fall_back_to_the_greater_value() {
     assert_eq!(clusters.settle(9, "GET k"), "\"b\"");
 }
 
-/// Every value write raises the claim, so the later write decides the type, and what the losing
-/// type wrote before its claim is gone for good.
+/// Every write of a value updates the type register, so the later write decides the type, and the
+/// earlier writes of the losing type are gone for good.
 #[test]
 fn later_write_decides_the_type() {
     for string_first in [true, false] {
@@ -157,12 +157,11 @@ fn later_write_decides_the_type() {
         assert_eq!(clusters.settle(5, "HGETALL k"), "{\"f2\"=\"b\"}");
         clusters.run(2, 6, "HDEL k f2");
         assert_eq!(clusters.settle(7, "TYPE k"), "none");
-        assert_eq!(clusters.run(2, 8, "INCR k"), "1", "the sum of the losing type is gone");
+        assert_eq!(clusters.run(2, 8, "INCR k"), "1", "the losing type's counter is gone");
         assert_eq!(clusters.settle(9, "GET k"), "\"1\"");
     }
 }
 
-/// A loser of a type conflict is told.
 #[test]
 fn type_conflict_is_reported() {
     let mut clusters = Clusters::new(2);
@@ -174,7 +173,8 @@ fn type_conflict_is_reported() {
     assert_eq!(losers.total(), 2);
 }
 
-/// What cluster 1 has when cluster 2 does `theirs`, `after_ms` later and without having seen it.
+/// The conflicts in cluster 1 when cluster 2 runs `theirs` `after_ms` later, without having seen
+/// `ours`.
 fn replaced(ours: &[&str], after_ms: u64, theirs: &str) -> Losers {
     let mut clusters = Clusters::new(2);
     for line in ours {
@@ -185,10 +185,10 @@ fn replaced(ours: &[&str], after_ms: u64, theirs: &str) -> Losers {
     clusters.worlds[0].take(&arriving)
 }
 
-/// A value that another cluster's replaces within the window is told of: key, element, value, and
-/// both stamps with their clusters.
+/// A value that another cluster overwrites within the conflict window is reported with its key,
+/// element, value, and both timestamps and clusters.
 #[test]
-fn what_is_replaced_within_the_window_is_told() {
+fn an_overwrite_within_the_conflict_window_is_reported() {
     for (ours, theirs, element, value) in [
         (&["SET k a"][..], "SET k b", "", "a"),
         (&["SET k a"], "APPEND k b", "", "a"),
@@ -209,9 +209,9 @@ fn what_is_replaced_within_the_window_is_told() {
     }
 }
 
-/// A delete and another expiry replace as well.
+/// A delete or a new expiry also counts as an overwrite.
 #[test]
-fn deletes_and_expiries_replace() {
+fn deletes_and_expiries_are_reported_as_overwrites() {
     for (shared, ours, theirs) in
         [("SET k a", "SET k c", "DEL k"), ("SET k a", "PEXPIREAT k 9000", "PEXPIREAT k 8000")]
     {
@@ -227,7 +227,7 @@ fn deletes_and_expiries_replace() {
     }
 }
 
-/// Outside of the window, of the same cluster, or with the same outcome: nobody lost anything.
+/// No conflict is reported outside the window, within one cluster, or if the result is the same.
 #[test]
 fn an_ordinary_overwrite_is_no_conflict() {
     assert_eq!(replaced(&["SET k a"], CONFLICT_WINDOW_MS + 1, "SET k b").total(), 0);
@@ -244,9 +244,9 @@ fn an_ordinary_overwrite_is_no_conflict() {
     }
 }
 
-/// A full state repeats what came by the log and was overwritten by somebody who knew it.
+/// A full sync repeats a write that already arrived through the log and was knowingly overwritten.
 #[test]
-fn what_was_here_before_does_not_lose_again() {
+fn a_write_repeated_by_a_full_sync_is_no_conflict() {
     let mut clusters = Clusters::new(2);
     clusters.run(0, 1_000, "SET k a");
     clusters.send(0, 1);
@@ -261,9 +261,9 @@ fn what_was_here_before_does_not_lose_again() {
     assert_eq!(losers.unwrap().total(), 1);
 }
 
-/// All losers are counted; names and values that are told are cut.
+/// All conflicts are counted; reported names and values are truncated.
 #[test]
-fn what_is_told_is_bounded() {
+fn conflict_reports_are_bounded() {
     let key = "k".repeat(3_000);
     let value = "v".repeat(100);
     let told = replaced(&[&format!("SET {key} {value}")], 1, &format!("SET {key} b")).told;
@@ -290,7 +290,8 @@ fn overwrite_absorbs_the_increments_it_saw() {
     assert_eq!(clusters.settle(7, "GET n"), "\"222\"");
 }
 
-/// A sum is killed by its start: increments from before a delete do not ride on a later one.
+/// A delete hides a counter total that began before it, so a later increment cannot bring back the
+/// deleted ones.
 #[test]
 fn late_increment_does_not_revive_deleted_increments() {
     let mut clusters = Clusters::new(2);
@@ -303,7 +304,7 @@ fn late_increment_does_not_revive_deleted_increments() {
     assert_eq!(clusters.settle(6, "HGET h f"), "\"1\"");
 }
 
-/// Negative increments: sums are never compared by size.
+/// Increments can be negative, so counter totals are never merged by taking the larger one.
 #[test]
 fn counter_can_decrease() {
     let mut clusters = Clusters::new(2);
@@ -348,9 +349,9 @@ fn keepttl_leaves_the_expiry_to_others() {
     assert_eq!(clusters.settle(4, "GET k"), "\"w\"");
 }
 
-/// A lapse is taken back by a longer expiry that was on its way; what came in between counts.
+/// A longer expiry that was in flight revives an expired key. Fields merged meanwhile are counted.
 #[test]
-fn a_count_survives_a_lapse_that_is_taken_back() {
+fn the_count_is_right_after_a_longer_expiry_revives_the_key() {
     let mut clusters = Clusters::new(3);
     clusters.run(0, 1, "HSET h f1 a f2 b");
     clusters.run(0, 2, "PEXPIREAT h 10");
@@ -364,7 +365,7 @@ fn a_count_survives_a_lapse_that_is_taken_back() {
     assert_eq!(clusters.settle(20, "HLEN h"), "4");
 }
 
-/// A hash that came from another cluster is counted as it comes.
+/// A hash from another cluster is counted while it is merged.
 #[test]
 fn a_hash_from_elsewhere_has_a_count() {
     let mut clusters = Clusters::new(2);
@@ -372,7 +373,7 @@ fn a_hash_from_elsewhere_has_a_count() {
     clusters.run(1, 2, "HSET h f1 a f2 b");
     clusters.run(1, 3, "HDEL h f1");
     assert_eq!(clusters.settle(4, "HLEN h"), "1");
-    // Where the hash was born a floor has risen under it: there it was counted anew.
+    // In the originating cluster the key tombstone advanced, so the hash was recounted there.
     let count_of = |world: &World| {
         let row = &world.rows[&flotilla_model::keys::head(Slot::of(b"h"), b"h")];
         flotilla_model::decode_head(row).unwrap().known_count(4)
@@ -383,19 +384,20 @@ fn a_hash_from_elsewhere_has_a_count() {
     assert_eq!(count_of(&clusters.worlds[1]), Some(1));
 }
 
-/// Claims that one entry overwrites are not shipped, so the floor that they raised must be.
+/// Type changes that are overwritten within one entry are not shipped, so the key tombstone that
+/// they raised must be.
 #[test]
-fn an_entry_that_changes_the_type_twice_ships_the_floor() {
+fn an_entry_that_changes_the_type_twice_ships_the_key_tombstone() {
     let mut clusters = Clusters::new(3);
     clusters.run(2, 9, "INCR k");
     clusters.run_entry(0, 10, &["HSET k f v", "HDEL k f", "INCR k"]);
     assert_eq!(clusters.settle(20, "GET k"), "\"1\"");
 }
 
-/// Seed 31273 of the simulator: a later end hid what a cluster had written while it was fenced, since the
-/// others had forgotten ends of other keys meanwhile.
+/// A later expiry must not hide what a cluster wrote while it was fenced, although the other
+/// clusters' GC horizon has advanced meanwhile.
 #[test]
-fn what_a_returning_cluster_brings_is_not_taken_for_forgotten() {
+fn writes_of_a_rejoining_cluster_are_not_treated_as_collected() {
     let (mut away, mut here) = (World::new(2, true), World::new(1, true));
     away.at(15);
     let lines: [&[&[u8]]; 4] = [
@@ -414,7 +416,7 @@ fn what_a_returning_cluster_brings_is_not_taken_for_forgotten() {
     assert_eq!(here.cmd("GET s"), "\"v\"");
     assert_eq!(here.cmd("GET n"), "\"5\"");
     assert_eq!(here.cmd("HGETALL h"), "{\"f\"=\"v\" \"g\"=\"w\"}");
-    // What is written here is above all that was forgotten, and an end hides what stood before that.
+    // A new local key is above the GC horizon, so its expiry hides the writes below that horizon.
     here.at(80);
     here.cmd("HSET new f v");
     let (_, ended) = here.ship("PEXPIREAT new 90");
@@ -425,11 +427,11 @@ fn what_a_returning_cluster_brings_is_not_taken_for_forgotten() {
     assert_eq!(low, Some(20));
 }
 
-/// A count goes on over a removal which did not see all of it, so the removal does not wait to be
-/// collected. Then a delete comes that hides the count. When the cleaner takes the count away, it has
-/// to note that the removal waits now.
+/// A counter outlives a removal that did not see all its increments, so that tombstone is not
+/// queued for collection. A delete then hides the counter. When the garbage collector drops the
+/// counter, it must queue the tombstone.
 #[test]
-fn a_removal_is_collected_that_lay_under_a_count() {
+fn a_tombstone_under_a_deleted_counter_is_collected() {
     let mut clusters = Clusters::new(3);
     clusters.run(2, 16, "HINCRBY c f 7");
     clusters.send(2, 0);
@@ -448,9 +450,9 @@ fn a_removal_is_collected_that_lay_under_a_count() {
     assert!(clusters.worlds[2].state().is_empty(), "{:?}", clusters.worlds[2].state());
 }
 
-/// What a cluster wrote that was given up before all had it can be collected by nobody.
+/// No cluster can collect the writes of a cluster that was fenced before all had received them.
 #[test]
-fn what_must_wait_keeps_nothing_behind_it_from_being_collected() {
+fn uncollectable_garbage_does_not_block_later_garbage() {
     let (mut gone, mut here) = (World::new(9, true), World::new(1, true));
     gone.at(10);
     for key in 0..50 {
@@ -478,7 +480,7 @@ fn what_must_wait_keeps_nothing_behind_it_from_being_collected() {
     assert_eq!(left.len(), 50);
 }
 
-/// What a cluster of three knows when everybody has everything until a time.
+/// The watermarks of one of three clusters, once all have every write up to `known_ms`.
 pub(super) fn known(world: &World, known_ms: u64) -> Stability {
     let known = || -> Closed {
         let at = Stamp::floor_at_ms(known_ms).hlc;
@@ -490,7 +492,7 @@ pub(super) fn known(world: &World, known_ms: u64) -> Stability {
     Stability { own, heard: known(), told }
 }
 
-/// Cleans a cluster of three until nothing is left to do, when everybody knows everything until a time.
+/// Collects garbage to completion, given that all three clusters have every write up to `known_ms`.
 fn clean(world: &mut World, now_ms: u64, known_ms: u64) {
     let stability = known(world, known_ms);
     let rules = CleanRules { stability: &stability, merges: 0, budget: 512 };

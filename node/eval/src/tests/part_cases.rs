@@ -11,7 +11,7 @@ fn both() -> [World; 2] {
 }
 
 #[test]
-fn nothing_is_made_beyond_the_limit_of_a_value() {
+fn no_command_grows_a_value_beyond_the_limit() {
     let bytes = VALUE_BYTES_MAX;
     let too_long = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
     for mut world in both() {
@@ -46,7 +46,7 @@ fn a_table_of_lcs_is_bounded() {
 }
 
 #[test]
-fn a_rename_takes_all_along_and_leaves_nothing() {
+fn a_rename_moves_the_whole_key_and_leaves_no_rows() {
     for mut world in both() {
         world.cmd("HSET h f 1 g 2");
         world.cmd("HINCRBY h n 5");
@@ -57,7 +57,7 @@ fn a_rename_takes_all_along_and_leaves_nothing() {
         assert_eq!(world.cmd("HLEN t"), "3");
         assert_eq!(world.cmd("PEXPIRETIME t"), "5000");
         assert_eq!(world.cmd("EXISTS h"), "0");
-        assert_eq!(world.cmd("HINCRBY t n 1"), "6", "a counter goes on");
+        assert_eq!(world.cmd("HINCRBY t n 1"), "6", "the counter keeps its value");
         assert_eq!(world.cmd("SET s v"), "OK");
         assert_eq!(world.cmd("COPY s t"), "0");
         assert_eq!(world.cmd("COPY s t REPLACE"), "1");
@@ -81,7 +81,7 @@ fn a_key_that_is_too_large_is_not_renamed() {
     assert_eq!((world.cmd("HLEN t"), world.cmd("EXISTS h")), ("2".into(), "0".into()));
 }
 
-/// Both sides have the same in the end, whatever came first, and a later write stays at its place.
+/// Both clusters converge in either order, and a later write stays under the name that it used.
 #[test]
 fn a_rename_merges_as_a_delete_and_an_overwrite() {
     for later in [false, true] {
@@ -119,7 +119,7 @@ fn the_later_sketch_and_the_later_bits_win_as_a_whole() {
 }
 
 #[test]
-fn fields_by_chance_are_fields_of_the_hash() {
+fn random_fields_are_fields_of_the_hash() {
     for mut world in both() {
         let all: BTreeSet<String> = (0..50).map(|field| format!("f{field}")).collect();
         for field in &all {
@@ -140,7 +140,7 @@ fn fields_by_chance_are_fields_of_the_hash() {
             seen.extend(some);
             seen.extend(repeated);
         }
-        assert_eq!(seen, all, "each has its chance");
+        assert_eq!(seen, all, "every field is drawn");
         let Reply::Pairs(pairs) = ask("HRANDFIELD h -3 WITHVALUES") else { panic!("pairs") };
         for (name, value) in pairs {
             assert_eq!(show(&value), show(&name).replacen('f', "vf", 1));
@@ -172,7 +172,7 @@ fn random_keys_are_keys_that_exist() {
 }
 
 #[test]
-fn what_object_tells() {
+fn object_reports_key_metadata() {
     let mut world = World::new(1, true);
     world.cmd("SET n 12");
     world.cmd("SET s x");

@@ -37,7 +37,7 @@ const NAMES: &[&str] = &[
     "OBJECT",
     "SKETCH",
 ];
-/// Of bytes and bits; none in between is so far that Redis would make a value of 512 MB.
+/// Byte and bit offsets. No valid one is so large that Redis would allocate 512 MB.
 const PLACES: &[&str] =
     &["0", "1", "2", "7", "8", "19", "-1", "-2", "-9", "100", "-100", "x", "", "1.5", " 1"];
 const OFFSETS: &[&str] = &["0", "1", "3", "7", "8", "15", "77", "300", "-1", "x", "", "536870913"];
@@ -113,7 +113,7 @@ pub(super) fn random_command(dice: &mut Dice) -> Vec<String> {
     }
     let Words { dice, mut words } = out;
     match dice.roll(60) {
-        // A key too many would be a sketch, or one more copy to elsewhere.
+        // An extra argument would name a sketch, or another copy destination.
         0 if name != "SKETCH" => words.push("extra".to_owned()),
         1 if words.len() > 1 && name != "SKETCH" => {
             words.pop();
@@ -190,7 +190,7 @@ fn bitfield(out: &mut Words<'_>, name: &str) {
             out.add(&["WRAP", "sat", "SAT", "FAIL", "foo"]);
             return;
         }
-        // Mostly good ones, or hardly a command of several operations would be.
+        // Mostly valid, or commands with several operations would almost always fail.
         let (bad_kind, bad_offset) = (out.dice.roll(4) == 0, out.dice.roll(4) == 0);
         out.add(if bad_kind { KINDS } else { &KINDS[..8] });
         out.add(if bad_offset { FIELD_OFFSETS } else { &FIELD_OFFSETS[..7] });
@@ -271,7 +271,7 @@ fn keys(out: &mut Words<'_>, name: &str) {
     }
 }
 
-/// Replies that are left to chance, or to the form in which a value is kept, agree in their shape.
+/// Replies that are random, or depend on the storage encoding, are compared only by shape.
 pub(super) fn alike(name: &str, ours: &Value, theirs: &Value) -> Option<bool> {
     let sorted = |items: &[Value], by: usize| {
         let mut parts: Vec<Vec<Value>> = items.chunks(by).map(<[Value]>::to_vec).collect();
@@ -313,7 +313,7 @@ fn random_float(dice: &mut Dice) -> String {
     }
 }
 
-/// Each side counts what the other one's GET gives, sparse and dense, and can go on with it.
+/// Each server can count and extend the sketch that the other's GET returns, sparse or dense.
 #[test]
 fn sketches_go_to_redis_and_back() {
     let mut redis = Redis::start();

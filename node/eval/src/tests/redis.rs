@@ -13,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const COMMANDS: usize = 16_000;
 const SEEDS: u64 = 3;
 
-/// Ends with the test, however that ends.
+/// A Redis process that is killed when the test ends, even by a panic.
 struct Server(Child);
 
 impl Drop for Server {
@@ -106,7 +106,7 @@ pub(super) fn value_of(reply: &Reply) -> Value {
     read_value(&mut &out[..])
 }
 
-/// Seeded numbers: a failure names its seed.
+/// A seeded RNG. A failure prints its seed.
 pub(super) struct Dice(u64);
 
 impl Dice {
@@ -161,7 +161,7 @@ pub(super) const NUMBERS: &[&str] = &[
 ];
 const OPTIONS: &[&str] =
     &["NX", "xx", "GET", "KEEPTTL", "EX", "PX", "EXAT", "pxat", "PERSIST", "foo"];
-/// Absolute ends in seconds; those in the future are far away, so that time does not matter.
+/// Absolute expiries in seconds. The future ones are far away, so that timing does not matter.
 const ENDS: &[&str] = &["0", "-1", "1", "4102444800", "4102444801", "9999999999999", "x"];
 const COMPARED: &[&str] = &["NX", "XX", "GT", "LT", "gt", "foo"];
 
@@ -303,7 +303,7 @@ fn extend_at_random(dice: &mut Dice, name: &str, words: &mut Vec<String>) {
     }
 }
 
-/// Times left are compared roughly, unordered replies without their order.
+/// TTLs are compared approximately, and unordered replies regardless of order.
 fn alike(name: &str, ours: Value, theirs: Value) -> bool {
     if let Some(alike) = parts::alike(name, &ours, &theirs) {
         return alike;
@@ -334,8 +334,8 @@ pub(super) fn wall_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
-/// Gives random commands to Redis and to evaluation, synced and unsynced. Replies must be the same, as
-/// `seen` makes them comparable.
+/// Sends random commands to Redis and to the evaluator, synced and unsynced. The replies must be
+/// equal after `seen` has normalised them.
 pub(super) fn replies_are_the_same(
     (seeds, commands): (u64, usize),
     random_command: impl Fn(&mut Dice) -> Vec<String>,
@@ -385,7 +385,7 @@ fn replies_are_those_of_redis() {
             let words: Vec<Vec<u8>> = words.into_iter().map(String::into_bytes).collect();
             let name = String::from_utf8_lossy(&words[0]).into_owned();
             if name == "DBSIZE" {
-                redis.touch_all(); // it counts what has ended until somebody looks
+                redis.touch_all(); // Redis counts expired keys until they are accessed
             }
             let theirs = redis.ask(&words);
             for world in &mut worlds {

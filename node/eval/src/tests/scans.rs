@@ -34,7 +34,7 @@ fn scan_all(
         found.extend(page.keys.iter().map(|key| String::from_utf8_lossy(key).into_owned()));
         match page.next {
             Some(next) => {
-                assert!(next > cursor, "a scan gets on");
+                assert!(next > cursor, "the scan makes progress");
                 cursor = next;
             }
             None => break,
@@ -47,7 +47,7 @@ fn scan_all(
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
-    fn every_lasting_key_is_found(
+    fn every_key_present_throughout_a_scan_is_found(
         lasting in 0usize..300,
         tagged in 0usize..300,
         count in 1usize..40,
@@ -88,7 +88,7 @@ fn a_large_slot_comes_in_pages() {
     });
     let distinct: BTreeSet<&String> = found.iter().filter(|key| !key.contains("new")).collect();
     assert_eq!(distinct.len(), 5000);
-    assert!(found.len() <= 5010, "a key is returned once if nothing makes it return");
+    assert!(found.len() <= 5010, "an undisturbed scan returns each key once");
     assert!(steps >= 4, "in several pages");
 }
 
@@ -143,7 +143,7 @@ fn the_command_answers_with_a_cursor_and_keys() {
     assert_eq!(world.cmd("SCAN 35184372088832"), "[\"0\" []]");
 }
 
-/// Goes through a hash, changing it between the steps; all that was told, and the number of steps.
+/// Scans a hash, changing it between the steps. Returns the fields seen and the number of steps.
 fn scan_hash(
     world: &mut World,
     mut between: impl FnMut(&mut World, &[String]),
@@ -196,7 +196,7 @@ fn a_large_hash_comes_in_steps() {
 }
 
 #[test]
-fn a_scan_goes_on_behind_what_was_removed() {
+fn a_scan_resumes_after_a_removed_element() {
     let last = |names: &[String]| names.last().unwrap().clone();
     for synced in [false, true] {
         let mut world = World::new(1, synced);
@@ -207,7 +207,7 @@ fn a_scan_goes_on_behind_what_was_removed() {
         });
         assert_eq!(lasting(&found), (5000, 5000), "each once");
     }
-    // Where nobody remembers the name any more the scan begins anew, once.
+    // If the cursor's name is no longer cached, the scan restarts once.
     let mut world = World::new(1, false);
     fill(&mut world);
     let (mut removed, mut name) = (false, String::new());
@@ -222,7 +222,7 @@ fn a_scan_goes_on_behind_what_was_removed() {
 }
 
 #[test]
-fn a_step_over_what_is_not_visible_ends() {
+fn a_step_over_hidden_rows_is_bounded() {
     let mut world = World::new(1, true);
     world.marks = Some(ScanMarks::default());
     let fields: Vec<String> = (0..40_000).map(|field| format!("f{field:05}")).collect();

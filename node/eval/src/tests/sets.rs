@@ -104,7 +104,7 @@ fn words(of: &[&str]) -> Vec<Vec<u8>> {
     of.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// What Redis says to a command; of what it leaves to chance it is made to follow `ours`.
+/// Redis' reply to a command. Where the choice is random, Redis is made to follow `ours`.
 fn theirs(redis: &mut Redis, command: &[Vec<u8>], ours: &Value) -> Value {
     let name = String::from_utf8_lossy(&command[0]).into_owned();
     let by_chance = command.len() <= 3 && (name == "SPOP" || name == "SRANDMEMBER");
@@ -179,7 +179,7 @@ fn replies_are_those_of_redis() {
     }
 }
 
-/// How often each member comes when one is drawn from many, for numbered and for random names.
+/// Checks the frequency of single draws, for sequential and for random names.
 #[test]
 fn members_of_a_large_set_come_about_equally_often() {
     let mut dice = Dice::new(7);

@@ -9,7 +9,7 @@ use super::world::World;
 use flotilla_model::Effect;
 use flotilla_topology::slot::{Slot, SlotRange};
 
-/// Histories of an ordinary run; `FLOTILLA_MERGE_SEEDS=100000` hunts.
+/// The default number of histories; `FLOTILLA_MERGE_SEEDS` overrides it.
 const SEEDS: u64 = 1500;
 const STEPS: usize = 90;
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -18,9 +18,9 @@ const FIELDS: [&str; 2] = ["f", "g"];
 struct Group {
     world: World,
     slots: SlotRange,
-    /// Effects of each entry that was born here.
+    /// The effects of each entry that originated here.
     log: Vec<Vec<Effect>>,
-    /// Entries taken, per cluster and source group.
+    /// The number of entries merged, per cluster and source group.
     cursors: Vec<Vec<usize>>,
 }
 
@@ -108,7 +108,7 @@ impl Simulation {
         self.clusters[cluster][index].world.synced.is_on()
     }
 
-    /// Switches sync on in a group: what it holds is the first thing that it ships.
+    /// Enables sync in a group, which first ships its full state.
     fn switch_on(&mut self, (cluster, index): (usize, usize)) {
         let ms = self.now + self.skew[cluster];
         let group = &mut self.clusters[cluster][index];
@@ -140,7 +140,7 @@ impl Simulation {
         let left = log.len() - cursor;
         let end = if all { log.len() } else { cursor + self.dice.roll(left.min(4) + 1) };
         let slots = self.clusters[to.0][to.1].slots;
-        // What lies at or below the cursor is skipped, entry by entry.
+        // Entries at or below the cursor are skipped.
         let fresh = log[start..end].iter().skip(cursor - start);
         let effects: Vec<Effect> =
             fresh.flatten().filter(|effect| slots.contains(effect.slot())).cloned().collect();
@@ -152,7 +152,7 @@ impl Simulation {
             self.history.push(format!("{to:?} <- {from:?} up to {end}"));
         }
         if self.dice.roll(8) == 0 {
-            // A repeat that the cursor would have stopped changes nothing that can be seen.
+            // Even a duplicate that the cursor would have filtered changes nothing visible.
             let ms = self.now;
             let before = group.world.digest(ms);
             group.world.take(&effects);
@@ -220,7 +220,7 @@ impl Simulation {
     }
 }
 
-/// What a client can see of a key: type, value or fields, number of fields, end.
+/// A key as clients see it: type, value or fields, number of fields, expiry.
 fn look(world: &mut World, key: &str) -> Vec<String> {
     let ty = world.read(&format!("TYPE {key}"));
     let mut seen = match ty.as_str() {
@@ -233,7 +233,7 @@ fn look(world: &mut World, key: &str) -> Vec<String> {
     seen
 }
 
-/// The number of fields that HLEN knows is the number of fields that there are.
+/// Checks that HLEN equals the actual number of fields.
 fn check_counts(world: &mut World) {
     for key in KEYS {
         if let [ty, fields, count, _] = &look(world, key)[..] {
@@ -243,7 +243,7 @@ fn check_counts(world: &mut World) {
     }
 }
 
-/// What a command does to a key that is seen as `before`, where nothing is synced.
+/// The result of a command in an unsynced group, on a key whose visible state is `before`.
 fn unsynced(before: &[String], ms: u64, key: &str, line: &str) -> (String, Vec<String>) {
     let mut world = World::new(1, false);
     let bare = |text: &str| text.replace(['"', '{', '}'], "");
@@ -265,7 +265,7 @@ fn unsynced(before: &[String], ms: u64, key: &str, line: &str) -> (String, Vec<S
 }
 
 #[test]
-fn clusters_agree_and_every_command_does_what_it_says() {
+fn clusters_converge_and_commands_behave_as_if_unsynced() {
     let seeds = std::env::var("FLOTILLA_MERGE_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
     for seed in 1..=seeds.unwrap_or(SEEDS) {
         Simulation::new(seed).run(seed);

@@ -17,8 +17,8 @@ fn long(world: &mut World, words: &[&str], last: &[u8]) -> String {
     super::world::show(&world.run(&words).0)
 }
 
-/// Does something as an entry until it says that nothing is left; what it says besides. No entry may be larger than a few
-/// steps with one row of so many bytes.
+/// Repeats a background step, one entry each, until it reports that nothing is left. No entry may
+/// exceed a few times the step limit plus one row of the given size.
 fn in_steps(
     world: &mut World,
     row: usize,
@@ -31,7 +31,7 @@ fn in_steps(
             return step;
         }
     }
-    panic!("it does not end");
+    panic!("the steps never finish");
 }
 
 #[test]
@@ -44,7 +44,7 @@ fn large_members_that_were_removed_are_collected_one_after_the_other() {
         assert_eq!(long(&mut world, &["SADD", "s"], &name), "1");
         assert_eq!(long(&mut world, &["SREM", "s"], &name), "1");
     }
-    // Floors and ends of keys with large values: their heads are written again.
+    // Key tombstones and expiries of keys with large values: their metadata rows are rewritten.
     for number in 0..12 {
         world.cmd(&format!("HSET h{number} f v"));
         long(&mut world, &["SET", &format!("h{number}")], &vec![b'v'; MEMBER]);
@@ -83,7 +83,7 @@ fn long_names_that_are_gone_elsewhere_are_dropped_in_steps() {
 }
 
 #[test]
-fn keys_with_long_names_that_end_together_are_deleted_in_steps() {
+fn keys_with_long_names_that_expire_together_are_deleted_in_steps() {
     const NAME: usize = 40 << 10;
     let mut world = World::new(1, false);
     for number in 0..100 {
@@ -98,7 +98,7 @@ fn keys_with_long_names_that_end_together_are_deleted_in_steps() {
 }
 
 #[test]
-fn small_keys_that_end_together_are_deleted_row_by_row_in_one_step() {
+fn small_keys_that_expire_together_are_deleted_row_by_row_in_one_step() {
     let mut world = World::new(1, false);
     let fields: String = (0..64).map(|field| format!(" field{field} 1")).collect();
     for number in 0..256 {
@@ -111,7 +111,7 @@ fn small_keys_that_end_together_are_deleted_row_by_row_in_one_step() {
 }
 
 #[test]
-fn a_copy_counts_its_name_as_rows_have_it() {
+fn the_size_of_a_copy_counts_the_encoded_key_name() {
     let mut world = World::new(1, false);
     world.cmd(&(0..310).fold("RPUSH {t}l".to_owned(), |line, number| format!("{line} {number}")));
     let name = [&b"{t}"[..], &[0; 65_500]].concat();
@@ -123,7 +123,7 @@ fn a_copy_counts_its_name_as_rows_have_it() {
 }
 
 #[test]
-fn a_delete_that_no_entry_can_carry_has_deleted_nothing() {
+fn a_delete_too_large_for_an_entry_deletes_nothing() {
     const NAME: usize = 40 << 10;
     let mut world = World::new(1, false);
     let names: Vec<String> = (0..360).map(|key| format!("{key}{}", "k".repeat(NAME))).collect();

@@ -15,7 +15,7 @@ const WEIGHTS: &[&str] = &[
     "1", "2", "3", "-1", "0", "", " 7", "+7", "1.5e3", ".5", "5.", "0x1F", "0x1p-2", "inf", "-Inf",
     "-0", "30", "4", "b", "B",
 ];
-/// None beyond the range of floats: after one Redis 7.0 takes the next numbers for such ones as well.
+/// None is out of range: after such a float, Redis 7.0 rejects the following numbers too.
 const WRONG_WEIGHTS: &[&str] =
     &["x", "1x", "nan", "  ", "1 ", "\u{ff}", "0x", ".", "1e", "--1", "0x1p"];
 const PATTERNS: &[&str] = &[
@@ -69,8 +69,8 @@ fn sort(dice: &mut Dice) -> Vec<String> {
     let (ordered, stores) = (LISTS.contains(&key), name != "SORT_RO" && dice.roll(3) == 0);
     let (alpha, mut limited) = (dice.roll(2) == 0, dice.roll(2) == 0);
     match dice.roll(4) {
-        // What has no order of its own comes in another one from Redis where weights are alike, and of
-        // some of a longer list of them it says nothing.
+        // With equal weights, Redis orders the members of an unordered key differently, and does
+        // not define which of them LIMIT selects.
         0 if ordered || !alpha => {
             add(&["BY", dice.pick(PATTERNS)]);
             limited &= !alpha;
@@ -115,7 +115,11 @@ fn a_pattern_lies_in_the_slot_of_the_key_or_is_refused() {
         world.cmd("RPUSH user 2 1");
         world.cmd("RPUSH {} {x} 1");
         world.cmd("MSET w_1 4 w_2 5");
-        assert_eq!(world.cmd("SORT user BY w_* GET w_*"), "[\"4\" \"5\"]", "one group has all");
+        assert_eq!(
+            world.cmd("SORT user BY w_* GET w_*"),
+            "[\"4\" \"5\"]",
+            "one group has all slots"
+        );
         world.slots = flotilla_topology::slot::SlotRange::partition(0, 2);
         assert!(world.cmd("SORT {} ALPHA GET {}*").contains("ERR GET option of SORT denied"));
         world.cmd("MSET {user}w_1 5 {user}w_2 4 w_1 4 w_2 5");
@@ -176,7 +180,7 @@ fn a_list_that_is_too_large_is_not_sorted() {
 }
 
 #[test]
-fn of_two_sorted_results_at_once_the_later_stays() {
+fn the_later_of_two_concurrent_sort_stores_wins() {
     let (mut west, mut east) = (World::new(1, true), World::new(2, true));
     west.at(100);
     for words in [&[&b"RPUSH"[..], b"{t}l", b"3", b"1", b"2"][..], &[b"SET", b"{t}to", b"old"]] {

@@ -123,7 +123,8 @@ const GROUPED: &[&str] = &[
     "XINFO STREAM <key> FULL [COUNT <count>]",
 ];
 
-/// Masks what differs from run to run (times, the size of Redis' radix tree) and what Redis 7.2 added.
+/// Masks what differs from run to run (times, the size of Redis' radix tree) and what Redis 7.2
+/// added.
 fn comparable(value: Value) -> Value {
     let Value::Array(mut items) = value else { return value };
     let is = |item: &Value, prefix: &str| matches!(item, Value::Bulk(Some(text)) if text.starts_with(prefix.as_bytes()));
@@ -397,7 +398,7 @@ fn a_group_reads_few_rows_whatever_its_history_and_backlog() {
     assert_eq!(world.cmd("XGROUP DESTROY s g"), "1");
     assert!(world.rows_read < 10 && world.ranges_deleted == 3, "{}", world.rows_read);
     world.cmd("XTRIM s MAXLEN 0");
-    assert_eq!(world.rows.len(), 2, "the key's metadata and its mark");
+    assert_eq!(world.rows.len(), 2, "the key's metadata and its counters");
     world.cmd("DEL s");
     assert!(world.rows.is_empty());
 }

@@ -19,7 +19,8 @@ fn pair(east: &[&str], west: &[&str]) -> [World; 2] {
     [world(1, east), world(2, west)]
 }
 
-/// Gives each the other's state, switched on at these times, and compares; what one of them answers.
+/// Enables sync at these times, exchanges full states and checks convergence. Returns one cluster's
+/// replies to `ask`.
 fn merged(worlds: &mut [World; 2], switched_ms: [u64; 2], ask: &[&str]) -> Vec<String> {
     for (world, ms) in worlds.iter_mut().zip(switched_ms) {
         world.at(ms).switch_on();
@@ -66,10 +67,9 @@ fn both_sides_keep_what_only_they_have_and_the_later_switch_wins_the_rest() {
     assert_eq!(late_east, ["\"e\"", "\"w\"", "\"e\"", fields, "3", "\"5\"", "string"]);
 }
 
-/// Of two strings one wins with its end, or with having none; fields of a hash are joined, and so is its
-/// end.
+/// One of two strings wins, with its expiry or lack of one. Hashes merge their fields and expiries.
 #[test]
-fn ends_go_with_their_strings() {
+fn the_winning_string_keeps_its_own_expiry() {
     let lines = ["SET a e PXAT 9000", "SET b e", "HSET h f e", "PEXPIREAT h 9000"];
     let other = ["SET a w", "SET b w PXAT 8000", "HSET h g w"];
     let ask = ["PEXPIRETIME a", "PEXPIRETIME b", "PEXPIRETIME h"];
@@ -84,7 +84,7 @@ fn ends_go_with_their_strings() {
 }
 
 #[test]
-fn what_has_ended_by_the_switch_stays_gone() {
+fn keys_that_expired_before_sync_stay_gone() {
     let mut world = World::new(1, false);
     for line in ["SET s v PXAT 500", "HSET h f v", "PEXPIREAT h 500", "SET later v PXAT 501"] {
         world.at(100).cmd(line);
@@ -94,14 +94,14 @@ fn what_has_ended_by_the_switch_stays_gone() {
     assert_eq!(world.cmd("HLEN h"), "0");
     assert_eq!(world.cmd("PTTL later"), "1");
     let state = world.state();
-    assert_eq!(state.len(), 1, "neither key nor field of what has ended: {state:?}");
+    assert_eq!(state.len(), 1, "no row of an expired key is shipped: {state:?}");
     assert_eq!(world.at(501).cmd("GET later"), "nil");
 }
 
-/// Everything that may be done to such a row afterwards, and that another cluster comes to the same by
-/// the state at the switch and what was shipped since.
+/// After any write to a row from before sync, a peer converges from the state at the switch plus
+/// the effects shipped since.
 #[test]
-fn what_is_written_over_such_rows_is_shipped() {
+fn writes_to_rows_from_before_sync_are_shipped() {
     let before = [
         "SET s v PXAT 9000",
         "SET gone v",
@@ -132,13 +132,13 @@ fn what_is_written_over_such_rows_is_shipped() {
     let since = east.at(200).switch_on();
     west.at(150).switch_on();
     let state = east.state();
-    assert!(lowest(&state) == since, "no row travels without a stamp: {state:?}");
+    assert!(lowest(&state) == since, "every shipped row has a timestamp: {state:?}");
     let mut shipped = Vec::new();
     for (line, wanted) in after {
         let (reply, effects) = east.ship(line);
         assert_eq!(super::world::show(&reply), wanted, "{line}");
         let old = effects.iter().filter(|effect| effect.max_stamp() <= since);
-        assert_eq!(old.count(), 0, "{line} ships what is older: {effects:?}");
+        assert_eq!(old.count(), 0, "{line} ships an older write: {effects:?}");
         shipped.extend(effects);
     }
     west.take(&state);
@@ -160,9 +160,10 @@ fn what_is_written_over_such_rows_is_shipped() {
     }
 }
 
-/// What another cluster did before the switch loses against such rows, what it did after wins.
+/// Rows from before sync win against a peer's writes before the switch, and lose against later
+/// ones.
 #[test]
-fn effects_of_others_meet_such_rows_by_their_stamps() {
+fn remote_effects_merge_with_rows_from_before_sync_by_timestamp() {
     for (ms, older) in [(150, true), (250, false)] {
         let mut east = World::new(1, false);
         for line in ["SET s e", "HSET h f e g e", "SET n 1"] {
@@ -206,10 +207,10 @@ fn increments_of_both_sides_add_up_over_one_value() {
     }
 }
 
-/// With no other cluster everything is stable at once: what ends or is deleted leaves nothing behind,
-/// and what stays is as it was.
+/// Without peers everything can be collected at once: expired and deleted keys leave no rows, and
+/// the others are unchanged.
 #[test]
-fn the_cleaner_leaves_nothing_of_such_rows() {
+fn deleted_rows_from_before_sync_are_garbage_collected() {
     let mut world = World::new(1, false);
     for line in [
         "SET ends v PXAT 500",
@@ -248,7 +249,7 @@ fn the_cleaner_leaves_nothing_of_such_rows() {
     assert_eq!(index.count(), 0, "{:?}", world.rows);
 }
 
-/// Where nothing is synced no stamps are kept, but elements of lists are named by them.
+/// An unsynced group stores no timestamps, but list positions are built from them.
 #[test]
 fn lists_that_two_clusters_made_before_they_were_synced_are_joined() {
     let (mut east, mut west) = (World::new(1, false), World::new(2, false));

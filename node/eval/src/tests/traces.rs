@@ -6,11 +6,12 @@ use super::world::World;
 use crate::gc::{CleanFrom, CleanRules};
 
 const ROUNDS: u64 = 400;
-/// So many traces a round may step over, however many there are. Some step over more: where a block of blocks begins,
-/// which in tests is often, all behind it are counted.
+/// The most tombstones that a typical round may skip, however many exist. A round that starts a
+/// higher-level block of the order index, which is frequent in tests, counts all blocks after it
+/// and skips more.
 const FEW: usize = 20;
 
-/// Runs commands; how many traces they step over.
+/// Runs commands, and returns how many tombstones they skipped.
 fn steps(world: &mut World, lines: &[&str]) -> usize {
     let steps = lines.iter().map(|line| {
         world.cmd(line);
@@ -25,7 +26,7 @@ fn are_few(steps: usize) {
 }
 
 #[test]
-fn a_queue_that_is_emptied_again_and_again_has_no_traces_between_its_elements() {
+fn a_repeatedly_emptied_queue_has_no_tombstones_between_its_elements() {
     for synced in [true, false] {
         let (mut world, mut all) = (World::new(1, synced), 0);
         for round in 0..ROUNDS {
@@ -38,7 +39,7 @@ fn a_queue_that_is_emptied_again_and_again_has_no_traces_between_its_elements() 
 }
 
 #[test]
-fn a_list_that_is_built_anew_uses_its_rows_again() {
+fn a_rebuilt_list_reuses_its_rows() {
     let mut world = World::new(1, false);
     for values in ["a b c", "a b c d e f g h"] {
         for _ in 0..50 {
@@ -50,7 +51,7 @@ fn a_list_that_is_built_anew_uses_its_rows_again() {
 }
 
 #[test]
-fn collecting_what_a_queue_left_steps_over_nothing_whatever_its_ends_are() {
+fn collecting_a_queues_garbage_skips_no_tombstones_at_either_end() {
     for (push, pop) in [("LPUSH", "RPOP"), ("RPUSH", "LPOP"), ("LPUSH", "LPOP")] {
         for waiting in [0, 5] {
             let mut world = World::new(1, true);
@@ -75,7 +76,7 @@ fn collecting_what_a_queue_left_steps_over_nothing_whatever_its_ends_are() {
 }
 
 #[test]
-fn a_sliding_window_steps_over_no_more_than_left_it() {
+fn a_sliding_window_skips_only_newly_removed_members() {
     for least in ["-inf", "0", "1"] {
         let (mut world, mut all) = (World::new(1, false), 0);
         for now in 100..100 + ROUNDS {
@@ -89,10 +90,10 @@ fn a_sliding_window_steps_over_no_more_than_left_it() {
 }
 
 #[test]
-fn who_looks_for_keys_that_have_ended_steps_over_no_former_ones() {
+fn active_expiry_does_not_rescan_old_tombstones() {
     let mut world = World::new(1, false);
     for now in 100..100 + ROUNDS {
-        // Deleted before it ends: no look finds anything.
+        // The key is deleted before it expires, so active expiry never finds anything.
         world.at(now).cmd(&format!("SET k v PXAT {}", now + 5));
         world.cmd("DEL k");
         let due = world.entry(|txn| crate::expire_due(txn, 100).unwrap()).0;

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
 
-/// Rows that count how many of them are read, and how many deleted ones a scan steps over, as it does in the store.
+/// Counts the rows that are read, and the tombstones that a scan in RocksDB would skip.
 struct Counted<'r> {
     rows: &'r BTreeMap<Bytes, Bytes>,
     traces: &'r BTreeSet<Bytes>,
@@ -62,7 +62,7 @@ pub(super) struct World {
     pub(super) needs_tick: bool,
     /// How many stored rows the last command read.
     pub(super) rows_read: usize,
-    /// How many traces of deleted rows it stepped over.
+    /// How many RocksDB tombstones the last command skipped.
     pub(super) stepped: usize,
     /// Rows that were deleted, and not written again.
     pub(super) traces: BTreeSet<Bytes>,
@@ -72,11 +72,11 @@ pub(super) struct World {
     in_flight: VecDeque<(u64, Batch)>,
     /// How many entries stay in flight: what they wrote is then seen through the overlay.
     pub(super) flight_max: usize,
-    /// What commands leave to chance begins with it.
+    /// The seed of commands' random choices.
     pub(super) chance: u64,
-    /// Up to when ends may have been collected.
+    /// The GC horizon: expiries up to this time may have been collected.
     pub(super) forgotten_ms: u64,
-    /// Where scans stand, if that is remembered.
+    /// The cache of scan cursors, if enabled.
     pub(super) marks: Option<ScanMarks>,
     pub(super) policy: Policy,
     seq: u64,
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// Lets the clock be at least at `ms`.
+    /// Advances the clock to at least `ms`.
     pub(super) fn at(&mut self, ms: u64) -> &mut World {
         self.clock = self.clock.max(Hlc::from_ms(ms));
         self
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// Does something as one entry, with a stamp of its own.
+    /// Runs `act` as one entry, with a new timestamp.
     pub(super) fn entry<T>(&mut self, act: impl FnOnce(&mut Txn<'_>) -> T) -> (T, Vec<Effect>) {
         self.begin();
         let done = self.act(act);
@@ -140,7 +140,7 @@ impl World {
         self.overlay.begin(self.seq);
     }
 
-    /// Does something within the open entry, with a stamp of its own.
+    /// Runs `act` within the open entry, with a new timestamp.
     pub(super) fn act<T>(&mut self, act: impl FnOnce(&mut Txn<'_>) -> T) -> T {
         self.clock = self.clock.next();
         let empty = self.overlay.entry_is_empty();
@@ -164,7 +164,7 @@ impl World {
         done
     }
 
-    /// Ends the open entry; what it ships.
+    /// Closes the open entry, and returns the effects that it ships.
     pub(super) fn commit(&mut self) -> Vec<Effect> {
         let batch = self.overlay.finish();
         let effects = self.effects(&batch);
@@ -185,7 +185,7 @@ impl World {
         show(&reply)
     }
 
-    /// Runs a command given as one line within the open entry; its reply as text.
+    /// Runs a command line within the open entry, and returns its reply as text.
     pub(super) fn act_line(&mut self, line: &str) -> String {
         let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let command = Command::parse(args).unwrap();
@@ -194,7 +194,10 @@ impl World {
 
     fn effects(&self, batch: &Batch) -> Vec<Effect> {
         if !self.synced.is_on() {
-            assert!(batch.rows.iter().all(|row| row.key[0] != 0x62), "no floors without sync");
+            assert!(
+                batch.rows.iter().all(|row| row.key[0] != 0x62),
+                "no key tombstones without sync"
+            );
             return Vec::new();
         }
         let puts = batch.rows.iter().filter_map(|row| Some((row, row.value.as_ref()?)));
@@ -203,8 +206,8 @@ impl World {
         effects.collect()
     }
 
-    /// Switches sync on in an entry of its own: deletes what has ended, and counts what is left as
-    /// written now.
+    /// Enables sync in an entry of its own: deletes expired keys, and treats the rest as written
+    /// now.
     pub(super) fn switch_on(&mut self) -> Stamp {
         let (stamp, _) = self.entry(|txn| {
             assert!(!crate::expire_due(txn, usize::MAX).unwrap().more);
@@ -216,7 +219,7 @@ impl World {
         stamp
     }
 
-    /// Everything in it, as a full state travels. Nothing stays in flight.
+    /// Applies all in-flight entries, and returns the group's state as a full sync sends it.
     pub(super) fn state(&mut self) -> Vec<Effect> {
         self.land(0);
         let start = Resume::at(SlotRange::ALL);
@@ -224,7 +227,7 @@ impl World {
         units.map(|unit| unit.unwrap().effect).collect()
     }
 
-    /// Lets entries be applied until this many are in flight.
+    /// Applies entries until only `in_flight` remain.
     pub(super) fn land(&mut self, in_flight: usize) {
         while self.in_flight.len() > in_flight {
             let Some((seq, batch)) = self.in_flight.pop_front() else { break };
@@ -244,7 +247,7 @@ impl World {
         }
     }
 
-    /// Runs a command given as words; its reply and what it ships.
+    /// Runs a command, and returns its reply and the effects that it ships.
     pub(super) fn run(&mut self, words: &[&[u8]]) -> (Reply, Vec<Effect>) {
         let args = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
         let command = match Command::parse(args) {
@@ -254,7 +257,7 @@ impl World {
         self.entry(|txn| crate::command(txn, &command).unwrap())
     }
 
-    /// Runs a command given as one line; its reply as text.
+    /// Runs a command line, and returns its reply as text.
     pub(super) fn cmd(&mut self, line: &str) -> String {
         show(&self.ship(line).0)
     }
@@ -265,16 +268,16 @@ impl World {
         self.run(&words)
     }
 
-    /// Takes effects of another cluster as one entry.
+    /// Merges another cluster's effects as one entry.
     pub(super) fn take(&mut self, effects: &[Effect]) -> Losers {
         let seen = effects.iter().map(|effect| effect.max_stamp().hlc).max();
         self.clock = self.clock.max(seen.unwrap_or(Hlc::ZERO));
         let (losers, shipped) = self.entry(|txn| crate::remote(txn, effects).unwrap());
-        assert!(shipped.is_empty(), "what came from elsewhere is not shipped again");
+        assert!(shipped.is_empty(), "merged effects are not shipped again");
         losers
     }
 
-    /// What is visible at `ms`, as digests.
+    /// The digests of the data that is visible at `ms`.
     pub(super) fn digest(&mut self, ms: u64) -> Vec<SlotDigest> {
         let context = self.context(ms);
         let txn = Txn::new(View::new(&self.rows, &mut self.overlay), context);

@@ -65,7 +65,7 @@ const NAMES: &[&str] = &[
     "COPY",
 ];
 
-/// A command's words, put together by chance.
+/// Builds one random command.
 struct Words<'d> {
     dice: &'d mut Dice,
     words: Vec<String>,
@@ -229,8 +229,8 @@ fn replies_on_sorted_sets_are_those_of_redis() {
     replies_are_the_same((SEEDS, COMMANDS), random_command, same_floats);
 }
 
-/// Ranks in both directions, ranges from any rank on and counts between any scores, against a plain
-/// model, while members come, move and go.
+/// Compares ranks in both directions, ranges and counts with a model, while members are added,
+/// rescored and removed.
 #[test]
 fn blocks_of_a_large_sorted_set_count_its_members() {
     for (seed, synced) in [(1, true), (2, false), (3, true)] {
@@ -298,7 +298,7 @@ fn check_ranks(world: &mut World, dice: &mut Dice, model: &BTreeMap<String, i64>
 }
 
 #[test]
-fn members_by_chance_come_with_their_scores() {
+fn random_members_come_with_their_scores() {
     let mut world = World::new(1, true);
     world.at(100);
     cmd(&mut world, "ZADD z 1 a 2 b 3 c");
@@ -330,7 +330,7 @@ fn two_clusters_join_sorted_sets_member_by_member() {
     }
     west.take(&added);
     for world in [&mut west, &mut east] {
-        // The index has each member once, by the score that stands.
+        // The index has each member once, under its winning score.
         assert_eq!(cmd(world, "ZRANGE z 0 -1 WITHSCORES"), "east 4 again 5 both 9");
         assert_eq!(cmd(world, "ZCARD z"), "3");
         assert_eq!(cmd(world, "ZCOUNT z 1 3"), "0");

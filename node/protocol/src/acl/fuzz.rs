@@ -18,7 +18,7 @@ fn read(bytes: &[u8]) -> Result<User, DecodeError> {
     User::from_rules(&rules).map_err(|_| DecodeError { expected: "valid ACL rules", offset: 0 })
 }
 
-/// Both formats.
+/// The fuzz targets for rules and for encoded rights.
 pub fn targets() -> Vec<Target> {
     let user = |sample: &&str| read(sample.as_bytes()).expect("the samples are valid");
     let wire = SAMPLES.iter().map(|sample| user(sample).rights().to_wire()).collect();

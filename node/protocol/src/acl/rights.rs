@@ -138,7 +138,7 @@ impl Rights {
         rules
     }
 
-    /// The form between nodes: empty if the rights are unrestricted.
+    /// The wire encoding: empty if the rights are unrestricted.
     pub fn to_wire(&self) -> Bytes {
         if self.is_unrestricted() {
             return Bytes::new();
@@ -166,8 +166,8 @@ impl Rights {
     }
 }
 
-/// Whether an administrative command shows the data of other namespaces, as MONITOR does, or acts on
-/// their clients. `ACL SETUSER` would even lift the limit.
+/// Whether an administrative command shows the data of other namespaces, as MONITOR does, or acts
+/// on their clients. `ACL SETUSER` would even lift the limit.
 fn concerns_all_namespaces(command: &Command) -> bool {
     let Some(sub) = entry_of(command).1 else { return command.spec.flags.has(Flags::ADMIN) };
     match sub.full_name {

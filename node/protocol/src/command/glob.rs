@@ -3,10 +3,10 @@
 //! The matcher backtracks only to the most recent star: a later star fixes what an earlier one
 //! matched. The cost is therefore O(pattern length * text length) for any input.
 
-/// Whether all of `text` matches `pattern`; letters of any case are alike if `any_case`.
+/// Whether all of `text` matches `pattern`, ignoring case if `any_case`.
 pub fn glob_matches(pattern: &[u8], text: &[u8], any_case: bool) -> bool {
     let (mut p, mut t) = (0, 0);
-    // Where to go on when what stands behind the last star does not match: one byte further.
+    // The backtracking point: after a mismatch, the last star consumes one more byte.
     let mut retry: Option<(usize, usize)> = None;
     loop {
         if p < pattern.len() && pattern[p] == b'*' {
@@ -70,7 +70,7 @@ fn one(pattern: &[u8], p: usize, byte: u8, any_case: bool) -> (bool, usize) {
     }
 }
 
-/// A class whose bracket was read. One that is not closed ends with the pattern, as in Redis.
+/// Matches a class after its opening bracket. An unclosed class ends with the pattern, as in Redis.
 fn class(pattern: &[u8], mut p: usize, byte: u8, fold: impl Fn(u8) -> u8) -> (bool, usize) {
     let negated = pattern.get(p) == Some(&b'^');
     p += usize::from(negated);

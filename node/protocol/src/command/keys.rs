@@ -30,8 +30,8 @@ impl KeySpec {
         (first..end).step_by(usize::from(self.step).max(1))
     }
 
-    /// Keys behind their number. If that is none the command fails at whoever owns the key before it, or
-    /// where there is no such key, the first of them.
+    /// The keys after `numkeys`. If that number is invalid, the group of the preceding key reports
+    /// the error or, without such a key, the group of the first argument after it.
     fn counted(self, args: &[Bytes]) -> impl Iterator<Item = usize> {
         let first = usize::from(self.counted) + 1;
         let number =
@@ -43,7 +43,7 @@ impl KeySpec {
         })
     }
 
-    /// The number that stands before counted keys, if that many arguments follow.
+    /// The value of `numkeys`, if that many arguments follow it.
     fn number(self, args: &[Bytes]) -> Option<usize> {
         let at = usize::from(self.counted);
         let number = usize::try_from(parse_integer(args.get(at)?)?).ok()?;
@@ -109,7 +109,7 @@ impl Options {
 }
 
 impl Command {
-    /// Its keys, in the order sent; the same key may stand there twice.
+    /// The command's keys, in the order sent, including duplicates.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.spec.keys.positions(&self.args).map(|position| &self.args[position])
     }
@@ -131,7 +131,7 @@ impl Command {
         self.spec.place == Place::EveryGroup || self.copies_to_database()
     }
 
-    /// Whether it waits while it finds nothing to do. XREAD and XREADGROUP do so only with BLOCK.
+    /// Whether the command blocks if no data is ready. XREAD and XREADGROUP do so only with BLOCK.
     pub fn may_block(&self) -> bool {
         let has_block = |options: Options| {
             let found = options.find(&self.args, 1, &["BLOCK", "STREAMS"]);
@@ -140,7 +140,7 @@ impl Command {
         self.spec.is_blocking() && self.spec.keys.options.is_none_or(has_block)
     }
 
-    /// Its first key.
+    /// The command's first key.
     pub fn first_key(&self) -> Option<&Bytes> {
         self.keys().next()
     }

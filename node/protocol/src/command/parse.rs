@@ -19,13 +19,13 @@ const QUOTED_MAX: usize = 128;
 /// A command of the table with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Command {
-    /// Its line of the table.
+    /// The command's row in the table.
     pub spec: &'static Spec,
-    /// All arguments, the name included, as many as `spec` wants.
+    /// All arguments, including the name. Their number matches the arity in `spec`.
     pub args: Vec<Bytes>,
 }
 
-/// A request that is no command. Answer it and go on.
+/// An unknown command or a wrong arity. The connection replies with the error and stays open.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", String::from_utf8_lossy(.0))]
 pub struct CommandError(Bytes);
@@ -82,7 +82,7 @@ impl CommandError {
         CommandError(Bytes::from(line))
     }
 
-    /// The error line to answer.
+    /// The error reply.
     pub fn reply(&self) -> Reply {
         Reply::Error(self.0.clone())
     }
@@ -99,8 +99,8 @@ impl Command {
     pub fn parse(args: Vec<Bytes>) -> Result<Command, CommandError> {
         let name = args.first().map_or(&[][..], |name| name);
         let Some(spec) = lookup(name) else { return Err(CommandError::unknown(&args)) };
-        // Keys with values come in pairs, which an arity cannot say. Checked here, because the router
-        // cuts such commands up pair by pair.
+        // An arity cannot express that keys and values come in pairs. It is checked here, because
+        // the router splits such commands by pair.
         let odd = spec.split == Split::Pairs && args.len().is_multiple_of(2);
         if odd || !spec.takes(args.len()) {
             return Err(CommandError::arity(spec.name));
@@ -108,13 +108,13 @@ impl Command {
         Ok(Command { spec, args })
     }
 
-    /// Bytes that this command takes up, about: what queues count.
+    /// The command's approximate size in memory, for queue limits.
     pub fn size(&self) -> usize {
         let args: usize = self.args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum();
         size_of::<Command>() + args
     }
 
-    /// Appends the form between nodes.
+    /// Appends the wire encoding used between nodes.
     pub fn to_wire(&self, out: &mut Encoder) {
         out.put_varint(self.args.len() as u64);
         for arg in &self.args {

@@ -52,7 +52,7 @@ refused! {
         "pfdebug" "pfselftest";
 }
 
-/// Why a command of Redis is not there, if it is one of those refused.
+/// The reason for refusing a Redis command, if it is refused.
 pub fn refusal_of(name: &[u8]) -> Option<&'static Refused> {
     REFUSED.iter().find(|refused| {
         refused.names.iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
@@ -66,14 +66,14 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn nothing_is_both_there_and_refused() {
+    fn no_command_is_both_supported_and_refused() {
         let mut there: BTreeSet<&str> = TABLE.iter().map(|spec| spec.name).collect();
         there.extend(SUBCOMMANDS.iter().map(|sub| sub.full_name));
         assert!(BEYOND_REDIS.iter().all(|name| there.contains(name)));
         let mut seen = BTreeSet::new();
         for refused in REFUSED {
             for name in refused.names {
-                assert!(!there.contains(name), "{name} is there: take it out of REFUSED");
+                assert!(!there.contains(name), "{name} is supported: take it out of REFUSED");
                 assert!(seen.insert(name), "{name} is refused twice");
                 assert_eq!(refusal_of(name.to_ascii_uppercase().as_bytes()), Some(refused));
             }

@@ -10,23 +10,23 @@ pub struct Spec {
     pub id: Id,
     /// The command name, in lower case.
     pub name: &'static str,
-    /// Number of arguments, the name included; negative: at least so many.
+    /// The number of arguments, including the name. `-n` means at least `n`.
     pub arity: i16,
     /// The flags that COMMAND reports.
     pub flags: Flags,
     /// The positions of the key arguments.
     pub keys: KeySpec,
-    /// What kind of data it works on.
+    /// The kind of data that the command works on.
     pub family: Family,
     /// Where the command executes.
     pub place: Place,
-    /// What becomes of it when its keys lie in several groups.
+    /// How the command is executed if its keys are in several groups.
     pub split: Split,
     /// Cost, as Redis documents it.
     pub complexity: &'static str,
-    /// One line that says what it does.
+    /// A one-line description.
     pub summary: &'static str,
-    /// One line: what it means when two clusters do it at once, or one sees it of the other.
+    /// One line on how the command merges with concurrent writes of other clusters.
     pub between_clusters: &'static str,
 }
 
@@ -41,12 +41,12 @@ impl Spec {
         self.flags.0 & (Flags::WRITE.0 | Flags::MAY_REPLICATE.0) != 0
     }
 
-    /// Whether it waits, outside of a transaction, while it finds nothing to do.
+    /// Whether the command can block until data is ready, outside a transaction.
     pub fn is_blocking(&self) -> bool {
         self.flags.has(Flags::BLOCKING)
     }
 
-    /// Whether it may write what others wait for in BLPOP, BZPOPMIN, XREAD and their kind.
+    /// Whether the command can wake clients blocked in BLPOP, BZPOPMIN, XREAD and the like.
     pub fn may_wake(&self) -> bool {
         let grows = self.flags.has(Flags::DENYOOM);
         match self.family {
@@ -97,7 +97,7 @@ impl Spec {
         add(self.flags.has(Flags::FAST), "@fast");
         add(!self.flags.has(Flags::FAST), "@slow");
         add(self.flags.has(Flags::BLOCKING), "@blocking");
-        // Redis puts the subcommands of CLIENT there, not CLIENT itself; and COMMAND.
+        // In Redis, @connection has COMMAND and the subcommands of CLIENT, but not CLIENT itself.
         let connection = self.family == Family::Connection && self.id != Id::Client;
         add(connection || self.id == Id::Command, "@connection");
         add(self.family == Family::Transaction, "@transaction");
@@ -140,13 +140,13 @@ impl Flags {
     pub const NO_AUTH: Flags = Flags(1 << 7);
     /// Allowed while a script runs for too long.
     pub const ALLOW_BUSY: Flags = Flags(1 << 8);
-    /// Which arguments are keys is told by other arguments.
+    /// The key positions depend on other arguments.
     pub const MOVABLE_KEYS: Flags = Flags(1 << 9);
-    /// Not logged as slow: what it carries out is.
+    /// Left out of the slow log, which lists the commands that it executes instead.
     pub const SKIP_SLOWLOG: Flags = Flags(1 << 10);
-    /// For who runs the server.
+    /// An administrative command.
     pub const ADMIN: Flags = Flags(1 << 11);
-    /// Waits, if there is nothing to do, until there is or its time is up.
+    /// May block until data is ready or its timeout passes.
     pub const BLOCKING: Flags = Flags(1 << 12);
     /// Belongs to pub/sub.
     pub const PUBSUB: Flags = Flags(1 << 13);
@@ -199,7 +199,7 @@ impl Flags {
         Flags(self.0 | other.0)
     }
 
-    /// Their names, in the order of Redis.
+    /// The names of the flags, in Redis' order.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         Flags::NAMES.into_iter().filter(move |(flag, _)| self.has(*flag)).map(|(_, name)| name)
     }
@@ -213,16 +213,16 @@ impl BitOr for Flags {
     }
 }
 
-/// Where the keys stand among the arguments, as COMMAND shows it: positions from 0 (the name).
+/// The positions of the key arguments, as COMMAND shows them. The command name is at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeySpec {
     /// The first key; 0: there are none.
     pub first: u8,
     /// The last key; -1: the last argument, -2: the one before it.
     pub last: i8,
-    /// From one key to the next.
+    /// The distance between keys.
     pub step: u8,
-    /// Where the number of further keys stands, which follow it; 0: there are none.
+    /// The position of `numkeys`, which further keys follow; 0 if there is none.
     pub counted: u8,
     /// Whether that number may be 0.
     pub may_count_none: bool,
@@ -231,15 +231,15 @@ pub struct KeySpec {
     pub options: Option<Options>,
 }
 
-/// Options, of which one is a key that the command stores to. A word that is none of these has no
-/// arguments.
+/// The option syntax of a command in which an option names a key, such as STORE. An option that is
+/// not listed takes no arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Options {
-    /// Where they begin.
+    /// The position of the first option.
     pub from: u8,
-    /// Words that a key follows; the last of them counts.
+    /// Options that take a key. If several are given, the last one counts.
     pub key_words: &'static [&'static str],
-    /// Words that other arguments follow, and how many.
+    /// Other options that take arguments, and how many.
     pub other_words: &'static [(&'static str, u8)],
 }
 
@@ -254,7 +254,7 @@ impl KeySpec {
     pub const ALL: KeySpec = KeySpec::of(1, -1, 1);
     /// Every other argument: keys with values.
     pub const PAIRS: KeySpec = KeySpec::of(1, -1, 2);
-    /// The second argument; of TXN also what else it names.
+    /// The second argument. TXN names further keys in its conditions and commands.
     pub const SECOND: KeySpec = KeySpec::of(2, 2, 1);
     /// The key of MIGRATE, or in its place all arguments after KEYS.
     pub const MIGRATED: KeySpec = KeySpec {
@@ -279,7 +279,7 @@ impl KeySpec {
     pub const BUT_LAST: KeySpec = KeySpec::of(1, -2, 1);
     /// The first argument, and the target of GEORADIUS.
     pub const AROUND: KeySpec = KeySpec::around(6);
-    /// The same of GEORADIUSBYMEMBER.
+    /// The first argument, and the target of GEORADIUSBYMEMBER.
     pub const AROUND_MEMBER: KeySpec = KeySpec::around(5);
     /// The first argument, and the target of SORT.
     pub const SORTED: KeySpec = KeySpec {
@@ -337,13 +337,13 @@ pub enum Family {
     List,
     /// Sorted sets.
     SortedSet,
-    /// Strings as rows of bits.
+    /// Bit operations on strings.
     Bitmap,
     /// Geospatial commands, on sorted sets.
     Geo,
-    /// Strings that count different elements.
+    /// Cardinality estimates, stored as strings.
     HyperLogLog,
-    /// Several commands as one.
+    /// Transactions.
     Transaction,
     /// The connection itself.
     Connection,
@@ -383,25 +383,25 @@ impl Family {
     }
 }
 
-/// Who carries a command out.
+/// Where a command executes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// The connection that it came by.
+    /// The client's connection.
     Connection,
     /// The group that owns its keys.
     Group,
     /// All groups of the namespace, one after the other or at once.
     EveryGroup,
-    /// The connection keeps what belongs together, and the group of its keys carries it out.
+    /// The connection collects the commands, and the group that owns their keys executes them.
     Transaction,
 }
 
-/// What becomes of a command whose keys lie in several slots, on the plain port.
+/// How the plain port executes a command whose keys are in several slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Split {
-    /// It is refused with CROSSSLOT, as it is where a transaction of its keys would be.
+    /// The command is not split. It gets CROSSSLOT wherever a transaction on its keys would.
     No,
-    /// One array; each group answers for its keys, in place (MGET).
+    /// Each group returns the values of its keys, which form one array in request order (MGET).
     Values,
     /// Each group takes its pairs; all answer OK (MSET).
     Pairs,

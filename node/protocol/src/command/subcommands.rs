@@ -15,16 +15,16 @@ pub struct Subcommand {
     pub container: Id,
     /// `container|name`, in lower case.
     pub full_name: &'static str,
-    /// Number of arguments, both names included; negative: at least so many.
+    /// The number of arguments, including both names. `-n` means at least `n`.
     pub arity: i16,
     /// The flags that COMMAND reports.
     pub flags: Flags,
-    /// One line that says what it does.
+    /// A one-line description.
     pub summary: &'static str,
 }
 
 impl Subcommand {
-    /// Its own name, in lower case.
+    /// The name without the container, in lower case.
     pub fn name(&self) -> &'static str {
         self.full_name.split_once('|').map_or(self.full_name, |(_, name)| name)
     }
@@ -246,7 +246,7 @@ subcommands! {
     Cluster "cluster|slots" 2 Flags::STALE, "Ranges of slots with their nodes, the leader first.";
 }
 
-/// Whether a command has any. Asked of each that a client sends, so it does not search.
+/// Whether a command has subcommands. A table lookup, because it is called for every request.
 pub fn is_container(id: Id) -> bool {
     const CONTAINERS: [bool; 512] = {
         let (mut all, mut at) = ([false; 512], 0);
@@ -259,17 +259,17 @@ pub fn is_container(id: Id) -> bool {
     CONTAINERS.get(id as usize) == Some(&true)
 }
 
-/// Those of a command; most have none.
+/// The subcommands of a command; most have none.
 pub fn subcommands_of(container: Id) -> impl Iterator<Item = &'static Subcommand> {
     SUBCOMMANDS.iter().filter(move |sub| sub.container == container)
 }
 
-/// That of this name, in upper or lower case.
+/// Finds a subcommand by name, ignoring case.
 pub fn named_subcommand(container: Id, name: &[u8]) -> Option<&'static Subcommand> {
     subcommands_of(container).find(|sub| name.eq_ignore_ascii_case(sub.name().as_bytes()))
 }
 
-/// Finds the subcommand that `args` names behind its container, and checks their number.
+/// Finds the subcommand that `args[1]` names, and checks its arity.
 pub fn subcommand(container: Id, args: &[Bytes]) -> Result<&'static Subcommand, CommandError> {
     let given = args.get(1).map_or(&[][..], |name| name);
     match named_subcommand(container, given) {

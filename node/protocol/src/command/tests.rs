@@ -57,7 +57,7 @@ fn errors_have_the_words_of_redis() {
 }
 
 #[test]
-fn keys_stand_where_the_table_says() {
+fn key_positions_follow_the_table() {
     let keys = |words: &[&str]| -> Vec<String> {
         let keys = command(words);
         keys.keys().map(|key| String::from_utf8_lossy(key).into()).collect()

@@ -4,7 +4,7 @@
 //! of moderate size, `d.ddde+x` otherwise. (Redis 7.0 prints 17 digits, so 3.1 becomes
 //! 3.1000000000000001. Flotilla advertises compatibility with 7.2.)
 
-/// Integers up to here are printed as integers, whatever their zeros.
+/// Integers up to this magnitude are printed without an exponent.
 const INTEGER_MAX: f64 = 4_503_599_627_370_495.0; // 2^52 - 1
 
 /// The text of a float in a reply.

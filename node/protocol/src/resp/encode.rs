@@ -17,7 +17,7 @@ use redis_protocol::resp2::{self, types::BytesFrame as Frame2};
 use redis_protocol::resp3::{self, types::BytesFrame as Frame3, types::VerbatimStringFormat};
 
 const CRLF: &[u8] = b"\r\n";
-/// The line of a number: its kind, a sign, 19 digits and a line break.
+/// The longest integer frame: the type byte, a sign, 19 digits and CRLF.
 const INTEGER_BYTES_MAX: usize = 23;
 
 impl Reply {
@@ -133,14 +133,14 @@ fn line(kind: u8, text: &[u8], out: &mut BytesMut) {
 
 fn crate_resp2(frame: &Frame2, out: &mut BytesMut) {
     let end = resp2::encode::extend_encode(out, frame, false);
-    // The crate reserves the room itself, so it can only fail by a defect of its own.
-    out.truncate(end.expect("a scalar frame fits the room that was made for it"));
+    // The crate grows the buffer itself, so only a bug in it can make this fail.
+    out.truncate(end.expect("a scalar frame fits its reserved space"));
 }
 
 fn crate_resp3(frame: &Frame3, out: &mut BytesMut) {
     let end = resp3::encode::complete::extend_encode(out, frame, false);
     // As above.
-    out.truncate(end.expect("a scalar frame fits the room that was made for it"));
+    out.truncate(end.expect("a scalar frame fits its reserved space"));
 }
 
 /// Both versions write byte strings alike.

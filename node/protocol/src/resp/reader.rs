@@ -24,10 +24,10 @@ const UNAUTHENTICATED_BULK_MAX: usize = 16 * 1024;
 pub const UNAUTHENTICATED_REQUEST_MAX: usize = 24 * 1024;
 /// Positions in a request are kept in 32 bits, at 8 bytes per argument.
 const REQUEST_BYTES_CEILING: usize = u32::MAX as usize;
-/// Argument positions reserved at first; more room is made as arguments come.
+/// The initial capacity for argument positions. It grows as arguments arrive.
 const SPANS_RESERVED: usize = 8;
 
-/// What a request may be at most.
+/// The size limits of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Arguments of a request, the command's name included.
@@ -51,7 +51,7 @@ impl Default for Limits {
     }
 }
 
-/// The bytes are no request, or a larger one than is allowed. Answer it, then close.
+/// A malformed or oversized request. The connection replies with the error, then closes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Protocol error: {}", String::from_utf8_lossy(.text))]
 pub struct ProtocolError {
@@ -74,7 +74,7 @@ impl ProtocolError {
         self.limit.is_some()
     }
 
-    /// The error line to answer before closing.
+    /// The error reply to send before closing.
     pub fn reply(&self) -> Reply {
         let limit = self.limit.as_ref().map_or(String::new(), |limit| format!(": {limit}"));
         Reply::error([b"ERR Protocol error: ", self.text.as_ref(), limit.as_bytes()].concat())
@@ -85,7 +85,7 @@ impl ProtocolError {
 enum State {
     /// At the first byte of a request.
     Start,
-    /// `left` arguments are to come; the present one has `len` bytes, if that is known.
+    /// `left` arguments remain. `len` is the current one's length, once its header is read.
     Args { left: usize, len: Option<usize> },
 }
 
@@ -95,9 +95,9 @@ pub struct RequestReader {
     limits: Limits,
     authenticated: bool,
     state: State,
-    /// What has been read of the request, from the buffer's front.
+    /// The number of bytes of the request parsed so far.
     at: usize,
-    /// Up to where no line break was found.
+    /// The offset up to which the buffer was searched for a line break.
     scanned: usize,
     /// Start and end of each argument read so far.
     spans: Vec<(u32, u32)>,
@@ -119,7 +119,7 @@ impl RequestReader {
         }
     }
 
-    /// Who has not authenticated yet may only send small requests.
+    /// Selects the limits: an unauthenticated client may send only small requests.
     pub fn set_authenticated(&mut self, authenticated: bool) {
         self.authenticated = authenticated;
     }
@@ -133,9 +133,9 @@ impl RequestReader {
         self.step(buffer).inspect_err(|error| self.failed = Some(error.clone()))
     }
 
-    /// Bytes that the buffer must hold, as far as the request's lengths are known, before the request goes
-    /// on; 0 if nothing is known. It is the client's word, within the limits: who makes room for it should
-    /// let what has come say how much at a time.
+    /// The buffer length that parsing needs to continue, by the lengths declared so far; 0 if
+    /// unknown. It is within the limits but comes from the client, so grow the buffer in proportion
+    /// to the bytes actually received.
     pub fn needed(&self) -> usize {
         match self.state {
             State::Args { len: Some(len), .. } => self.at + len + 2,
@@ -172,7 +172,7 @@ impl RequestReader {
                     self.state = State::Args { left, len: Some(len) };
                 }
                 State::Args { left, len: Some(len) } => {
-                    // The line break behind an argument is skipped unread, as Redis does.
+                    // The line break after an argument is skipped unread, as Redis does.
                     if buffer.len() < self.at + len + 2 {
                         return Ok(None);
                     }
@@ -187,7 +187,7 @@ impl RequestReader {
         }
     }
 
-    /// Bytes of the request at the buffer's front, off the buffer; the reader stands at a start.
+    /// Splits the parsed request off the buffer, and resets the reader for the next one.
     fn take(&mut self, buffer: &mut BytesMut) -> Bytes {
         let request = buffer.split_to(self.at).freeze();
         (self.at, self.scanned, self.state) = (0, 0, State::Start);
@@ -198,7 +198,7 @@ impl RequestReader {
         let request = self.take(buffer);
         let slice = |(from, to)| request.slice(from as usize..to as usize);
         let args = self.spans.drain(..).map(slice).collect();
-        self.spans.shrink_to(SPANS_RESERVED); // one large request should not cost for ever
+        self.spans.shrink_to(SPANS_RESERVED); // do not keep a large request's capacity
         args
     }
 
@@ -252,7 +252,7 @@ impl RequestReader {
         Ok(Some(len))
     }
 
-    /// The line at `at` without its line break, and steps behind that.
+    /// Returns the line at `at` without its line break, and advances past it.
     fn length_line<'b>(
         &mut self,
         buffer: &'b BytesMut,
@@ -261,7 +261,7 @@ impl RequestReader {
         let start = self.at;
         let Some(end) = self.find(b'\r', buffer, too_big)? else { return Ok(None) };
         if buffer.len() < end + 2 {
-            return Ok(None); // the byte behind \r is skipped, so it must be there
+            return Ok(None); // the byte after \r is skipped, so it must have arrived
         }
         self.at = end + 2;
         self.scanned = self.at;
@@ -275,7 +275,7 @@ impl RequestReader {
         too_big: &'static str,
     ) -> Result<Option<usize>, ProtocolError> {
         let from = self.scanned.max(self.at);
-        // Lines are a few bytes long as a rule: a vectorised search takes longer to begin.
+        // Lines are usually a few bytes long, too short to repay the setup of a vectorised search.
         let found = buffer[from..].iter().position(|byte| *byte == wanted).map(|at| from + at);
         self.scanned = found.unwrap_or(buffer.len());
         let unauthenticated = !self.authenticated && self.scanned > UNAUTHENTICATED_REQUEST_MAX;
@@ -300,8 +300,8 @@ impl RequestReader {
     }
 }
 
-/// A number written in its only form: no plus sign, no space, no zero in front. Counts above
-/// `i32::MAX` are none, as in Redis.
+/// Parses a canonical integer: no plus sign, space or leading zero. Counts above `i32::MAX` are
+/// invalid, as in Redis.
 fn parse_length(digits: &[u8]) -> Option<i64> {
     let (negative, digits) = match digits {
         [b'-', rest @ ..] => (true, rest),

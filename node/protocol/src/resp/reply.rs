@@ -11,21 +11,21 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 /// How deep replies may nest: COMMAND's, the deepest of Redis, has seven levels.
 pub const DEPTH_MAX: usize = 16;
 
-/// Bytes of one command's reply. It fits a frame between nodes together with what stands before it
-/// (`group::exec::REPLY_BYTES_MAX`).
+/// The size limit of one command's reply. It fits a frame between nodes together with the replies
+/// before it (`group::exec::REPLY_BYTES_MAX`).
 pub const COMMAND_REPLY_BYTES_MAX: usize = 48 << 20;
 
 /// Version of the protocol that a connection speaks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
-    /// What every connection begins with.
+    /// The default of a new connection.
     #[default]
     Resp2,
     /// After `HELLO 3`.
     Resp3,
 }
 
-/// What a command answers.
+/// The reply to a command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// `+OK`.
@@ -38,9 +38,9 @@ pub enum Reply {
     Int(i64),
     /// A byte string.
     Bulk(Bytes),
-    /// Nothing in place of a byte string.
+    /// A null bulk string.
     Null,
-    /// Nothing in place of an array.
+    /// A null array.
     NullArray,
     /// A list.
     Array(Vec<Reply>),
@@ -50,11 +50,11 @@ pub enum Reply {
     Set(Vec<Reply>),
     /// A float; a byte string in RESP2.
     Double(f64),
-    /// A truth value; 1 or 0 in RESP2.
+    /// A boolean; 1 or 0 in RESP2.
     Bool(bool),
-    /// Text for people; a byte string in RESP2.
+    /// A verbatim string; a bulk string in RESP2.
     Verbatim(Bytes),
-    /// A message that answers no command; an array in RESP2.
+    /// An out-of-band push message; an array in RESP2.
     Push(Vec<Reply>),
     /// Pairs in order, an array each; a flat array in RESP2.
     Pairs(Vec<(Reply, Reply)>),
@@ -102,7 +102,7 @@ impl Reply {
         Reply::Bulk(value.into())
     }
 
-    /// A byte string, or nothing.
+    /// A bulk string, or null.
     pub fn bulk_or_null(value: Option<Bytes>) -> Reply {
         value.map_or(Reply::Null, Reply::Bulk)
     }
@@ -122,18 +122,19 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
-    /// Whether a command was certainly not applied, since nobody took it in time, and may be sent once more.
+    /// Whether this is `TRYAGAIN`: no leader accepted the command in time, so it was not applied
+    /// and may be retried.
     pub fn is_try_again(&self) -> bool {
         matches!(self, Reply::Error(line) if line.starts_with(b"TRYAGAIN "))
     }
 
-    /// Whether a write that was answered so may have changed something: after an error it has not, unless that
-    /// says that nobody knows.
+    /// Whether a write with this reply may have changed data. Among errors, only `UNKNOWN` allows
+    /// that.
     pub fn may_have_written(&self) -> bool {
         !matches!(self, Reply::Error(line) if !line.starts_with(b"UNKNOWN "))
     }
 
-    /// Bytes that this reply takes up, about: what queues count.
+    /// The reply's approximate size in memory, for queue limits.
     pub fn size(&self) -> usize {
         const BASE: usize = size_of::<Reply>();
         BASE + match self {
@@ -164,7 +165,7 @@ impl Reply {
         }
     }
 
-    /// Appends the form between nodes.
+    /// Appends the wire encoding used between nodes.
     pub fn to_wire(&self, out: &mut Encoder) {
         let bytes = |out: &mut Encoder, kind, bytes: &[u8]| {
             out.put_u8(kind);

@@ -26,7 +26,11 @@ fn read_in_pieces(limits: Limits, input: &[u8], cuts: &[usize]) -> Taken {
                 Ok(Some(args)) => requests.push(args.iter().map(|arg| arg.to_vec()).collect()),
                 Ok(None) => break,
                 Err(error) => {
-                    assert_eq!(reader.next(&mut buffer), Err(error.clone()), "it stays broken");
+                    assert_eq!(
+                        reader.next(&mut buffer),
+                        Err(error.clone()),
+                        "the error is permanent"
+                    );
                     return (requests, Some(error));
                 }
             }
@@ -48,7 +52,7 @@ fn error_of(limits: Limits, input: &[u8]) -> String {
 }
 
 #[test]
-fn tells_up_to_where_the_argument_at_hand_goes() {
+fn needed_reports_the_end_of_the_current_argument() {
     let whole = request_bytes(&[b"SET".to_vec(), b"k".to_vec(), vec![b'v'; 300]]);
     for cut in 0..whole.len() {
         let mut reader = RequestReader::new(Limits::default());
@@ -105,7 +109,7 @@ fn refuses_with_the_words_of_redis() {
 }
 
 #[test]
-fn strangers_send_small_requests() {
+fn unauthenticated_requests_must_be_small() {
     let mut reader = RequestReader::new(Limits::default());
     reader.set_authenticated(false);
     let mut buffer = BytesMut::from(&b"*11\r\n"[..]);
@@ -196,7 +200,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_never_panics_and_cuts_do_not_matter(
+    fn garbage_never_panics_and_packet_boundaries_do_not_matter(
         input in garbage(), cuts in prop::collection::vec(any::<usize>(), 0..30)) {
         let limits = Limits { args: 100, bulk_bytes: 50, line_bytes: 30, request_bytes: 200 };
         let whole = read_in_pieces(limits, &input, &[]);
@@ -206,7 +210,7 @@ proptest! {
     }
 
     #[test]
-    fn memory_follows_what_has_come(count in 1usize..1_048_576, len in 0usize..536_870_912) {
+    fn memory_follows_the_bytes_received(count in 1usize..1_048_576, len in 0usize..536_870_912) {
         let mut reader = RequestReader::new(Limits::default());
         let mut buffer = BytesMut::from(format!("*{count}\r\n${len}\r\n").as_bytes());
         let room = buffer.capacity();

@@ -253,7 +253,7 @@ pub(crate) fn write_string(out: &mut Vec<u8>, bytes: &[u8], budget: &Budget) -> 
     append(out, b"\"")
 }
 
-/// Formats a number with so many significant digits, like `%g` in C.
+/// Formats a number with `digits` significant digits, like `%g` in C.
 pub(crate) fn format_number(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         return number.to_string().to_ascii_lowercase();

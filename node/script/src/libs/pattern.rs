@@ -30,7 +30,7 @@ struct State {
     open: u32,
 }
 
-/// Another way to go on. `state` is the position behind the item, as it was last tried.
+/// A backtracking point. `state` is the position after the item, as it was last tried.
 enum Choice {
     /// Give back one byte of a greedy repetition, down to the offset `least`.
     Fewer { state: State, least: usize },

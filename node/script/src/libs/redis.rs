@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The release of Redis that scripts are told they run in.
+/// The Redis version that is reported to scripts.
 pub const REDIS_VERSION: &str = "7.2.4";
 const REDIS_VERSION_NUM: u32 = 0x07_02_04;
 

@@ -11,33 +11,33 @@
 use super::hash::{EARTH_METERS, LATITUDE_MAX, LONGITUDE_MAX, Place, STEPS, edges, part, spread};
 use std::f64::consts::{FRAC_PI_2, PI};
 
-/// Half the length of Redis' equator on the map, in meters: from here on the coarsest grid is taken.
+/// Half the equator's length in Redis' projection. From this radius on, the coarsest grid is used.
 const MAP_METERS: f64 = 20_037_726.37;
-/// What bounds are widened by, in degrees, for what is lost in rounding.
+/// The margin added to bounds to absorb rounding errors.
 const ROUNDING_DEGREES: f64 = 1e-6;
-/// Rows and columns from the middle's cell to the nine, in the order of Redis.
+/// Row and column offsets of the nine cells from the centre cell, in Redis' order.
 const AROUND: [(i64, i64); 9] =
     [(0, 0), (1, 0), (-1, 0), (0, 1), (0, -1), (1, 1), (1, -1), (-1, 1), (-1, -1)];
 
-/// What is looked for around a place, in meters.
+/// The search area around the centre, in meters.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Shape {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
-/// Degrees that a shape reaches over.
+/// A shape's bounding box, in degrees.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
     south: f64,
     north: f64,
-    /// These may lie beyond the date line.
+    /// `west` and `east` may lie beyond the date line.
     west: f64,
     east: f64,
 }
 
 impl Bounds {
-    /// So many degrees to the north and south, and to the east and west.
+    /// The box that extends `up` degrees north and south, and `aside` degrees east and west.
     fn around(middle: Place, up: f64, aside: f64) -> Bounds {
         Bounds {
             south: middle.latitude - up,
@@ -57,7 +57,7 @@ impl Bounds {
 }
 
 impl Shape {
-    /// How far a place is from the middle, if it is within.
+    /// A point's distance from the centre, if it is inside the shape.
     pub(super) fn distance(self, middle: Place, place: Place) -> Option<f64> {
         let within = match self {
             Shape::Circle { radius } => {
@@ -71,7 +71,7 @@ impl Shape {
         within.then(|| middle.distance(place))
     }
 
-    /// Ranges of scores, end excluded, in which all members within the shape are.
+    /// Half-open score ranges that together contain all members inside the shape.
     pub(super) fn scores(self, middle: Place) -> Vec<(f64, f64)> {
         let bounds = self.bounds(middle);
         let grid = |steps| Grid { steps, middle };
@@ -96,7 +96,7 @@ impl Shape {
             }
             Shape::Box { width, height } => {
                 let up = height / 2.0 / EARTH_METERS;
-                // Nearest to a pole the same width has the most degrees.
+                // A given width spans the most degrees at the latitude nearest to a pole.
                 let farthest = (latitude + up).min(LATITUDE_MAX.to_radians());
                 let half = (width / 4.0 / EARTH_METERS).min(FRAC_PI_2).sin() / farthest.cos();
                 (up, if half >= 1.0 { PI } else { 2.0 * half.asin() })
@@ -141,7 +141,7 @@ impl Shape {
     }
 }
 
-/// The grid of so many steps, with the cell of the middle in it.
+/// A geohash grid of some precision, and the cell that contains the search's centre.
 #[derive(Debug, Clone, Copy)]
 struct Grid {
     steps: u32,
@@ -169,8 +169,8 @@ impl Grid {
         edges(column, LONGITUDE_MAX, self.steps)
     }
 
-    /// Redis goes on behind an edge of the map at the opposite one, also here, and so takes larger cells
-    /// beside any edge.
+    /// Redis' test of whether the cells are large enough. It wraps around at the map's edges, and
+    /// so picks larger cells next to any edge.
     fn is_enough_for_redis(self, bounds: Bounds) -> bool {
         let next = |at: u32| (at + 1) % self.cells();
         let before = |at: u32| (at + self.cells() - 1) % self.cells();
@@ -181,7 +181,7 @@ impl Grid {
             || self.longitudes(before(column)).0 > bounds.west)
     }
 
-    /// Whether the nine cells have all of it that is on the map.
+    /// Whether the nine cells cover the part of `bounds` that is on the map.
     fn covers(self, bounds: Bounds) -> bool {
         let (bottom, top) = self.latitudes(self.row());
         let (left, right) = self.longitudes(self.column());
@@ -193,8 +193,8 @@ impl Grid {
             && right + width >= bounds.east
     }
 
-    /// Those of the nine cells that the shape reaches into. Places at the very end of the map are in a
-    /// row and a column of their own.
+    /// The score ranges of those of the nine cells that overlap `bounds`. Points exactly on the
+    /// map's upper limits have an extra row and column.
     fn ranges(self, bounds: Bounds) -> Vec<(f64, f64)> {
         let (row, column, cells) = (self.row(), self.column(), self.cells());
         let (bottom, top) = self.latitudes(row);
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Everywhere, but often at the edges of the map.
+    /// Any coordinate, biased towards the edges of the map.
     fn coordinate(max: f64) -> impl Strategy<Value = f64> {
         prop_oneof![
             -max..=max,
@@ -261,7 +261,8 @@ mod tests {
         both.prop_map(|(longitude, latitude)| Place { longitude, latitude })
     }
 
-    /// One near a given one, or anywhere: degrees of distance as powers of ten.
+    /// A point near the given one, or anywhere. Offsets in degrees are drawn on a logarithmic
+    /// scale.
     fn beside(middle: Place) -> impl Strategy<Value = Place> {
         let near = (-6.0..2.3f64, 0.0..360.0f64).prop_map(move |(power, angle)| {
             let (sine, cosine) = angle.to_radians().sin_cos();

@@ -1,21 +1,21 @@
 //! 52-bit geohashes, bit-identical to those of Redis, and great-circle distances.
 
-/// The latitudes that web maps show, in degrees.
+/// The latitude limit of the Web Mercator projection, in degrees.
 pub(super) const LATITUDE_MAX: f64 = 85.05112878;
 pub(super) const LONGITUDE_MAX: f64 = 180.0;
-/// Bits of each of the two.
+/// Bits per coordinate.
 pub(super) const STEPS: u32 = 26;
-/// The radius of Redis' earth, in meters.
+/// The Earth's radius as Redis defines it.
 pub(super) const EARTH_METERS: f64 = 6_372_797.560856;
 
-/// A place, in degrees.
+/// A longitude and a latitude, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Place {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
 
-/// Every other bit, from the lowest on.
+/// Moves bit `n` to bit `2 * n`, for interleaving.
 pub(super) fn spread(number: u32) -> u64 {
     let mut bits = u64::from(number);
     for (shift, mask) in [
@@ -45,12 +45,13 @@ fn gather(bits: u64) -> u32 {
     number as u32
 }
 
-/// Which of `1 << steps` equal parts of `-max..max` a number is in; `max` is in one more, as in Redis.
+/// Which of `1 << steps` equal intervals of `-max..max` contains `number`. As in Redis, `max`
+/// itself falls into an extra interval.
 pub(super) fn part(number: f64, max: f64, steps: u32) -> u32 {
     ((number + max) / (2.0 * max) * f64::from(1u32 << steps)) as u32
 }
 
-/// Where one of them begins and ends.
+/// The bounds of one such interval.
 pub(super) fn edges(part: u32, max: f64, steps: u32) -> (f64, f64) {
     let edge = |part: f64| -max + part / f64::from(1u32 << steps) * (2.0 * max);
     (edge(f64::from(part)), edge(f64::from(part) + 1.0))
@@ -61,7 +62,7 @@ fn hash_of(place: Place, latitude_max: f64) -> u64 {
     spread(latitude) | spread(part(place.longitude, LONGITUDE_MAX, STEPS)) << 1
 }
 
-/// The geohash that a score is. One that is none, such as an infinity, is what x86-64 makes of it.
+/// Converts a score to a geohash. An out-of-range score, such as infinity, converts as on x86-64.
 fn bits_of(score: f64) -> u64 {
     const HALF: f64 = (1u64 << 63) as f64;
     match score {
@@ -78,12 +79,12 @@ impl Place {
         fits.then_some(Place { longitude, latitude })
     }
 
-    /// The score of a member here.
+    /// The sorted set score that encodes this point.
     pub(super) fn score(self) -> f64 {
         hash_of(self, LATITUDE_MAX) as f64
     }
 
-    /// The middle of the cell of a score.
+    /// The centre of the cell that a score encodes.
     pub(super) fn of_score(score: f64) -> Place {
         let bits = bits_of(score);
         let middle = |part: u32, max: f64| {
@@ -94,7 +95,7 @@ impl Place {
         Place { longitude, latitude: middle(gather(bits), LATITUDE_MAX) }
     }
 
-    /// The geohash that maps know, of 11 characters: 50 bits, over all latitudes, and a zero.
+    /// The standard 11-character geohash: 50 bits over the full latitude range, then a zero.
     pub(super) fn text(self) -> String {
         const DIGITS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let bits = hash_of(self, 90.0);
@@ -105,7 +106,7 @@ impl Place {
         (0..11).map(|at| char::from(DIGITS[digit(at)])).collect()
     }
 
-    /// Meters to another place.
+    /// The great-circle distance in meters.
     pub(super) fn distance(self, other: Place) -> f64 {
         let v = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
         if v == 0.0 {

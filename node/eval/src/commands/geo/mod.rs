@@ -67,7 +67,7 @@ pub(crate) fn geoadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     zsets::add_scored(txn, args, 3, |triple| Ok(place(&triple[0], &triple[1])?.score()))
 }
 
-/// What a command says of each of some members, or of none.
+/// Builds an array with one reply for each named member, whether or not it exists.
 fn each(
     txn: &mut Txn<'_>,
     args: &[Bytes],

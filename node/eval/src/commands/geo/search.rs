@@ -16,25 +16,26 @@ use flotilla_model::Type;
 use flotilla_model::keys::order::{Span, ordered_score};
 use flotilla_protocol::resp::Reply;
 
-/// Members that are kept beside the nearest ones until these are told apart again.
+/// The minimum surplus over COUNT that accumulates before the matches are sorted and truncated
+/// again.
 const SPARE: usize = 1024;
 
-/// Where a command's arguments say what the middle is.
+/// How a command specifies the centre of the search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MiddleIn {
-    /// In an option, as well as the shape.
+    /// By an option, like the shape.
     Option,
-    /// In a place before the options, with a radius behind it.
+    /// By coordinates and a radius before the options.
     Place,
-    /// In a member name before the options.
+    /// By a member name before the options.
     Member,
 }
 
-/// Which command's arguments are read.
+/// The syntax of one of the search commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Form {
     middle: MiddleIn,
-    /// Whether it stores, or does so if an option names a target.
+    /// Whether the command can store its result.
     stores: bool,
 }
 
@@ -57,10 +58,10 @@ impl Form {
     }
 }
 
-/// What a command asks for.
+/// The parsed arguments of a search.
 #[derive(Debug, Default)]
 struct Asked {
-    /// None if the key does not exist and so tells of no member.
+    /// `None` if the centre is a member of a key that does not exist.
     middle: Option<Place>,
     by_place: bool,
     by_member: bool,
@@ -69,12 +70,12 @@ struct Asked {
     unit: f64,
     count: Option<usize>,
     any: bool,
-    /// The nearest first, or the farthest; none in no order.
+    /// True for nearest first, false for farthest first, `None` for unsorted.
     nearest: Option<bool>,
     with_distance: bool,
     with_hash: bool,
     with_coordinates: bool,
-    /// Where the members go, if they are to be stored.
+    /// The destination key, if the result is stored.
     target: Option<Bytes>,
     store_distance: bool,
 }
@@ -128,7 +129,7 @@ impl Asked {
                 options
             }
             (MiddleIn::Member, [_, _, member, radius, unit, options @ ..]) => {
-                // Redis does not look at these if there is no key.
+                // Redis does not validate these arguments if the key does not exist.
                 if key.ty.is_some() {
                     asked.middle = Some(of_member(txn, key, member)?);
                     asked.is_within(circle(radius, unit)?);
@@ -149,7 +150,7 @@ impl Asked {
                 false => asked.radius_option(word, rest, form)?,
             };
         }
-        // As the client wrote it.
+        // Errors quote the command name as the client wrote it.
         asked.check(form, &String::from_utf8_lossy(&args[0]))?;
         Ok(asked)
     }
@@ -158,7 +159,7 @@ impl Asked {
         (self.shape, self.unit) = (Some(shape), unit);
     }
 
-    /// Reads an option without arguments; whether it is one.
+    /// Parses an option without arguments. Returns whether `word` is one.
     fn flag(&mut self, word: &[u8], form: Form) -> bool {
         match () {
             () if is(word, "WITHDIST") => self.with_distance = true,
@@ -175,7 +176,7 @@ impl Asked {
         true
     }
 
-    /// Reads COUNT, or an option of GEORADIUS alone; what follows it.
+    /// Parses COUNT or an option specific to GEORADIUS. Returns the remaining arguments.
     fn radius_option<'a>(
         &mut self,
         word: &[u8],
@@ -200,7 +201,7 @@ impl Asked {
         }
     }
 
-    /// Reads an option of GEOSEARCH and GEOSEARCHSTORE; what follows it.
+    /// Parses an option of GEOSEARCH and GEOSEARCHSTORE. Returns the remaining arguments.
     fn search_option<'a>(
         &mut self,
         txn: &Txn<'_>,
@@ -257,7 +258,7 @@ impl Asked {
         if self.any && self.count.is_none() {
             return Err(error("ERR the ANY argument requires COUNT argument"));
         }
-        // The nearest are wanted, unless any are.
+        // COUNT without ANY returns the nearest members by default.
         if self.count.is_some() && !self.any {
             self.nearest = self.nearest.or(Some(true));
         }
@@ -293,8 +294,7 @@ impl Asked {
         Ok(found)
     }
 
-    /// Puts members in order, and keeps as many as are asked for. Those that are as far away stay as
-    /// they came.
+    /// Sorts the matches by distance (a stable sort) and truncates them to COUNT.
     fn sort(&self, found: &mut Vec<Found>) {
         match self.nearest {
             Some(true) => found.sort_by(|a, b| a.meters.total_cmp(&b.meters)),

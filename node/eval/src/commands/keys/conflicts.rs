@@ -15,22 +15,22 @@ use flotilla_topology::stamp::Hlc;
 use std::cmp::Reverse;
 
 const LOSER_VERSION: u8 = 1;
-/// Conflicts that are shown if nothing else is asked for.
+/// The number of conflicts returned without COUNT.
 const COUNT_DEFAULT: usize = 10;
-/// Conflicts that one call shows at most.
+/// The largest COUNT of FLOTILLA CONFLICTS.
 pub const CONFLICTS_MAX: usize = 1_000;
 
-/// A row of the log of losers.
+/// A row of the conflict log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoserRow {
-    /// The group's clock when it lost.
+    /// The group's clock at the merge that detected the conflict.
     pub at: Hlc,
     /// The losing write.
     pub loser: Loser,
 }
 
 impl LoserRow {
-    /// Its row value.
+    /// Encodes the row value.
     pub fn encode(&self) -> Bytes {
         let Loser { kind, key, element, lost, won, value } = &self.loser;
         let mut out = Encoder::with_capacity(64 + key.len() + element.len());
@@ -81,14 +81,14 @@ impl LoserRow {
 /// The arguments of FLOTILLA CONFLICTS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConflictOptions {
-    /// Only of this key.
+    /// Selects the conflicts of one key.
     pub key: Option<Bytes>,
     /// The maximum number of conflicts to return.
     pub count: usize,
 }
 
 impl ConflictOptions {
-    /// Reads the arguments, both names included; an error is the reply to give.
+    /// Parses the arguments, including the command and subcommand names. The error is the reply.
     pub fn parse(args: &[Bytes]) -> Result<ConflictOptions, Reply> {
         Self::read(args).map_err(|stop| match stop {
             Stop::Reply(reply) => reply,
@@ -120,7 +120,7 @@ impl ConflictOptions {
     }
 }
 
-/// The losers of this group, newest first.
+/// This group's conflicts, newest first.
 pub(crate) fn conflicts(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
     let options = ConflictOptions::read(args)?;
     let mut found = Vec::new();
@@ -136,7 +136,7 @@ pub(crate) fn conflicts(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Array(found))
 }
 
-/// The newest of what several groups answered.
+/// Merges the replies of several groups into the `count` newest conflicts.
 pub fn newest_conflicts(mut all: Vec<Reply>, count: usize) -> Reply {
     let at = |reply: &Reply| match reply {
         Reply::Map(fields) => match fields.first() {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loser_survives_its_row() {
+    fn a_conflict_row_round_trips() {
         for kind in LoserKind::ALL {
             let mut row = row(9, "k");
             row.loser.kind = kind;

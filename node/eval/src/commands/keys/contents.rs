@@ -13,13 +13,13 @@ use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
 
-/// All that a key holds.
+/// The whole value of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Contents {
     /// The value of a string.
     String(Bytes),
-    /// Elements in order, with their values. Names of a list's elements are positions, which count for
-    /// nothing elsewhere.
+    /// Element names and values, in order. A list's names are positions, which are meaningless in
+    /// another key.
     Elements(Type, Vec<(Bytes, Bytes)>),
     /// The fields of a hash of which at least one has an expiry.
     ExpiringHash(Vec<TimedField>),
@@ -27,7 +27,7 @@ pub(crate) enum Contents {
     Stream(StreamImage),
 }
 
-/// What a visible key holds, if it can be written under that name.
+/// Reads a visible key. Fails if its contents are too large to write under the target's name.
 pub(crate) fn read(
     txn: &Txn<'_>,
     key: &Key,
@@ -63,7 +63,7 @@ pub(crate) fn read(
     Ok(Contents::Elements(ty, all))
 }
 
-/// Writes contents over whatever a key holds, until `end` if there is one.
+/// Overwrites a key with these contents. `end` is its expiry, if any.
 pub(crate) fn write_over(
     txn: &mut Txn<'_>,
     mut target: Key,
@@ -87,8 +87,8 @@ pub(crate) fn write_over(
         Contents::Elements(ty, all) => {
             txn.claim(&mut target, ty);
             for (index, (name, value)) in (0..).zip(all) {
-                // Positions are never used again, also not under another key's name: what came of
-                // an earlier copy may have been removed there.
+                // List positions are never reused, even in another key: the target may hold
+                // tombstones for the elements of an earlier copy.
                 let name = match ty {
                     Type::List => lists::position_of_index(index, txn.own_stamp()),
                     _ => name,

@@ -14,14 +14,14 @@ use flotilla_protocol::command::glob_matches;
 use flotilla_protocol::resp::{Reply, format_double};
 use std::io;
 
-/// Elements that a step returns if nothing else is asked for.
+/// The default of COUNT.
 const COUNT_DEFAULT: usize = 10;
-/// Elements that a step returns at least, if there are as many: a small key comes whole.
+/// The minimum page size, so that a small key is returned in one call.
 const STEP_ITEMS_MIN: usize = 1024;
-/// A step ends with the element that makes its answer longer.
+/// A page ends with the element that takes it over this size.
 const STEP_BYTES_MAX: usize = 16 << 20;
-/// A step looks at so many rows for each element that it may tell, at most: what was removed and waits
-/// to be collected has rows too.
+/// The most rows that a page visits per requested element. Tombstones that await garbage collection
+/// are rows too.
 const ROWS_PER_ITEM: usize = 16;
 
 /// MATCH, COUNT, and whether NOVALUES is given.
@@ -51,7 +51,7 @@ fn options(args: &[Bytes], ty: Type) -> Result<(Option<&Bytes>, usize, bool), St
     Ok((pattern, count, no_values))
 }
 
-/// A step through a key of this type, whose elements are told with or without their values.
+/// Returns one page of the elements of a key of type `ty`.
 pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
     let cursor = cursor_of(&args[2])?;
     let key = collection::load(txn, &args[1], ty)?;
@@ -78,7 +78,7 @@ pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outco
     ))
 }
 
-/// The name that a scan has come to; none if it must begin anew.
+/// The element name that a cursor stands for; `None` if the scan must restart.
 fn resume(txn: &Txn<'_>, key: &Key, cursor: u64) -> io::Result<Option<Bytes>> {
     let remembered = txn.marks.and_then(|marks| marks.name(&key.name, cursor));
     if remembered.is_some() {
@@ -95,7 +95,7 @@ fn resume(txn: &Txn<'_>, key: &Key, cursor: u64) -> io::Result<Option<Bytes>> {
 
 type Fields = Vec<(Bytes, Bytes)>;
 
-/// About `count` visible elements behind a name, and the cursor to go on from; 0 at the end.
+/// Returns about `count` visible elements after a name, and the next cursor (0 at the end).
 fn read_on(
     txn: &Txn<'_>,
     key: &Key,
@@ -131,7 +131,7 @@ fn score(value: &[u8]) -> Bytes {
     Bytes::from(score_of(value).map_or_else(String::new, format_double))
 }
 
-/// A cursor, 0 at the end, and what was found.
+/// The reply: the next cursor (0 at the end) and the elements.
 fn step(next: u64, found: Vec<Bytes>) -> Reply {
     Reply::Array(vec![Reply::bulk(next.to_string()), Reply::bulks(found)])
 }

@@ -59,7 +59,7 @@ fn conditions(options: &[Bytes]) -> Result<Conditions, Stop> {
 }
 
 impl Conditions {
-    /// Whether the expiry may go from `now` to `then`; none is later than every other.
+    /// Whether the expiry may change from `now` to `then`. No expiry counts as infinitely late.
     fn allow(&self, now: Option<u64>, then: i64) -> bool {
         let now = now.map(|end| i64::try_from(end).unwrap_or(i64::MAX));
         !(self.nx && now.is_some()
@@ -69,7 +69,7 @@ impl Conditions {
     }
 }
 
-/// The end that an argument means, in milliseconds since 1970; it may lie in the past.
+/// Converts an argument to an expiry in milliseconds since 1970, which may be in the past.
 fn end_of(arg: &[u8], form: Form, now_ms: u64, name: &str) -> Result<i64, Stop> {
     let given = integer(arg)?;
     let scale = if form.seconds { 1000 } else { 1 };

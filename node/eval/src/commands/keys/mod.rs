@@ -30,19 +30,19 @@ use flotilla_protocol::command::{Command, Id, glob_matches, subcommand};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::slot::{Slot, SlotRange};
 
-/// Keys that RANDOMKEY chooses from: a group with no more of them gives each the same chance.
+/// The number of keys that RANDOMKEY samples from. In a group with no more, the choice is uniform.
 const RANDOM_KEYS_SEEN: u64 = 64;
 
 /// Longer strings are `raw` to OBJECT ENCODING.
 const EMBEDDED_BYTES_MAX: usize = 44;
-/// Collections with more elements, or with longer ones, are not `listpack`s or `intset`s to it: what Redis 7.0
-/// has where nothing else is configured.
+/// The size limits up to which OBJECT ENCODING reports `listpack` or `intset`: Redis 7.0's
+/// defaults.
 const HASH_LISTED_MAX: usize = 512;
 const SORTED_SET_LISTED_MAX: usize = 128;
 const SET_LISTED_MAX: usize = 512;
 const LISTED_BYTES_MAX: usize = 64;
 
-/// As in Redis, without the policy that counts accesses.
+/// Redis' reply to OBJECT FREQ without an LFU policy.
 const NO_FREQ: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. \
                        Please note that when switching between policies at runtime LRU and LFU data \
                        will take some time to adjust.";
@@ -107,7 +107,7 @@ pub(crate) fn type_of(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::status(key.ty.map_or("none", |ty| ty.name())))
 }
 
-/// The answer to KEYS if they take more than [`COMMAND_REPLY_BYTES_MAX`], here or in all groups.
+/// The error for a KEYS reply above [`COMMAND_REPLY_BYTES_MAX`], in one group or in all together.
 pub fn too_many_keys() -> Reply {
     Reply::error("ERR the matching keys exceed 48 MiB: use SCAN or a narrower pattern")
 }
@@ -135,8 +135,8 @@ pub(crate) fn keys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Array(found))
 }
 
-/// RANDOMKEY in this group: one of the first keys behind a slot that [chance](Chance) chooses. Not
-/// each key is as likely as the others: those behind a gap, and in slots with few keys, are more so.
+/// RANDOMKEY in this group: one of the first keys from a random slot on. The choice is not uniform:
+/// it favours keys after a gap, and keys in sparse slots.
 pub(crate) fn random_key(txn: &mut Txn<'_>) -> Outcome {
     let SlotRange { first, last } = txn.context.slots;
     let chance = Chance::new(txn, b"");
@@ -154,7 +154,7 @@ pub(crate) fn random_key(txn: &mut Txn<'_>) -> Outcome {
             continue;
         }
         seen += 1;
-        // Each of those seen stays with the same chance.
+        // Reservoir sampling: each key seen so far is equally likely.
         if chance.below(seen, seen) == 0 {
             chosen = Some(key.name);
         }
@@ -165,8 +165,8 @@ pub(crate) fn random_key(txn: &mut Txn<'_>) -> Outcome {
     Ok(Reply::bulk_or_null(chosen))
 }
 
-/// OBJECT: what there is of it. Encodings are what Redis would choose for the value; they say nothing
-/// of how it is stored here.
+/// The supported subcommands of OBJECT. ENCODING reports what Redis would choose for the value, not
+/// how Flotilla stores it.
 pub(crate) fn object(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let sub = subcommand(Id::Object, args).map_err(|error| Stop::Reply(error.reply()))?;
     let Some(name) = args.get(2) else {

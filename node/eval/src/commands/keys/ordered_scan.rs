@@ -1,10 +1,10 @@
 //! SCAN in row order, so that a step costs about its COUNT even inside a slot with many keys.
 //!
 //! A step that ends inside a slot returns a cursor with a hash of the next key's name. The name is
-//! recovered from the replica's [`ScanMarks`](crate::ScanMarks), or else by reading the slot's names
-//! from its start. If that key is gone too, the slot is scanned again: SCAN may return a key twice,
-//! but must not miss one. The cursor names the next key rather than the last one, because a client
-//! often deletes the keys that it has just received.
+//! recovered from the replica's [`ScanMarks`](crate::ScanMarks), or else by reading the slot's
+//! names from its start. If that key is gone too, the slot is scanned again: SCAN may return a key
+//! twice, but must not miss one. The cursor names the next key rather than the last one, because a
+//! client often deletes the keys that it has just received.
 //!
 //! If the pattern's literal prefix fixes the slot, only the rows under that prefix are read.
 
@@ -18,8 +18,8 @@ use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use std::io;
 use std::ops::Range;
 
-/// A step visits up to so many keys beyond its COUNT in order to end with a slot, where the cursor
-/// needs no name.
+/// A step visits up to this many keys beyond its COUNT in order to end with a slot, where the
+/// cursor needs no name.
 const OVERRUN_KEYS_MAX: usize = 32;
 /// Seed of the hash. It never changes, because clients hold cursors across upgrades.
 const SEED: u64 = 0x4B45_5953;

@@ -9,48 +9,48 @@
 use crate::txn::mix::Mix;
 use std::collections::BinaryHeap;
 
-/// How many items a page has at least, if there are as many.
+/// The minimum page size, if there are enough items.
 const PAGE_ITEMS_MIN: usize = 1024;
 
-/// How often everything is read at most for one scan through it.
+/// The most passes over all items during one complete scan.
 const PASSES_MAX: usize = 64;
 
-/// A page of items of more bytes is cut, wherever it can be.
+/// A page above this size is truncated, unless all its items have the same hash.
 const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// Seed of the hash that orders items.
 const ORDER_SEED: u64 = 0x5343_414E;
 
-/// Where an item of this name stands.
+/// An item's position in the scan order: the hash of its name.
 pub(crate) fn position_of(name: &[u8]) -> u32 {
     let mut mix = Mix::new(ORDER_SEED);
     mix.bytes(name);
     (mix.finish() >> 32) as u32
 }
 
-/// A page that is being put together.
+/// A page under construction.
 pub(crate) struct Page<T> {
     from: u32,
     count: usize,
     offered: usize,
     bytes: usize,
-    /// The lowest positions, the highest of them on top; what does not fit bounds the page.
+    /// A max-heap of the lowest positions. The lowest evicted position is where the page ends.
     lowest: BinaryHeap<(u32, usize, T)>,
     cut: Option<u32>,
 }
 
 impl<T: Ord> Page<T> {
-    /// Of items at `from` or behind, about `count` of them.
+    /// Starts a page of about `count` items at position `from` or later.
     pub(crate) fn new(from: u32, count: usize) -> Page<T> {
         Page { from, count, offered: 0, bytes: 0, lowest: BinaryHeap::new(), cut: None }
     }
 
-    /// Counts something that was read and is no item.
+    /// Counts a row that was read but is not an item.
     pub(crate) fn pass(&mut self) {
         self.offered += 1;
     }
 
-    /// Offers an item at its position, with what it adds to a reply.
+    /// Offers an item, with its position and its size in the reply.
     pub(crate) fn offer(&mut self, position: u32, bytes: usize, item: T) {
         self.offered += 1;
         if position < self.from || self.cut.is_some_and(|cut| position >= cut) {
@@ -69,18 +69,18 @@ impl<T: Ord> Page<T> {
         }
     }
 
-    /// Whether the page can be cut below its highest position and still get on.
+    /// Whether the scan still makes progress if the highest position is evicted.
     fn is_parted(&self) -> bool {
         let top = self.lowest.peek().map_or(self.from, |(position, ..)| *position);
         top > self.from && self.lowest.iter().any(|(position, ..)| *position < top)
     }
 
-    /// How much was read for it.
+    /// The number of rows read for this page.
     pub(crate) fn offered(&self) -> usize {
         self.offered
     }
 
-    /// Its items, and where the next page goes on; none if this is the last.
+    /// Returns the items and the start of the next page; `None` after the last page.
     pub(crate) fn finish(self) -> (Vec<T>, Option<u32>) {
         (self.lowest.into_iter().map(|(.., item)| item).collect(), self.cut)
     }

@@ -12,7 +12,7 @@ use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 
-/// Writes a visible key again under the name of `target`, whatever that holds.
+/// Overwrites `target` with a copy of a visible key.
 fn copy_over(txn: &mut Txn<'_>, source: &Key, target: Key, command: &str) -> Result<(), Stop> {
     let contents = contents::read(txn, source, &target.name, command)?;
     let end = source.head.deadline(txn.context.now_ms);
@@ -49,7 +49,7 @@ pub(crate) fn copy(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(1))
 }
 
-/// RENAME, or whether it was done: false if `unless_exists` and the target does.
+/// Renames a key. Returns false, and does nothing, if `unless_exists` and the target exists.
 fn renamed(
     txn: &mut Txn<'_>,
     args: &[Bytes],

@@ -23,17 +23,17 @@ use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use std::io;
 
-/// How many keys that are not visible may be passed for each one asked for.
+/// The most deleted or expired keys that a step skips per requested key.
 pub(super) const VISITS_PER_KEY: usize = 10;
 /// A step ends after the slot that takes its reply beyond this, whatever COUNT says.
 pub(super) const STEP_BYTES_MAX: usize = 16 << 20;
 
-/// Where a scan goes on.
+/// The point at which a scan resumes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct ScanCursor {
-    /// The slot; the group that owns it goes on.
+    /// The slot, which selects the group that continues the scan.
     pub slot: Slot,
-    /// The place within the slot.
+    /// The position within the slot.
     pub position: u32,
 }
 
@@ -46,7 +46,7 @@ impl ScanCursor {
         u64::from(self.slot.0) << 32 | u64::from(self.position)
     }
 
-    /// Reads the integer that a client sent back; none if no cursor is like that.
+    /// Parses the integer that a client sent back; `None` if it is not a valid cursor.
     pub fn from_integer(integer: u64) -> Option<ScanCursor> {
         let slot = u16::try_from(integer >> 32).ok().filter(|slot| *slot < SLOT_COUNT)?;
         Some(ScanCursor { slot: Slot(slot), position: integer as u32 })
@@ -62,7 +62,7 @@ impl ScanCursor {
 /// The arguments of SCAN.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScanOptions {
-    /// Where to go on.
+    /// Where the scan resumes.
     pub cursor: ScanCursor,
     /// About how many keys to visit.
     pub count: usize,
@@ -73,7 +73,7 @@ pub struct ScanOptions {
 }
 
 impl ScanOptions {
-    /// Reads the arguments of SCAN, the name included; an error is the reply to give.
+    /// Parses the arguments of SCAN, including its name. The error is the reply.
     pub fn parse(args: &[Bytes]) -> Result<ScanOptions, Reply> {
         Self::read(args).map_err(|stop| match stop {
             Stop::Reply(reply) => reply,
@@ -122,7 +122,7 @@ impl ScanOptions {
 pub struct ScanPage {
     /// Keys, without order.
     pub keys: Vec<Bytes>,
-    /// Where to go on, perhaps in another group; none at the end of the namespace.
+    /// Where the scan resumes, perhaps in another group; `None` at the end of the namespace.
     pub next: Option<ScanCursor>,
 }
 
@@ -130,7 +130,7 @@ fn invalid_cursor() -> Stop {
     Stop::error("ERR invalid cursor".to_owned())
 }
 
-/// The integer that a client gives as its cursor; nothing is 0, as in Redis.
+/// Parses a client's cursor. An empty string is 0, as in Redis.
 pub(crate) fn cursor_of(arg: &[u8]) -> Result<u64, Stop> {
     if arg.is_empty() {
         return Ok(0);
@@ -139,7 +139,7 @@ pub(crate) fn cursor_of(arg: &[u8]) -> Result<u64, Stop> {
     text.and_then(|text| text.parse().ok()).ok_or_else(invalid_cursor)
 }
 
-/// SCAN's step in this group. Its cursor leads on into the group that owns the next slots.
+/// One step of SCAN in this group. The returned cursor may point into the next group.
 pub(crate) fn scan_command(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
     let options = ScanOptions::read(args)?;
     let (next, keys) = if options.cursor.position == 0 && txn.policy.level >= FormatLevel::TWO {
@@ -151,8 +151,8 @@ pub(crate) fn scan_command(txn: &Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::bulks(keys)]))
 }
 
-/// One step of a scan in this group. A cursor before its slots begins with the first of them, one
-/// behind them finds nothing here.
+/// One step of a scan in this group. A cursor before the group's slots starts at the first of them;
+/// a cursor after them finds nothing.
 pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
     let slots = txn.context.slots;
     let mut at = options.cursor.max(ScanCursor { slot: slots.first, position: 0 });
@@ -194,7 +194,7 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
     Ok(page)
 }
 
-/// What a key adds to a reply.
+/// A key's size in the reply.
 pub(super) fn reply_bytes(name: &[u8]) -> usize {
     size_of::<Reply>() + name.len()
 }
@@ -203,7 +203,7 @@ struct SlotStep {
     keys: Vec<Bytes>,
     visible: usize,
     visited: usize,
-    /// Where to go on in the slot; none at its end.
+    /// The next position in the slot; `None` at its end.
     next: Option<u32>,
 }
 
@@ -228,8 +228,8 @@ fn scan_slot(txn: &Txn<'_>, at: ScanCursor, options: &ScanOptions) -> io::Result
     Ok(SlotStep { keys, visible, visited, next })
 }
 
-/// How many keys are visible in the group: O(n), since an expiry or a merge changes the number
-/// without a command that could count.
+/// Counts the group's visible keys. It takes O(n), because expiries and merges change the number
+/// without a command that could maintain a counter.
 pub(crate) fn db_size(txn: &Txn<'_>) -> io::Result<u64> {
     let mut keys = txn.keys(txn.context.slots);
     keys.try_fold(0, |count, key| Ok(count + u64::from(key?.ty.is_some())))

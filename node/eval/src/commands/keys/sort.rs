@@ -16,23 +16,23 @@ use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::cmp::Ordering;
 
-/// What one command may hold of elements and what they are sorted by, in bytes.
+/// The most bytes of elements and sort keys that one command may hold.
 const SORT_BYTES_MAX: usize = 32 << 20;
 
-/// What an element leads to.
+/// A BY or GET pattern, which maps an element to a value.
 #[derive(Debug)]
 enum Pattern {
     /// The element itself.
     Itself,
-    /// To nothing: the pattern has no `*`.
+    /// No value: the pattern has no `*`.
     Nothing,
-    /// To a string with a name around the element, or to a field of a hash.
+    /// The string or hash field under the key that results from replacing `*` by the element.
     Key { before: Bytes, behind: Bytes, field: Option<Bytes> },
 }
 
 impl Pattern {
     fn parse(text: &Bytes) -> Pattern {
-        // Redis looks for its signs as in a C string.
+        // Redis searches for `*` and `->` in a C string, so only up to the first NUL.
         let signs = text.split(|byte| *byte == 0).next().unwrap_or_default();
         if signs == b"#" {
             return Pattern::Itself;
@@ -63,7 +63,7 @@ impl Pattern {
         Ok(self)
     }
 
-    /// What an element leads to, if that is there.
+    /// Looks up the pattern's value for an element, if it exists.
     fn find(&self, txn: &Txn<'_>, element: &Bytes) -> Result<Option<Bytes>, Stop> {
         let (before, behind, field) = match self {
             Pattern::Itself => return Ok(Some(element.clone())),
@@ -80,16 +80,16 @@ impl Pattern {
     }
 }
 
-/// What a command asks for.
+/// The parsed options of SORT.
 #[derive(Debug, Default)]
 struct Asked {
     descending: bool,
-    /// By their bytes and not by numbers.
+    /// Sort lexicographically instead of numerically.
     alpha: bool,
     start: usize,
     count: Option<usize>,
     by: Option<Pattern>,
-    /// As they come: a pattern of BY has no `*`.
+    /// Skip sorting, because the BY pattern has no `*`.
     unsorted: bool,
     gets: Vec<Pattern>,
     target: Option<Bytes>,
@@ -142,7 +142,8 @@ impl Asked {
         Ok(asked)
     }
 
-    /// A list and a sorted set have an order without being sorted; a set has none that could be stored.
+    /// Adjusts the options to the key's type. Lists and sorted sets have an order even if sorting
+    /// is skipped; a set has none that could be stored.
     fn settle(&mut self, ty: Type) {
         if self.unsorted && ty == Type::Set && self.target.is_some() {
             (self.unsorted, self.alpha, self.by) = (false, true, None);
@@ -208,7 +209,7 @@ impl Asked {
     fn compare(&self, a: &Item, b: &Item) -> Ordering {
         match self.alpha {
             true => a.text.cmp(&b.text),
-            // No score is NaN, and zeros are alike.
+            // No score is NaN, and -0 equals 0.
             false => {
                 let scores = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
                 scores.then_with(|| a.element.cmp(&b.element))
@@ -216,7 +217,7 @@ impl Asked {
         }
     }
 
-    /// What is told of elements, one after the other.
+    /// The output values of the elements, in order.
     fn values(
         &self,
         txn: &Txn<'_>,

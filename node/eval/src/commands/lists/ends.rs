@@ -10,7 +10,7 @@ use flotilla_model::Type;
 use flotilla_model::keys::order::Span;
 use flotilla_protocol::resp::Reply;
 
-/// Puts elements at an end of a list, one before or behind the other.
+/// Pushes the values one at a time onto one end of a list.
 fn put(txn: &mut Txn<'_>, key: &mut Key, side: Side, values: &[Bytes]) -> Result<(), Stop> {
     let mut last = match key.ty {
         Some(_) => edge(txn, key, side)?,
@@ -40,7 +40,7 @@ pub(crate) fn push(txn: &mut Txn<'_>, args: &[Bytes], side: Side, must_exist: bo
     Ok(Reply::Int(len as i64))
 }
 
-/// Takes up to so many elements from an end of a visible list, which is left to be saved.
+/// Pops up to `count` elements from one end of a visible list. The caller saves the key.
 fn take(txn: &mut Txn<'_>, key: &mut Key, side: Side, count: u64) -> Result<Vec<Bytes>, Stop> {
     let (mut taken, mut budget) = (Vec::new(), Budget::write(key));
     let mut reply = Budget::reply();
@@ -80,7 +80,7 @@ pub(crate) fn pop(txn: &mut Txn<'_>, args: &[Bytes], side: Side, name: &str) -> 
     })
 }
 
-/// Takes up to so many elements from an end of the first of the keys that exists: which one, and they.
+/// Pops up to `count` elements from the first key that exists. Returns its name and the elements.
 fn take_of_first<'n>(
     txn: &mut Txn<'_>,
     names: &'n [Bytes],
@@ -93,7 +93,7 @@ fn take_of_first<'n>(
     Ok(Some((name, values)))
 }
 
-/// LMPOP, by what stands behind its name; BLMPOP if it has a timeout.
+/// LMPOP, or BLMPOP if `max_wait` is given. `args` starts at the number of keys.
 pub(crate) fn lmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>) -> Outcome {
     let (names, side, count) = mpop(args, max_wait, Side::parse)?;
     Ok(match take_of_first(txn, names, side, count)? {
@@ -133,7 +133,7 @@ fn move_one(txn: &mut Txn<'_>, from: &Bytes, to: &Bytes, out: Side, into: Side) 
     if source.ty.is_none() {
         return Ok(Reply::Null);
     }
-    load(txn, to)?; // a wrong type is told before anything is written
+    load(txn, to)?; // report a wrong type before anything is written
     let values = take(txn, &mut source, out, 1)?;
     if from == to {
         put(txn, &mut source, into, &values)?;

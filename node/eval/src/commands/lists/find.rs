@@ -37,11 +37,11 @@ pub(crate) fn lrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 
 /// Options of LPOS.
 struct Wanted {
-    /// Which match is the first: from the end if negative.
+    /// RANK: the first match to return, counted from the tail if negative.
     rank: i64,
-    /// How many matches, 0 for all; none for one that is not in an array.
+    /// COUNT: 0 means all matches. Without it, the reply is one index instead of an array.
     count: Option<u64>,
-    /// How many elements to look at, 0 for all.
+    /// MAXLEN: the most elements to compare; 0 means all.
     most: u64,
 }
 

@@ -21,7 +21,7 @@ use flotilla_model::{Type, keys};
 use flotilla_protocol::command::{Command, Id};
 use std::io;
 
-/// So many rows of removed elements are walked over before the order index is asked what comes next.
+/// After this many consecutive tombstones, the next element is looked up in the order index.
 const REMOVED_WALK_MAX: u32 = 32;
 
 /// The position of an element, and its value.
@@ -104,8 +104,9 @@ fn from_index<'t>(
     Ok(span.into_iter().flat_map(|span| elements(txn, key, span, false)))
 }
 
-/// Elements of a visible list in a span, with their positions. Rows of removed ones, which stay until all
-/// clusters know of that, are leapt over where there are many: the order index has none of them.
+/// The elements of a visible list in a span, with their positions. Tombstones stay until all
+/// clusters have seen them, so long runs of them are skipped through the order index, which has
+/// only live elements.
 fn elements<'t>(
     txn: &'t Txn<'_>,
     key: &'t Key,

@@ -16,13 +16,14 @@ use crate::commands::shared::args::Stop;
 use bytes::Bytes;
 use flotilla_topology::stamp::Stamp;
 
-/// Longest position, in bytes: it stands in each row of its element. Only elements that are put between
-/// two others again and again have long ones: a thousand of them that halve the same gap take this much.
+/// The longest position, which is repeated in each row of its element. Only repeated inserts
+/// between neighbours make positions long: about a thousand that halve the same gap reach this
+/// limit.
 const POSITION_BYTES_MAX: usize = 4096;
 
-/// What a step behind another one begins with, so that there is room on both sides of it.
+/// The digit of a newly appended step, which leaves free digits on both sides.
 const MIDDLE: i64 = 0;
-/// How far the next step stands from one that it is put beside, between two neighbours.
+/// The distance between an inserted digit and its neighbour's, if the other side is unbounded.
 const GAP: i64 = 1 << 24;
 
 const NOT_NEGATIVE: u8 = 0x80;
@@ -40,8 +41,8 @@ fn put(position: &mut Vec<u8>, digit: i64, stamp: Stamp) {
     position.push(stamp.cluster.0);
 }
 
-/// The digit of the step that a position begins with, and how many bytes the step has; none if it is no
-/// position, which no release writes.
+/// The digit and the length of a position's first step; `None` if the position is malformed, which
+/// no release writes.
 fn step(position: &[u8]) -> Option<(i64, usize)> {
     let first = *position.first()?;
     let (many, flip) = match first {
@@ -73,13 +74,13 @@ fn at(digit: i64, stamp: Stamp) -> Bytes {
     position.into()
 }
 
-/// The one of place `index` in a list that is made anew. It begins at the clock: elements that the list had before may
-/// still be there, or have left traces in the store, and then these do not stand among them.
+/// The position of element `index` in a newly built list. Digits start at the clock, so that the
+/// list's earlier elements and their RocksDB tombstones do not lie between the new ones.
 pub(crate) fn nth(index: i64, stamp: Stamp) -> Bytes {
     at((stamp.hlc.ms() as i64).saturating_add(index), stamp)
 }
 
-/// One before the first, or in an empty list.
+/// A position before the first element, or the initial one of an empty list.
 pub(super) fn before(first: Option<&[u8]>, stamp: Stamp) -> Bytes {
     match first.and_then(step) {
         Some((digit, _)) => at(digit.saturating_sub(1), stamp),
@@ -87,7 +88,7 @@ pub(super) fn before(first: Option<&[u8]>, stamp: Stamp) -> Bytes {
     }
 }
 
-/// One behind the last, or in an empty list.
+/// A position after the last element, or the initial one of an empty list.
 pub(super) fn behind(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
     match last.and_then(step) {
         Some((digit, _)) => at(digit.saturating_add(1), stamp),
@@ -95,16 +96,16 @@ pub(super) fn behind(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
     }
 }
 
-/// One between two neighbours, the left of which is lower.
+/// A position strictly between `left` and the greater `right`.
 pub(super) fn between(left: &[u8], right: &[u8], stamp: Stamp) -> Result<Bytes, Stop> {
     let at = last_step(left);
-    // Beside the last step of the left one, farther if there is room.
+    // First choice: raise the last digit of `left`, halfway to `right` or by a whole gap.
     let beside = step(&left[at..]).into_iter().flat_map(|(digit, _)| {
         let room = right.strip_prefix(&left[..at]).and_then(step).map(|(right, _)| right);
         let half = room.map(|right| digit.saturating_add(right.saturating_sub(digit) / 2));
         [half, digit.checked_add(GAP).filter(|_| room.is_none())].into_iter().flatten()
     });
-    // Behind the left one, before what goes on from it.
+    // Otherwise append a step to `left`, below that of `right` if `right` extends `left`.
     let inner = right.strip_prefix(left).and_then(step);
     let below = inner.map_or(MIDDLE, |(digit, _)| digit.saturating_sub(GAP));
     let candidates = beside.map(|digit| (at, digit)).chain([(left.len(), below)]);
@@ -135,14 +136,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn positions_stand_in_the_order_of_digits_and_stamps(a: i64, b: i64, s: u64, t: u64) {
+        fn positions_sort_by_digit_then_timestamp(a: i64, b: i64, s: u64, t: u64) {
             let (one, other) = (at(a, stamp(s)), at(b, stamp(t)));
             prop_assert_eq!((a, s).cmp(&(b, t)), one.cmp(&other));
             prop_assert_eq!(step(&one), Some((a, one.len())));
         }
 
         #[test]
-        fn there_is_always_room(
+        fn a_position_fits_between_any_neighbours(
             places in proptest::collection::vec(any::<u16>(), 1..400),
             synced: bool,
         ) {
@@ -179,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_is_halved_for_ever_is_refused_at_last() {
+    fn repeated_inserts_into_one_gap_reach_the_length_limit() {
         let (mut left, mut right) = (at(1, stamp(1)), at(2, stamp(1)));
         let mut made = 0;
         loop {

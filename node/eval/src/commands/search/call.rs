@@ -1,6 +1,6 @@
 //! What the router asks of one group, and how the group answers.
 //!
-//! A call travels as a command. The namespace's first group decides on changes of the catalog, and
+//! A call is sent as a command. The namespace's first group decides on changes of the catalog, and
 //! the others adopt its copy. Each answer about an index starts with the index's definition, so
 //! that the router notices groups that have missed a change.
 

@@ -202,7 +202,7 @@ impl<'a> Searcher<'a> {
         Ok(winner)
     }
 
-    /// Whether a key has yet to be decided. With `remember`, it has not the next time.
+    /// Whether a key has yet to be decided. With `remember`, later calls return false for it.
     fn admit(&mut self, key: &Bytes, remember: bool) -> Result<bool, Stop> {
         if self.seen.contains(key) || self.may_read.is_some_and(|may_read| !may_read(key)) {
             return Ok(false);

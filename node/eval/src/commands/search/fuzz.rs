@@ -46,7 +46,7 @@ pub(super) fn normalize(text: &[u8]) -> Option<Vec<u8>> {
     query::parse(text, &parameters).ok().map(|query| render(&query))
 }
 
-/// The targets.
+/// The fuzz targets of the `FT.*` commands.
 #[cfg(feature = "lab")]
 pub fn targets() -> [flotilla_base::fuzz::Target; 3] {
     use super::Request;

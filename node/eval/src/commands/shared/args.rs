@@ -6,13 +6,13 @@ use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use std::io;
 
-/// Values that one command may read to work out one result (BITOP, PFCOUNT, PFMERGE).
+/// The most input bytes that BITOP, PFCOUNT or PFMERGE may read.
 const READ_BYTES_MAX: usize = 256 << 20;
 
-/// A command's answer, or why it stopped.
+/// A command's reply, or why it stopped early.
 pub(crate) type Outcome = Result<Reply, Stop>;
 
-/// Why a command stopped before its end, having written nothing.
+/// Why a command stopped early. It leaves no writes.
 #[derive(Debug)]
 pub(crate) enum Stop {
     /// The command ends with this reply.
@@ -37,7 +37,7 @@ impl Stop {
         Stop::Reply(Reply::error(line))
     }
 
-    /// The options make no sense.
+    /// The options are invalid.
     pub(crate) fn syntax() -> Stop {
         Stop::fixed("ERR syntax error")
     }
@@ -47,42 +47,43 @@ impl Stop {
         Stop::fixed("WRONGTYPE Operation against a key holding the wrong kind of value")
     }
 
-    /// A value or argument is no 64-bit integer.
+    /// A value or argument is not a 64-bit integer.
     pub(crate) fn not_an_integer() -> Stop {
         Stop::fixed("ERR value is not an integer or out of range")
     }
 
-    /// A field's value is no 64-bit integer.
+    /// A field's value is not a 64-bit integer.
     pub(crate) fn hash_value_not_an_integer() -> Stop {
         Stop::fixed("ERR hash value is not an integer")
     }
 
-    /// The sum would leave 64 bits.
+    /// The sum would overflow 64 bits.
     pub(crate) fn overflow() -> Stop {
         Stop::fixed("ERR increment or decrement would overflow")
     }
 
-    /// The negation of a decrement would leave 64 bits.
+    /// Negating the decrement would overflow 64 bits.
     pub(crate) fn decrement_overflow() -> Stop {
         Stop::fixed("ERR decrement would overflow")
     }
 
-    /// The value would be longer than one may be.
+    /// The value would exceed the size limit.
     pub(crate) fn too_long() -> Stop {
         Stop::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
     }
 
-    /// The reply would hold more than [`COMMAND_REPLY_BYTES_MAX`](flotilla_protocol::resp::COMMAND_REPLY_BYTES_MAX).
+    /// The reply would hold more than
+    /// [`COMMAND_REPLY_BYTES_MAX`](flotilla_protocol::resp::COMMAND_REPLY_BYTES_MAX).
     pub(crate) fn reply_too_large() -> Stop {
         Stop::Reply(Reply::too_large())
     }
 
-    /// The number of arguments is wrong in a way that the table cannot tell.
+    /// The number of arguments is wrong in a way that the table's arity cannot express.
     pub(crate) fn arity(name: &str) -> Stop {
         Stop::error(format!("ERR wrong number of arguments for '{name}' command"))
     }
 
-    /// An integer is not between these.
+    /// An integer is outside `min..=max`.
     pub(crate) fn not_between(min: i64, max: i64) -> Stop {
         Stop::error(format!("ERR value is out of range, value must between {min} and {max}"))
     }
@@ -93,7 +94,7 @@ impl Stop {
     }
 }
 
-/// What one command may still read of the values that it works out its result from.
+/// The input bytes that a command may still read.
 #[derive(Debug)]
 pub(crate) struct ReadBudget {
     name: &'static str,
@@ -102,12 +103,12 @@ pub(crate) struct ReadBudget {
 }
 
 impl ReadBudget {
-    /// All of it, for the command of this name.
+    /// A budget of [`READ_BYTES_MAX`] for the named command.
     pub(crate) fn new(name: &'static str) -> ReadBudget {
         ReadBudget::of(name, READ_BYTES_MAX)
     }
 
-    /// So many bytes, for the command of this name.
+    /// A budget of `max` bytes for the named command.
     pub(crate) fn of(name: &'static str, max: usize) -> ReadBudget {
         ReadBudget { name, max, left: max }
     }

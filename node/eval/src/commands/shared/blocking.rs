@@ -12,17 +12,17 @@ use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::Reply;
 use std::time::Duration;
 
-/// How long a command may wait, in milliseconds; 0: without end.
+/// Parses a timeout into milliseconds; 0 means no timeout.
 pub(crate) fn timeout(arg: &[u8]) -> Result<u64, Stop> {
     let error = |line: &str| Stop::error(line.to_owned());
     let seconds = LongDouble::parse(arg);
     let seconds = seconds.ok_or_else(|| error("ERR timeout is not a float or out of range"))?;
-    // What 64 bits do not hold is negative in Redis.
+    // Redis reports a timeout that overflows 64 bits as negative.
     let ms = seconds.thousandfold().and_then(|ms| u64::try_from(ms).ok());
     ms.ok_or_else(|| error("ERR timeout is negative"))
 }
 
-/// The keys of BLPOP and its kind, with the timeout behind them.
+/// The keys of BLPOP and similar commands, whose last argument is the timeout.
 pub(crate) fn keys_before_timeout(args: &[Bytes]) -> Result<&[Bytes], Stop> {
     let (max_wait, names) = args.split_last().ok_or_else(Stop::syntax)?;
     timeout(max_wait)?;
@@ -39,16 +39,16 @@ fn reply_of(stop: Stop) -> Reply {
 /// What a blocking command waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Awaited {
-    /// One of these keys must be there, each named once, in the order of the command.
+    /// The distinct keys, in the command's order. It waits until one of them exists.
     pub keys: Vec<Bytes>,
-    /// And be of this type.
+    /// The type that the key must have.
     pub ty: Type,
-    /// For so long; none: without end.
+    /// `None` waits for ever.
     pub timeout: Option<Duration>,
 }
 
 impl Awaited {
-    /// That of a blocking command. The error is its answer.
+    /// Extracts what a blocking command waits for. The error is the reply.
     pub fn of(command: &Command) -> Result<Awaited, Reply> {
         let timeout_of = |ms| (ms > 0).then(|| Duration::from_millis(ms));
         if command.spec.family == Family::Stream && command.may_block() {
@@ -85,8 +85,8 @@ impl Awaited {
         waits.flatten().map(|waits| waits.conditions).unwrap_or_default()
     }
 
-    /// The same command on this one of its keys alone: others may be of another type by now, which must
-    /// not disturb who waits.
+    /// The same command restricted to one of its keys. The others may have changed type meanwhile,
+    /// which must not fail the blocked client.
     pub fn narrowed(command: &Command, key: &Bytes) -> Command {
         let args = &command.args;
         let name = args[0].clone();
@@ -121,7 +121,7 @@ mod tests {
         Command::parse(words.collect()).unwrap()
     }
 
-    /// What `redis-server` 7.0.15 takes on x86-64.
+    /// The expected values are those of `redis-server` 7.0.15 on x86-64.
     #[test]
     fn timeouts_are_read_as_by_redis() {
         let ms = |text: &str| match timeout(text.as_bytes()) {
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_tells_what_it_waits_for_and_can_be_asked_of_one_key() {
+    fn a_blocking_command_lists_its_keys_and_narrows_to_one() {
         for (line, keys, ty, ms, of_b) in [
             ("BLPOP a b a 0", "a b", Type::List, 0, "BLPOP b 0"),
             ("BRPOP a 1.5", "a", Type::List, 1500, "BRPOP b 1.5"),

@@ -10,7 +10,7 @@ use flotilla_model::keys::escaped_len;
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use std::io;
 
-/// A key that is of this type or does not exist.
+/// Loads a key that has type `ty` or does not exist.
 pub(crate) fn load(txn: &mut Txn<'_>, name: &Bytes, ty: Type) -> Result<Key, Stop> {
     let key = txn.load(name)?;
     match key.ty {
@@ -19,14 +19,14 @@ pub(crate) fn load(txn: &mut Txn<'_>, name: &Bytes, ty: Type) -> Result<Key, Sto
     }
 }
 
-/// The same, for a write: a count that is open is closed if that is cheap.
+/// As [`load`], for a write. Recomputes an unknown element count if that is cheap.
 pub(crate) fn load_to_write(txn: &mut Txn<'_>, name: &Bytes, ty: Type) -> Result<Key, Stop> {
     let mut key = load(txn, name, ty)?;
     txn.settle_count(&mut key)?;
     Ok(key)
 }
 
-/// The first of some keys that exists, for a write.
+/// Loads the first of the keys that exists, for a write.
 pub(crate) fn first_there<'n>(
     txn: &mut Txn<'_>,
     names: &'n [Bytes],
@@ -41,12 +41,12 @@ pub(crate) fn first_there<'n>(
     Ok(None)
 }
 
-/// How many elements a key has; none if it does not exist.
+/// The number of elements in a key; 0 if it does not exist.
 pub(crate) fn size(txn: &Txn<'_>, key: &Key) -> io::Result<u64> {
     if key.ty.is_some() { txn.count(key) } else { Ok(0) }
 }
 
-/// Removes elements of a visible key and saves it, if there were any; how many.
+/// Removes elements from a visible key, and saves it if any existed. Returns how many did.
 pub(crate) fn remove<'n>(
     txn: &mut Txn<'_>,
     mut key: Key,
@@ -80,7 +80,7 @@ pub(crate) fn remove_named(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outco
     Ok(Reply::Int(if key.ty.is_some() { remove(txn, key, &args[2..])? } else { 0 }))
 }
 
-/// Writes elements with their values over whatever a key holds, as the STORE forms do; how many there are.
+/// Overwrites a key with these elements, as the STORE commands do. Replies with their number.
 pub(crate) fn store(
     txn: &mut Txn<'_>,
     mut target: Key,
@@ -103,7 +103,7 @@ pub(crate) fn store(
     Ok(Reply::Int(many))
 }
 
-/// What a command may still write or answer, in bytes.
+/// The bytes that a command may still write, or add to its reply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Budget {
     left: usize,
@@ -118,12 +118,12 @@ impl Budget {
         Budget { left, each, beyond: Stop::reply_too_large }
     }
 
-    /// Of an entry: each element has a row with the key in it.
+    /// The size budget of one write. Each element's row repeats the key name.
     pub(crate) fn write(key: &Key) -> Budget {
         Budget::write_under(escaped_len(&key.name))
     }
 
-    /// The same, by the length of the key's name.
+    /// As [`Budget::write`], given the length of the key name.
     pub(crate) fn write_under(name_bytes: usize) -> Budget {
         let (left, each) = (WRITE_BYTES_MAX, name_bytes + ROW_OVERHEAD_BYTES);
         Budget { left, each, beyond: write_too_large }
@@ -134,7 +134,7 @@ impl Budget {
         if count <= (self.left / self.each) as u64 { Ok(()) } else { Err((self.beyond)()) }
     }
 
-    /// Takes an element of so many bytes from it.
+    /// Charges one element of this size.
     pub(crate) fn take(&mut self, bytes: usize) -> Result<(), Stop> {
         self.left = self.left.checked_sub(bytes + self.each).ok_or_else(self.beyond)?;
         Ok(())
@@ -155,13 +155,13 @@ pub(crate) fn array(items: impl Iterator<Item = io::Result<Reply>>) -> Outcome {
     Ok(Reply::Array(all))
 }
 
-/// How many are to be popped.
+/// Parses the count of a pop.
 pub(crate) fn positive(arg: &[u8]) -> Result<u64, Stop> {
     let out_of_range = || Stop::error("ERR value is out of range, must be positive".to_owned());
     u64::try_from(integer(arg).map_err(|_| out_of_range())?).map_err(|_| out_of_range())
 }
 
-/// Keys behind their number, and what follows them.
+/// Parses `numkeys key...`. Returns the keys and the remaining arguments.
 pub(crate) fn counted_keys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Stop> {
     let number = integer(&args[0]).ok().and_then(|number| usize::try_from(number).ok());
     let number = number.filter(|number| *number > 0);
@@ -170,8 +170,8 @@ pub(crate) fn counted_keys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Stop>
     args[1..].split_at_checked(number).ok_or_else(Stop::syntax)
 }
 
-/// The words of LMPOP and ZMPOP behind their names: keys, one of their ends, and how many elements may be
-/// taken. With a timeout those of BLMPOP and BZMPOP, which read it last.
+/// Parses the keys, the end and the count of LMPOP or ZMPOP. The timeout of BLMPOP and BZMPOP is
+/// validated last.
 pub(crate) fn mpop<'a, E>(
     args: &'a [Bytes],
     max_wait: Option<&Bytes>,

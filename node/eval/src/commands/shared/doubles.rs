@@ -1,29 +1,29 @@
 //! Parses 64-bit floats as Redis does, following C's `strtod`: decimal, hexadecimal or infinity.
 //! The context determines which surrounding characters and what range are accepted.
 
-/// What all of a text is.
+/// The result of parsing a whole text.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Read {
     value: f64,
-    /// Its digits say something that is no number of normal size: too large, or too small.
+    /// The number overflows or underflows the range of normal floats.
     out_of_range: bool,
 }
 
-/// A score, weight or coordinate: nothing around it. What is too large for a float, or too small to be
-/// told from 0, is none.
+/// Parses a score, weight or coordinate. Rejects surrounding characters, overflow, and underflow to
+/// zero.
 pub(crate) fn score(text: &[u8]) -> Option<f64> {
     let read = read(text)?;
     let lost = read.out_of_range && (read.value == 0.0 || read.value.is_infinite());
     (!lost).then_some(read.value)
 }
 
-/// An end of a range of scores: up to a zero byte, behind white space; without anything it is 0. What is
-/// too large is infinite.
+/// Parses a bound of a score range. Leading white space is skipped, a NUL ends the text, an empty
+/// text is 0, and overflow gives an infinity.
 pub(crate) fn end(text: &[u8]) -> Option<f64> {
     read_c_string(text).map(|read| read.value)
 }
 
-/// What SORT sorts by: read as an end of a range, but nothing out of range.
+/// Parses a sort key of SORT: like a range bound, but a number out of range is rejected.
 pub(crate) fn weight(text: &[u8]) -> Option<f64> {
     read_c_string(text).filter(|read| !read.out_of_range).map(|read| read.value)
 }
@@ -75,7 +75,7 @@ fn hexadecimal(text: &str) -> Option<f64> {
     if whole.is_empty() && part.is_empty() {
         return None;
     }
-    // The first bits, and in the lowest of them whether any bit was dropped: so it is rounded once.
+    // Keep the leading bits, with a sticky bit for the dropped ones, to avoid double rounding.
     let (mut bits, mut dropped) = (0u64, 0i32);
     for digit in whole.chars().chain(part.chars()) {
         let digit = u64::from(digit.to_digit(16)?);
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn ends_of_ranges_are_read_with_less_care() {
+    fn range_bounds_are_parsed_more_leniently() {
         for (text, value) in [("", 0.0), (" 1", 1.0), ("\x0b2", 2.0), ("1\0x", 1.0), ("\0", 0.0)] {
             assert_eq!(end(text.as_bytes()), Some(value), "{text}");
             assert_eq!(weight(text.as_bytes()), Some(value), "{text}");

@@ -8,18 +8,18 @@
 
 use std::cmp::Ordering;
 
-/// A longer text is no float, as in Redis.
+/// Longer input is rejected, as in Redis.
 const TEXT_BYTES_MAX: usize = 5 * 1024 - 1;
-/// Exponent of the lowest bit of the smallest numbers, which have fewer bits.
+/// Exponent of the lowest bit of subnormal numbers.
 const EXPONENT_MIN: i32 = -16_445;
 /// Exponent of the lowest bit of the largest numbers.
 const EXPONENT_MAX: i32 = 16_320;
-/// Written exponents beyond this are all the same.
+/// Exponents in the input are clamped to this magnitude.
 const WRITTEN_EXPONENT_MAX: i64 = 1_000_000;
-/// Powers of ten beyond these are infinite and zero, whatever their digits.
+/// Decimal exponents beyond these overflow or underflow, whatever the digits.
 const TENS_MAX: i64 = 4_940;
 const TENS_MIN: i64 = -4_960;
-/// Digits behind the point.
+/// Digits after the decimal point.
 const DECIMALS: usize = 17;
 
 /// A number: the mantissa times two to the exponent.
@@ -43,7 +43,7 @@ impl LongDouble {
     pub(crate) const ZERO: LongDouble =
         LongDouble { negative: false, size: Size::Finite { mantissa: 0, exponent: 0 } };
 
-    /// The number that a text is: decimal or hexadecimal, or an infinity; nothing around it.
+    /// Parses a decimal or hexadecimal number or an infinity, without surrounding characters.
     pub(crate) fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
@@ -63,7 +63,6 @@ impl LongDouble {
         Some(LongDouble { negative, size })
     }
 
-    /// Whether it is a number and no infinity.
     pub(crate) fn is_finite(self) -> bool {
         self.size != Size::Infinite
     }
@@ -81,7 +80,7 @@ impl LongDouble {
         if x < y {
             return other.add(self);
         }
-        // 62 bits below the larger one, and whether anything is left of the other one below these.
+        // Align the operands with 62 guard bits. `more` is the sticky bit of the smaller one.
         let apart = x.abs_diff(y);
         let (large, exponent) = (u128::from(a) << 62, x - 62);
         let whole = u128::from(b) << 62;
@@ -98,7 +97,7 @@ impl LongDouble {
         sum.is_finite().then_some(sum)
     }
 
-    /// A thousand times the number, rounded up to an integer; none if 64 bits do not hold that.
+    /// The number times 1000, rounded up to an integer; `None` if that overflows 64 bits.
     pub(crate) fn thousandfold(self) -> Option<i64> {
         let Size::Finite { mantissa, exponent } = self.size else { return None };
         let product = round(u128::from(mantissa) * 1000, exponent, false);
@@ -117,7 +116,7 @@ impl LongDouble {
         i64::try_from(if self.negative { -whole } else { whole }).ok()
     }
 
-    /// The text in a reply and in a value: up to 17 digits behind the point, no zeros at the end.
+    /// Formats the number for replies and stored values: up to 17 decimals, without trailing zeros.
     pub(crate) fn format(self) -> String {
         let sign = if self.negative { "-" } else { "" };
         let Size::Finite { mantissa, exponent } = self.size else { return format!("{sign}inf") };
@@ -137,15 +136,16 @@ impl LongDouble {
     }
 }
 
-/// What stands in a text, before it is a float: `digits` times the base to the exponent.
+/// A parsed number before rounding: `digits` times the base to the exponent.
 struct Written {
     digits: Vec<u8>,
-    /// Of ten, or of two.
+    /// A power of ten for decimal input, and of two for hexadecimal input.
     exponent: i64,
 }
 
 impl Written {
-    /// Digits with a point, and an exponent; all of the text, or it is none.
+    /// Parses digits with an optional point and exponent; `None` unless that consumes the whole
+    /// text.
     fn read(text: &[u8], base: u32) -> Option<Written> {
         let mut rest = text;
         let (mut digits, mut seen, mut behind) = (Vec::new(), 0usize, None);
@@ -180,7 +180,7 @@ impl Written {
         large
     }
 
-    /// A decimal number as a float. One that is not zero, but too small or too large, is none.
+    /// Rounds a decimal number to a float; `None` if it overflows, or underflows to zero.
     fn decimal(mut self) -> Option<Size> {
         while self.digits.last() == Some(&0) {
             self.digits.pop();
@@ -213,13 +213,13 @@ impl Written {
     }
 }
 
-/// Neither beyond the range nor nothing.
+/// Rejects overflow, and underflow to zero.
 fn checked(size: Size) -> Option<Size> {
     let in_range = matches!(size, Size::Finite { mantissa, .. } if mantissa != 0);
     in_range.then_some(size)
 }
 
-/// A written exponent.
+/// Parses an exponent.
 fn signed(text: &[u8]) -> Option<i64> {
     let (sign, digits) = match text {
         [b'-', digits @ ..] => (-1, digits),
@@ -234,8 +234,8 @@ fn signed(text: &[u8]) -> Option<i64> {
     (!digits.is_empty()).then_some(sign * value)
 }
 
-/// Half or more of the lowest bit rounds up, a half exactly only to an even number. `more`: there is
-/// something below what is given.
+/// Shifts right and rounds to nearest, ties to even. `more` is the sticky bit: nonzero bits were
+/// dropped below `value`.
 fn shift_rounding(value: u128, by: u32, more: bool) -> u128 {
     if by == 0 {
         return value;
@@ -254,7 +254,8 @@ fn shift_rounding(value: u128, by: u32, more: bool) -> u128 {
     kept + u128::from(up)
 }
 
-/// The float nearest to `value * 2^exponent`. If there is `more` below it, `value` has 66 bits.
+/// The float nearest to `value * 2^exponent`. If the sticky bit `more` is set, `value` has at least
+/// 66 bits.
 fn round(value: u128, exponent: i32, more: bool) -> Size {
     if value == 0 {
         return LongDouble::ZERO.size;
@@ -342,7 +343,7 @@ impl Large {
         by_length.then_with(|| self.0.iter().rev().cmp(other.0.iter().rev()))
     }
 
-    /// Takes away what is no larger.
+    /// Subtracts `other`, which must not exceed `self`.
     fn subtract(&mut self, other: &Large) {
         let mut borrow = false;
         for (at, word) in self.0.iter_mut().enumerate() {
@@ -369,7 +370,8 @@ impl Large {
         round(value, exponent + below as i32, more)
     }
 
-    /// The float nearest to the quotient: 67 or 68 of its bits, and whether anything is left.
+    /// The float nearest to the quotient, rounded from 67 or 68 bits and a sticky bit for the
+    /// remainder.
     fn divided(mut self, mut divisor: Large) -> Size {
         let apart = self.bits() as i32 - divisor.bits() as i32 - 67;
         match u32::try_from(apart) {
@@ -389,7 +391,7 @@ impl Large {
         round(quotient, apart, !self.0.is_empty())
     }
 
-    /// Its decimal digits.
+    /// The number in decimal.
     fn decimal(mut self) -> String {
         let mut parts = Vec::new();
         while !self.0.is_empty() {
@@ -416,7 +418,7 @@ mod tests {
         parse(a).add(parse(b)).map_or_else(|| "none".to_owned(), LongDouble::format)
     }
 
-    /// What `redis-server` 7.0.15 answers on x86-64.
+    /// The expected values are those of `redis-server` 7.0.15 on x86-64.
     #[test]
     fn sums_are_those_of_redis() {
         let cases = [

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
 
-/// Elements of a key of this type.
+/// Returns random elements of a key of type `ty`.
 pub(crate) fn rand_elements(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
     let Some(count) = args.get(2) else {
         let key = collection::load(txn, &args[1], ty)?;

@@ -4,7 +4,7 @@
 use crate::txn::Txn;
 use crate::txn::mix::Mix;
 
-/// Seed of what is left to chance.
+/// The seed of the hash that generates the draws.
 const SEED: u64 = 0x4472_6177;
 
 /// The draws of one command.
@@ -12,7 +12,7 @@ const SEED: u64 = 0x4472_6177;
 pub(crate) struct Chance(Mix);
 
 impl Chance {
-    /// For this command and this key.
+    /// Seeds the draws from the command's context and the key.
     pub(crate) fn new(txn: &Txn<'_>, key: &[u8]) -> Chance {
         let mut mix = Mix::new(SEED);
         mix.number(txn.context.chance);
@@ -20,14 +20,14 @@ impl Chance {
         Chance(mix)
     }
 
-    /// The draw of this number.
+    /// The pseudo-random number with index `draw`.
     pub(crate) fn number(self, draw: u64) -> u64 {
         let mut mix = self.0;
         mix.number(draw);
         mix.finish()
     }
 
-    /// The same, below `end`, which is not 0.
+    /// That number reduced to `0..end`. `end` must not be 0.
     pub(crate) fn below(self, draw: u64, end: u64) -> u64 {
         ((u128::from(self.number(draw)) * u128::from(end)) >> 64) as u64
     }

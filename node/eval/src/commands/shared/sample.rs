@@ -20,14 +20,14 @@ use flotilla_model::keys::order::Span;
 use std::collections::BTreeMap;
 use std::io;
 
-/// A key with so many elements is read whole.
+/// A key with up to this many elements is read in full.
 const SMALL: u64 = 1024;
-/// A draw costs about as much as reading so many elements in order.
+/// A draw costs about as much as reading this many elements in order.
 const READS_PER_DRAW: u64 = 64;
-/// Draws for each element that is wanted, before all are read to find those that are missing.
+/// The most draws per requested element, before a scan supplies the rest.
 const DRAWS_PER_ELEMENT: u64 = 8;
 
-/// Bytes that are tried at one place, before what follows the last of them is taken.
+/// Random bytes tried at one depth, before the next name after the last try is accepted.
 const TRIES: u32 = 32;
 
 /// A draw by name moves on by fewer elements than this.
@@ -49,7 +49,7 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// Begins anew for each command.
+    /// Starts the draws of one command.
     pub(crate) fn new(txn: &Txn<'_>, key: &Key) -> Sample {
         Sample { chance: Chance::new(txn, &key.name), drawn: 0, may_scan: true }
     }
@@ -60,7 +60,7 @@ impl Sample {
         self.chance.below(self.drawn, end)
     }
 
-    /// So many different elements of a visible key, or all; in no order.
+    /// `count` distinct elements of a visible key, or all if it has fewer, in no particular order.
     pub(crate) fn distinct(
         &mut self,
         txn: &Txn<'_>,
@@ -70,7 +70,7 @@ impl Sample {
     ) -> Result<Vec<Field>, Stop> {
         let known = txn.count(key)?;
         if is_read_whole(known, count) {
-            // Each has the chance that is left to it, so that they are `count` in the end.
+            // Selection sampling: picking with probability wanted / left gives exactly `count`.
             let mut picked = Vec::new();
             for (left, field) in (1..=known).rev().zip(txn.fields(key)) {
                 let field = field?;
@@ -97,7 +97,7 @@ impl Sample {
                 drawn.insert(name, value);
             }
         }
-        // Names with few neighbours came again and again: the rest is taken in order.
+        // The draws kept hitting the same isolated names, so take the rest in order.
         let mut rest = txn.fields(key);
         while (drawn.len() as u64) < count
             && let Some(field) = rest.next().transpose()?
@@ -108,7 +108,7 @@ impl Sample {
         Ok(drawn.into_iter().collect())
     }
 
-    /// So many elements of a visible key, each drawn from all.
+    /// Samples `count` elements of a visible key, with replacement.
     pub(crate) fn with_repeats(
         &mut self,
         txn: &Txn<'_>,
@@ -130,7 +130,8 @@ impl Sample {
         Ok(drawn)
     }
 
-    /// The same by places that are drawn before, and looked for in one walk over all `known` elements.
+    /// Samples with replacement by drawing the indexes first, then scanning all `known` elements
+    /// once.
     fn read_with_repeats(
         &mut self,
         txn: &Txn<'_>,
@@ -191,11 +192,11 @@ impl Sample {
             if first.0 == last.0 {
                 return Ok(Some(first));
             }
-            // All names between them begin with what both begin with.
+            // All names between the first and the last share their common prefix.
             let same = first.0.iter().zip(&last.0).take_while(|(first, last)| first == last);
             let depth = same.count();
             prefix = first.0[..depth].to_vec();
-            // Two names differ, so the last one goes on behind the prefix.
+            // The two names differ, so the last one is longer than the prefix.
             let (low, high) = (first.0.get(depth).copied(), last.0[depth]);
             let span = u64::from(high) - u64::from(low.unwrap_or(0)) + 1;
             let ends_here = low.is_none() && self.below(span + 1) == span;
@@ -206,7 +207,8 @@ impl Sample {
             for _ in 0..TRIES {
                 let byte = low.unwrap_or(0) + self.below(span) as u8;
                 prefix[depth] = byte;
-                // What follows it is behind it, since the last name is, and begins like these.
+                // A name with the common prefix exists at or after this point: at least the last
+                // one.
                 let Some(next) = txn.first_from(key, &prefix)? else { return Ok(Some(last)) };
                 prefix[depth] = next.0[depth];
                 if prefix[depth] == byte {

@@ -8,18 +8,17 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::io;
 
-/// What is made of several sets.
+/// A set operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Algebra {
-    /// What is in all.
+    /// Intersection.
     Inter,
-    /// What is in any.
     Union,
-    /// What is in the first and in no other.
+    /// The members of the first set that are in no other.
     Diff,
 }
 
-/// A look-up costs about as much as reading so many members in order.
+/// A look-up costs about as much as reading this many members in order.
 const READS_PER_LOOKUP: u64 = 16;
 
 type Members<'a> = Box<dyn Iterator<Item = io::Result<(Bytes, Bytes)>> + 'a>;
@@ -29,20 +28,20 @@ pub(crate) struct Streams<'a> {
     txn: &'a Txn<'a>,
     keys: &'a [Key],
     algebra: Algebra,
-    /// The members to come of each key, by place.
+    /// The remaining members of each key, by key index.
     sets: Vec<Members<'a>>,
-    /// Places of keys that are not read but asked for what the others have, since they have far more.
+    /// The indexes of keys that are probed instead of scanned, because they are far larger.
     asked: Vec<usize>,
-    /// The next member of each that is read, with its place and value: the least first.
+    /// A min-heap of each scanned key's next member, with the key's index and the value.
     next: BinaryHeap<Reverse<(Bytes, usize, Bytes)>>,
-    /// Whether a key has no more without which there is no result.
+    /// Whether a key that every result must come from is exhausted.
     is_over: bool,
-    /// In which keys the last member was, by place, and with what values.
+    /// The indexes of the keys that contain the last member, with its value in each.
     found: Vec<(usize, Bytes)>,
 }
 
 impl<'a> Streams<'a> {
-    /// Of visible keys, or of such that do not exist.
+    /// Starts the merge. Each key is either visible or missing.
     pub(crate) fn new(
         txn: &'a Txn<'a>,
         keys: &'a [Key],
@@ -66,7 +65,7 @@ impl<'a> Streams<'a> {
         Ok(streams)
     }
 
-    /// In which keys the last member was, by place, and with what values.
+    /// The indexes of the keys that contain the last member, with its value in each.
     pub(crate) fn found(&self) -> &[(usize, Bytes)] {
         &self.found
     }
@@ -86,7 +85,7 @@ impl<'a> Streams<'a> {
         Ok(())
     }
 
-    /// Takes the least member from all that have it next.
+    /// Pops the smallest member from every input that has it next.
     fn take(&mut self) -> io::Result<Option<Bytes>> {
         self.found.clear();
         let Some(Reverse((least, ..))) = self.next.peek() else { return Ok(None) };
@@ -134,7 +133,7 @@ impl<'a> Streams<'a> {
     }
 }
 
-/// How many members a key has; of one whose count is open nobody knows, so that it is taken for large.
+/// A key's number of members. A key whose count is unknown is assumed to be large.
 fn size(txn: &Txn<'_>, key: &Key) -> u64 {
     match key.ty {
         Some(_) => key.head.known_count(txn.context.now_ms).unwrap_or(u64::MAX),

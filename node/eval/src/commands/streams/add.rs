@@ -126,7 +126,7 @@ pub(super) fn xsetid(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let total = marks.total();
     let max_deleted_id = set.max_deleted_id.unwrap_or(total.max_deleted_id);
     if !txn.is_synced() {
-        // The marks of earlier incarnations have no writer, so this one can replace them.
+        // Counter shares of earlier incarnations have no writer, so this one can replace them.
         let all = stream.named::<Mark>(txn, rows::MARKS).collect::<Result<Vec<_>, _>>()?;
         for (origin, _) in all {
             stream.remove(txn, &rows::name(rows::MARKS, &origin))?;

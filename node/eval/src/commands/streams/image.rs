@@ -16,7 +16,7 @@ use std::io;
 /// Everything that a stream holds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StreamImage {
-    /// The marks of all clusters, together.
+    /// The combined counters of all clusters.
     pub(crate) mark: Mark,
     /// In the order of their IDs.
     pub(crate) entries: Vec<Entry>,
@@ -81,7 +81,8 @@ impl StreamImage {
             count(entry.1.bytes() + entry.1.0.len() * size_of::<Bytes>())?;
             image.entries.push(entry);
         }
-        // An expiry that is extended in another cluster can bring back entries that no mark counts.
+        // An expiry that is extended in another cluster can bring back entries that no counter
+        // includes.
         image.mark.entries_added = image.mark.entries_added.max(image.entries.len() as i64);
         for group in stream.named::<Group>(txn, rows::GROUPS) {
             let (name, Group { last_delivered, entries_read, .. }) = group?;

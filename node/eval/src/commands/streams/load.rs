@@ -23,8 +23,8 @@ pub(crate) fn is_valid(name: &[u8], value: &Bytes) -> bool {
     }
 }
 
-/// Adds valid elements to a stream, and returns its key for the caller to save. The marks of all
-/// clusters become one mark of this cluster, which may be linked with others later.
+/// Adds valid elements to a stream, and returns its key for the caller to save. The counter shares
+/// of all clusters become one share of this cluster, which may be linked with others later.
 pub(crate) fn write<'e>(
     txn: &mut Txn<'_>,
     key: Key,
@@ -38,7 +38,7 @@ pub(crate) fn write<'e>(
             continue;
         }
         txn.set_field(&mut stream.key, name, value.clone())?;
-        // A synced stream can have entries that no mark counts: see `Stream::marks`.
+        // A synced stream can have entries that no counter includes: see `Stream::marks`.
         if name.starts_with(rows::ENTRIES) {
             mark.last_id = mark.last_id.max(rows::id_in(name).map_err(corrupt)?);
         }

@@ -61,7 +61,7 @@ pub fn stream_entry_id(name: &[u8]) -> Option<String> {
     rows::id_in(name).ok().filter(|_| name.starts_with(rows::ENTRIES)).map(|id| id.to_string())
 }
 
-/// The fields and values in the stored value of a stream's entry, by turns.
+/// The alternating fields and values in the stored value of a stream entry.
 pub fn stream_entry_fields(value: &Bytes) -> Option<Vec<Bytes>> {
     <Fields as rows::Value>::decode(value).ok().map(|fields| fields.0)
 }

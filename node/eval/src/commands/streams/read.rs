@@ -26,7 +26,7 @@ const PAGE_ENTRIES: usize = 1024;
 pub(super) struct Read<'a> {
     /// 0 or below: no limit.
     pub(super) count: i64,
-    /// 0: without end.
+    /// 0 means no timeout.
     pub(super) block_ms: Option<u64>,
     /// The group and the consumer.
     pub(super) group: Option<(&'a Bytes, &'a Bytes)>,

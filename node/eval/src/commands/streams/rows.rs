@@ -7,7 +7,7 @@
 //! | 3 `CONSUMER`, group, consumer | time last seen, time last active, pending entries |
 //! | 4 `PENDING`, group, ID | delivery time, deliveries, consumer |
 //! | 5 `OWNED`, group, consumer, ID | nothing: it lists the pending entries of one consumer |
-//! | 6 `ENTRY`, ID | fields and values by turns, each with its length |
+//! | 6 `ENTRY`, ID | alternating fields and values, each with its length |
 //!
 //! An ID in a name takes 16 bytes. A group or consumer that is not the last part of a name has a
 //! length of two bytes before it. Numbers in values are varints.
@@ -27,7 +27,7 @@ const OWNED: u8 = 5;
 /// The longest name of a group or consumer: each pending entry repeats both.
 pub(crate) const NAME_BYTES_MAX: usize = 4096;
 
-/// The prefix of all marks.
+/// The prefix of all counter shares.
 pub(crate) const MARKS: &[u8] = &[MARK];
 /// The prefix of all groups.
 pub(crate) const GROUPS: &[u8] = &[GROUP];
@@ -121,7 +121,7 @@ fn take_id(input: &mut Decoder<'_>) -> Result<StreamId, DecodeError> {
 }
 
 /// One cluster's share of a stream's counters. Each cluster writes only its own, so a later write
-/// with a lower ID cannot move the last ID back. A mark also keeps an empty stream in existence.
+/// with a lower ID cannot move the last ID back. A share also keeps an empty stream in existence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Mark {
     pub(crate) last_id: StreamId,
@@ -248,7 +248,7 @@ impl Value for Owned {
     }
 }
 
-/// The fields and values of an entry, by turns.
+/// The alternating fields and values of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fields(pub(crate) Vec<Bytes>);
 

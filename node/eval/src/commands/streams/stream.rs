@@ -1,7 +1,7 @@
 //! One stream as a command sees it: typed access to its elements, entries and counters.
 //!
-//! Invariant: every command that writes a value also writes this cluster's mark, or has no
-//! concurrent writer. So a key tombstone that leaves an entry visible leaves a mark visible too.
+//! Invariant: every command that writes a value also writes this cluster's counter share, or has no
+//! concurrent writer. So a key tombstone that leaves an entry visible leaves a share visible too.
 
 use super::id::StreamId;
 use super::rows::{self, Fields, Mark, Value};
@@ -26,12 +26,12 @@ pub(crate) struct Stream {
     pub(crate) key: Key,
 }
 
-/// A stream's marks.
+/// All clusters' shares of a stream's counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Marks {
-    /// The mark that this cluster writes.
+    /// The share that this cluster writes.
     pub(crate) own: Mark,
-    /// The marks of other clusters and of earlier incarnations, together.
+    /// The shares of other clusters and of earlier incarnations, together.
     pub(crate) others: Mark,
 }
 
@@ -65,7 +65,7 @@ impl Stream {
         Ok(key.ty.is_some().then_some(Stream { key }))
     }
 
-    /// Creates a stream under a key that does not exist. The caller must write its mark.
+    /// Creates a stream under a key that does not exist. The caller must write its counter share.
     pub(crate) fn create(txn: &mut Txn<'_>, name: &Bytes) -> io::Result<Stream> {
         let mut key = txn.load(name)?;
         txn.claim(&mut key, Type::Stream);
@@ -194,8 +194,9 @@ impl Stream {
                 (_, mark) => marks.others = marks.others.and(mark),
             }
         }
-        // An entry can be above all marks: a cluster that saw the stream expire starts its mark
-        // again, and a longer expiry from another cluster then brings the old entries back.
+        // An entry can be above every recorded last ID: a cluster that saw the stream expire
+        // restarts its counters, and a longer expiry from another cluster then brings the old
+        // entries back.
         if txn.is_synced()
             && let Some(top) = self.edge(txn, true)?.filter(|top| *top > marks.own.last_id)
         {
@@ -204,7 +205,7 @@ impl Stream {
         Ok(marks)
     }
 
-    /// Writes this cluster's mark.
+    /// Writes this cluster's share of the counters.
     pub(crate) fn put_mark(&mut self, txn: &mut Txn<'_>, mark: Mark) -> io::Result<()> {
         let name = rows::mark_name(txn.context.origin);
         self.put(txn, &name, &mark)

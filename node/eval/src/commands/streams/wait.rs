@@ -79,7 +79,7 @@ pub(crate) struct Waits {
     pub(crate) keys: Vec<Bytes>,
     /// For each key. A `$` that is not resolved yet waits for nothing.
     pub(crate) conditions: Vec<StreamWait>,
-    /// 0: without end.
+    /// 0 means no timeout.
     pub(crate) timeout_ms: u64,
 }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// The bytes that 64 bits at any offset can span.
 const FIELD_BYTES_MAX: usize = 9;
 
-/// What becomes of a number that does not fit.
+/// The OVERFLOW mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Overflow {
     Wrap,
@@ -27,7 +27,7 @@ enum What {
     IncrBy(i64),
 }
 
-/// An integer of so many bits.
+/// An integer type: its signedness and width.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Kind {
     signed: bool,
@@ -71,7 +71,7 @@ impl Kind {
         }
     }
 
-    /// The number that the lowest bits of `raw` are.
+    /// Interprets the lowest bits of `raw` as this type.
     fn of_bits(self, raw: u64) -> i64 {
         let above = 64 - self.bits;
         match self.signed {
@@ -98,7 +98,7 @@ impl Kind {
         }
     }
 
-    /// The number that is stored instead of one that does not fit; none if nothing is.
+    /// The value to store under the OVERFLOW mode; `None` if the operation fails.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = self.ends();
         if (min..=max).contains(&number) {
@@ -111,9 +111,9 @@ impl Kind {
         }
     }
 
-    /// A number as SET is given it. As in Redis a negative one counts as a very large one where the
-    /// kind is unsigned, and so does, if it is saturated, one that is farther than 63 bits below the
-    /// largest of a signed kind.
+    /// Interprets the argument of SET as Redis does. A negative number counts as very large for an
+    /// unsigned type. Under SAT it also does for a signed type, if its distance from the maximum
+    /// overflows 63 bits.
     fn given(self, number: i64, overflow: Overflow) -> i128 {
         let given = i128::from(number);
         let far = self.bits < 64 && self.ends().1 - given > i128::from(i64::MAX);

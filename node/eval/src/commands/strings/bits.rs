@@ -30,7 +30,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     }
 }
 
-/// A bit's position. With `width`, `#2` is the position of the third number of so many bits.
+/// Parses a bit offset. With `width`, `#2` is the offset of the third integer of that width.
 pub(crate) fn bit_offset(arg: &[u8], width: Option<u32>) -> Result<u64, Stop> {
     let wrong = || Stop::error("ERR bit offset is not an integer or out of range".to_owned());
     let offset = match (arg, width) {
@@ -77,7 +77,7 @@ pub(crate) fn getbit(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(i64::from(byte & mask != 0)))
 }
 
-/// Whether positions are those of bits, by the word that says so.
+/// Parses the unit of a range: true for BIT, false for BYTE.
 fn counts_bits(word: Option<&Bytes>) -> Result<bool, Stop> {
     match word {
         None => Ok(false),
@@ -87,7 +87,7 @@ fn counts_bits(word: Option<&Bytes>) -> Result<bool, Stop> {
     }
 }
 
-/// The bytes in which bits from `first` to `last` lie, the others in them put to `fill`.
+/// The bytes that contain the bits from `first` to `last`, with their other bits set to `fill`.
 fn bits_between(
     txn: &Txn<'_>,
     key: &Key,
@@ -114,7 +114,7 @@ pub(crate) fn bitcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     }
     let (start, end) = (integer(&args[2])?, integer(&args[3])?);
     if start < 0 && end < 0 && start > end {
-        return Ok(Reply::Int(0)); // before the unit is looked at, as in Redis
+        return Ok(Reply::Int(0)); // before the unit is validated, as in Redis
     }
     let bits = counts_bits(args.get(4))?;
     let len = if bits { bytes * 8 } else { bytes };
@@ -125,7 +125,7 @@ pub(crate) fn bitcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     }))
 }
 
-/// The first bit that is set (or not) among these.
+/// The position of the first bit that equals `set`.
 fn first_bit(bytes: &[u8], set: bool) -> Option<usize> {
     let skipped = if set { 0x00 } else { 0xFF };
     let at = bytes.iter().position(|byte| *byte != skipped)?;
@@ -176,7 +176,7 @@ pub(crate) fn bitpos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let (first, last) = if bits { (start, last) } else { (start * 8, last * 8 + 7) };
     Ok(Reply::Int(match find_bit(txn, &key, (first, last), set)? {
         Some(at) => at as i64,
-        // Behind the end zeros go on, unless the end was given.
+        // Without an explicit end, the string counts as padded with zeros.
         None if !set && end.is_none() => bytes as i64 * 8,
         None => -1,
     }))
@@ -221,7 +221,7 @@ pub(crate) fn bitop(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(len))
 }
 
-/// A shorter string goes on with zeros.
+/// A shorter string is padded with zeros.
 fn combine(op: Op, result: &mut Vec<u8>, value: &[u8]) {
     result.resize(result.len().max(value.len()), 0);
     if op == Op::And {

@@ -16,30 +16,29 @@ use std::io;
 /// CAS and CAD: there is no such key.
 const NO_KEY: i64 = -1;
 
-/// How a condition of TXN looks at a key.
+/// The operator of a TXN condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Comparison {
     /// The key exists, whatever it holds.
     Exists,
     /// The key does not exist.
     NotExists,
-    /// The value is this one.
+    /// The value equals the operand.
     Eq,
-    /// The value is another one, or there is none.
+    /// The value differs from the operand, or the key does not exist.
     Ne,
-    /// The value stands behind this one, byte by byte.
+    /// The value is greater than the operand, in byte order.
     Gt,
-    /// The value is this one or stands behind it.
+    /// The value is greater than or equal to the operand.
     Ge,
-    /// The value stands before this one.
+    /// The value is less than the operand.
     Lt,
-    /// The value is this one or stands before it.
+    /// The value is less than or equal to the operand.
     Le,
 }
 
 impl Comparison {
-    /// All of them, by the words that clients send. A place never gets another meaning: it is the
-    /// number on the wire.
+    /// All operators with their keywords. The index is the wire encoding, so it must never change.
     pub const ALL: [(&'static str, Comparison); 8] = [
         ("EXISTS", Comparison::Exists),
         ("NOTEXISTS", Comparison::NotExists),
@@ -66,14 +65,14 @@ impl Comparison {
 /// One condition of TXN.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Condition {
-    /// The key that it looks at.
+    /// The key to test.
     pub key: Bytes,
     pub comparison: Comparison,
-    /// What the value is compared with; empty if it is not.
+    /// The operand; empty if the operator takes none.
     pub value: Bytes,
 }
 
-/// Whether a condition is met. The inner error is an answer: the key holds no string.
+/// Whether a condition is met. The inner error is the reply if the key is not a string.
 pub fn is_met(txn: &Txn<'_>, condition: &Condition) -> io::Result<Result<bool, Reply>> {
     let key = txn.load(&condition.key)?;
     match condition.comparison {
@@ -145,7 +144,8 @@ pub(crate) fn delifeq(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(i64::from(deleted == Some(true))))
 }
 
-/// `DELEX key [IFEQ value | IFNE value]`: 1 deleted, else 0. Without a condition a key of any type.
+/// `DELEX key [IFEQ value | IFNE value]`: 1 deleted, else 0. Without a condition, it deletes a key
+/// of any type.
 pub(crate) fn delex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let deleted = match &args[2..] {
         [] => return crate::commands::keys::del(txn, args),
@@ -156,7 +156,8 @@ pub(crate) fn delex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Int(i64::from(deleted == Some(true))))
 }
 
-/// Deletes a string whose value fits; whether it did, or none if there is no such key.
+/// Deletes a string if its value satisfies the predicate. Returns whether it did, or `None` if the
+/// key does not exist.
 fn delete_if(
     txn: &mut Txn<'_>,
     name: &Bytes,

@@ -19,14 +19,14 @@ use flotilla_protocol::resp::Reply;
 const MAGIC: &[u8] = b"HYLL";
 const HEADER_BYTES: usize = 16;
 const REGISTERS: usize = 1 << INDEX_BITS;
-/// Bits of a hash that choose the register; the others are looked at for their lowest one.
+/// The hash bits that select the register. The lowest set bit among the others gives its value.
 const INDEX_BITS: u32 = 14;
 const HASH_BITS: u32 = 64 - INDEX_BITS;
 const REGISTER_BITS: usize = 6;
 const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
-/// In the last byte of the cached count: it is void.
+/// Set in the last byte of the cached count if that count is stale.
 const VOID: u8 = 0x80;
 /// 0.5 / ln 2.
 const ALPHA: f64 = 0.721_347_520_444_481_7;
@@ -46,7 +46,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
     }
 }
 
-/// Bytes of a value that is a sketch, by its header.
+/// Checks that a value has a valid sketch header.
 fn checked(value: Bytes) -> Result<Bytes, Stop> {
     let valid = value.len() >= HEADER_BYTES && value.starts_with(MAGIC);
     let valid = valid
@@ -75,7 +75,7 @@ impl Sketch {
         Sketch(bytes)
     }
 
-    /// Of a value that is checked.
+    /// Decodes a value that has passed [`checked`].
     fn read(value: &[u8]) -> Result<Sketch, Stop> {
         if value[MAGIC.len()] == DENSE {
             let mut sketch = Sketch(value.to_vec());
@@ -85,7 +85,8 @@ impl Sketch {
         let mut sketch = Sketch::empty();
         let mut index = 0;
         let mut rest = &value[HEADER_BYTES..];
-        // 00xxxxxx: so many zeros; 01xxxxxx yyyyyyyy: many zeros; 1vvvvvxx: a value, up to 4 times.
+        // 00xxxxxx: a run of zeros; 01xxxxxx yyyyyyyy: a long run of zeros; 1vvvvvxx: a value,
+        // repeated up to 4 times.
         while let Some((&byte, behind)) = rest.split_first() {
             rest = behind;
             let bits = usize::from(byte);
@@ -132,7 +133,7 @@ impl Sketch {
         }
     }
 
-    /// Whether the register had less.
+    /// Raises a register to at least `count`. Returns whether it changed.
     fn raise(&mut self, index: usize, count: u8) -> bool {
         let raises = count > self.get(index);
         if raises {
@@ -141,7 +142,7 @@ impl Sketch {
         raises
     }
 
-    /// Whether a register changed.
+    /// Adds an element. Returns whether a register changed.
     fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur64a(element);
         let index = hash as usize % REGISTERS;
@@ -156,8 +157,8 @@ impl Sketch {
         }
     }
 
-    /// How many elements were added, about: Ertl's estimate over the histogram of the registers,
-    /// step by step as Redis computes it, so that it rounds the same.
+    /// The cardinality, by Ertl's estimator over the histogram of the registers, step by step as
+    /// Redis computes it, so that it rounds the same.
     fn estimate(&self) -> i64 {
         let mut histogram = [0u32; 1 << REGISTER_BITS];
         for index in 0..REGISTERS {
@@ -175,7 +176,7 @@ impl Sketch {
     }
 }
 
-/// The count that a sketch's header remembers, if it is not void.
+/// The count cached in a sketch's header, unless it is stale.
 fn cached(value: &[u8]) -> Option<i64> {
     let bytes: [u8; 8] = value[8..HEADER_BYTES].try_into().ok()?;
     (bytes[7] & VOID == 0).then_some(i64::from_le_bytes(bytes))

@@ -84,7 +84,7 @@ struct Table {
     width: usize,
 }
 
-/// A stretch that is the same in both.
+/// A substring that both values have.
 #[derive(Debug, Clone, Copy)]
 struct Match {
     a: usize,
@@ -109,7 +109,7 @@ impl Table {
         self.cells[i * self.width + j]
     }
 
-    /// The stretches of one longest common subsequence, the last one first.
+    /// The substrings of one longest common subsequence, last first.
     fn matches(&self, a: &[u8], b: &[u8]) -> Vec<Match> {
         let mut found = Vec::new();
         let mut open: Option<Match> = None;

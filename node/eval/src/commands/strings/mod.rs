@@ -168,7 +168,7 @@ pub(crate) fn decrby(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     incr(txn, args, amount)
 }
 
-/// All keys or none, within one slot.
+/// Sets all keys, or none if any of them exists.
 pub(crate) fn msetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     if args.len().is_multiple_of(2) {
         return Err(Stop::arity("msetnx"));

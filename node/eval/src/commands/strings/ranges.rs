@@ -19,11 +19,11 @@ pub(crate) fn getrange(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Bulk(if is_small_slice { Bytes::copy_from_slice(&part) } else { part }))
 }
 
-/// First and last position that a range means in something of this length; none if it is empty.
-/// Negative positions count from the end.
+/// Resolves a range to its first and last index within `len`; `None` if it is empty. Negative
+/// indexes count from the end.
 pub(crate) fn range(start: i64, end: i64, len: usize) -> Option<(usize, usize)> {
     if start < 0 && end < 0 && start > end {
-        return None; // both might mean the first position
+        return None; // both could be clamped to index 0
     }
     let len = i64::try_from(len).ok()?;
     let from_end = |at: i64| if at < 0 { (len + at).max(0) } else { at };

@@ -7,14 +7,14 @@ use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
 
-/// In what an expiry is given.
+/// The unit of an expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unit {
     Seconds,
     Milliseconds,
 }
 
-/// What becomes of the expiry.
+/// The expiry option of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deadline<'a> {
     Unchanged,
@@ -102,7 +102,7 @@ pub(crate) fn deadline<'a>(
     })
 }
 
-/// The end that a deadline means, in milliseconds; none if it gives no time.
+/// The expiry in milliseconds since 1970; `None` if the option gives no time.
 pub(crate) fn end_of(deadline: Deadline<'_>, now_ms: u64, name: &str) -> Result<Option<u64>, Stop> {
     let (arg, unit, base) = match deadline {
         Deadline::After(arg, unit) => (arg, unit, now_ms),
@@ -124,7 +124,7 @@ pub(crate) fn set(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let mut key = txn.load(&args[1])?;
     let reads = options.get || options.compare.is_some();
     let old = if reads { value_of(txn, &key)? } else { None };
-    // What does not exist differs from every value.
+    // A missing key differs from every value.
     let differs =
         options.compare.is_some_and(|(equal, value)| (old.as_ref() == Some(value)) != equal);
     let answer = |done: bool| match options.get {
@@ -144,7 +144,7 @@ pub(crate) fn set(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(answer(true))
 }
 
-/// An end in the past makes the write a delete.
+/// An expiry in the past turns the write into a delete.
 pub(crate) fn set_with_end(txn: &mut Txn<'_>, mut key: Key, value: &Bytes, end: Option<u64>) {
     match end {
         Some(end) if end <= txn.context.now_ms => {
@@ -163,7 +163,7 @@ pub(crate) fn set_with_end(txn: &mut Txn<'_>, mut key: Key, value: &Bytes, end: 
 }
 
 /// A string keeps its own expiry register, so that another cluster's later EXPIRE still counts.
-/// Over another type the floor voids it, and it is set anew.
+/// When another type is replaced, the key tombstone hides the register, so it is set again.
 fn replace_keeping_expiry(txn: &mut Txn<'_>, key: &mut Key, value: &Bytes) {
     if key.ty == Some(Type::String) {
         txn.claim(key, Type::String);

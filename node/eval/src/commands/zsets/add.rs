@@ -21,7 +21,7 @@ struct Options {
 }
 
 impl Options {
-    /// Takes them from the front; what follows them.
+    /// Parses the leading options. Also returns the remaining arguments.
     fn parse(mut args: &[Bytes], of_scores: bool) -> (Options, &[Bytes]) {
         let mut options = Options::default();
         while let [word, rest @ ..] = args {
@@ -52,7 +52,7 @@ impl Options {
         Err(Stop::error(line.to_owned()))
     }
 
-    /// The score that is to be written over `old`, or none.
+    /// The score to write in place of `old`; `None` if the options forbid the write.
     fn next(self, old: Option<f64>, given: f64) -> Result<Option<f64>, Stop> {
         let Some(old) = old else { return Ok((!self.only_old).then_some(given)) };
         if self.only_new {
@@ -68,7 +68,7 @@ impl Options {
     }
 }
 
-/// What was done to a key's members.
+/// The changes that one command has made.
 #[derive(Debug, Default)]
 struct Done {
     added: i64,
@@ -88,7 +88,7 @@ fn put(
         let old = txn.score(key, member)?;
         done.last = options.next(old, *given)?;
         let Some(next) = done.last else { continue };
-        // What is asserted again is written again: another cluster's older removal must lose.
+        // Even an unchanged score is rewritten: another cluster's older removal must lose.
         if !done.wrote {
             txn.claim(key, Type::SortedSet);
             done.wrote = true;
@@ -111,7 +111,7 @@ pub(crate) fn zadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     write(txn, &args[1], options, &pairs)
 }
 
-/// GEOADD: members behind what their scores are made of, `each` words for one.
+/// ZADD for GEOADD. Each item has `each` arguments: the inputs of the score, then the member.
 pub(crate) fn add_scored(
     txn: &mut Txn<'_>,
     args: &[Bytes],

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
 
-/// How the scores of a member that several keys have become one.
+/// How a member's scores from several keys are combined.
 #[derive(Debug, Clone, Copy)]
 enum Aggregate {
     Sum,
@@ -23,7 +23,7 @@ enum Aggregate {
 impl Aggregate {
     fn of(self, a: f64, b: f64) -> f64 {
         match self {
-            // As in Redis: of two opposite infinities nothing is left.
+            // As in Redis, the sum of opposite infinities is 0.
             Aggregate::Sum => Some(a + b).filter(|sum| !sum.is_nan()).unwrap_or(0.0),
             Aggregate::Min => a.min(b),
             Aggregate::Max => a.max(b),
@@ -31,7 +31,7 @@ impl Aggregate {
     }
 }
 
-/// What a command of this kind asks for.
+/// The parsed keys and options.
 struct Asked {
     keys: Vec<Key>,
     weights: Vec<f64>,
@@ -134,7 +134,7 @@ impl Asked {
     }
 }
 
-/// A set, a sorted set or nothing.
+/// Loads a key that is a set, a sorted set or missing.
 fn load_any(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop> {
     let key = txn.load(name)?;
     match key.ty {
@@ -166,7 +166,6 @@ pub(crate) fn combine_store(
     store(txn, target, members)
 }
 
-/// ZINTERCARD.
 pub(crate) fn zintercard(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> Outcome {
     let asked = Asked::parse(txn, &args[1..], Algebra::Inter, Takes::Limit, name)?;
     let mut streams = Streams::new(txn, &asked.keys, Algebra::Inter)?;

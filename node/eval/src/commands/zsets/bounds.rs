@@ -17,7 +17,7 @@ pub(super) struct ScoreBound {
     excluded: bool,
 }
 
-/// A score, or Redis' complaint.
+/// Parses a score, with Redis' error.
 pub(crate) fn score(text: &[u8]) -> Result<f64, Stop> {
     doubles::score(text).ok_or_else(|| Stop::error("ERR value is not a valid float".to_owned()))
 }
@@ -48,7 +48,7 @@ impl Scores {
     /// The matching range of the order index.
     pub(super) fn span(self) -> Span {
         let start = match self.least {
-            // Where the set begins, which is remembered.
+            // An empty bound starts at the set's first member, whose position is cached.
             ScoreBound { score: f64::NEG_INFINITY, excluded: false } => Some(Bytes::new()),
             ScoreBound { score, excluded: false } => Some(at(score)),
             ScoreBound { score, excluded: true } => above(score),
@@ -62,12 +62,12 @@ impl Scores {
     }
 }
 
-/// The first place of a score.
+/// The lowest position with this score in the order index.
 fn at(score: f64) -> Bytes {
     Bytes::copy_from_slice(&ordered_score(score))
 }
 
-/// The first place of the next higher score; none above infinity.
+/// The lowest position with a higher score; `None` above infinity.
 fn above(score: f64) -> Option<Bytes> {
     (score != f64::INFINITY).then(|| at(score.next_up()))
 }
@@ -103,7 +103,7 @@ impl Names {
         }
     }
 
-    /// Whether a member is in it.
+    /// Whether a member is in the range.
     fn has(&self, member: &[u8]) -> bool {
         let above = match &self.lowest {
             NameBound::Lowest => true,
@@ -118,7 +118,7 @@ impl Names {
         above && below
     }
 
-    /// Its places among those of one score.
+    /// The matching range of the order index, among members with this score.
     fn span(&self, score: f64) -> Span {
         let place = |name: &[u8]| Bytes::from([&ordered_score(score)[..], name].concat());
         let start = match &self.lowest {
@@ -137,11 +137,11 @@ impl Names {
     }
 }
 
-/// Members of a sorted set that are meant by their scores or names.
+/// The members of a sorted set that a score range or a lexicographic range selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Section {
     pub(super) span: Span,
-    /// Where scores differ names are not in one order, and each must be looked at.
+    /// A filter for sets with different scores, where the index is not ordered by name.
     names: Option<Names>,
 }
 
@@ -175,7 +175,7 @@ impl Section {
         })
     }
 
-    /// Them but the first `over`, in order.
+    /// The members of the section in order, skipping the first `over`.
     pub(super) fn members_from<'t>(
         &'t self,
         txn: &'t Txn<'_>,
@@ -198,7 +198,7 @@ impl Section {
     }
 }
 
-/// Places from the front, as two that may count from the end mean them among so many.
+/// Resolves two inclusive ranks, which count from the end if negative, in `count` elements.
 pub(crate) fn places(start: i64, stop: i64, count: u64) -> Range<u64> {
     let count = i64::try_from(count).unwrap_or(i64::MAX);
     let place = |at: i64| if at < 0 { count.saturating_add(at) } else { at };
@@ -206,7 +206,7 @@ pub(crate) fn places(start: i64, stop: i64, count: u64) -> Range<u64> {
     if start > stop { 0..0 } else { start as u64..stop as u64 + 1 }
 }
 
-/// Two places, or Redis' complaint.
+/// Parses two ranks, with Redis' error.
 pub(super) fn ranks(start: &[u8], stop: &[u8]) -> Result<(i64, i64), Stop> {
     Ok((integer(start)?, integer(stop)?))
 }
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_count_from_both_ends() {
+    fn ranks_count_from_both_ends() {
         for (start, stop, expected) in [
             (0, -1, 0..5),
             (1, 2, 1..3),

@@ -97,7 +97,7 @@ fn load_to_write(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop> {
     collection::load_to_write(txn, name, Type::SortedSet)
 }
 
-/// Members as an answer, with or without their scores.
+/// A reply that lists members, with or without their scores.
 fn answer(entries: Vec<Entry>, with_scores: bool) -> Reply {
     let entries = entries.into_iter();
     match with_scores {

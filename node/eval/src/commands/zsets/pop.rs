@@ -11,7 +11,7 @@ use flotilla_model::Type;
 use flotilla_model::keys::order::Span;
 use flotilla_protocol::resp::Reply;
 
-/// Removes up to so many members from an end of a visible key.
+/// Removes up to `count` members from an end of a visible key.
 fn pop(txn: &mut Txn<'_>, key: Key, end: End, count: u64) -> Result<Vec<Entry>, Stop> {
     let (mut popped, mut budget) = (Vec::new(), Budget::write(&key));
     let count = usize::try_from(count).unwrap_or(usize::MAX);
@@ -43,7 +43,7 @@ pub(crate) fn zpop(txn: &mut Txn<'_>, args: &[Bytes], end: End) -> Outcome {
     })
 }
 
-/// Removes up to so many members from an end of the first of the keys that exists: which one, and they.
+/// Pops up to `count` members from the first key that exists. Returns its name and the members.
 fn pop_of_first<'n>(
     txn: &mut Txn<'_>,
     names: &'n [Bytes],
@@ -54,7 +54,7 @@ fn pop_of_first<'n>(
     Ok(Some((name, pop(txn, key, end, count)?)))
 }
 
-/// ZMPOP, by what stands behind its name; BZMPOP if it has a timeout.
+/// ZMPOP, or BZMPOP if `max_wait` is given. `args` starts at the number of keys.
 pub(crate) fn zmpop(txn: &mut Txn<'_>, args: &[Bytes], max_wait: Option<&Bytes>) -> Outcome {
     let (names, end, count) = mpop(args, max_wait, End::parse)?;
     let Some((name, popped)) = pop_of_first(txn, names, end, count)? else {

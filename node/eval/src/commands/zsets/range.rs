@@ -11,7 +11,7 @@ use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
 use std::io;
 
-/// What the two ends of a range are.
+/// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum By {
     Rank,
@@ -19,12 +19,12 @@ pub(crate) enum By {
     Name,
 }
 
-/// Which command's arguments are read.
+/// The syntax of one of the range commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
-    /// ZRANGE and ZRANGESTORE: the options say by what and in which direction.
+    /// ZRANGE and ZRANGESTORE: options select the kind of bounds and the direction.
     Any,
-    /// An older command, whose name says so.
+    /// An older command, whose name fixes both.
     Old { by: By, reverse: bool },
 }
 
@@ -61,13 +61,13 @@ impl Ends {
 struct Range {
     ends: Ends,
     reverse: bool,
-    /// How many to leave out and, if not negative, how many to take at most.
+    /// LIMIT: the offset and the count. A negative count means no limit.
     limit: (i64, i64),
     with_scores: bool,
 }
 
 impl Range {
-    /// Reads the ends and what follows them.
+    /// Parses the bounds and the options after them.
     fn parse(args: &[Bytes], source: Source, stores: bool) -> Result<Range, Stop> {
         let (mut by, mut reverse) = match source {
             Source::Any => (None, false),
@@ -94,7 +94,7 @@ impl Range {
         }
         let by = by.unwrap_or(By::Rank);
         let error = |line: &str| Err(Stop::error(line.to_owned()));
-        // As in Redis one that leaves nothing out is let pass.
+        // As in Redis, a LIMIT with the count -1 is accepted for ranks too.
         if limit.is_some_and(|(_, count)| count != -1) && by == By::Rank {
             return error(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -111,7 +111,7 @@ impl Range {
         Ok(Range { ends, reverse, limit: limit.unwrap_or((0, -1)), with_scores })
     }
 
-    /// The members that it means.
+    /// The members in the range.
     fn members(&self, txn: &Txn<'_>, key: &Key, mut budget: Budget) -> Result<Vec<Entry>, Stop> {
         if key.ty.is_none() {
             return Ok(Vec::new());
@@ -127,7 +127,7 @@ impl Range {
         };
         let (offset, count) = self.limit;
         let at_most = usize::try_from(count).unwrap_or(usize::MAX);
-        // As in Redis nothing is behind a negative offset.
+        // As in Redis, a negative offset gives an empty result.
         let over = usize::try_from(offset).unwrap_or(usize::MAX);
         match &self.ends {
             Ends::Ranks(start, stop) => {
@@ -164,20 +164,18 @@ pub(crate) fn zrange_store(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     store(txn, target, members.into_iter().map(|entry| (entry.member(), entry.score)).collect())
 }
 
-/// Writes members over whatever a key holds; how many there are.
+/// Overwrites a key with these members. Replies with their number.
 pub(crate) fn store(txn: &mut Txn<'_>, target: Key, members: Vec<(Bytes, f64)>) -> Outcome {
     let elements = members.into_iter().map(|(member, score)| (member, value_of(score)));
     collection::store(txn, target, Type::SortedSet, elements.collect())
 }
 
-/// ZCOUNT.
 pub(crate) fn zcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let section = Section::of_scores(Scores::parse(&args[2], &args[3])?);
     let key = load(txn, &args[1])?;
     Ok(Reply::Int(section.count(txn, &key)? as i64))
 }
 
-/// ZLEXCOUNT.
 pub(crate) fn zlexcount(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let names = Names::parse(&args[2], &args[3])?;
     let key = load(txn, &args[1])?;

@@ -14,11 +14,11 @@ use flotilla_base::integer::format_integer;
 use flotilla_model::Type;
 use std::collections::HashSet;
 
-/// What the packed strings of one payload may unpack to, all together. The elements in them take less
-/// room than as rows, so no payload that may be written needs more.
+/// The total decompressed size of one payload's strings. Elements are smaller there than as rows,
+/// so no payload within the write limit needs more.
 pub(super) const UNPACKED_BYTES_MAX: usize = WRITE_BYTES_MAX;
 
-/// The first byte: a type in one of its forms.
+/// RDB type bytes. Each identifies a type and its encoding, together called a form.
 pub(super) mod form {
     pub(crate) const STRING: u8 = 0;
     pub(crate) const LIST: u8 = 1;
@@ -50,22 +50,22 @@ pub(super) mod form {
     pub(crate) const STREAM_5: u8 = 27;
 }
 
-/// What stands in a node of [`form::LIST_QUICKLIST_2`].
+/// The node kinds of [`form::LIST_QUICKLIST_2`].
 const NODE_ELEMENT: u64 = 1;
 const NODE_LISTPACK: u64 = 2;
 
-/// A length that says what follows instead: an integer of 1, 2 or 4 bytes, or a packed string.
+/// Special length values: an integer of 1, 2 or 4 bytes, or a compressed string, follows.
 const INT_8: u8 = 0;
 const INT_16: u8 = 1;
 const INT_32: u8 = 2;
 const PACKED: u8 = 3;
 
-/// Of a score as text, instead of its length.
+/// Special values of the length byte of a textual score.
 const NOT_A_NUMBER: u8 = 253;
 const POSITIVE_INFINITY: u8 = 254;
 const NEGATIVE_INFINITY: u8 = 255;
 
-/// Takes the body of a payload apart.
+/// Decodes the body of a payload.
 pub(super) fn contents(body: Bytes, budget: Budget) -> Result<Contents, Stop> {
     let mut reader = Reader::new(body);
     let form = reader.input.byte()?;
@@ -113,7 +113,7 @@ pub(super) fn type_of(form: u8) -> Result<Type, Stop> {
     })
 }
 
-/// A length, or what stands in its place.
+/// A length, or the marker of a special string encoding.
 enum Len {
     Of(u64),
     Special(u8),
@@ -121,7 +121,7 @@ enum Len {
 
 pub(super) struct Reader {
     pub(super) input: Input,
-    /// What may still be decompressed; `None` limits each string on its own.
+    /// The remaining decompression budget; `None` limits each string on its own.
     unpacked_left: Option<usize>,
 }
 
@@ -243,7 +243,7 @@ impl Reader {
     }
 }
 
-/// A value or a name that may be written.
+/// Checks a name or value against the size limit.
 pub(super) fn fitting(text: Bytes) -> Result<Bytes, Stop> {
     if text.len() > VALUE_BYTES_MAX { Err(too_large()) } else { Ok(text) }
 }
@@ -263,7 +263,7 @@ struct Elements<'a> {
 }
 
 impl Elements<'_> {
-    /// An element of a list or a set; of a hash and a sorted set names and values by turns.
+    /// Adds an element of a list or set. In a hash or sorted set, names and values alternate.
     fn item(&mut self, item: Bytes) -> Result<(), Stop> {
         match (self.ty, self.name.take()) {
             (Type::List, _) => self.push(Bytes::new(), item),
@@ -289,7 +289,7 @@ impl Elements<'_> {
     }
 }
 
-/// There must be an element, and only a list may have one twice.
+/// Rejects an empty collection, and duplicates in any type but a list.
 fn check_distinct(ty: Type, all: &[(Bytes, Bytes)]) -> Result<(), Stop> {
     let mut seen = HashSet::with_capacity(all.len());
     let twice = ty != Type::List && !all.iter().all(|(name, _)| seen.insert(name));

@@ -6,7 +6,7 @@ use crate::commands::keys::contents::Contents;
 use crate::txn::order::score_of;
 use flotilla_model::Type;
 
-/// A length in one byte, in two, or behind a byte that says four.
+/// A length takes one byte, two bytes, or a marker byte and four more.
 const SHORT: usize = 1 << 6;
 const MIDDLE: usize = 1 << 14;
 const MIDDLE_MARK: u16 = 0x4000;

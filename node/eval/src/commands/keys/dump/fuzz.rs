@@ -10,10 +10,10 @@ use flotilla_base::codec::DecodeError;
 use flotilla_base::fuzz::{Target, written_max};
 use flotilla_model::Type;
 
-/// Bytes of the key's name that is restored.
+/// The assumed length of the restored key's name.
 const KEY_BYTES: usize = 8;
 
-/// Forms that are read and not written: what Redis made of small collections.
+/// Encodings that RESTORE reads but DUMP never writes, such as Redis' compact collections.
 const PACKED: &[&[u8]] = &[
     // The hash f=1 as a listpack, the sorted set m=2 and the hash f=v as ziplists, the set {1, 2}.
     b"\x10\x0C\x0C\0\0\0\x02\0\x81f\x02\x01\x01\xFF",
@@ -27,7 +27,7 @@ const PACKED: &[&[u8]] = &[
     b"\x18\x01\x40\x94\x52\xA3\x03\0\0\x02\x05\x01c\x01y\0\x01b\x01x",
     b"\x19\x07\0\0\0\0\0\0\0\x0E\x0E\0\0\0\x03\0\x81f\x02\x01\x01\x07\x01\xFF",
     b"\x16\x01\x01f\x01v\x01\x40\x94\x52\xA3\x03\0\0",
-    // A packed string, integers, and scores as text.
+    // A compressed string, integers, and scores as text.
     b"\0\xC3\x05\x41\x09\0x\xE0\xFF\0",
     b"\x02\x03\xC0\xFF\xC1\0\x01\xC2\0\0\0\x01",
     b"\x03\x02\x01a\x031.5\x01b\xFF",
@@ -40,7 +40,7 @@ const PACKED: &[&[u8]] = &[
       \0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01",
 ];
 
-/// A body as it came: most forms are not written again.
+/// A body kept as raw bytes, since most encodings cannot be written back.
 struct Body {
     bytes: Bytes,
     contents: Contents,

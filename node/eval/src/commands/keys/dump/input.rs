@@ -30,7 +30,7 @@ impl RdbSource for Bytes {
     }
 }
 
-/// The unread bytes. What is taken shares their memory.
+/// The unread bytes. Reads return zero-copy slices of them.
 pub(super) struct Input {
     window: Bytes,
     /// Where the bytes after the window are.

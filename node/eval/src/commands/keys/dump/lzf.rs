@@ -5,13 +5,13 @@
 //! five bits with one more byte give the distance. If the upper bits are 7, an extra byte in
 //! between is added to the length.
 
-/// The longest run is 264 bytes in three.
+/// The best compression ratio: three bytes can encode a run of 264.
 const RATIO_MAX: usize = 88;
 const AS_THEY_ARE_MAX: u8 = 32;
 const MANY_MARK: usize = 7;
 
-/// What the bytes unpack to, if that has the length which was told. No more is reserved than they can
-/// unpack to.
+/// Decompresses `packed`; `None` unless that gives exactly `len` bytes. Never allocates more than
+/// the input can expand to.
 pub(super) fn unpacked(packed: &[u8], len: usize) -> Option<Vec<u8>> {
     if len > packed.len().saturating_mul(RATIO_MAX) {
         return None;
@@ -43,7 +43,7 @@ pub(super) fn unpacked(packed: &[u8], len: usize) -> Option<Vec<u8>> {
         if many > len - out.len() {
             return None;
         }
-        // Byte by byte: a run may take up bytes that it makes itself.
+        // Copied byte by byte, because a back-reference may overlap its own output.
         for at in from..from + many {
             out.push(out[at]);
         }
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_input_is_refused() {
         let wrong: &[(&[u8], usize)] = &[
             (&[2, b'a', b'b', b'c'], 4),
             (&[2, b'a', b'b', b'c'], 2),

@@ -35,10 +35,10 @@ use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 use flotilla_protocol::resp::Reply;
 
-/// Largest payload that is made: RESTORE takes it as one argument.
+/// The largest payload that DUMP produces: RESTORE must take it as one argument.
 pub const PAYLOAD_BYTES_MAX: usize = VALUE_BYTES_MAX;
 
-/// The oldest version that has all forms which are written, so that the oldest Redis reads them: 4.0.
+/// The oldest RDB version that has the encodings DUMP uses, so that Redis 4.0 can read them.
 const VERSION_WRITTEN: u16 = 8;
 /// The version of a stream's payload. Older ones lack the stream's counters.
 const VERSION_OF_STREAMS: u16 = 10;
@@ -95,7 +95,7 @@ struct Options {
     absolute: bool,
 }
 
-/// IDLETIME and FREQ are for eviction, of which there is none: they are checked, and no more.
+/// IDLETIME and FREQ are validated and then ignored, since nothing is evicted.
 fn options(args: &[Bytes]) -> Result<Options, Stop> {
     let error = |line: &str| Err(Stop::error(line.to_owned()));
     let (mut found, mut idle, mut frequency) = (Options::default(), false, false);
@@ -153,7 +153,7 @@ pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(Reply::Ok)
 }
 
-/// A payload that would write too much.
+/// The error for a payload that exceeds the write limit.
 fn too_large() -> Stop {
     Stop::error(format!(
         "ERR this payload would write more than {WRITE_BYTES_MAX} bytes, or a value of more than \

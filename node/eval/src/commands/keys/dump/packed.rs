@@ -6,14 +6,14 @@ use crate::commands::shared::args::Stop;
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
 
-/// Behind the last item of a listpack or a ziplist.
+/// Terminates a listpack or a ziplist.
 const END: u8 = 0xFF;
-/// A ziplist's first byte of the length of the item before, if four more hold it.
+/// In a ziplist, says that the previous item's length follows in four bytes.
 const LONG_BEFORE: u8 = 0xFE;
 /// Bytes before the first item of a ziplist.
 const ZIPLIST_HEAD_BYTES: usize = 10;
 
-/// Takes items as they come; numbers as text.
+/// Receives each item in order, with integers as text.
 type Each<'a> = &'a mut dyn FnMut(Bytes) -> Result<(), Stop>;
 
 fn int(value: impl Into<i64>) -> Bytes {
@@ -28,12 +28,13 @@ fn check(right: bool) -> Result<(), Stop> {
     if right { Ok(()) } else { Err(bad()) }
 }
 
-/// Whether all was read, and as many items as the head says; too many for it are told as this.
+/// Checks that the input is consumed and the item count matches the header. There, `u16::MAX` means
+/// too many to count.
 fn end(input: &Input, told: u16, seen: u64) -> Result<(), Stop> {
     check(input.left() == 0 && (told == u16::MAX || u64::from(told) == seen))
 }
 
-/// A listpack: bytes (4), items (2), items, END. Behind an item stands how long it is.
+/// A listpack: total bytes (4), item count (2), items, END. Each item is followed by its length.
 pub(super) fn listpack(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     let bytes = blob.len();
     let mut input = Input::new(blob);
@@ -86,7 +87,7 @@ fn listpack_item(input: &mut Input, first: u8) -> Result<Bytes, Stop> {
     })
 }
 
-/// The length of an item as it stands behind it, to be read backwards: seven bits in each byte.
+/// Encodes the length that follows an item, for backward traversal: seven bits per byte.
 fn back_length(bytes: usize) -> ([u8; 5], usize) {
     // The bounds are Redis', which are one lower than they could be.
     let used = match bytes {
@@ -104,8 +105,8 @@ fn back_length(bytes: usize) -> ([u8; 5], usize) {
     (out, used)
 }
 
-/// A ziplist: bytes (4), where the last item begins (4), items (2), items, END. Before an item stands how
-/// long the one before it is.
+/// A ziplist: total bytes (4), offset of the last item (4), item count (2), items, END. Each item
+/// is preceded by the length of the previous one.
 pub(super) fn ziplist(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     let bytes = blob.len();
     let mut input = Input::new(blob);
@@ -154,7 +155,7 @@ fn ziplist_item(input: &mut Input) -> Result<Bytes, Stop> {
     })
 }
 
-/// An intset: bytes of each (4), how many (4), the numbers, each above the one before.
+/// An intset: integer width (4), count (4), then the integers in strictly ascending order.
 pub(super) fn intset(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     let mut input = Input::new(blob);
     let width = u32::from_le_bytes(input.array()?);

@@ -16,7 +16,7 @@ fn read(bytes: &Bytes) -> Result<RangeOptions, DecodeError> {
     RangeOptions::parse(&args).map_err(|_| invalid)
 }
 
-/// The target.
+/// The fuzz target for the arguments of FLOTILLA RANGE.
 pub fn range_fuzz_target() -> Target {
     let sample = |text: &'static str| read(&text.into()).expect("the samples are valid");
     let write = |options: &RangeOptions| Bytes::from(options.to_args().join(&b'\n'));

@@ -126,7 +126,7 @@ fn select_in_slot(txn: &Txn<'_>, options: &RangeOptions, slot: Slot) -> io::Resu
 
 /// The lowest rows of the slots that were read so far.
 struct Lowest {
-    /// Its end falls to each row that does not fit, so `rows` has every row seen within it.
+    /// Its upper bound drops to each evicted row, so `rows` has every row seen within the range.
     names: KeyRange,
     rows: BTreeMap<Bytes, Covered>,
     fill: Fill,

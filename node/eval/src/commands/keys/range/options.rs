@@ -52,7 +52,7 @@ impl RangeOptions {
         }
     }
 
-    /// Reads the arguments, both names included; an error is the reply to give.
+    /// Parses the arguments, including the command and subcommand names. The error is the reply.
     pub fn parse(args: &[Bytes]) -> Result<RangeOptions, Reply> {
         let syntax = || {
             Reply::error(
