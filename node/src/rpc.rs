@@ -49,7 +49,7 @@ pub struct NodeService {
     places: Arc<Places>,
     raft: RaftGroups,
     /// The snapshots that syncers read during full syncs.
-    cuts: Arc<Cuts>,
+    snapshots: Arc<Cuts>,
     windows: replies::Windows,
     /// Runs all requests except Raft messages, commands and those answered inline, so that they
     /// never delay a heartbeat.
@@ -62,7 +62,7 @@ impl NodeService {
         Arc::new(NodeService {
             places,
             raft,
-            cuts: Arc::default(),
+            snapshots: Arc::default(),
             windows: Default::default(),
             runtime,
         })
@@ -134,13 +134,14 @@ impl NodeService {
         let WaitRequest { group, wait } =
             WaitRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;
-        let (answer, told) = oneshot::channel();
+        let (answer, result) = oneshot::channel();
         if group.submit(Work::Wait { wait, answer }).is_err() {
             return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: try again"));
         }
         Ok(Box::pin(async move {
-            let told = told.await.unwrap_or_else(|_| Told::NotLeader { leader: group.leader() });
-            Ok(told.encode())
+            let result =
+                result.await.unwrap_or_else(|_| Told::NotLeader { leader: group.leader() });
+            Ok(result.encode())
         }))
     }
 
@@ -282,7 +283,7 @@ impl NodeService {
 
     fn full_state(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = SourceRequest::decode(payload).map_err(|e| bad_payload(&e))?;
-        let cuts = Arc::clone(&self.cuts);
+        let snapshots = Arc::clone(&self.snapshots);
         let group = match &request {
             SourceRequest::Cut { group, .. }
             | SourceRequest::CompareStates { group, .. }
@@ -298,10 +299,10 @@ impl NodeService {
             }
             let answered = tokio::task::spawn_blocking(move || match (&request, &group) {
                 (SourceRequest::Cut { after, keep, peer, mesh, .. }, Some(group)) => {
-                    cuts.cut(group, *after, *keep, (*peer, *mesh))
+                    snapshots.cut(group, *after, *keep, (*peer, *mesh))
                 }
                 (_, Some(group)) => export::compare(group, &request),
-                (_, None) => cuts.read(&request),
+                (_, None) => snapshots.read(&request),
             });
             let answer = match answered.await {
                 Ok(Ok(answer)) => Answer::Done(answer),
@@ -380,7 +381,7 @@ async fn read_here(
                 return outcomes;
             }
             Err(ReadError::NeedsTick(at_ms)) => match group.tick(at_ms).await {
-                Ok(behind) => barrier = behind,
+                Ok(after_tick) => barrier = after_tick,
                 Err(leader) => return not_applied(leader),
             },
             Err(error) => {

@@ -3,8 +3,8 @@
 //! A page in the operator's browser can reach a loopback port in two ways:
 //! * By a cross-site form, `fetch` or element. The browser then adds `Origin` or `Sec-Fetch-Site`,
 //!   and sends a JSON content type only after a CORS preflight, which is refused.
-//! * By DNS rebinding, which makes its own name resolve to this machine. That name is then in `Host`.
-//!   Over TLS the browser refuses the certificate instead.
+//! * By DNS rebinding, which makes its own name resolve to this machine. That name is then in
+//!   `Host`. Over TLS the browser refuses the certificate instead.
 
 use super::failure::Failure;
 use crate::kv::Reason;

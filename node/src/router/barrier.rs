@@ -72,8 +72,8 @@ impl Barriers {
 
     /// Fetches a barrier of `group` from `node`, with a request sent after this call began.
     pub async fn from(&self, group: GroupId, node: &str) -> BarrierAnswer {
-        let (tell, answer) = oneshot::channel();
-        self.shared.join(group, node, Some(tell));
+        let (waiter, answer) = oneshot::channel();
+        self.shared.join(group, node, Some(waiter));
         answer.await.unwrap_or(Err(None))
     }
 
@@ -89,15 +89,15 @@ async fn serve(shared: Arc<Shared>, node: String) {
     let some = |groups: &mut BTreeMap<_, _>| (!groups.is_empty()).then(|| take_some(groups));
     while let Some(mut groups) = next(&shared.waiting, &node, some) {
         let asked: Vec<GroupId> = groups.keys().copied().collect();
-        let left = Moment::now();
+        let sent_at = Moment::now();
         let answers = shared.ask_for(&asked, &node).await;
         for (group, answer) in asked.into_iter().zip(answers) {
             let waiters = groups.remove(&group).unwrap_or_default();
             if let Some(Ok(barrier @ Barrier { leased: true, .. })) = answer {
-                shared.keep_lease(group, &node, barrier, left);
+                shared.keep_lease(group, &node, barrier, sent_at);
             }
             match answer {
-                Some(answer) => tell(waiters, &answer),
+                Some(answer) => notify_all(waiters, &answer),
                 None => shared.ask_alone(group, &node, waiters),
             }
         }
@@ -139,7 +139,7 @@ fn take_some(groups: &mut BTreeMap<GroupId, Waiters>) -> BTreeMap<GroupId, Waite
     }
 }
 
-fn tell(waiters: Waiters, answer: &BarrierAnswer) {
+fn notify_all(waiters: Waiters, answer: &BarrierAnswer) {
     for waiter in waiters {
         let _ = waiter.send(answer.clone()); // the reader is gone
     }
@@ -151,13 +151,13 @@ impl Shared {
         self: &Arc<Shared>,
         group: GroupId,
         node: &str,
-        tell: Option<oneshot::Sender<BarrierAnswer>>,
+        waiter: Option<oneshot::Sender<BarrierAnswer>>,
     ) {
         let mut waiting = self.waiting.lock();
         if let Some(groups) = waiting.get_mut(node) {
-            return groups.entry(group).or_default().extend(tell);
+            return groups.entry(group).or_default().extend(waiter);
         }
-        waiting.insert(node.to_owned(), BTreeMap::from([(group, Vec::from_iter(tell))]));
+        waiting.insert(node.to_owned(), BTreeMap::from([(group, Vec::from_iter(waiter))]));
         tokio::spawn(serve(self.clone(), node.to_owned()));
     }
 
@@ -201,7 +201,7 @@ impl Shared {
         tokio::spawn(async move {
             let all = |waiters: &mut Waiters| (!waiters.is_empty()).then(|| take(waiters));
             while let Some(waiters) = next(&shared.alone, &key, all) {
-                tell(waiters, &shared.ask(key.0, &key.1, 0).await);
+                notify_all(waiters, &shared.ask(key.0, &key.1, 0).await);
             }
         });
     }

@@ -4,7 +4,7 @@
 use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::split::Part;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{Deadline, Door, RunLimits, SessionView, unknown_outcome};
+use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::messages::script::without_bodies;
@@ -23,19 +23,19 @@ const TICKS_MAX: usize = 8;
 
 /// Only the first attempt is batched with other clients' writes, so a command that was refused
 /// because of theirs is not refused for that reason again.
-enum Try {
+enum Attempt {
     First,
     /// A retry, with the leader hint from the previous attempt.
-    Again(Option<String>),
+    Retry(Option<String>),
 }
 
-enum Tried {
+enum AttemptResult {
     /// The outcomes of a prefix of the commands.
     Outcomes(Vec<Outcome>),
     /// On the cluster port: redirect every command to this address.
     Moved(String),
     /// Nothing was executed. Holds the leader hint, if there was one.
-    Elsewhere(Option<String>),
+    NotApplied(Option<String>),
 }
 
 impl Router {
@@ -47,7 +47,7 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         commands: &[Command],
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> impl Future<Output = Vec<Reply>> {
         self.execute_parts(session, map, group, (commands, &[]), limits)
     }
@@ -60,11 +60,11 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         (commands, parts): (&[Command], &[Part<()>]),
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Vec<Reply> {
         let mut deadline = Instant::now() + RETRY_DEADLINE;
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
-        let mut next = Try::First;
+        let mut next = Attempt::First;
         let mut redirected = false;
         let mut replies = Vec::with_capacity(commands.len());
         loop {
@@ -85,12 +85,12 @@ impl Router {
                     replies.extend(left.iter().map(|one| Deadline::missed(one.spec.is_write())));
                     return replies;
                 }
-                Some(Tried::Moved(to)) => {
+                Some(AttemptResult::Moved(to)) => {
                     replies.extend(left.iter().map(|command| moved(command, &to)));
                     return replies;
                 }
-                Some(Tried::Elsewhere(leader)) => leader,
-                Some(Tried::Outcomes(outcomes)) => {
+                Some(AttemptResult::NotApplied(leader)) => leader,
+                Some(AttemptResult::Outcomes(outcomes)) => {
                     take(outcomes, left, parts, limits, &mut replies)
                 }
             };
@@ -119,7 +119,7 @@ impl Router {
                 // two nodes at full speed.
                 tokio::time::sleep(RETRY_PAUSE_MIN).await;
             }
-            next = Try::Again(hint.or_else(|| self.any_replica(session, group)));
+            next = Attempt::Retry(hint.or_else(|| self.any_replica(session, group)));
         }
     }
 
@@ -127,7 +127,7 @@ impl Router {
     /// leader. The map's leader may be dead or have moved, and PD may be down; any replica knows
     /// better. The cluster port would redirect its client there, so it keeps to the map.
     pub(super) fn any_replica(&self, session: SessionView, group: GroupId) -> Option<String> {
-        if session.door == Door::Cluster || self.places.group(group).is_some() {
+        if session.door == ClientPort::Cluster || self.places.group(group).is_some() {
             return None;
         }
         let map = self.places.map()?;
@@ -144,46 +144,50 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         commands: &[Command],
-        which: Try,
-    ) -> Tried {
+        which: Attempt,
+    ) -> AttemptResult {
         let reads = commands.iter().all(|command| !command.spec.is_write());
         let local = self.places.group(group);
         if reads
             && session.readonly
-            && session.door == Door::Cluster
+            && session.door == ClientPort::Cluster
             && let Some(local) = &local
             && local.may_read_stale()
         {
             return match local.read_stale(commands) {
-                Ok(replies) => Tried::Outcomes(replies.into_iter().map(Outcome::Done).collect()),
-                Err(_) => Tried::Elsewhere(None),
+                Ok(replies) => {
+                    AttemptResult::Outcomes(replies.into_iter().map(Outcome::Done).collect())
+                }
+                Err(_) => AttemptResult::NotApplied(None),
             };
         }
         let (first, hint) = match which {
-            Try::First => (true, None),
-            Try::Again(hint) => (false, hint),
+            Attempt::First => (true, None),
+            Attempt::Retry(hint) => (false, hint),
         };
         let leader = self.places.leader(map, group, hint.as_deref());
         // A leader has usually compiled a script before. If not, the retry carries the body.
         let is_forwarded = first && !reads && matches!(leader, Target::Node(_));
         let shortened = if is_forwarded { without_bodies(commands) } else { None };
         let commands = shortened.as_deref().unwrap_or(commands);
-        let with_wave = first && !reads && self.waves.takes(commands);
+        let is_batched = first && !reads && self.batcher.accepts(commands);
         match leader {
-            Target::Unknown => Tried::Elsewhere(None),
+            Target::Unknown => AttemptResult::NotApplied(None),
             Target::Node(node)
-                if session.door == Door::Cluster && !are_keyless_scripts(commands) =>
+                if session.door == ClientPort::Cluster && !are_keyless_scripts(commands) =>
             {
                 self.moved_to(map, &node)
             }
-            _ if with_wave => Tried::Outcomes(self.waves.join(group, commands).await),
+            _ if is_batched => AttemptResult::Outcomes(self.batcher.join(group, commands).await),
             Target::Local(leader) if reads => self.read_at_leader(&leader, commands).await,
-            Target::Local(leader) => Tried::Outcomes(leader.exec(commands.to_vec()).await),
+            Target::Local(leader) => AttemptResult::Outcomes(leader.exec(commands.to_vec()).await),
             Target::Node(node) => match local {
                 Some(local) if reads && first && self.is_for_leader(&local, commands) => {
                     // An unresponsive leader delays the read no longer than it would a barrier.
                     let forward = self.forward(group, &node, commands);
-                    timeout(BARRIER_DEADLINE, forward).await.unwrap_or(Tried::Elsewhere(None))
+                    timeout(BARRIER_DEADLINE, forward)
+                        .await
+                        .unwrap_or(AttemptResult::NotApplied(None))
                 }
                 Some(local) if reads => self.read_at_replica(&local, &node, commands).await,
                 _ => self.forward(group, &node, commands).await,
@@ -199,32 +203,37 @@ impl Router {
         self.is_near && local.is_lone_read() && matches!(commands, [one] if is_quick(one))
     }
 
-    async fn read_at_leader(&self, leader: &Group, commands: &[Command]) -> Tried {
+    async fn read_at_leader(&self, leader: &Group, commands: &[Command]) -> AttemptResult {
         let mut barrier = match leader.barrier().await {
             Ok(barrier) => barrier,
-            Err(hint) => return Tried::Elsewhere(hint),
+            Err(hint) => return AttemptResult::NotApplied(hint),
         };
         for _ in 0..TICKS_MAX {
             match leader.read(commands, barrier).await {
                 Ok(replies) => return done(replies),
                 Err(ReadError::NeedsTick(at_ms)) => match leader.tick(at_ms).await {
-                    Ok(behind) => barrier = behind,
-                    Err(hint) => return Tried::Elsewhere(hint),
+                    Ok(after_tick) => barrier = after_tick,
+                    Err(hint) => return AttemptResult::NotApplied(hint),
                 },
                 Err(error) => return failed(commands, error),
             }
         }
-        Tried::Elsewhere(None)
+        AttemptResult::NotApplied(None)
     }
 
-    async fn read_at_replica(&self, local: &Group, leader: &str, commands: &[Command]) -> Tried {
+    async fn read_at_replica(
+        &self,
+        local: &Group,
+        leader: &str,
+        commands: &[Command],
+    ) -> AttemptResult {
         let group = local.context.group;
         if let Some(replies) = self.barriers.read_leased(local, commands) {
             return done(replies);
         }
         let mut barrier: Barrier = match self.barriers.from(group, leader).await {
             Ok(barrier) => barrier,
-            Err(hint) => return Tried::Elsewhere(hint),
+            Err(hint) => return AttemptResult::NotApplied(hint),
         };
         if !local.catches_up(barrier.log_id.index).await {
             return self.forward(group, leader, commands).await; // this replica lags
@@ -234,25 +243,25 @@ impl Router {
                 Ok(replies) => return done(replies),
                 Err(ReadError::NeedsTick(at_ms)) => {
                     match self.barriers.tick(group, leader, at_ms).await {
-                        Ok(behind) => barrier = behind,
-                        Err(hint) => return Tried::Elsewhere(hint),
+                        Ok(after_tick) => barrier = after_tick,
+                        Err(hint) => return AttemptResult::NotApplied(hint),
                     }
                 }
                 Err(ReadError::Behind) => return self.forward(group, leader, commands).await,
                 Err(error) => return failed(commands, error),
             }
         }
-        Tried::Elsewhere(None)
+        AttemptResult::NotApplied(None)
     }
 
-    async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> Tried {
-        Tried::Outcomes(self.leaders.forward(group, node, commands).await)
+    async fn forward(&self, group: GroupId, node: &str, commands: &[Command]) -> AttemptResult {
+        AttemptResult::Outcomes(self.leaders.forward(group, node, commands).await)
     }
 
-    fn moved_to(&self, map: &ClusterMap, node: &str) -> Tried {
+    fn moved_to(&self, map: &ClusterMap, node: &str) -> AttemptResult {
         match moved_to(map, node, &self.places.datacenter) {
-            Some(to) => Tried::Moved(to),
-            None => Tried::Elsewhere(None),
+            Some(to) => AttemptResult::Moved(to),
+            None => AttemptResult::NotApplied(None),
         }
     }
 }
@@ -268,7 +277,7 @@ fn take(
     outcomes: Vec<Outcome>,
     commands: &[Command],
     parts: &[Part<()>],
-    limits: &RunLimits,
+    limits: &BatchLimits,
     replies: &mut Vec<Reply>,
 ) -> Option<String> {
     for (outcome, command) in outcomes.into_iter().zip(commands) {
@@ -293,22 +302,22 @@ pub(super) fn moved_to(map: &ClusterMap, node: &str, datacenter: &str) -> Option
     Some(info.addresses_from(datacenter).cluster_resp.replace(['[', ']'], ""))
 }
 
-fn done(replies: Vec<Reply>) -> Tried {
-    Tried::Outcomes(replies.into_iter().map(Outcome::Done).collect())
+fn done(replies: Vec<Reply>) -> AttemptResult {
+    AttemptResult::Outcomes(replies.into_iter().map(Outcome::Done).collect())
 }
 
-fn failed(commands: &[Command], error: ReadError) -> Tried {
+fn failed(commands: &[Command], error: ReadError) -> AttemptResult {
     match error {
         // The node is about to stop its replicas, and the retry then goes to another node.
         ReadError::Io(error) if flotilla_engine::rocks::is_damage(&error.to_string()) => {
-            Tried::Elsewhere(None)
+            AttemptResult::NotApplied(None)
         }
         ReadError::Io(error) => {
             tracing::error!(%error, "a read failed");
             let reply = Reply::error(format!("ERR this node cannot read its data: {error}"));
-            Tried::Outcomes(vec![Outcome::Done(reply); commands.len()])
+            AttemptResult::Outcomes(vec![Outcome::Done(reply); commands.len()])
         }
-        ReadError::Behind | ReadError::NeedsTick(_) => Tried::Elsewhere(None),
+        ReadError::Behind | ReadError::NeedsTick(_) => AttemptResult::NotApplied(None),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Sends one request to a group's leader, without retries.
 
-use crate::router::write_batching::Carrier;
+use crate::router::write_batching::BatchSender;
 use crate::router::{Places, Target};
 use flotilla_group::messages::exec::{ExecRequest, Outcome, decode_outcomes};
 use flotilla_group::replica::{WORKING_WAIT_MAX, WRITE_WAIT_MAX};
@@ -70,9 +70,9 @@ impl Leaders {
     }
 }
 
-impl Carrier for Leaders {
+impl BatchSender for Leaders {
     /// Looks up the leader now: it may have changed since the commands were queued.
-    async fn carry(&self, group: GroupId, commands: Vec<Command>) -> Vec<Outcome> {
+    async fn send(&self, group: GroupId, commands: Vec<Command>) -> Vec<Outcome> {
         match self.places.map().map(|map| self.places.leader(&map, group, None)) {
             Some(Target::Local(leader)) => leader.exec(commands).await,
             Some(Target::Node(node)) => self.forward(group, &node, &commands).await,

@@ -7,7 +7,7 @@
 //! Invariants:
 //! * Commands of one batch and one group are evaluated in order. Commands after a rejected one are
 //!   also rejected, and retried after it.
-//! * Every reply from a group passes `RunLimits::admit` before anything else is awaited.
+//! * Every reply from a group passes `BatchLimits::admit` before anything else is awaited.
 //! * A blocked client that a batch wakes sees the batch's earlier writes to other groups
 //!   (`split::Plan`).
 //! * Only commands that were definitely not applied are retried, for up to [`RETRY_DEADLINE`].
@@ -43,8 +43,10 @@ use crate::router::barrier::Barriers;
 use crate::router::leaders::Leaders;
 use crate::router::split::{Part, Plan, Work};
 use crate::router::transact::no_map;
-use crate::router::write_batching::Waves;
-use crate::server::{Backend, Budget, Deadline, Door, Executed, Patience, RunLimits, SessionView};
+use crate::router::write_batching::WriteBatcher;
+use crate::server::{
+    Backend, BatchLimits, BlockedClient, Budget, ClientPort, Deadline, Executed, SessionView,
+};
 use crate::server::{Space, space_of};
 use bytes::Bytes;
 use flotilla_eval::admission;
@@ -77,12 +79,12 @@ pub struct Router {
     /// The node's configuration, as shown by CONFIG GET and INFO.
     settings: Vec<(String, String)>,
     barriers: Barriers,
-    waves: Waves<Leaders>,
+    batcher: WriteBatcher<Leaders>,
     leaders: Leaders,
     /// Whether voters are in one datacenter.
     is_near: bool,
     /// Which group RANDOMKEY asks first.
-    turn: AtomicUsize,
+    random_key_start: AtomicUsize,
     /// The number of blocked clients' polls in flight to other nodes.
     polls_forwarded: AtomicUsize,
 }
@@ -96,19 +98,19 @@ impl Router {
         places.set_clients_memory(Budget::new(limits.clients_memory_max));
         let barriers = Barriers::new(places.clone(), config.read_lease());
         let leaders = Leaders::new(places.clone());
-        let wave_wait = Duration::from_millis(config.wave_wait_ms());
-        let waves = Waves::new(leaders.clone(), places.workers.clone(), wave_wait);
-        let turn = AtomicUsize::new(0);
+        let batch_wait = Duration::from_millis(config.wave_wait_ms());
+        let batcher = WriteBatcher::new(leaders.clone(), places.workers.clone(), batch_wait);
+        let random_key_start = AtomicUsize::new(0);
         let polls_forwarded = AtomicUsize::new(0);
         Arc::new(Router {
             places,
             reply_deadline: config.reply_deadline(),
             settings,
             barriers,
-            waves,
+            batcher,
             leaders,
             is_near: config.raft.is_near(),
-            turn,
+            random_key_start,
             polls_forwarded,
         })
     }
@@ -171,7 +173,7 @@ impl Router {
         session: SessionView,
         commands: Vec<Command>,
     ) -> Vec<Reply> {
-        let limits = RunLimits::new(&commands, session.reply_bytes_max, None, self.deadline());
+        let limits = BatchLimits::new(&commands, session.reply_bytes_max, None, self.deadline());
         self.run(session, commands, limits).await.replies
     }
 
@@ -179,7 +181,7 @@ impl Router {
         self: Arc<Self>,
         session: SessionView,
         commands: Vec<Command>,
-        limits: RunLimits,
+        limits: BatchLimits,
     ) -> Executed {
         let Some(map) = self.places.map() else {
             return limits.finish(vec![no_map(); commands.len()], || commands);
@@ -200,7 +202,7 @@ impl Router {
         session: SessionView,
         map: Arc<ClusterMap>,
         commands: Vec<Command>,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Executed {
         let mut plan = Plan::new(commands.len());
         let mut whole = Vec::new();
@@ -240,7 +242,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         mut stage: BTreeMap<(usize, GroupId), Work>,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Vec<(Part, Reply)> {
         if stage.len() == 1 {
             let Some(((_, group), work)) = stage.pop_first() else { return Vec::new() };
@@ -258,7 +260,7 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         parts: Vec<Part>,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Vec<(Part, Reply)> {
         let (parts, commands): (Vec<_>, Vec<_>) = parts.into_iter().map(Part::split).unzip();
         let replies = self.execute_parts(session, map, group, (&commands, &parts), limits).await;
@@ -279,7 +281,7 @@ impl Backend for Router {
         self: Arc<Self>,
         session: SessionView,
         commands: Vec<Command>,
-        limits: RunLimits,
+        limits: BatchLimits,
     ) -> BoxFuture<'static, Executed> {
         Box::pin(self.run(session, commands, limits))
     }
@@ -296,9 +298,9 @@ impl Backend for Router {
         self: Arc<Self>,
         session: SessionView,
         command: Command,
-        patience: Patience,
+        blocked: BlockedClient,
     ) -> BoxFuture<'static, Option<Reply>> {
-        Box::pin(self.wait_for(session, command, patience))
+        Box::pin(self.wait_for(session, command, blocked))
     }
 
     fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
@@ -318,8 +320,8 @@ impl Backend for Router {
         session: SessionView,
         transaction: Transaction,
     ) -> BoxFuture<'static, Reply> {
-        let carried_out = self.carry_out(session, transaction);
-        Box::pin(async move { carried_out.await.unwrap_or_else(|refused| refused) })
+        let executed = self.execute_transaction(session, transaction);
+        Box::pin(async move { executed.await.unwrap_or_else(|refused| refused) })
     }
 
     fn replicas_with_writes(
@@ -446,10 +448,12 @@ impl Backend for Router {
 }
 
 /// The error for keys that cannot be used in one command.
-pub(crate) fn cross_slot(door: Door) -> Reply {
+pub(crate) fn cross_slot(door: ClientPort) -> Reply {
     match door {
-        Door::Cluster => Reply::error("CROSSSLOT Keys in request don't hash to the same slot"),
-        Door::Plain => Reply::error(
+        ClientPort::Cluster => {
+            Reply::error("CROSSSLOT Keys in request don't hash to the same slot")
+        }
+        ClientPort::Plain => Reply::error(
             "CROSSSLOT Keys in request don't hash to the same slot: give them one {hash tag}",
         ),
     }

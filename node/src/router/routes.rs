@@ -244,9 +244,11 @@ impl Clocks for Places {
         let client = self.client(member.role, &member.name)?;
         // The clock sample of a closed connection may be stale.
         Class::ALL.into_iter().find(|class| client.is_connected(*class))?;
-        let told = client.clock()?;
-        let doubt_ms = u64::try_from(told.rtt.as_millis() / 2).unwrap_or(u64::MAX);
-        Some(clock::wall_ms().saturating_add_signed(told.offset_ms).saturating_add(doubt_ms))
+        let sample = client.clock()?;
+        let uncertainty_ms = u64::try_from(sample.rtt.as_millis() / 2).unwrap_or(u64::MAX);
+        Some(
+            clock::wall_ms().saturating_add_signed(sample.offset_ms).saturating_add(uncertainty_ms),
+        )
     }
 }
 

@@ -1,7 +1,7 @@
 //! Scatter-gather: splits a batch of commands by group and reassembles the replies.
 
 use crate::router::cross_slot;
-use crate::server::{Door, SessionView, unknown_outcome};
+use crate::server::{ClientPort, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_eval::colocation::may_use_together;
 use flotilla_protocol::command::{Command, Split};
@@ -79,7 +79,7 @@ enum Merge {
 }
 
 /// A command of the batch, and its reply so far.
-struct Asked {
+struct PlannedCommand {
     merge: Merge,
     reply: Option<Reply>,
     /// Some part may have been applied.
@@ -94,13 +94,14 @@ pub struct Plan {
     /// The commands by stage and group.
     work: BTreeMap<(usize, GroupId), Work>,
     last_stage: usize,
-    commands: Vec<Asked>,
+    commands: Vec<PlannedCommand>,
 }
 
 impl Plan {
     /// Creates an empty plan for a batch of this many commands.
     pub fn new(commands: usize) -> Plan {
-        let asked = |_| Asked { merge: Merge::Whole, reply: None, wrote: false, command: None };
+        let asked =
+            |_| PlannedCommand { merge: Merge::Whole, reply: None, wrote: false, command: None };
         let commands = (0..commands).map(asked).collect();
         Plan { work: BTreeMap::new(), last_stage: 0, commands }
     }
@@ -148,7 +149,7 @@ impl Plan {
         if command.spec.split == Split::No {
             return place(map, session, command.keys()).map(|(group, _)| Some(group));
         }
-        if session.door == Door::Cluster {
+        if session.door == ClientPort::Cluster {
             return Err(cross_slot(session.door));
         }
         // Check the size before splitting. Otherwise small parts would be written while a large one
@@ -187,12 +188,12 @@ impl Plan {
     /// a blocked client goes in a stage after earlier writes to other groups, so that the client
     /// sees them.
     fn stage_of(&mut self, group: GroupId, wakes: bool) -> usize {
-        let behind = |(&(stage, other), work): (&(usize, GroupId), &Work)| match other {
+        let earliest_stage = |(&(stage, other), work): (&(usize, GroupId), &Work)| match other {
             other if other == group => stage,
             _ if wakes && work.writes => stage + 1,
             _ => 0,
         };
-        let stage = self.work.iter().map(behind).max().unwrap_or(0);
+        let stage = self.work.iter().map(earliest_stage).max().unwrap_or(0);
         self.last_stage = self.last_stage.max(stage);
         stage
     }
@@ -210,15 +211,16 @@ impl Plan {
     /// Merges the parts' replies into those of their commands.
     pub fn collect(&mut self, answers: Vec<(Part, Reply)>) {
         for (part, reply) in answers {
-            let Asked { merge, reply: told, wrote, command } = &mut self.commands[part.index];
+            let PlannedCommand { merge, reply: merged, wrote, command } =
+                &mut self.commands[part.index];
             command.get_or_insert(part.command);
             *wrote |= part.writes && reply.may_have_written();
             // The first error wins. Parts that were applied are not rolled back.
-            if told.as_ref().is_some_and(Reply::is_error) {
+            if merged.as_ref().is_some_and(Reply::is_error) {
                 continue;
             }
             match (merge, reply) {
-                (Merge::Whole, reply) | (_, reply @ Reply::Error(_)) => *told = Some(reply),
+                (Merge::Whole, reply) | (_, reply @ Reply::Error(_)) => *merged = Some(reply),
                 (Merge::Values(values), Reply::Array(found)) => {
                     for (position, value) in part.keys.into_iter().zip(found) {
                         values[position] = value;
@@ -228,7 +230,7 @@ impl Plan {
                 (Merge::Ok, _) => {}
                 (_, reply) => {
                     let line = format!("ERR a part of this command answered {reply:?}");
-                    *told = Some(Reply::error(line));
+                    *merged = Some(Reply::error(line));
                 }
             }
         }
@@ -236,7 +238,7 @@ impl Plan {
 
     /// One reply for each command.
     pub fn replies(&mut self) -> Vec<Reply> {
-        self.commands.iter_mut().map(Asked::reply).collect()
+        self.commands.iter_mut().map(PlannedCommand::reply).collect()
     }
 
     /// All commands in their order, once every part has been collected.
@@ -245,7 +247,7 @@ impl Plan {
     }
 }
 
-impl Asked {
+impl PlannedCommand {
     fn reply(&mut self) -> Reply {
         match (self.reply.take(), std::mem::replace(&mut self.merge, Merge::Whole)) {
             // A plain error would mean "not applied", but the command was partly applied.
@@ -306,7 +308,9 @@ pub fn place<'k>(
     if let Some(other) = slots.find(|slot| *slot != first) {
         let (policy, synced) = (map.policy(session.namespace), is_synced(map, session.namespace));
         let all = [first, other].into_iter().chain(slots);
-        if session.door == Door::Cluster || !may_use_together(&policy, synced, group.slots, all) {
+        if session.door == ClientPort::Cluster
+            || !may_use_together(&policy, synced, group.slots, all)
+        {
             return Err(if routing.is_key() { cross_slot(session.door) } else { cross_prefix() });
         }
     }
@@ -358,7 +362,7 @@ mod tests {
         }
     }
 
-    fn session(namespace: u32, door: Door) -> SessionView {
+    fn session(namespace: u32, door: ClientPort) -> SessionView {
         SessionView {
             client: 1,
             namespace: NamespaceId(namespace),
@@ -369,7 +373,7 @@ mod tests {
         }
     }
 
-    fn placed(namespace: u32, door: Door, keys: &[&'static str]) -> Result<u32, String> {
+    fn placed(namespace: u32, door: ClientPort, keys: &[&'static str]) -> Result<u32, String> {
         let session = session(namespace, door);
         let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::from_static(key.as_bytes())).collect();
         match place(&map(), session, keys.iter()) {
@@ -400,7 +404,7 @@ mod tests {
         // Slots 15495, 3300 and 7365: with two groups, `b` and `c` share one.
         let [high, low, lower] = ["a", "b", "c"];
         assert_eq!(Slot::of(lower.as_bytes()), Slot(7365));
-        let (plain, cluster) = (Door::Plain, Door::Cluster);
+        let (plain, cluster) = (ClientPort::Plain, ClientPort::Cluster);
         assert_eq!(placed(2, plain, &[low, lower, low]), Ok(3));
         assert_eq!(placed(2, plain, &[high]), Ok(4));
         assert_eq!(placed(1, plain, &["{b}x", "{b}y", low]), Ok(1));
@@ -425,15 +429,15 @@ mod tests {
         map.groups[0].slots = SlotRange::ALL;
         let keys = flotilla_group::testing::words("a b c");
         let placed = |map: &ClusterMap, door| place(map, session(1, door), keys.iter()).is_ok();
-        assert!(!placed(&map, Door::Plain), "a peer may have several groups");
+        assert!(!placed(&map, ClientPort::Plain), "a peer may have several groups");
         map.namespaces[0].options.colocated = true;
-        assert!(placed(&map, Door::Plain) && !placed(&map, Door::Cluster));
+        assert!(placed(&map, ClientPort::Plain) && !placed(&map, ClientPort::Cluster));
     }
 
     #[test]
     fn keyless_commands_go_to_the_group_of_slot_0() {
-        assert_eq!(placed(1, Door::Plain, &[]), Ok(1));
-        assert_eq!(placed(2, Door::Cluster, &[]), Ok(3));
+        assert_eq!(placed(1, ClientPort::Plain, &[]), Ok(1));
+        assert_eq!(placed(2, ClientPort::Cluster, &[]), Ok(3));
     }
 
     /// Keys `b` and `c` share a group, and `a` is in the other.
@@ -444,7 +448,7 @@ mod tests {
             for (index, line) in lines.iter().enumerate() {
                 let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
                 let command = Command::parse(args.collect()).expect("a command");
-                plan.add(&map(), session(2, Door::Plain), index, command).expect("a group");
+                plan.add(&map(), session(2, ClientPort::Plain), index, command).expect("a group");
             }
             let indexes = |work: Work| work.parts.into_iter().map(|part| part.index);
             let next = || Some(plan.next_stage()).filter(|stage| !stage.is_empty());
@@ -479,7 +483,7 @@ mod tests {
             assert_eq!(refused, groups.is_empty());
             groups
         };
-        let (plain, cluster, nobody) = (Door::Plain, Door::Cluster, Vec::<u32>::new());
+        let (plain, cluster, nobody) = (ClientPort::Plain, ClientPort::Cluster, Vec::<u32>::new());
         assert_eq!(planned(2, plain, &["RENAME", low, lower]), [3]);
         assert_eq!(planned(2, plain, &["RENAME", low, high]), nobody);
         assert_eq!(planned(2, cluster, &["RENAME", low, lower]), nobody);
@@ -496,7 +500,7 @@ mod tests {
             let args = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
             let mut plan = Plan::new(1);
             let command = Command::parse(args).expect("a command");
-            let refused = plan.add(&map(), session(2, Door::Plain), 0, command).is_err();
+            let refused = plan.add(&map(), session(2, ClientPort::Plain), 0, command).is_err();
             assert_eq!(refused, plan.work.is_empty());
             refused
         };
@@ -512,7 +516,7 @@ mod tests {
             ["GET a", "MGET a b", "LCS a b", "GET b"].map(flotilla_group::testing::command);
         let mut plan = Plan::new(commands.len());
         for (index, command) in commands.iter().enumerate() {
-            let added = plan.add(&map(), session(2, Door::Plain), index, command.clone());
+            let added = plan.add(&map(), session(2, ClientPort::Plain), index, command.clone());
             assert_eq!(added.is_err(), index == 2);
         }
         let parts = plan.next_stage().into_values().flat_map(|work| work.parts);
@@ -523,11 +527,11 @@ mod tests {
     #[test]
     fn a_partly_applied_write_has_an_unknown_outcome() {
         let [one, another] = ["a", "b"];
-        let told = |line: &str, replies: [&str; 2]| {
+        let merged = |line: &str, replies: [&str; 2]| {
             let args = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
             let mut plan = Plan::new(1);
             let command = Command::parse(args.collect()).expect("a command");
-            plan.add(&map(), session(2, Door::Plain), 0, command).expect("groups");
+            plan.add(&map(), session(2, ClientPort::Plain), 0, command).expect("groups");
             let parts = plan.next_stage().into_values().flat_map(|work| work.parts);
             let replies = replies.map(|line| match line {
                 "OK" => Reply::Ok,
@@ -543,11 +547,11 @@ mod tests {
         let set = format!("MSET {one} 1 {another} 1");
         let (again, unknown) = ("TRYAGAIN not applied", "UNKNOWN outcome");
         let too_much = "ERR not executed: the replies before it take too many bytes";
-        assert_eq!(told(&set, ["OK", "OK"]), "Some(Ok)");
-        assert_eq!(told(&set, [again, again]), again);
-        assert_eq!(told(&set, [too_much, again]), too_much);
+        assert_eq!(merged(&set, ["OK", "OK"]), "Some(Ok)");
+        assert_eq!(merged(&set, [again, again]), again);
+        assert_eq!(merged(&set, [too_much, again]), too_much);
         let refused = "ERR a command may write 1 byte";
-        assert_eq!(told(&set, [refused, refused]), refused);
+        assert_eq!(merged(&set, [refused, refused]), refused);
         for mixed in [
             ["OK", again],
             [again, "OK"],
@@ -557,8 +561,8 @@ mod tests {
             ["OK", refused],
             [refused, unknown],
         ] {
-            assert!(told(&set, mixed).starts_with(unknown), "{mixed:?}");
+            assert!(merged(&set, mixed).starts_with(unknown), "{mixed:?}");
         }
-        assert_eq!(told(&format!("EXISTS {one} {another}"), [again, again]), again);
+        assert_eq!(merged(&format!("EXISTS {one} {another}"), [again, again]), again);
     }
 }

@@ -37,7 +37,7 @@ fn session() -> SessionView {
     SessionView {
         client: 1,
         namespace: NamespaceId(1),
-        door: Door::Plain,
+        door: ClientPort::Plain,
         readonly: false,
         protocol: Protocol::Resp2,
         reply_bytes_max: 1 << 20,

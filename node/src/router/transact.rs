@@ -6,7 +6,7 @@ use crate::router::exec::{moved_to, try_again, unknown};
 use crate::router::leaders::forward_deadline;
 use crate::router::split::place;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{Deadline, Door, SessionView};
+use crate::server::{ClientPort, Deadline, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::{Outcome, decode_outcomes};
@@ -32,7 +32,7 @@ impl Router {
         let (group, slot) = place(&map, session, command.keys())?;
         match (session.door, self.places.leader(&map, group, None)) {
             // As in Redis Cluster, redirect the client before it has sent the other commands.
-            (Door::Cluster, Target::Node(node)) => {
+            (ClientPort::Cluster, Target::Node(node)) => {
                 match moved_to(&map, &node, &self.places.datacenter) {
                     Some(to) => Err(moved(slot, &to)),
                     None => Ok(()),
@@ -60,7 +60,7 @@ impl Router {
     }
 
     /// Executes a transaction whose keys are all in one group.
-    pub(super) async fn carry_out(
+    pub(super) async fn execute_transaction(
         self: Arc<Self>,
         session: SessionView,
         mut transaction: Transaction,
@@ -82,7 +82,8 @@ impl Router {
             ));
         }
         // Without a key, a cluster client cannot have chosen the node: forward instead of MOVED.
-        let door = if transaction.keys().next().is_some() { session.door } else { Door::Plain };
+        let door =
+            if transaction.keys().next().is_some() { session.door } else { ClientPort::Plain };
         let session = SessionView { door, ..session };
         Ok(self.ask(session, &map, at, Ask::Transact(transaction)).await)
     }
@@ -104,7 +105,7 @@ impl Router {
             let outcome = match self.places.leader(map, group, hint.take().as_deref()) {
                 Target::Unknown => Outcome::NotApplied { leader: None },
                 Target::Local(leader) => leader.ask(ask.clone()).await,
-                Target::Node(node) if session.door == Door::Cluster => {
+                Target::Node(node) if session.door == ClientPort::Cluster => {
                     match moved_to(map, &node, &self.places.datacenter) {
                         Some(to) => return moved(slot, &to),
                         None => Outcome::NotApplied { leader: None },

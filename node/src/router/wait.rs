@@ -11,7 +11,7 @@
 use crate::router::exec::moved_to;
 use crate::router::split::group_of;
 use crate::router::{RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{Door, Patience, SessionView};
+use crate::server::{BlockedClient, ClientPort, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_eval::{Awaited, StreamWait};
@@ -37,13 +37,13 @@ const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Polls that this node may have in flight to other nodes: the call limit of one connection.
 pub const POLLS_FORWARDED_MAX: usize = IN_FLIGHT_CALLS_MAX;
 
-enum Polled {
+enum PollResult {
     /// The command should be retried on this key.
     Ready(Bytes),
     /// The poll timed out.
     Nothing,
     /// No leader accepted the poll. Holds the leader hint, if there was one.
-    Elsewhere(Option<String>),
+    NoLeader(Option<String>),
     /// A limit on blocked clients was reached. Holds the error.
     Full(Reply),
     /// The command's final reply.
@@ -93,7 +93,7 @@ impl Router {
         self: Arc<Self>,
         session: SessionView,
         command: Command,
-        mut patience: Patience,
+        mut blocked: BlockedClient,
     ) -> Option<Reply> {
         let awaited = match Awaited::of(&command) {
             Ok(awaited) if awaited.keys.len() > WAIT_KEYS_MAX => return Some(too_many_keys()),
@@ -108,7 +108,7 @@ impl Router {
                 let attempt = tokio::time::timeout(left, self.once(session, resolving));
                 let reply = tokio::select! {
                     biased;
-                    ended = patience.ended() => return ended.reply(),
+                    ended = blocked.ended() => return ended.reply(),
                     reply = attempt => reply.unwrap_or(Reply::NullArray),
                 };
                 match StreamWait::resolve(&mut waiting.command, reply) {
@@ -120,23 +120,23 @@ impl Router {
             }
             let hint = waiting.hint.take();
             let wait = waiting.poll(left);
-            let patient = left.min(wait.max + POLL_GRACE);
+            let poll_timeout = left.min(wait.max + POLL_GRACE);
             let polled = tokio::select! {
                 biased;
-                ended = patience.ended() => return ended.reply(),
-                polled = tokio::time::timeout(patient, self.poll(session, wait, hint)) => polled,
+                ended = blocked.ended() => return ended.reply(),
+                polled = tokio::time::timeout(poll_timeout, self.poll(session, wait, hint)) => polled,
             };
-            let pause = match polled.unwrap_or(Polled::Elsewhere(None)) {
-                Polled::Answer(reply) => return Some(reply),
-                Polled::Full(reply) if !waiting.admitted => return Some(reply),
-                Polled::Full(_) => POLL_PAUSE_MAX,
-                Polled::Elsewhere(leader) => waiting.pause(leader),
-                Polled::Nothing => {
+            let pause = match polled.unwrap_or(PollResult::NoLeader(None)) {
+                PollResult::Answer(reply) => return Some(reply),
+                PollResult::Full(reply) if !waiting.admitted => return Some(reply),
+                PollResult::Full(_) => POLL_PAUSE_MAX,
+                PollResult::NoLeader(leader) => waiting.pause(leader),
+                PollResult::Nothing => {
                     waiting.admitted = true;
                     waiting.backoff.reset();
                     continue;
                 }
-                Polled::Ready(key) => {
+                PollResult::Ready(key) => {
                     waiting.admitted = true;
                     waiting.backoff.reset();
                     match self.try_key(session, &waiting.command, &key).await {
@@ -150,7 +150,7 @@ impl Router {
             let pause = pause.min(waiting.left().unwrap_or(Duration::ZERO));
             tokio::select! {
                 biased;
-                ended = patience.ended() => return ended.reply(),
+                ended = blocked.ended() => return ended.reply(),
                 () = tokio::time::sleep(pause) => {}
             }
         }
@@ -158,33 +158,33 @@ impl Router {
     }
 
     /// Polls the leader of the keys' group.
-    async fn poll(&self, session: SessionView, wait: Wait, hint: Option<String>) -> Polled {
-        let Some(map) = self.places.map() else { return Polled::Elsewhere(None) };
+    async fn poll(&self, session: SessionView, wait: Wait, hint: Option<String>) -> PollResult {
+        let Some(map) = self.places.map() else { return PollResult::NoLeader(None) };
         let routing = map.routing(session.namespace);
         let slot = wait.keys.first().map_or(Slot(0), |key| routing.slot(key));
         let group = match group_of(&map, session.namespace, slot) {
             Ok(group) => group,
-            Err(reply) => return Polled::Answer(reply),
+            Err(reply) => return PollResult::Answer(reply),
         };
-        let told = match self.places.leader(&map, group, hint.as_deref()) {
-            Target::Unknown => return Polled::Elsewhere(None),
+        let result = match self.places.leader(&map, group, hint.as_deref()) {
+            Target::Unknown => return PollResult::NoLeader(None),
             Target::Local(leader) => leader.wait(wait).await,
-            Target::Node(node) if session.door == Door::Cluster => {
+            Target::Node(node) if session.door == ClientPort::Cluster => {
                 return match moved_to(&map, &node, &self.places.datacenter) {
-                    Some(to) => Polled::Answer(Reply::error(format!("MOVED {slot} {to}"))),
-                    None => Polled::Elsewhere(None),
+                    Some(to) => PollResult::Answer(Reply::error(format!("MOVED {slot} {to}"))),
+                    None => PollResult::NoLeader(None),
                 };
             }
             Target::Node(node) => match self.forward_poll(group, &node, wait).await {
-                Ok(told) => told,
+                Ok(result) => result,
                 Err(polled) => return polled,
             },
         };
-        match told {
-            Told::Ready(key) => Polled::Ready(key),
-            Told::Nothing => Polled::Nothing,
-            Told::NotLeader { leader } => Polled::Elsewhere(leader),
-            Told::Full => Polled::Full(Reply::error(format!(
+        match result {
+            Told::Ready(key) => PollResult::Ready(key),
+            Told::Nothing => PollResult::Nothing,
+            Told::NotLeader { leader } => PollResult::NoLeader(leader),
+            Told::Full => PollResult::Full(Reply::error(format!(
                 "ERR this group is at its limit of {WAITERS_MAX} blocked clients or \
                  {ROOM_BYTES_MAX} bytes of awaited keys: try again later, or use a non-blocking \
                  command"
@@ -192,11 +192,16 @@ impl Router {
         }
     }
 
-    async fn forward_poll(&self, group: GroupId, node: &str, wait: Wait) -> Result<Told, Polled> {
-        let elsewhere = || Polled::Elsewhere(None);
+    async fn forward_poll(
+        &self,
+        group: GroupId,
+        node: &str,
+        wait: Wait,
+    ) -> Result<Told, PollResult> {
+        let elsewhere = || PollResult::NoLeader(None);
         let client = self.places.client(Role::Node, node).ok_or_else(elsewhere)?;
-        let _place = Place::take(&self.polls_forwarded).ok_or_else(|| {
-            Polled::Full(Reply::error(format!(
+        let _permit = PollPermit::take(&self.polls_forwarded).ok_or_else(|| {
+            PollResult::Full(Reply::error(format!(
                 "ERR {POLLS_FORWARDED_MAX} clients of this node are already blocked on keys that \
                  other nodes lead: connect to another node, or use a non-blocking command"
             )))
@@ -254,16 +259,16 @@ impl Router {
 }
 
 /// Counts one poll towards [`POLLS_FORWARDED_MAX`] until it is dropped.
-struct Place<'c>(&'c AtomicUsize);
+struct PollPermit<'c>(&'c AtomicUsize);
 
-impl Place<'_> {
-    fn take(count: &AtomicUsize) -> Option<Place<'_>> {
-        let place = Place(count);
+impl PollPermit<'_> {
+    fn take(count: &AtomicUsize) -> Option<PollPermit<'_>> {
+        let place = PollPermit(count);
         (count.fetch_add(1, Ordering::Relaxed) < POLLS_FORWARDED_MAX).then_some(place)
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for PollPermit<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -7,7 +7,7 @@
 //! there is refused, so that the peer tries again.
 
 use crate::router::Places;
-use crate::server::{ReplyMemory, RunLimits};
+use crate::server::{BatchLimits, ReplyMemory};
 use bytes::Bytes;
 use flotilla_group::messages::exec::{Outcome, encode_outcomes};
 use flotilla_protocol::command::Command;
@@ -80,8 +80,8 @@ impl PeerWindows {
             }
         };
         let (window, needed) = self.window_for(bytes);
-        let room = tokio::time::timeout(WINDOW_WAIT_MAX, window.acquire_many_owned(needed));
-        let Ok(Ok(permit)) = room.await else {
+        let acquired = tokio::time::timeout(WINDOW_WAIT_MAX, window.acquire_many_owned(needed));
+        let Ok(Ok(permit)) = acquired.await else {
             return not_applied(commands.len());
         };
         let outcomes = read().await;
@@ -139,7 +139,7 @@ pub(super) fn answer_writes(places: &Places, outcomes: Vec<Outcome>, reads: &[us
     let is_large = reply_bytes(&outcomes) > SMALL_BYTES;
     let memory: Option<Arc<ReplyMemory>> = is_large.then(|| places.reply_memory()).flatten();
     let Some(memory) = memory else { return encode_outcomes(&outcomes) };
-    let limits = RunLimits::of_memory(memory);
+    let limits = BatchLimits::of_memory(memory);
     let admit = |(index, outcome)| match outcome {
         Outcome::Done(reply) => Outcome::Done(limits.admit(reply, !reads.contains(&index))),
         other => other,

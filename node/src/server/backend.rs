@@ -1,9 +1,9 @@
 //! The interface between client connections and the rest of the node.
 
-use super::blocked::Patience;
+use super::batch_limits::{BatchLimits, Executed};
+use super::blocked::BlockedClient;
 use super::memory::Budget;
 use super::push::Space;
-use super::run_limits::{Executed, RunLimits};
 use bytes::Bytes;
 use flotilla_group::messages::marks::Peers;
 use flotilla_group::messages::token::Token;
@@ -20,19 +20,19 @@ use std::time::Duration;
 
 /// The port that a client connected to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Door {
+pub enum ClientPort {
     /// For any client: commands are forwarded to the right node.
     Plain,
     /// For Redis Cluster clients: commands for other nodes get a MOVED redirection.
     Cluster,
 }
 
-impl Door {
+impl ClientPort {
     /// The label in metrics and logs.
     pub fn as_str(self) -> &'static str {
         match self {
-            Door::Plain => "plain",
-            Door::Cluster => "cluster",
+            ClientPort::Plain => "plain",
+            ClientPort::Cluster => "cluster",
         }
     }
 }
@@ -45,7 +45,7 @@ pub struct SessionView {
     /// The selected namespace.
     pub namespace: NamespaceId,
     /// The port that the client connected to.
-    pub door: Door,
+    pub door: ClientPort,
     /// Whether READONLY allows stale reads of replicas (cluster port only).
     pub readonly: bool,
     /// The version of the protocol, where a reply depends on it.
@@ -73,7 +73,7 @@ pub trait Backend: Send + Sync + 'static {
         self: Arc<Self>,
         session: SessionView,
         commands: Vec<Command>,
-        limits: RunLimits,
+        limits: BatchLimits,
     ) -> BoxFuture<'static, Executed> {
         let replies = self.execute(session, commands.clone());
         Box::pin(async move {
@@ -101,7 +101,7 @@ pub trait Backend: Send + Sync + 'static {
         self: Arc<Self>,
         session: SessionView,
         command: Command,
-        patience: Patience,
+        blocked: BlockedClient,
     ) -> BoxFuture<'static, Option<Reply>>;
 
     /// Checks whether a data command may be queued after MULTI, as far as is known now. The error

@@ -11,15 +11,15 @@ mod pushes;
 mod regions;
 mod search;
 
-use super::backend::{Door, SessionView};
-use super::blocked::{Ended, Patience};
+use super::backend::{ClientPort, SessionView};
+use super::batch_limits::{BatchLimits, Executed, out_of_memory};
+use super::blocked::{BlockedClient, Ended};
 use super::deadline::Deadline;
 use super::local;
 use super::memory::FREE_BYTES;
-use super::run_limits::{Executed, RunLimits, out_of_memory};
 use super::scripting;
 use super::session::{Session, Silence};
-use super::socket::{End, Line};
+use super::socket::{ClientSocket, End};
 use bytes::Bytes;
 use flotilla_eval::StreamWait;
 use flotilla_group::messages::transaction::Transaction;
@@ -39,7 +39,7 @@ pub const COMMANDS_MAX: usize = 1024;
 const GATHERED_BYTES: usize = 1024 * 1024;
 /// The size of a connection's first sub-batch. Its reply sizes are still unknown, and each could be
 /// a value of the largest size.
-const RUN_FIRST: usize = 8;
+const FIRST_SUB_BATCH: usize = 8;
 /// The most command bytes that a connection has in flight. A single command may exceed it.
 pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How long a read waits for memory before it is refused.
@@ -57,7 +57,7 @@ enum Slot {
     /// The reply is known, or suppressed.
     Done(Answer),
     /// Takes the next reply of the sub-batch.
-    Run { spec: &'static Spec, silent: bool },
+    Pending { spec: &'static Spec, silent: bool },
 }
 
 /// The result of a batch.
@@ -73,7 +73,7 @@ pub(super) struct Done {
 /// A batch that is being executed.
 pub(super) struct Batch<'s, S> {
     session: &'s mut Session,
-    line: &'s mut Line<S>,
+    socket: &'s mut ClientSocket<S>,
     stop: &'s CancellationToken,
     end: Option<End>,
     started: Instant,
@@ -82,7 +82,7 @@ pub(super) struct Batch<'s, S> {
     /// How long after `started` the latest replies were complete.
     answered_after: Duration,
     slots: Vec<Slot>,
-    run: Vec<Command>,
+    sub_batch: Vec<Command>,
     answers: Vec<Answer>,
     reply_bytes: usize,
     /// A later request of the batch adds a subscription, which must not wait for other nodes.
@@ -91,15 +91,15 @@ pub(super) struct Batch<'s, S> {
 
 /// A connection's sub-batch size. It shrinks when replies are large.
 #[derive(Debug)]
-pub(super) struct Pace(usize);
+pub(super) struct SubBatchSize(usize);
 
-impl Default for Pace {
-    fn default() -> Pace {
-        Pace(RUN_FIRST)
+impl Default for SubBatchSize {
+    fn default() -> SubBatchSize {
+        SubBatchSize(FIRST_SUB_BATCH)
     }
 }
 
-impl Pace {
+impl SubBatchSize {
     /// Adapts the size after the replies to `commands` commands took `bytes` bytes.
     fn note(&mut self, commands: usize, bytes: usize) {
         self.0 = match bytes {
@@ -113,20 +113,20 @@ impl Pace {
 impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     pub(super) fn new(
         session: &'s mut Session,
-        line: &'s mut Line<S>,
+        socket: &'s mut ClientSocket<S>,
         stop: &'s CancellationToken,
     ) -> Batch<'s, S> {
         let started = Instant::now();
         Batch {
             session,
-            line,
+            socket,
             stop,
             end: None,
             started,
             unanswered_since: started,
             answered_after: Duration::ZERO,
             slots: Vec::new(),
-            run: Vec::new(),
+            sub_batch: Vec::new(),
             answers: Vec::new(),
             reply_bytes: 0,
             subscribes_later: false,
@@ -143,7 +143,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 break; // requests after QUIT are not executed
             }
             // Transactions and local commands can have large replies too.
-            if !self.may_gather(GATHERED_BYTES.max(self.line.batch_bytes)) {
+            if !self.may_gather(GATHERED_BYTES.max(self.socket.batch_bytes)) {
                 self.flush().await;
                 self.write_answered().await;
                 if self.end.is_some() {
@@ -155,7 +155,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if self.session.pushes.is_some() {
             Box::pin(self.end_with_pushes()).await;
         }
-        self.line.batch_bytes = 0;
+        self.socket.batch_bytes = 0;
         self.hold();
         Done { answers: self.answers, reply_bytes: self.reply_bytes, end: self.end }
     }
@@ -185,7 +185,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     /// Executes, queues or collects a command that the client may send.
     async fn dispatch(&mut self, mut command: Command) {
-        if self.session.shared.pause.may_be_on() && !Box::pin(self.sit_out_pause(&command)).await {
+        if self.session.shared.pause.may_be_on()
+            && !Box::pin(self.wait_while_paused(&command)).await
+        {
             return;
         }
         if self.session.shared.monitors.any() {
@@ -219,7 +221,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         // A whole-keyspace command must see all earlier writes and no later one, so it gets its own
         // sub-batch.
         let alone = command.spans_groups();
-        if alone || self.changes_door(&command) {
+        if alone || self.changes_forwarding(&command) {
             self.flush().await;
             if self.end.is_some() {
                 return;
@@ -229,15 +231,15 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 return Box::pin(self.search(command)).await;
             }
             if command.is_clean() {
-                self.owe(); // its container counts as a read
+                self.note_write(); // its container counts as a read
             }
             if alone && local::cluster::is_for_first_master(self.session, &command) {
                 return Box::pin(self.answer_at_first_master(command)).await;
             }
         }
         let silent = self.silent();
-        self.slots.push(Slot::Run { spec: command.spec, silent });
-        self.run.push(command);
+        self.slots.push(Slot::Pending { spec: command.spec, silent });
+        self.sub_batch.push(command);
         if alone {
             self.flush().await;
         }
@@ -291,13 +293,13 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let resolving = StreamWait::resolving(&command);
         let resolves = resolving.is_some();
         let first = resolving.unwrap_or_else(|| command.clone());
-        let mut reply = self.execute_run(vec![first]).await.replies.pop();
+        let mut reply = self.execute_sub_batch(vec![first]).await.replies.pop();
         if resolves {
             reply = reply.map(|reply| StreamWait::resolve(&mut command, reply));
         }
         let took = self.started.elapsed();
         self.timed_until(std::slice::from_ref(&command), took);
-        if reply.as_ref().is_some_and(is_nothing_yet) {
+        if reply.as_ref().is_some_and(must_block) {
             reply = self.wait(command).await.map(|reply| self.admit(reply, true));
             self.started = Instant::now(); // time spent blocked is not latency
             self.unanswered_since = self.started;
@@ -325,12 +327,12 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         };
         let (shared, record) = (self.session.shared.clone(), self.session.record.clone());
         record.update(|state| state.command = command.spec.name);
-        let patience = Patience::begin(shared.clone(), record.clone());
-        let mut served = shared.backend.clone().wait(view, command, patience);
+        let blocked = BlockedClient::begin(shared.clone(), record.clone());
+        let mut served = shared.backend.clone().wait(view, command, blocked);
         while self.end.is_none() {
             tokio::select! {
                 biased; // a disconnect is noticed before anything is begun for the client
-                end = self.line.watch(queued, self.stop) => self.end = Some(end),
+                end = self.socket.watch(queued, self.stop) => self.end = Some(end),
                 reply = &mut served => return reply,
                 () = record.mailbox.ready() => self.end = Box::pin(self.write_pushes()).await.err(),
             }
@@ -458,12 +460,12 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     async fn transact(&mut self, mut view: SessionView, transaction: Transaction) -> Reply {
-        self.owe();
+        self.note_write();
         if let Some(pushes) = &mut self.session.pushes {
             transaction.commands().for_each(|command| pushes.before_executing(command));
         }
-        if view.door == Door::Cluster && transaction.keys().next().is_none() {
-            view.door = Door::Plain; // there is no slot to redirect the client by
+        if view.door == ClientPort::Cluster && transaction.keys().next().is_none() {
+            view.door = ClientPort::Plain; // there is no slot to redirect the client by
         }
         let writes = transaction.commands().any(|command| command.spec.is_write());
         let transact = self.session.shared.backend.clone().transact(view, transaction);
@@ -477,9 +479,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     /// Records a write in flight, so that a stopping node waits until the client has its reply.
-    fn owe(&self) {
+    fn note_write(&self) {
         self.session.written.note();
-        self.session.record.update(|state| state.owed = true);
+        self.session.record.update(|state| state.reply_pending = true);
     }
 
     /// Whether CLIENT REPLY suppresses the reply to a command that does not itself change the mode.
@@ -507,7 +509,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         match reply.size() {
             ..=FREE_BYTES => reply,
             bytes => self.oversized(bytes, writes).unwrap_or_else(|| {
-                RunLimits::of_memory(self.line.replies.clone()).admit(reply, writes)
+                BatchLimits::of_memory(self.socket.replies.clone()).admit(reply, writes)
             }),
         }
     }
@@ -532,26 +534,27 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     /// Executes the sub-batch and puts all replies so far in order. Nothing more is executed once
     /// the connection ends.
     async fn flush(&mut self) {
-        let mut run = VecDeque::from(std::mem::take(&mut self.run));
+        let mut sub_batch = VecDeque::from(std::mem::take(&mut self.sub_batch));
         let mut slots = std::mem::take(&mut self.slots).into_iter();
         while slots.len() > 0 && self.end.is_none() {
-            let part: Vec<Command> = run.drain(..self.session.pace.0.min(run.len())).collect();
+            let part: Vec<Command> =
+                sub_batch.drain(..self.session.sub_batch_size.0.min(sub_batch.len())).collect();
             let Executed { mut replies, postponed, commands: executed } =
-                self.execute_run(part).await;
+                self.execute_sub_batch(part).await;
             if !postponed.is_empty() {
-                self.session.pace = Pace(replies.len().max(1));
+                self.session.sub_batch_size = SubBatchSize(replies.len().max(1));
                 let mut postponed = postponed.into_iter();
                 if replies.is_empty()
                     && let Some(first) = postponed.next()
                 {
                     replies.push(Box::pin(self.read_alone(first)).await);
                 }
-                postponed.rev().for_each(|command| run.push_front(command));
-                self.line.replies.take_wanted();
+                postponed.rev().for_each(|command| sub_batch.push_front(command));
+                self.socket.replies.take_wanted();
             }
-            let (commands, last) = (replies.len(), run.is_empty());
+            let (commands, last) = (replies.len(), sub_batch.is_empty());
             let bytes = self.put_in_order(&mut slots, replies, &executed, last);
-            self.session.pace.note(commands, bytes);
+            self.session.sub_batch_size.note(commands, bytes);
             if !self.may_gather(GATHERED_BYTES) && !last {
                 self.write_answered().await;
             }
@@ -564,7 +567,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         self.write_answered().await;
         let until = Instant::now() + MEMORY_WAIT_MAX;
         let until = self.deadline().map_or(until, |deadline| until.min(deadline.last_attempt));
-        let memory = self.line.replies.clone();
+        let memory = self.socket.replies.clone();
         while self.end.is_none() {
             memory.release();
             let reserved =
@@ -572,7 +575,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if reserved.await == Some(false) {
                 break;
             }
-            let Executed { mut replies, mut postponed, .. } = self.execute_run(vec![command]).await;
+            let Executed { mut replies, mut postponed, .. } =
+                self.execute_sub_batch(vec![command]).await;
             match (replies.pop(), postponed.pop()) {
                 (Some(reply), _) => return reply,
                 (None, Some(again)) if !self.stop.is_cancelled() => command = again,
@@ -598,7 +602,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             let answer = match slots.next() {
                 None => break,
                 Some(Slot::Done(answer)) => answer,
-                Some(Slot::Run { spec, silent }) => {
+                Some(Slot::Pending { spec, silent }) => {
                     let mut reply = replies.next().expect("as many replies as commands");
                     let mut size = reply.size();
                     if let Some(error) = self.oversized(size, spec.is_write()) {
@@ -623,7 +627,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         self.hold();
         let answers = std::mem::take(&mut self.answers);
         let has_answers = !answers.is_empty();
-        self.end = self.line.write(answers, 0).await.err();
+        self.end = self.socket.write(answers, 0).await.err();
         self.reply_bytes = 0;
         self.hold();
         if has_answers {
@@ -634,7 +638,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     /// Charges the replies so far. False if they must be written before more are gathered.
     fn may_gather(&mut self, bytes_max: usize) -> bool {
         if self.reply_bytes <= FREE_BYTES {
-            self.line.replies.release();
+            self.socket.replies.release();
             return true;
         }
         self.hold() && self.reply_bytes <= bytes_max
@@ -642,26 +646,28 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
     /// Charges the batch's memory. False if the budget is exceeded.
     fn hold(&mut self) -> bool {
-        self.line.keep(self.session.transaction.bytes() + self.line.batch_bytes + self.reply_bytes)
+        self.socket
+            .keep(self.session.transaction.bytes() + self.socket.batch_bytes + self.reply_bytes)
     }
 
-    async fn execute_run(&self, run: Vec<Command>) -> Executed {
-        let commands = run.len();
+    async fn execute_sub_batch(&self, sub_batch: Vec<Command>) -> Executed {
+        let commands = sub_batch.len();
         let answered = |replies| Executed { replies, postponed: Vec::new(), commands: Vec::new() };
-        if run.is_empty() {
+        if sub_batch.is_empty() {
             return answered(Vec::new());
         }
         let view = match self.session.view() {
             Ok(view) => view,
             Err(reply) => return answered(vec![reply; commands]),
         };
-        let view = forwarding(view, &run[0]);
-        if run.iter().any(|command| command.spec.is_write()) {
-            self.owe();
+        let view = forwarding(view, &sub_batch[0]);
+        if sub_batch.iter().any(|command| command.spec.is_write()) {
+            self.note_write();
         }
-        let memory = Some(self.line.replies.clone());
-        let limits = RunLimits::new(&run, view.reply_bytes_max, memory, self.deadline());
-        let executed = self.session.shared.backend.clone().execute_within(view, run, limits).await;
+        let memory = Some(self.socket.replies.clone());
+        let limits = BatchLimits::new(&sub_batch, view.reply_bytes_max, memory, self.deadline());
+        let executed =
+            self.session.shared.backend.clone().execute_within(view, sub_batch, limits).await;
         let handled = executed.replies.len() + executed.postponed.len();
         assert_eq!(handled, commands, "the backend answers or postpones each command once");
         executed
@@ -670,7 +676,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 
 /// Cluster clients send PUBLISH to any node and expect no redirection, so it is forwarded.
 fn forwarding(view: SessionView, command: &Command) -> SessionView {
-    if command.spec.id == Id::Publish { SessionView { door: Door::Plain, ..view } } else { view }
+    if command.spec.id == Id::Publish {
+        SessionView { door: ClientPort::Plain, ..view }
+    } else {
+        view
+    }
 }
 
 /// Runs `work` within the deadline. The error is the reply if it cannot start or finish in time.
@@ -688,7 +698,7 @@ async fn within_deadline<T>(
 
 /// Whether a blocking command found no data or no leader. It blocks in both cases, so that a
 /// disconnect is noticed while it waits.
-fn is_nothing_yet(reply: &Reply) -> bool {
+fn must_block(reply: &Reply) -> bool {
     matches!(reply, Reply::Null | Reply::NullArray) || reply.is_try_again()
 }
 

@@ -33,18 +33,18 @@ impl Ended {
 }
 
 /// Marks a client as blocked until it is dropped, and reports when the wait is interrupted.
-pub struct Patience {
+pub struct BlockedClient {
     shared: Arc<Shared>,
     record: Arc<ClientRecord>,
-    told: oneshot::Receiver<Ended>,
+    interrupted: oneshot::Receiver<Ended>,
     ended: Option<Ended>,
 }
 
-impl Patience {
-    pub(super) fn begin(shared: Arc<Shared>, record: Arc<ClientRecord>) -> Patience {
+impl BlockedClient {
+    pub(super) fn begin(shared: Arc<Shared>, record: Arc<ClientRecord>) -> BlockedClient {
         shared.stats.waits(true);
-        let told = record.begin_wait();
-        Patience { shared, record, told, ended: None }
+        let interrupted = record.begin_wait();
+        BlockedClient { shared, record, interrupted, ended: None }
     }
 
     /// Completes when the wait is interrupted. Cancel-safe, and may be called repeatedly.
@@ -52,14 +52,14 @@ impl Patience {
         match self.ended {
             Some(ended) => ended,
             None => {
-                let ended = (&mut self.told).await.unwrap_or(Ended::Gone);
+                let ended = (&mut self.interrupted).await.unwrap_or(Ended::Gone);
                 *self.ended.insert(ended)
             }
         }
     }
 }
 
-impl Drop for Patience {
+impl Drop for BlockedClient {
     fn drop(&mut self) {
         self.record.leave_wait();
         self.shared.stats.waits(false);

@@ -1,6 +1,6 @@
 //! Registry of the process's client connections, for CLIENT LIST, CLIENT INFO and CLIENT KILL.
 
-use super::backend::Door;
+use super::backend::ClientPort;
 use super::blocked::Ended;
 use super::push::Mailbox;
 use bytes::Bytes;
@@ -30,10 +30,10 @@ pub(super) struct ClientRecord {
     pub(super) id: u64,
     pub(super) peer: String,
     pub(super) local: String,
-    pub(super) door: Door,
+    pub(super) client_port: ClientPort,
     /// The connection's queued pushes.
     pub(super) mailbox: Mailbox,
-    born: Instant,
+    connected_at: Instant,
     /// Makes the connection end once its current batch is answered.
     stop: OnceLock<CancellationToken>,
     /// Why another task has closed the connection.
@@ -63,7 +63,7 @@ pub(super) struct ClientState {
     pub(super) input_bytes: usize,
     pub(super) output_bytes: usize,
     /// The client may still lack the reply to a write.
-    pub(super) owed: bool,
+    pub(super) reply_pending: bool,
     /// CLIENT PAUSE is holding its command back.
     pub(super) paused: bool,
     pub(super) no_touch: bool,
@@ -108,7 +108,7 @@ impl ClientRecord {
     }
 
     pub(super) fn age(&self) -> Duration {
-        self.born.elapsed()
+        self.connected_at.elapsed()
     }
 
     /// Whether the client has been silent for this long without waiting for anything.
@@ -129,9 +129,9 @@ impl ClientRecord {
 
     /// Marks the client as blocked. The receiver yields the reason if the wait is interrupted.
     pub(super) fn begin_wait(&self) -> oneshot::Receiver<Ended> {
-        let (end, told) = oneshot::channel();
+        let (end, interrupted) = oneshot::channel();
         *self.waits.lock() = Some(end);
-        told
+        interrupted
     }
 
     /// Interrupts the client's wait. Returns whether it was blocked and not yet interrupted. It may
@@ -177,7 +177,7 @@ impl ClientRecord {
             self.local,
             -1,
             text(&state.name),
-            self.born.elapsed().as_secs(),
+            self.connected_at.elapsed().as_secs(),
             state.active.elapsed().as_secs(),
             self.flags(&state),
             state.input_bytes,
@@ -189,7 +189,7 @@ impl ClientRecord {
             text(&state.lib_name),
             text(&state.lib_ver),
             state.namespace,
-            self.door.as_str(),
+            self.client_port.as_str(),
         );
         out.into_bytes()
     }
@@ -204,7 +204,12 @@ pub(super) struct Clients {
 
 impl Clients {
     /// Registers a connection until the returned guard is dropped.
-    pub(super) fn enter(self: &Arc<Self>, door: Door, peer: String, local: String) -> Entered {
+    pub(super) fn enter(
+        self: &Arc<Self>,
+        client_port: ClientPort,
+        peer: String,
+        local: String,
+    ) -> Registration {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
         let now = Instant::now();
         let state = ClientState {
@@ -219,7 +224,7 @@ impl Clients {
             active: now,
             input_bytes: 0,
             output_bytes: 0,
-            owed: false,
+            reply_pending: false,
             paused: false,
             no_touch: false,
         };
@@ -228,9 +233,9 @@ impl Clients {
             id,
             peer,
             local,
-            door,
+            client_port,
             mailbox: Mailbox::default(),
-            born: now,
+            connected_at: now,
             stop: OnceLock::new(),
             closed_for: OnceLock::new(),
             closed: CancellationToken::new(),
@@ -238,7 +243,7 @@ impl Clients {
             waits,
         });
         self.records.lock().insert(id, record.clone());
-        Entered { clients: self.clone(), record }
+        Registration { clients: self.clone(), record }
     }
 
     pub(super) fn find(&self, id: u64) -> Option<Arc<ClientRecord>> {
@@ -246,8 +251,8 @@ impl Clients {
     }
 
     /// Whether any client may still lack the reply to a write.
-    pub(super) fn any_owed(&self) -> bool {
-        self.all().iter().any(|record| record.state.lock().owed)
+    pub(super) fn any_reply_pending(&self) -> bool {
+        self.all().iter().any(|record| record.state.lock().reply_pending)
     }
 
     /// All connections by age, except those that have been killed and are still closing.
@@ -259,12 +264,12 @@ impl Clients {
 
 /// Unregisters a connection when dropped.
 #[derive(Debug)]
-pub(super) struct Entered {
+pub(super) struct Registration {
     clients: Arc<Clients>,
     pub(super) record: Arc<ClientRecord>,
 }
 
-impl Drop for Entered {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.clients.records.lock().remove(&self.record.id);
     }

@@ -31,7 +31,7 @@ pub const REQUEST_BYTES_MAX: usize = 32 * MIB;
 /// The default memory budget of all clients, on a machine with enough memory.
 pub const CLIENTS_MEMORY_MAX: usize = 1024 * MIB;
 /// How long an unauthenticated client may occupy a connection slot by default.
-const STRANGER_MAX: Duration = Duration::from_secs(60);
+const AUTH_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Default for ServerConfig {
     fn default() -> ServerConfig {
@@ -47,7 +47,7 @@ impl Default for ServerConfig {
             output_stall_max: Duration::from_secs(60),
             idle_max: Duration::ZERO,
             requirepass: None,
-            stranger_max: STRANGER_MAX,
+            stranger_max: AUTH_TIMEOUT,
         }
     }
 }

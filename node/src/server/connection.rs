@@ -3,7 +3,7 @@
 use super::batch::{BATCH_BYTES_MAX, Batch, COMMANDS_MAX};
 use super::memory::Charge;
 use super::session::Session;
-use super::socket::{End, Line, UNREAD_BYTES_MAX};
+use super::socket::{ClientSocket, End, UNREAD_BYTES_MAX};
 use bytes::Bytes;
 use flotilla_protocol::resp::{ProtocolError, Reply, RequestReader};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 /// A connection yields after this many reads and batches. Otherwise a client whose socket is never
 /// empty would monopolize its thread: Tokio's cooperative budget does not apply on the executor
 /// that commands share with Raft.
-const TURN_STEPS: usize = 128;
+const YIELD_STEPS: usize = 128;
 
 /// Serves one client until either side closes the connection.
 pub(super) async fn serve<S>(stream: S, session: Session, charge: Charge, stop: CancellationToken)
@@ -23,9 +23,9 @@ where
     let reader = RequestReader::new(session.shared.config.limits);
     let shared = &session.shared;
     session.record.mailbox.open(shared.budget.clone(), shared.config.output_bytes_max);
-    let line = Line::new(stream, session.shared.clone(), session.record.clone(), charge);
-    let mut connection = Connection { line, session, reader };
-    connection.know();
+    let socket = ClientSocket::new(stream, session.shared.clone(), session.record.clone(), charge);
+    let mut connection = Connection { socket, session, reader };
+    connection.publish_session_state();
     let end = connection.run(&stop).await;
     if let End::Because(reason) = end {
         let session = &connection.session;
@@ -36,12 +36,12 @@ where
     }
     connection.session.pushes = None;
     if !matches!(end, End::Gone) {
-        connection.line.linger().await;
+        connection.socket.linger().await;
     }
 }
 
 struct Connection<S> {
-    line: Line<S>,
+    socket: ClientSocket<S>,
     session: Session,
     reader: RequestReader,
 }
@@ -50,14 +50,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn run(&mut self, stop: &CancellationToken) -> End {
         let mut steps = 0;
         loop {
-            steps = (steps + 1) % TURN_STEPS;
+            steps = (steps + 1) % YIELD_STEPS;
             if steps == 0 {
                 tokio::task::yield_now().await;
             }
             match self.step(stop).await {
                 Ok(()) => {}
                 Err(End::Full) => {
-                    self.say(&Reply::error(
+                    self.queue_final_reply(&Reply::error(
                         "ERR this node's clients together have reached clients_memory_max: \
                          closing this connection",
                     ));
@@ -71,22 +71,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Executes one batch from the input buffer, or reads more input if it has no complete request.
     async fn step(&mut self, stop: &CancellationToken) -> Result<(), End> {
         if self.session.record.mailbox.is_ready() {
-            Box::pin(Batch::new(&mut self.session, &mut self.line, stop).write_pushes()).await?;
+            Box::pin(Batch::new(&mut self.session, &mut self.socket, stop).write_pushes()).await?;
         }
         let (requests, error) = self.take_batch();
         if requests.is_empty() && error.is_none() {
             let queued = self.session.transaction.bytes();
-            return self.line.read(self.reader.needed(), queued, stop).await;
+            return self.socket.read(self.reader.needed(), queued, stop).await;
         }
         self.note();
-        let asked = self.line.batch_bytes;
-        let done = Batch::new(&mut self.session, &mut self.line, stop).execute(requests).await;
-        self.know();
+        let request_bytes = self.socket.batch_bytes;
+        let done = Batch::new(&mut self.session, &mut self.socket, stop).execute(requests).await;
+        self.publish_session_state();
         // If the client is not reading, buffer whichever is smaller: its replies or its further
         // requests. Buffer nothing for an unauthenticated client.
-        let known = self.session.authenticated;
-        let left = if known && done.reply_bytes < asked { UNREAD_BYTES_MAX } else { 0 };
-        self.line.write(done.answers, left).await?;
+        let authenticated = self.session.authenticated;
+        let left =
+            if authenticated && done.reply_bytes < request_bytes { UNREAD_BYTES_MAX } else { 0 };
+        self.socket.write(done.answers, left).await?;
         if let Some(end) = done.end {
             return Err(end);
         }
@@ -94,10 +95,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Err(End::Closing);
         }
         if let Some(error) = error {
-            self.line.refused_large = error.is_too_large() && self.session.authenticated;
+            self.socket.refused_large = error.is_too_large() && self.session.authenticated;
             let reply = error.reply();
             self.session.shared.stats.error(&reply);
-            self.say(&reply);
+            self.queue_final_reply(&reply);
             return Err(End::Because("protocol"));
         }
         if stop.is_cancelled() {
@@ -107,22 +108,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Passes the session's authentication and subscription state to the parser and the socket.
-    fn know(&mut self) {
+    fn publish_session_state(&mut self) {
         self.reader.set_authenticated(self.session.authenticated);
-        self.line.set_known(self.session.authenticated);
+        self.socket.set_authenticated(self.session.authenticated);
         let pushes = self.session.pushes.as_ref();
-        self.line.is_listening = pushes.is_some_and(|all| all.is_subscriber() || all.is_monitor());
+        self.socket.is_listening =
+            pushes.is_some_and(|all| all.is_subscriber() || all.is_monitor());
     }
 
     /// Parses complete requests from the buffer, and returns any protocol error that follows them.
     fn take_batch(&mut self) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
         let mut requests = Vec::new();
-        let bytes = &mut self.line.batch_bytes;
+        let bytes = &mut self.socket.batch_bytes;
         // Before authentication, parse one request at a time: AUTH raises the size limit of the
         // next.
         let count_max = if self.session.authenticated { COMMANDS_MAX } else { 1 };
         while requests.len() < count_max && *bytes < BATCH_BYTES_MAX {
-            match self.reader.next(&mut self.line.input.buffer) {
+            match self.reader.next(&mut self.socket.input.buffer) {
                 Ok(Some(args)) => {
                     *bytes += args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>();
                     requests.push(args);
@@ -136,16 +138,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Updates the state shown by CLIENT LIST. The command name is set later, when it is parsed.
     fn note(&self) {
-        let input_bytes = self.line.input.buffer.len();
-        let unread = self.line.has_unread();
+        let input_bytes = self.socket.input.buffer.len();
+        let unread = self.socket.has_unread();
         self.session.record.update(|state| {
-            state.owed &= unread;
+            state.reply_pending &= unread;
             state.active = std::time::Instant::now();
             state.input_bytes = input_bytes;
         });
     }
 
-    fn say(&mut self, reply: &Reply) {
-        self.line.say(reply, self.session.protocol);
+    fn queue_final_reply(&mut self, reply: &Reply) {
+        self.socket.queue_final_reply(reply, self.session.protocol);
     }
 }

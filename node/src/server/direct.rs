@@ -4,14 +4,14 @@
 //! statistics, slow log and `MONITOR` output as a connection of the plain port, and a stopping
 //! server waits for it likewise.
 
-use super::backend::{Door, SessionView};
-use super::clients::Entered;
+use super::backend::{ClientPort, SessionView};
+use super::batch_limits::{BatchLimits, Executed, out_of_memory};
+use super::clients::Registration;
 use super::deadline::Deadline;
-use super::listener::{Place, Shared};
+use super::listener::{ConnectionPermit, Shared};
 use super::local::display_name;
 use super::login::selected_by;
 use super::memory::{Budget, Charge, FREE_BYTES, ReplyMemory};
-use super::run_limits::{Executed, RunLimits, out_of_memory};
 use super::session::{DEFAULT_NAMESPACE, Session};
 use bytes::Bytes;
 use flotilla_base::threads::Workers;
@@ -63,7 +63,7 @@ pub(crate) struct Direct {
 
 /// One of the `limits.connections_max` connections, until it is dropped.
 pub(crate) struct ConnectionSlot {
-    _place: Place,
+    _permit: ConnectionPermit,
 }
 
 /// Bytes that count towards `limits.clients_memory_max`, until it is dropped.
@@ -103,11 +103,11 @@ impl Direct {
 
     /// Counts a connection of another port as a client; `None` if there are too many.
     pub(crate) fn connect(&self) -> Option<ConnectionSlot> {
-        let place = Place::take(&self.shared, Door::Plain);
-        if place.is_none() {
+        let permit = ConnectionPermit::take(&self.shared, ClientPort::Plain);
+        if permit.is_none() {
             self.shared.stats.reject();
         }
-        place.map(|place| ConnectionSlot { _place: place })
+        permit.map(|permit| ConnectionSlot { _permit: permit })
     }
 
     /// Logs in and selects the namespace. The error is a reply, as in all methods of [`Call`].
@@ -118,7 +118,8 @@ impl Direct {
             return Err(stopping());
         }
         let shared = &self.shared;
-        let entered = shared.clients.enter(Door::Plain, caller.peer.clone(), caller.local.clone());
+        let entered =
+            shared.clients.enter(ClientPort::Plain, caller.peer.clone(), caller.local.clone());
         let mut call = Call {
             session: Session::new(shared.clone(), entered.record.clone()),
             is_owner: matches!(caller.credentials, Credentials::Owner),
@@ -145,7 +146,7 @@ pub(crate) struct Call {
     replies: Arc<ReplyMemory>,
     started: Instant,
     cancel: CancellationToken,
-    _entered: Entered,
+    _entered: Registration,
     _tracked: TaskTrackerToken,
 }
 
@@ -239,7 +240,7 @@ impl Call {
         let until = self.memory_deadline();
         let reply = loop {
             let memory = Some(self.replies.clone());
-            let limits = RunLimits::new(commands, view.reply_bytes_max, memory, self.deadline());
+            let limits = BatchLimits::new(commands, view.reply_bytes_max, memory, self.deadline());
             let Executed { mut replies, .. } =
                 backend.clone().execute_within(view, commands.to_vec(), limits).await;
             match replies.pop() {
@@ -268,7 +269,7 @@ impl Call {
                 deadline.limit(work).await.unwrap_or_else(|| Deadline::missed(writes))
             }
         };
-        let reply = RunLimits::of_memory(self.replies.clone()).admit(reply, writes);
+        let reply = BatchLimits::of_memory(self.replies.clone()).admit(reply, writes);
         self.finish(last, reply)
     }
 
@@ -289,7 +290,7 @@ impl Call {
         if shared.monitors.any() {
             commands.iter().for_each(|command| self.session.show_to_monitors(command));
         }
-        self.session.record.update(|state| state.owed = writes);
+        self.session.record.update(|state| state.reply_pending = writes);
         Ok(())
     }
 

@@ -11,7 +11,7 @@ pub(super) const READ_BYTES_MIN: usize = 16 * 1024;
 pub(super) const READ_BYTES_MAX: usize = 256 * 1024;
 /// The limit on capacity reserved for large requests, as a multiple of the clients' memory budget.
 /// Untouched pages use no memory, but count on a system that does not overcommit.
-pub(super) const PROMISED_TIMES: usize = 4;
+pub(super) const RESERVED_FACTOR: usize = 4;
 
 /// A client's input buffer.
 pub(super) struct Input {
@@ -19,17 +19,17 @@ pub(super) struct Input {
     /// Bytes at the end of the buffer that have not been written since their allocation.
     untouched: usize,
     /// An upper bound on the underlying allocation, including requests split off its front.
-    whole: usize,
-    promised: Charge,
+    allocated: usize,
+    reserved: Charge,
     read_bytes: usize,
 }
 
 impl Input {
     /// Creates an empty buffer. Its untouched capacity is charged to the separate budget
-    /// `promised`.
-    pub(super) fn new(promised: Arc<Budget>) -> Input {
-        let (buffer, promised) = (BytesMut::new(), Charge::new(promised));
-        Input { buffer, untouched: 0, whole: 0, promised, read_bytes: READ_BYTES_MIN }
+    /// `reserved`.
+    pub(super) fn new(reserved: Arc<Budget>) -> Input {
+        let (buffer, reserved) = (BytesMut::new(), Charge::new(reserved));
+        Input { buffer, untouched: 0, allocated: 0, reserved, read_bytes: READ_BYTES_MIN }
     }
 
     /// The buffer's resident memory.
@@ -41,7 +41,7 @@ impl Input {
     pub(super) fn shrink(&mut self) {
         if self.buffer.is_empty() && self.buffer.capacity() > READ_BYTES_MIN {
             self.clear();
-        } else if self.whole > FREE_BYTES && self.buffer.len() < READ_BYTES_MIN {
+        } else if self.allocated > FREE_BYTES && self.buffer.len() < READ_BYTES_MIN {
             let left = BytesMut::from(&self.buffer[..]);
             self.clear();
             self.buffer = left;
@@ -51,31 +51,31 @@ impl Input {
     /// Discards the contents and frees the buffer.
     pub(super) fn clear(&mut self) {
         self.buffer = BytesMut::new();
-        self.whole = 0;
-        self.promise(0);
+        self.allocated = 0;
+        self.set_untouched(0);
     }
 
     /// Reserves space for the next read. `needed` is the length the buffer must reach, or 0 if
     /// unknown.
-    pub(super) fn make_room(&mut self, needed: usize) {
+    pub(super) fn reserve(&mut self, needed: usize) {
         let len = self.buffer.len();
         if len < FREE_BYTES {
             self.buffer.reserve(self.read_bytes);
-            self.promise(0);
+            self.set_untouched(0);
         } else if let Some(more) = growth(len, self.buffer.capacity() - len, needed) {
-            let more = if self.promised.set(more) { more } else { more.min(len / 2) };
+            let more = if self.reserved.set(more) { more } else { more.min(len / 2) };
             let mut larger = BytesMut::with_capacity(len + more);
             larger.extend_from_slice(&self.buffer);
             self.buffer = larger;
             self.untouched = self.buffer.capacity() - len;
-            self.whole = 0;
+            self.allocated = 0;
         }
-        self.whole = self.whole.max(self.buffer.capacity());
+        self.allocated = self.allocated.max(self.buffer.capacity());
     }
 
-    /// Like `make_room`, for an unauthenticated client. Its requests are small, and its buffer
+    /// Like `reserve`, for an unauthenticated client. Its requests are small, and its buffer
     /// stays below [`FREE_BYTES`].
-    pub(super) fn make_little_room(&mut self) {
+    pub(super) fn reserve_small(&mut self) {
         let len = self.buffer.len();
         if self.buffer.capacity() - len < READ_BYTES_MIN / 2 {
             let mut next = BytesMut::with_capacity(len + READ_BYTES_MIN);
@@ -83,13 +83,13 @@ impl Input {
             self.clear();
             self.buffer = next;
         }
-        self.whole = self.whole.max(self.buffer.capacity());
+        self.allocated = self.allocated.max(self.buffer.capacity());
     }
 
     /// Records that `bytes` were read into the buffer.
     pub(super) fn received(&mut self, bytes: usize) {
         if self.untouched > 0 {
-            self.promise(self.untouched.saturating_sub(bytes));
+            self.set_untouched(self.untouched.saturating_sub(bytes));
         }
         self.read_bytes = match bytes >= self.read_bytes {
             true => (self.read_bytes * 2).min(READ_BYTES_MAX),
@@ -98,9 +98,9 @@ impl Input {
     }
 
     /// Lowers the untouched capacity and its charge.
-    fn promise(&mut self, untouched: usize) {
+    fn set_untouched(&mut self, untouched: usize) {
         self.untouched = untouched;
-        let _ = self.promised.set(untouched);
+        let _ = self.reserved.set(untouched);
     }
 }
 
@@ -127,7 +127,7 @@ mod tests {
         let piece = vec![b'x'; READ_BYTES_MAX];
         while input.buffer.len() < total {
             let (len, capacity) = (input.buffer.len(), input.buffer.capacity());
-            input.make_room((len / argument + 1) * argument);
+            input.reserve((len / argument + 1) * argument);
             if input.buffer.capacity() != capacity {
                 copied += len;
             }
@@ -143,14 +143,14 @@ mod tests {
 
     #[test]
     fn a_large_value_is_hardly_copied_and_is_charged_as_it_arrives() {
-        let promised = Budget::new(VALUE);
-        let mut input = Input::new(promised.clone());
+        let reserved = Budget::new(VALUE);
+        let mut input = Input::new(reserved.clone());
         let (held, copied) = take(&mut input, VALUE, VALUE / 2);
         assert!(held <= VALUE / 2 + READ_BYTES_MAX, "{held}");
         assert!(copied < VALUE / 16, "{copied}");
-        assert!(promised.used() > 0);
+        assert!(reserved.used() > 0);
         take(&mut input, VALUE, VALUE);
-        assert_eq!((input.buffer.capacity(), input.held(), promised.used()), (VALUE, VALUE, 0));
+        assert_eq!((input.buffer.capacity(), input.held(), reserved.used()), (VALUE, VALUE, 0));
     }
 
     #[test]
@@ -175,13 +175,14 @@ mod tests {
             // Most of a request, and then the whole of it and the first byte of the next one.
             while input.buffer.len() < UNAUTHENTICATED_REQUEST_MAX {
                 input.shrink();
-                input.make_little_room();
+                input.reserve_small();
                 let free = input.buffer.capacity() - input.buffer.len();
                 assert!(free > 0);
                 input.buffer.extend_from_slice(&vec![b'x'; free.min(5000)]);
                 input.received(free.min(5000));
                 assert!(
-                    input.whole.max(input.held()) <= UNAUTHENTICATED_REQUEST_MAX + READ_BYTES_MIN
+                    input.allocated.max(input.held())
+                        <= UNAUTHENTICATED_REQUEST_MAX + READ_BYTES_MIN
                 );
             }
             drop(input.buffer.split_to(input.buffer.len() - 1));
@@ -191,20 +192,20 @@ mod tests {
 
     #[test]
     fn an_idle_connection_holds_no_large_buffer() {
-        let promised = Budget::new(VALUE);
-        let mut input = Input::new(promised.clone());
+        let reserved = Budget::new(VALUE);
+        let mut input = Input::new(reserved.clone());
         take(&mut input, VALUE, VALUE / 2);
         input.shrink();
         assert!(input.held() > 0, "a buffer with data is kept");
         input.buffer.clear();
         input.shrink();
-        assert_eq!((input.held(), promised.used()), (0, 0));
+        assert_eq!((input.held(), reserved.used()), (0, 0));
         // The start of the next request shares the large allocation.
         take(&mut input, VALUE, VALUE);
         drop(input.buffer.split_to(VALUE - 3));
-        assert!(input.whole >= VALUE);
+        assert!(input.allocated >= VALUE);
         input.shrink();
-        assert_eq!((&input.buffer[..], input.whole, promised.used()), (&b"xxx"[..], 0, 0));
+        assert_eq!((&input.buffer[..], input.allocated, reserved.used()), (&b"xxx"[..], 0, 0));
         assert!(input.buffer.capacity() < 1024);
     }
 }

@@ -1,11 +1,11 @@
 //! Listens on the plain and cluster ports and spawns one task per client.
 
 use super::acl_log::AclLog;
-use super::backend::{Backend, Door};
+use super::backend::{Backend, ClientPort};
 use super::clients::Clients;
 use super::config::{ServerConfig, ServerConfigError};
 use super::connection::serve;
-use super::input::PROMISED_TIMES;
+use super::input::RESERVED_FACTOR;
 use super::memory::{Budget, Charge};
 use super::pause::Pause;
 use super::push::Monitors;
@@ -38,7 +38,7 @@ const KEEPALIVE: Duration = Duration::from_secs(300);
 pub(crate) const REFUSALS_MAX: usize = 64;
 
 /// How often a shutdown checks whether replies to writes are still pending.
-const OWED_PAUSE: Duration = Duration::from_millis(20);
+const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The state shared by all connections.
 pub(super) struct Shared {
@@ -55,9 +55,9 @@ pub(super) struct Shared {
     pub(super) monitors: Monitors,
     pub(super) budget: Arc<Budget>,
     /// The budget for buffer capacity that is reserved for large requests but not yet filled.
-    pub(super) promised: Arc<Budget>,
-    /// Serializes connections that read large requests: see `Line::let_others_go_first`.
-    pub(super) large_turn: Semaphore,
+    pub(super) reserved: Arc<Budget>,
+    /// Serializes connections that read large requests: see `ClientSocket::yield_fairly`.
+    pub(super) large_readers: Semaphore,
     pub(super) started: Instant,
     /// 40 hex digits, new for each start.
     pub(super) run_id: String,
@@ -76,7 +76,7 @@ impl Shared {
     fn with_users(backend: Arc<dyn Backend>, config: ServerConfig, users: Arc<Users>) -> Shared {
         let budget = backend.clients_memory();
         let budget = budget.unwrap_or_else(|| Budget::new(config.clients_memory_max));
-        let promised = Budget::new(config.clients_memory_max.saturating_mul(PROMISED_TIMES));
+        let reserved = Budget::new(config.clients_memory_max.saturating_mul(RESERVED_FACTOR));
         let digits = || format!("{:032x}", rand::random::<u128>());
         Shared {
             reply_deadline: backend.reply_deadline(),
@@ -91,8 +91,8 @@ impl Shared {
             acl_log: AclLog::default(),
             monitors: Monitors::default(),
             budget,
-            promised,
-            large_turn: Semaphore::new(1),
+            reserved,
+            large_readers: Semaphore::new(1),
             started: Instant::now(),
             run_id: [digits(), digits()].concat()[..40].to_owned(),
             refusals: Default::default(),
@@ -165,16 +165,16 @@ impl Server {
     }
 
     /// Listens on `address` (`host:port`; port 0 picks a free one) and returns the bound address.
-    pub async fn listen(&self, door: Door, address: &str) -> io::Result<SocketAddr> {
+    pub async fn listen(&self, client_port: ClientPort, address: &str) -> io::Result<SocketAddr> {
         let listener = TcpListener::bind(address).await?;
         let local = listener.local_addr()?;
-        self.shared.ports.lock()[door as usize] = local.port();
+        self.shared.ports.lock()[client_port as usize] = local.port();
         let workers = self.workers.clone().unwrap_or_else(Workers::current);
         let _inside = workers.runtime().enter();
         let listener = TcpListener::from_std(listener.into_std()?)?;
         let accept = accept(
             listener,
-            door,
+            client_port,
             self.tls.clone(),
             self.shared.clone(),
             self.stop.child_token(),
@@ -193,7 +193,7 @@ impl Server {
     /// Opens a second cluster port, under which cluster clients know this node as a replica.
     pub(crate) async fn listen_as_replica(&self, address: &str) -> io::Result<SocketAddr> {
         let ports = *self.shared.ports.lock();
-        let local = self.listen(Door::Cluster, address).await;
+        let local = self.listen(ClientPort::Cluster, address).await;
         *self.shared.ports.lock() = ports;
         local
     }
@@ -204,23 +204,23 @@ impl Server {
     }
 
     /// Closes the ports, and closes each connection after its current batch. Waits for `grace`, and
-    /// up to `owed` in total while replies to writes are pending, since a popped element would be
+    /// up to `write_grace` in total while replies to writes are pending, since a popped element would be
     /// lost with its reply. Remaining connections finish in the background.
-    pub async fn shutdown(&self, grace: Duration, owed: Duration) {
+    pub async fn shutdown(&self, grace: Duration, write_grace: Duration) {
         let began = Instant::now();
         self.stop.cancel();
         self.tasks.close();
         let mut ended = std::pin::pin!(self.tasks.wait());
         let mut pause = grace;
         while tokio::time::timeout(pause, &mut ended).await.is_err() {
-            if began.elapsed() >= owed || !self.shared.clients.any_owed() {
+            if began.elapsed() >= write_grace || !self.shared.clients.any_reply_pending() {
                 tracing::warn!(
                     clients = self.clients(),
                     "some clients are still active at shutdown"
                 );
                 return;
             }
-            pause = OWED_PAUSE;
+            pause = SHUTDOWN_POLL_INTERVAL;
         }
     }
 }
@@ -233,7 +233,7 @@ impl Drop for Server {
 
 async fn accept(
     listener: TcpListener,
-    door: Door,
+    client_port: ClientPort,
     tls: Option<ClientTls>,
     shared: Arc<Shared>,
     stop: CancellationToken,
@@ -248,7 +248,7 @@ async fn accept(
         };
         match accepted {
             Ok((stream, peer)) => {
-                let Some(place) = Place::take(&shared, door) else {
+                let Some(permit) = ConnectionPermit::take(&shared, client_port) else {
                     refuse(stream, &shared, &tasks);
                     continue;
                 };
@@ -256,14 +256,14 @@ async fn accept(
                 // every read takes.
                 let stop = stop.child_token();
                 let local = prepare(&stream);
-                let arrival = Arrival { peer, local, place, stop };
+                let arrival = Arrival { peer, local, permit, stop };
                 match tls.clone() {
                     None => workers.spawn(tasks.track_future(client(stream, arrival))),
                     Some(tls) => workers.spawn(tasks.track_future(handshake(stream, tls, arrival))),
                 };
             }
             Err(error) => {
-                tracing::warn!(door = door.as_str(), %error, "cannot accept a client");
+                tracing::warn!(door = client_port.as_str(), %error, "cannot accept a client");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -271,27 +271,27 @@ async fn accept(
 }
 
 /// One of the `clients_max` connection slots. Released on drop, including on a panic.
-pub(super) struct Place {
+pub(super) struct ConnectionPermit {
     shared: Arc<Shared>,
-    door: Door,
+    client_port: ClientPort,
 }
 
-impl Place {
-    pub(super) fn take(shared: &Arc<Shared>, door: Door) -> Option<Place> {
+impl ConnectionPermit {
+    pub(super) fn take(shared: &Arc<Shared>, client_port: ClientPort) -> Option<ConnectionPermit> {
         let clients = &shared.stats.clients;
         if clients.fetch_add(1, Ordering::Relaxed) >= shared.settings.clients_max() {
             clients.fetch_sub(1, Ordering::Relaxed);
             return None;
         }
-        shared.stats.connected(door);
-        Some(Place { shared: shared.clone(), door })
+        shared.stats.connected(client_port);
+        Some(ConnectionPermit { shared: shared.clone(), client_port })
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.shared.stats.clients.fetch_sub(1, Ordering::Relaxed);
-        self.shared.stats.disconnected(self.door);
+        self.shared.stats.disconnected(self.client_port);
     }
 }
 
@@ -318,7 +318,7 @@ fn refuse(mut stream: TcpStream, shared: &Arc<Shared>, tasks: &TaskTracker) {
 struct Arrival {
     peer: SocketAddr,
     local: String,
-    place: Place,
+    permit: ConnectionPermit,
     stop: CancellationToken,
 }
 
@@ -348,12 +348,12 @@ async fn handshake(stream: TcpStream, tls: ClientTls, arrival: Arrival) {
 }
 
 async fn client<S: AsyncRead + AsyncWrite + Unpin>(stream: S, arrival: Arrival) {
-    let Arrival { peer, local, place, stop } = arrival;
-    let shared = place.shared.clone();
-    let entered = shared.clients.enter(place.door, peer.to_string(), local);
+    let Arrival { peer, local, permit, stop } = arrival;
+    let shared = permit.shared.clone();
+    let entered = shared.clients.enter(permit.client_port, peer.to_string(), local);
     let session = Session::new(shared.clone(), entered.record.clone());
     let charge = Charge::new(shared.budget.clone());
     serve(stream, session, charge, stop).await;
     drop(entered);
-    drop(place);
+    drop(permit);
 }

@@ -16,7 +16,7 @@
 //! * Input from a client that is not reading its replies is buffered up to a limit, because many
 //!   clients read nothing until they have sent a whole pipeline (`socket`).
 //! * Every resource that clients can grow has a named limit (`ServerConfig`). Replies are charged
-//!   to the clients' memory as they are built (`run_limits`).
+//!   to the clients' memory as they are built (`batch_limits`).
 //!
 //! Data command semantics, group locations and redirections belong to the `Backend`.
 
@@ -24,6 +24,7 @@ mod acl_log;
 pub(crate) mod activity;
 mod backend;
 mod batch;
+mod batch_limits;
 mod blocked;
 mod clients;
 mod config;
@@ -40,7 +41,6 @@ mod memory;
 mod pause;
 mod push;
 mod queued_select;
-mod run_limits;
 mod scripting;
 mod session;
 mod settings;
@@ -54,9 +54,10 @@ mod tls;
 mod transaction;
 mod written;
 
-pub use backend::{Backend, Door, SessionView};
+pub use backend::{Backend, ClientPort, SessionView};
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};
-pub use blocked::{Ended, Patience};
+pub use batch_limits::{BatchLimits, Executed};
+pub use blocked::{BlockedClient, Ended};
 pub use config::{CLIENTS_MEMORY_MAX, REQUEST_BYTES_MAX, ServerConfig, ServerConfigError};
 pub use deadline::Deadline;
 pub use flotilla_group::messages::transaction::TRANSACTION_COMMANDS_MAX;
@@ -65,7 +66,9 @@ pub use listener::Server;
 pub use local::cluster::{leader_address, node_id};
 pub use memory::{Budget, ReplyMemory};
 pub use push::{Demand, Hub, Progress, Space, space_of};
-pub use run_limits::{Executed, RunLimits};
+
+// The names that releases 0.1.0 and 0.2.0 export.
+pub use {backend::ClientPort as Door, blocked::BlockedClient as Patience};
 
 /// Counts an unknown outcome, and returns the error line that reports it.
 pub(crate) fn unknown_outcome(line: &'static str) -> flotilla_protocol::resp::Reply {

@@ -2,8 +2,8 @@
 //!
 //! Pure state, with no I/O. RESET reinitializes the session.
 
-use super::backend::{Door, SessionView};
-use super::batch::Pace;
+use super::backend::{ClientPort, SessionView};
+use super::batch::SubBatchSize;
 use super::clients::ClientRecord;
 use super::listener::Shared;
 use super::login::Login;
@@ -36,7 +36,7 @@ pub(super) enum Silence {
 pub(super) struct Session {
     pub(super) shared: Arc<Shared>,
     pub(super) record: Arc<ClientRecord>,
-    pub(super) door: Door,
+    pub(super) client_port: ClientPort,
     pub(super) protocol: Protocol,
     pub(super) authenticated: bool,
     pub(super) login: Login,
@@ -50,7 +50,7 @@ pub(super) struct Session {
     /// Whether to close the connection once the pending replies are written.
     pub(super) closing: bool,
     /// How many of its commands are executed at a time.
-    pub(super) pace: Pace,
+    pub(super) sub_batch_size: SubBatchSize,
     /// Its subscriptions, tracking and MONITOR, while it has any.
     pub(super) pushes: Option<Box<Pushes>>,
 }
@@ -65,11 +65,11 @@ fn routed_by_prefix(name: &str) -> Reply {
 
 impl Session {
     pub(super) fn new(shared: Arc<Shared>, record: Arc<ClientRecord>) -> Session {
-        let (door, login) = (record.door, Login::new(&shared.users));
+        let (client_port, login) = (record.client_port, Login::new(&shared.users));
         let mut session = Session {
             shared,
             record,
-            door,
+            client_port,
             protocol: Protocol::Resp2,
             authenticated: false,
             login,
@@ -80,7 +80,7 @@ impl Session {
             silence: Silence::Off,
             transaction: Pending::default(),
             closing: false,
-            pace: Pace::default(),
+            sub_batch_size: SubBatchSize::default(),
             pushes: None,
         };
         session.log_out();
@@ -107,7 +107,7 @@ impl Session {
     pub(super) fn view(&self) -> Result<SessionView, Reply> {
         match self.shared.backend.routed_namespace(&self.namespace) {
             None => Err(self.no_namespace(&self.namespace)),
-            Some((_, Routing::Prefix(_))) if self.door == Door::Cluster => {
+            Some((_, Routing::Prefix(_))) if self.client_port == ClientPort::Cluster => {
                 Err(routed_by_prefix(&self.namespace))
             }
             Some((namespace, _)) => Ok(self.view_of(namespace)),
@@ -117,8 +117,8 @@ impl Session {
     /// Refuses a namespace that is routed by prefix on the cluster port, whose clients compute the
     /// slots of keys themselves.
     pub(super) fn check_routing(&self, name: &str) -> Result<(), Reply> {
-        match (self.door, self.shared.backend.routed_namespace(name)) {
-            (Door::Cluster, Some((_, Routing::Prefix(_)))) => Err(routed_by_prefix(name)),
+        match (self.client_port, self.shared.backend.routed_namespace(name)) {
+            (ClientPort::Cluster, Some((_, Routing::Prefix(_)))) => Err(routed_by_prefix(name)),
             _ => Ok(()),
         }
     }
@@ -127,7 +127,7 @@ impl Session {
         SessionView {
             client: self.record.id,
             namespace,
-            door: self.door,
+            door: self.client_port,
             // A stale read could follow the invalidation of its key.
             readonly: self.readonly && self.pushes.is_none(),
             protocol: self.protocol,

@@ -17,14 +17,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
 /// A connection yields after a read of this size, so it yields many times during a large value.
-const TURN_BYTES: usize = 64 * 1024;
+const YIELD_BYTES: usize = 64 * 1024;
 /// From this request size on, a connection takes turns with others that read large requests.
 const LARGE_BYTES: usize = 1 << 20;
 /// Replies are written when this much has been encoded: one write for most batches, and large
 /// replies are not held twice.
 const WRITE_BYTES: usize = 256 * 1024;
 /// How soon a connection that stopped reading for lack of memory checks the budget again.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Unread reply bytes up to which a client's commands keep executing, if the commands are larger
 /// than their replies. Many clients send a whole pipeline before they read any reply.
 pub(super) const UNREAD_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -38,7 +38,7 @@ const LARGE_LINGER_BYTES_MAX: u64 = 1 << 30;
 const LARGE_LINGER_MAX: Duration = Duration::from_secs(30);
 /// Input that is buffered while a command is blocked. Beyond it the socket is not read until the
 /// wait ends, so a disconnect goes unnoticed too.
-pub(super) const KEPT_BYTES_MAX: usize = BATCH_BYTES_MAX;
+pub(super) const BLOCKED_INPUT_BYTES_MAX: usize = BATCH_BYTES_MAX;
 
 /// Why a connection ends.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(super) enum End {
 }
 
 /// Progress made on the socket.
-enum Moved {
+enum IoProgress {
     /// This many bytes were written.
     Out(usize),
     /// This many bytes were read; 0 means EOF.
@@ -69,67 +69,67 @@ impl From<io::Error> for End {
 }
 
 /// A client socket and its buffers. `S` must send written bytes without a flush, as sockets do.
-pub(super) struct Line<S> {
+pub(super) struct ClientSocket<S> {
     stream: S,
     shared: Arc<Shared>,
     record: Arc<ClientRecord>,
     charge: Charge,
-    /// Covers replies until [`Line::keep`] does.
+    /// Covers replies until [`ClientSocket::keep`] does.
     pub(super) replies: Arc<ReplyMemory>,
     pub(super) input: Input,
     /// The client has half-closed the connection, and may still read.
-    ended: bool,
+    half_closed: bool,
     /// Encoded replies that have not been sent.
     output: BytesMut,
     /// The length of `output` last published for CLIENT LIST.
-    shown: usize,
+    published_bytes: usize,
     /// `output` was partly written, so its allocation is larger than its capacity.
-    parted: bool,
+    partly_written: bool,
     /// The connection's memory use excluding its input buffer, as last charged.
-    beside: usize,
+    other_bytes: usize,
     /// The size of the requests being executed.
     pub(super) batch_bytes: usize,
     /// A request was refused for its size, and may still be arriving.
     pub(super) refused_large: bool,
     /// Since when the client has been unauthenticated. Such clients get little memory and time, so
     /// that they cannot use up the memory and connection slots of authenticated ones.
-    stranger_since: Option<Instant>,
+    unauthenticated_since: Option<Instant>,
     /// The client waits for pushes, so it is not closed for sending nothing.
     pub(super) is_listening: bool,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     pub(super) fn new(
         stream: S,
         shared: Arc<Shared>,
         record: Arc<ClientRecord>,
         charge: Charge,
-    ) -> Line<S> {
-        let (input, output) = (Input::new(shared.promised.clone()), BytesMut::new());
-        Line {
+    ) -> ClientSocket<S> {
+        let (input, output) = (Input::new(shared.reserved.clone()), BytesMut::new());
+        ClientSocket {
             replies: ReplyMemory::new(shared.budget.clone()),
             stream,
             shared,
             record,
             charge,
             input,
-            ended: false,
+            half_closed: false,
             output,
-            shown: 0,
-            parted: false,
-            beside: 0,
+            published_bytes: 0,
+            partly_written: false,
+            other_bytes: 0,
             batch_bytes: 0,
             refused_large: false,
-            stranger_since: None,
+            unauthenticated_since: None,
             is_listening: false,
         }
     }
 
     /// Starts or stops the authentication timeout.
-    pub(super) fn set_known(&mut self, known: bool) {
-        self.stranger_since = match known {
+    pub(super) fn set_authenticated(&mut self, authenticated: bool) {
+        self.unauthenticated_since = match authenticated {
             true => None,
-            false => self.stranger_since.or_else(|| Some(Instant::now())),
+            false => self.unauthenticated_since.or_else(|| Some(Instant::now())),
         };
     }
 
@@ -143,20 +143,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     ) -> Result<(), End> {
         self.input.shrink();
         // The charge only shrinks here, because the previous batch is gone.
-        let _ = self.holds(queued);
+        let _ = self.try_charge(queued);
         if !self.output.is_empty() {
             return self.read_ahead(stop).await;
         }
         // After RESET, an unauthenticated client may already have a large buffer.
-        if self.stranger_since.is_some() && self.input.buffer.len() < FREE_BYTES {
-            self.input.make_little_room();
+        if self.unauthenticated_since.is_some() && self.input.buffer.len() < FREE_BYTES {
+            self.input.reserve_small();
         } else {
-            self.input.make_room(needed);
+            self.input.reserve(needed);
         }
         let idle_max = if self.is_listening { Duration::ZERO } else { self.shared.config.idle_max };
-        let (silence, reason) = self.patience(idle_max, "idle")?;
-        let mut room = (&mut self.input.buffer).limit(READ_BYTES_MAX);
-        let read = self.stream.read_buf(&mut room);
+        let (silence, reason) = self.io_timeout(idle_max, "idle")?;
+        let mut space = (&mut self.input.buffer).limit(READ_BYTES_MAX);
+        let read = self.stream.read_buf(&mut space);
         let read = tokio::select! {
             biased;
             () = stop.cancelled() => return Err(End::Because("shutdown")),
@@ -167,30 +167,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
             return Err(End::Gone);
         }
         self.received(read);
-        if !self.holds(queued) {
+        if !self.try_charge(queued) {
             return Err(End::Full);
         }
-        if read >= TURN_BYTES {
-            self.let_others_go_first().await;
+        if read >= YIELD_BYTES {
+            self.yield_fairly().await;
         }
         Ok(())
     }
 
-    /// The I/O timeout and its close reason: `most` and `reason`, unless the authentication timeout
+    /// The I/O timeout and its close reason: `max` and `reason`, unless the authentication timeout
     /// expires sooner.
-    fn patience(
+    fn io_timeout(
         &self,
-        most: Duration,
+        max: Duration,
         reason: &'static str,
     ) -> Result<(Duration, &'static str), End> {
         let stranger_max = self.shared.config.stranger_max;
-        let Some(since) = self.stranger_since.filter(|_| !stranger_max.is_zero()) else {
-            return Ok((most, reason));
+        let Some(since) = self.unauthenticated_since.filter(|_| !stranger_max.is_zero()) else {
+            return Ok((max, reason));
         };
         match stranger_max.saturating_sub(since.elapsed()) {
             Duration::ZERO => Err(End::Because("stranger")),
-            left if most.is_zero() || left < most => Ok((left, "stranger")),
-            _ => Ok((most, reason)),
+            left if max.is_zero() || left < max => Ok((left, "stranger")),
+            _ => Ok((max, reason)),
         }
     }
 
@@ -199,10 +199,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         tokio::select! {
             biased;
             () = stop.cancelled() => return Err(End::Because("shutdown")),
-            moved = self.exchange() => moved?,
+            progress = self.exchange() => progress?,
         }
         self.shrink();
-        if self.ended {
+        if self.half_closed {
             self.write_out(0).await?;
             return Err(End::Gone);
         }
@@ -211,10 +211,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
 
     /// Yields. Only one reader of a large request is in the run queue at a time, so a hundred of
     /// them delay other clients no more than one does.
-    async fn let_others_go_first(&self) {
+    async fn yield_fairly(&self) {
         let large = self.input.buffer.len() >= LARGE_BYTES;
         // The semaphore is never closed.
-        let _turn = if large { self.shared.large_turn.acquire().await.ok() } else { None };
+        let _turn = if large { self.shared.large_readers.acquire().await.ok() } else { None };
         tokio::task::yield_now().await;
     }
 
@@ -229,9 +229,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         if !self.input.buffer.is_empty() {
             return;
         }
-        self.input.make_little_room();
-        let mut room = (&mut self.input.buffer).limit(READ_BYTES_MIN);
-        let read = self.stream.read_buf(&mut room).await;
+        self.input.reserve_small();
+        let mut space = (&mut self.input.buffer).limit(READ_BYTES_MIN);
+        let read = self.stream.read_buf(&mut space).await;
         if let Ok(bytes @ 1..) = read {
             self.received(bytes);
         }
@@ -241,13 +241,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     /// `queued` is the connection's other memory use. Cancel-safe.
     pub(super) async fn watch(&mut self, queued: usize, stop: &CancellationToken) -> End {
         loop {
-            let room = KEPT_BYTES_MAX.saturating_sub(self.input.buffer.len());
-            if room == 0 {
+            let space = BLOCKED_INPUT_BYTES_MAX.saturating_sub(self.input.buffer.len());
+            if space == 0 {
                 stop.cancelled().await;
                 return End::Because("shutdown");
             }
-            self.input.make_room(0);
-            let mut input = (&mut self.input.buffer).limit(room);
+            self.input.reserve(0);
+            let mut input = (&mut self.input.buffer).limit(space);
             let read = tokio::select! {
                 biased;
                 () = stop.cancelled() => return End::Because("shutdown"),
@@ -257,7 +257,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
                 Ok(0) | Err(_) => return End::Gone,
                 Ok(read) => self.received(read),
             }
-            if !self.holds(self.batch_bytes + queued) {
+            if !self.try_charge(self.batch_bytes + queued) {
                 self.input.clear(); // free memory for an element that may have been popped
                 return End::Full;
             }
@@ -267,16 +267,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     /// Charges the input, the unsent replies and `more` bytes. False if the budget does not allow
     /// it.
     #[must_use]
-    pub(super) fn holds(&mut self, more: usize) -> bool {
-        self.beside = self.output.len() + more;
-        self.charge.set(self.input.held() + self.beside)
+    pub(super) fn try_charge(&mut self, more: usize) -> bool {
+        self.other_bytes = self.output.len() + more;
+        self.charge.set(self.input.held() + self.other_bytes)
     }
 
-    /// As [`Line::holds`] for replies that were admitted already, whose charge it takes over.
+    /// As [`ClientSocket::try_charge`] for replies that were admitted already, whose charge it takes over.
     /// `false`: the budget is exceeded, so no more should be gathered.
     pub(super) fn keep(&mut self, more: usize) -> bool {
-        self.beside = self.output.len() + more;
-        self.charge.force(self.input.held() + self.beside);
+        self.other_bytes = self.output.len() + more;
+        self.charge.force(self.input.held() + self.other_bytes);
         self.replies.release();
         self.charge.is_within_budget()
     }
@@ -300,8 +300,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
 
     /// Frees a large output buffer once it is empty.
     fn shrink(&mut self) {
-        if self.output.is_empty() && (self.parted || self.output.capacity() > FREE_BYTES) {
-            (self.output, self.parted) = (BytesMut::new(), false);
+        if self.output.is_empty() && (self.partly_written || self.output.capacity() > FREE_BYTES) {
+            (self.output, self.partly_written) = (BytesMut::new(), false);
         }
     }
 
@@ -326,9 +326,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
             self.output.clear();
         } else {
             self.output.advance(bytes);
-            self.parted = true;
+            self.partly_written = true;
         }
-        self.show_unread();
+        self.publish_unread();
         Ok(())
     }
 
@@ -338,10 +338,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     }
 
     /// Publishes the number of unsent bytes for CLIENT LIST. It is usually zero, and unchanged.
-    fn show_unread(&mut self) {
+    fn publish_unread(&mut self) {
         let bytes = self.output.len();
-        if self.shown != bytes {
-            self.shown = bytes;
+        if self.published_bytes != bytes {
+            self.published_bytes = bytes;
             self.record.update(|state| state.output_bytes = bytes);
         }
     }
@@ -349,51 +349,52 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     /// Waits until the client reads some replies or sends more input. The input is buffered,
     /// because the client may read nothing until it has sent everything.
     async fn exchange(&mut self) -> Result<(), End> {
-        self.show_unread();
+        self.publish_unread();
         // The timeout covers only time without progress, so a slow client is not taken for dead.
-        let (stall, reason) = self.patience(self.shared.config.output_stall_max, "output_stall")?;
-        let (budget, holds_memory) = (self.shared.budget.clone(), self.beside > FREE_BYTES);
+        let (stall, reason) =
+            self.io_timeout(self.shared.config.output_stall_max, "output_stall")?;
+        let (budget, holds_memory) = (self.shared.budget.clone(), self.other_bytes > FREE_BYTES);
         let record = self.record.clone();
-        let moved = tokio::select! {
+        let progress = tokio::select! {
             biased;
-            moved = within(stall, self.next_move()) => moved.ok_or(reason),
+            progress = within(stall, self.next_progress()) => progress.ok_or(reason),
             () = budget.eviction(), if holds_memory => Err("memory"),
             () = record.closed.cancelled() => Err("killed"),
             closed = record.mailbox.overflowed() => Err(closed.reason()),
         };
-        let moved = moved.map_err(|reason| {
+        let progress = progress.map_err(|reason| {
             self.output = BytesMut::new(); // `linger` must not wait for this client again
             End::Because(reason)
         })?;
-        match moved? {
-            Moved::Out(bytes) => self.written(bytes)?,
-            Moved::In(0) => self.ended = true,
-            Moved::In(bytes) => {
+        match progress? {
+            IoProgress::Out(bytes) => self.written(bytes)?,
+            IoProgress::In(0) => self.half_closed = true,
+            IoProgress::In(bytes) => {
                 self.received(bytes);
-                if bytes >= TURN_BYTES {
-                    self.let_others_go_first().await;
+                if bytes >= YIELD_BYTES {
+                    self.yield_fairly().await;
                 }
             }
         }
         Ok(())
     }
 
-    async fn next_move(&mut self) -> io::Result<Moved> {
+    async fn next_progress(&mut self) -> io::Result<IoProgress> {
         loop {
-            let room = self.room_ahead();
-            let Line { stream, input, output, .. } = &mut *self;
-            let moved = poll_fn(|cx| {
+            let space = self.read_ahead_bytes();
+            let ClientSocket { stream, input, output, .. } = &mut *self;
+            let progress = poll_fn(|cx| {
                 if let Poll::Ready(written) = Pin::new(&mut *stream).poll_write(cx, output) {
-                    return Poll::Ready(written.map(Moved::Out));
+                    return Poll::Ready(written.map(IoProgress::Out));
                 }
-                let Some(room) = room.filter(|room| *room > 0) else { return Poll::Pending };
-                let mut room = (&mut input.buffer).limit(room);
-                pin!(stream.read_buf(&mut room)).poll(cx).map_ok(Moved::In)
+                let Some(space) = space.filter(|space| *space > 0) else { return Poll::Pending };
+                let mut space = (&mut input.buffer).limit(space);
+                pin!(stream.read_buf(&mut space)).poll(cx).map_ok(IoProgress::In)
             });
             // The budget sends no notification when memory is released, so poll it.
-            let again = if room.is_none() { ASK_AGAIN } else { Duration::ZERO };
-            if let Some(moved) = within(again, moved).await {
-                return moved;
+            let again = if space.is_none() { BUDGET_POLL_INTERVAL } else { Duration::ZERO };
+            if let Some(progress) = within(again, progress).await {
+                return progress;
             }
         }
     }
@@ -401,41 +402,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
     /// The size of the next read from a client with unsent replies. Read-ahead is limited to the
     /// size of one request and by the budget; beyond that the client gets TCP backpressure. `None`
     /// if the budget is exhausted.
-    fn room_ahead(&mut self) -> Option<usize> {
-        let most = self.shared.config.limits.request_bytes;
-        let most = most.saturating_sub(self.input.buffer.len());
-        if self.ended || self.stranger_since.is_some() || most == 0 {
+    fn read_ahead_bytes(&mut self) -> Option<usize> {
+        let max = self.shared.config.limits.request_bytes;
+        let max = max.saturating_sub(self.input.buffer.len());
+        if self.half_closed || self.unauthenticated_since.is_some() || max == 0 {
             return Some(0);
         }
-        self.input.make_room(0);
-        let next = most.min(READ_BYTES_MAX);
-        self.charge.set_ahead(self.input.held() + next + self.beside).then_some(next)
+        self.input.reserve(0);
+        let next = max.min(READ_BYTES_MAX);
+        self.charge.set_ahead(self.input.held() + next + self.other_bytes).then_some(next)
     }
 
     /// Queues a final reply, which is written after all others when the connection closes.
-    pub(super) fn say(&mut self, reply: &Reply, protocol: Protocol) {
+    pub(super) fn queue_final_reply(&mut self, reply: &Reply, protocol: Protocol) {
         reply.encode(protocol, &mut self.output);
     }
 
     /// Sends the remaining replies, half-closes the socket, and briefly discards further input.
     pub(super) async fn linger(&mut self) {
-        let most = self.shared.config.output_stall_max;
-        let told = within(most, async {
+        let max = self.shared.config.output_stall_max;
+        let flushed = within(max, async {
             while !self.output.is_empty() {
                 self.input.clear(); // let the client finish sending, so that it starts reading
                 self.exchange().await?;
             }
             Ok::<(), End>(())
         });
-        let told = matches!(told.await, Some(Ok(())));
+        let flushed = matches!(flushed.await, Some(Ok(())));
         self.input.clear();
         self.output = BytesMut::new();
         let _ = self.charge.set(0); // always granted
-        if told && self.refused_large && self.stream.shutdown().await.is_ok() {
+        if flushed && self.refused_large && self.stream.shutdown().await.is_ok() {
             let (mut rest, mut sink) =
                 ((&mut self.stream).take(LARGE_LINGER_BYTES_MAX), tokio::io::sink());
             let _ = within(LARGE_LINGER_MAX, tokio::io::copy(&mut rest, &mut sink)).await;
-        } else if told {
+        } else if flushed {
             linger(&mut self.stream).await;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Metric handles are created once, when the server starts, so install the recorder first.
 
-use super::backend::Door;
+use super::backend::ClientPort;
 use super::clients::ClientRecord;
 use super::histogram::{self, Distribution};
 use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
@@ -90,7 +90,7 @@ pub(super) const CLOSE_REASONS: [&str; 9] = [
 
 impl Stats {
     pub(super) fn new() -> Stats {
-        let gauge = |door: Door| metrics::gauge!("flotilla_clients", "door" => door.as_str());
+        let gauge = |client_port: ClientPort| metrics::gauge!("flotilla_clients", "door" => client_port.as_str());
         let closed = |reason| {
             (reason, metrics::counter!("flotilla_clients_closed_total", "reason" => reason))
         };
@@ -107,7 +107,7 @@ impl Stats {
             evicted: AtomicU64::new(0),
             tracks_latency: AtomicBool::new(true),
             rate: Mutex::new(Rate { since: Instant::now(), totals: [0; 3], per_second: [0.0; 3] }),
-            clients_gauge: [gauge(Door::Plain), gauge(Door::Cluster)],
+            clients_gauge: [gauge(ClientPort::Plain), gauge(ClientPort::Cluster)],
             waiting_gauge: metrics::gauge!("flotilla_clients_waiting"),
             accepted_counter: metrics::counter!("flotilla_clients_accepted_total"),
             rejected_counter: metrics::counter!("flotilla_clients_rejected_total"),
@@ -117,14 +117,14 @@ impl Stats {
         }
     }
 
-    pub(super) fn connected(&self, door: Door) {
+    pub(super) fn connected(&self, client_port: ClientPort) {
         self.accepted.fetch_add(1, Ordering::Relaxed);
         self.accepted_counter.increment(1);
-        self.clients_gauge[door as usize].increment(1.0);
+        self.clients_gauge[client_port as usize].increment(1.0);
     }
 
-    pub(super) fn disconnected(&self, door: Door) {
-        self.clients_gauge[door as usize].decrement(1.0);
+    pub(super) fn disconnected(&self, client_port: ClientPort) {
+        self.clients_gauge[client_port as usize].decrement(1.0);
     }
 
     /// Counts a client as blocked, or as no longer blocked.
@@ -301,4 +301,4 @@ impl PerCommand {
     }
 }
 
-const _: () = assert!(Door::Plain as usize == 0 && Door::Cluster as usize == 1);
+const _: () = assert!(ClientPort::Plain as usize == 0 && ClientPort::Cluster as usize == 1);

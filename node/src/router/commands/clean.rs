@@ -6,7 +6,7 @@
 use crate::router::Router;
 use crate::router::commands::flush::GROUPS_AT_ONCE;
 use crate::router::split::group_of;
-use crate::server::{Deadline, RunLimits, SessionView, unknown_outcome};
+use crate::server::{BatchLimits, Deadline, SessionView, unknown_outcome};
 use flotilla_eval::admission::require_level_2;
 use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
 use flotilla_protocol::command::Command;
@@ -95,7 +95,7 @@ impl Router {
         let group = group_of(map, session.namespace, cursor.slot)?;
         let commands = [clean.step_at(cursor)];
         self.admit(session.namespace, &commands[0])?;
-        let limits = RunLimits::new(&commands, session.reply_bytes_max, None, deadline);
+        let limits = BatchLimits::new(&commands, session.reply_bytes_max, None, deadline);
         let reply = self.execute_in_group(session, map, group, &commands, &limits).await.pop();
         reply.ok_or_else(|| Reply::error("ERR the group returned no reply"))
     }

@@ -31,11 +31,11 @@ use std::time::{Duration, Instant};
 /// How long INFO waits for counts. It does not wait again for a group that took longer.
 const WAIT_MAX: Duration = Duration::from_millis(800);
 /// The cooldown after a count of several steps, as a multiple of that count's duration.
-const REST_FACTOR: u32 = 50;
+const COOLDOWN_FACTOR: u32 = 50;
 /// Another node has this long to answer, which includes its own wait.
 const REMOTE_DEADLINE: Duration = WAIT_MAX.saturating_mul(2);
 /// The cooldown after querying another node.
-const REMOTE_REST: Duration = Duration::from_secs(1);
+const REMOTE_COOLDOWN: Duration = Duration::from_secs(1);
 /// Groups in one request to another node.
 const REMOTE_GROUPS_MAX: usize = 256;
 
@@ -60,7 +60,7 @@ struct Count {
     tally: KeyTally,
     /// The applied index at which the latest complete count of a local replica began.
     index: Option<u64>,
-    rests_until: Option<Instant>,
+    cooldown_until: Option<Instant>,
     in_progress: bool,
     is_slow: bool,
 }
@@ -68,13 +68,13 @@ struct Count {
 impl Count {
     /// Marks the count as in progress. Returns false if it already is, or is cooling down.
     fn begin(&mut self) -> bool {
-        let rests = self.rests_until.is_some_and(|until| Instant::now() < until);
-        !rests && !std::mem::replace(&mut self.in_progress, true)
+        let is_cooling_down = self.cooldown_until.is_some_and(|until| Instant::now() < until);
+        !is_cooling_down && !std::mem::replace(&mut self.in_progress, true)
     }
 
-    fn end(&mut self, took: Duration, rest: Duration) {
+    fn end(&mut self, took: Duration, cooldown: Duration) {
         (self.in_progress, self.is_slow) = (false, took >= WAIT_MAX);
-        self.rests_until = Some(Instant::now() + rest);
+        self.cooldown_until = Some(Instant::now() + cooldown);
     }
 }
 
@@ -136,7 +136,7 @@ impl KeyCounts {
             }
         }
         let is_small = walk.from.is_empty();
-        count.end(walk.took, if is_small { Duration::ZERO } else { walk.took * REST_FACTOR });
+        count.end(walk.took, if is_small { Duration::ZERO } else { walk.took * COOLDOWN_FACTOR });
         self.finished.notify_all();
     }
 
@@ -161,7 +161,7 @@ impl KeyCounts {
                 let count = state.groups.entry(group).or_default();
                 count.tally = outcomes.get(at).and_then(tally_of).unwrap_or(count.tally);
                 count.index = None;
-                count.end(began.elapsed(), REMOTE_REST);
+                count.end(began.elapsed(), REMOTE_COOLDOWN);
             }
             counts.finished.notify_all();
         });
@@ -190,7 +190,7 @@ impl KeyCounts {
     }
 
     /// Removes the counts of groups that are no longer in the map.
-    fn forget_dropped(&self, map: &ClusterMap) {
+    fn remove_dropped(&self, map: &ClusterMap) {
         let is_listed = |id: &GroupId| map.groups.binary_search_by_key(id, |info| info.id).is_ok();
         self.state.lock().groups.retain(|id, _| is_listed(id));
     }
@@ -237,7 +237,7 @@ impl Router {
     pub(in crate::router) fn keyspace_info(&self) -> Vec<(String, String)> {
         let Some(map) = self.places.map() else { return Vec::new() };
         let counts = &self.places.key_counts;
-        counts.forget_dropped(&map);
+        counts.remove_dropped(&map);
         let databases: BTreeMap<_, _> =
             map.databases().map(|(number, info)| (info.id, number)).collect();
         let (mut numbers, mut groups) = (Vec::new(), Vec::new());

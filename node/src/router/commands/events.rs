@@ -6,7 +6,7 @@
 use crate::router::Router;
 use crate::router::split::group_of;
 use crate::router::transact::no_map;
-use crate::server::{Door, SessionView, unknown_outcome};
+use crate::server::{ClientPort, SessionView, unknown_outcome};
 use flotilla_eval::admission::require_level_2;
 use flotilla_eval::notify::SETTING_NAME;
 use flotilla_group::messages::transaction::Ask;
@@ -33,7 +33,7 @@ impl Router {
             return if flags.unwrap_or(0) == 0 { Ok(0) } else { Err(refusal) };
         }
         // The command names no key, so the cluster port forwards it too.
-        let session = SessionView { door: Door::Plain, ..session };
+        let session = SessionView { door: ClientPort::Plain, ..session };
         let Some(flags) = flags else {
             let first = (group_of(&map, session.namespace, Slot(0))?, Slot(0));
             return match self.ask(session, &map, first, Ask::Events(None)).await {

@@ -6,7 +6,7 @@
 
 use crate::router::Router;
 use crate::router::commands::keyspace::database_of;
-use crate::server::{Deadline, RunLimits, SessionView, unknown_outcome};
+use crate::server::{BatchLimits, Deadline, SessionView, unknown_outcome};
 use flotilla_eval::FlushStep;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
@@ -72,7 +72,7 @@ impl Router {
         let (mut step, mut wrote) = (FlushStep::default(), false);
         loop {
             let commands = [step.command()];
-            let limits = RunLimits::new(&commands, session.reply_bytes_max, None, deadline);
+            let limits = BatchLimits::new(&commands, session.reply_bytes_max, None, deadline);
             let reply = self.execute_in_group(session, map, group, &commands, &limits).await.pop();
             let reply = reply.unwrap_or_else(|| Reply::error("ERR the group returned no reply"));
             wrote |= reply.may_have_written();

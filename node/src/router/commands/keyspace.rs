@@ -7,7 +7,7 @@
 
 use crate::router::Router;
 use crate::router::split::group_of;
-use crate::server::{Door, RunLimits, SessionView};
+use crate::server::{BatchLimits, ClientPort, SessionView};
 use flotilla_eval::{
     ConflictOptions, ScanOptions, newest_conflicts, slot_of_pattern, too_many_keys,
 };
@@ -28,11 +28,11 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let (client, args) = (session, &command.args[..]);
         // No single node could be named in a MOVED, so the cluster port forwards these too.
-        let session = SessionView { door: Door::Plain, ..session };
+        let session = SessionView { door: ClientPort::Plain, ..session };
         if let Err(refusal) = super::homes::check_steps(map, session, command) {
             return refusal;
         }
@@ -67,7 +67,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let options = match ScanOptions::parse(&command.args) {
             Ok(options) => options,
@@ -91,7 +91,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
         let counts = groups
@@ -111,7 +111,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let options = match ConflictOptions::parse(&command.args) {
             Ok(options) => options,
@@ -140,7 +140,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let (mut all, mut bytes) = (Vec::new(), 0);
         let slot = slot_of_pattern(map.routing(session.namespace), &command.args[1]);
@@ -172,11 +172,11 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let mut groups = groups_of(map, session);
         if !groups.is_empty() {
-            let turn = self.turn.fetch_add(1, Ordering::Relaxed) % groups.len();
+            let turn = self.random_key_start.fetch_add(1, Ordering::Relaxed) % groups.len();
             groups.rotate_left(turn);
         }
         for group in groups {

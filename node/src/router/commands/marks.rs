@@ -32,7 +32,7 @@ const WAITS_MAX: usize = 16_384;
 /// of a connection's calls to blocking commands.
 const POLLS_MAX: usize = 1_024;
 /// The pause between short polls, for a waiter that got no long-poll permit.
-const CROWDED_PAUSE: Duration = Duration::from_millis(100);
+const SHORT_POLL_PAUSE: Duration = Duration::from_millis(100);
 /// The first pause after a failed poll of a syncer.
 const SYNCER_PAUSE_MIN: Duration = Duration::from_millis(4);
 /// The longest pause after a failure.
@@ -169,12 +169,12 @@ impl Places {
     }
 
     async fn poll_arrival(&self, node: &str, request: ArrivalRequest) -> Option<Answer<Arrival>> {
-        let place = self.wait_limits.polls.try_acquire().ok();
-        let class = if place.is_some() { Class::Wait } else { Class::Forward };
-        let payload = ArrivalRequest { wait: place.is_some(), ..request }.encode();
+        let permit = self.wait_limits.polls.try_acquire().ok();
+        let class = if permit.is_some() { Class::Wait } else { Class::Forward };
+        let payload = ArrivalRequest { wait: permit.is_some(), ..request }.encode();
         let answer = self.call((Role::Node, node), class, kinds::ARRIVAL, payload).await;
-        if place.is_none() && answer == Some(Answer::Done(Arrival::Pending)) {
-            sleep(CROWDED_PAUSE).await;
+        if permit.is_none() && answer == Some(Answer::Done(Arrival::Pending)) {
+            sleep(SHORT_POLL_PAUSE).await;
         }
         answer
     }
@@ -221,7 +221,7 @@ impl Places {
                 if matches!(local.arrival(&request).await, Ok(Arrival::Arrived)) {
                     break;
                 }
-                sleep(CROWDED_PAUSE).await;
+                sleep(SHORT_POLL_PAUSE).await;
             }
             Ok(())
         };
@@ -346,12 +346,12 @@ impl Delivery {
         let learners = &map.groups.iter().find(|info| info.id == self.group)?.learners;
         let syncer = &learners.get(self.turn % learners.len().max(1))?.syncer;
         let polls = &self.places.wait_limits.polls;
-        let place = self.peers.as_ref().and_then(|_| polls.try_acquire().ok());
-        if self.peers.is_some() && place.is_none() {
-            sleep(CROWDED_PAUSE).await;
+        let permit = self.peers.as_ref().and_then(|_| polls.try_acquire().ok());
+        if self.peers.is_some() && permit.is_none() {
+            sleep(SHORT_POLL_PAUSE).await;
         }
-        let class = if place.is_some() { Class::Wait } else { Class::Forward };
-        let wait_beyond = self.peers.clone().filter(|_| place.is_some());
+        let class = if permit.is_some() { Class::Wait } else { Class::Forward };
+        let wait_beyond = self.peers.clone().filter(|_| permit.is_some());
         let request = DeliveryRequest { group: self.group, written: mark.written, wait_beyond };
         let to = (Role::Syncer, syncer.as_str());
         match self.places.call(to, class, kinds::DELIVERY, request.encode()).await? {

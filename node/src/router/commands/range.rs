@@ -4,7 +4,7 @@
 use crate::router::Router;
 use crate::router::split::group_of;
 use crate::router::transact::no_map;
-use crate::server::{Door, RunLimits, SessionView};
+use crate::server::{BatchLimits, ClientPort, SessionView};
 use bytes::Bytes;
 use flotilla_eval::admission::require_level_2;
 use flotilla_eval::{RangeOptions, RangePage};
@@ -32,7 +32,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Result<Reply, Reply> {
         require_level_2(&self.places.policy(map, session.namespace), "flotilla|range", false)?;
         let options = RangeOptions::parse(&command.args)?;
@@ -53,7 +53,7 @@ impl Router {
         after: Option<Bytes>,
         count: usize,
     ) -> Result<RangePage, Reply> {
-        let session = SessionView { door: Door::Plain, ..session };
+        let session = SessionView { door: ClientPort::Plain, ..session };
         let map = self.places.map().ok_or_else(no_map)?;
         let slot = map.routing(session.namespace).slot_of_prefix(&prefix);
         let mut options = RangeOptions::new(prefix);
@@ -71,7 +71,8 @@ impl Router {
         }
         let (router, map, command, deadline) = (&self, &*map, &command, self.deadline());
         let ask = move |group: GroupId| async move {
-            let limits = RunLimits::new(from_ref(command), session.reply_bytes_max, None, deadline);
+            let limits =
+                BatchLimits::new(from_ref(command), session.reply_bytes_max, None, deadline);
             router.page_of(session, map, group, command, &limits).await
         };
         let mut replies = stream::iter(groups).map(ask).buffer_unordered(GROUPS_AT_ONCE);
@@ -88,7 +89,7 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let mut replies =
             self.execute_in_group(session, map, group, from_ref(command), limits).await;

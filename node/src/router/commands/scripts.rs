@@ -5,7 +5,7 @@
 //! asks the others before it answers `NOSCRIPT`.
 
 use crate::router::Router;
-use crate::server::{Door, RunLimits, SessionView, unknown_outcome};
+use crate::server::{BatchLimits, ClientPort, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_eval::admission::{require_level_2, require_scripts};
@@ -77,7 +77,7 @@ impl Router {
                 Some((digest, body))
             }
         };
-        let caller = Caller { rights, is_cluster_client: session.door == Door::Cluster };
+        let caller = Caller { rights, is_cluster_client: session.door == ClientPort::Cluster };
         Ok(seal(command, script, caller))
     }
 
@@ -190,7 +190,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let groups = map.groups.iter().filter(|group| group.namespace == session.namespace);
         let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
@@ -230,7 +230,7 @@ impl Router {
         };
         let (dump, mut copied) = (command(&["DUMP".into()]), None);
         for _ in 0..COPIES_MAX {
-            let limits = RunLimits::new(&[], usize::MAX, None, self.deadline());
+            let limits = BatchLimits::new(&[], usize::MAX, None, self.deadline());
             let payload = match self.function_in(session, map, source, &dump, &limits).await {
                 Reply::Bulk(payload) if copied.as_ref() == Some(&payload) => return Ok(()),
                 Reply::Bulk(payload) => payload,
@@ -253,7 +253,7 @@ impl Router {
         map: &ClusterMap,
         group: GroupId,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let mut replies =
             self.execute_in_group(session, map, group, from_ref(command), limits).await;

@@ -6,7 +6,7 @@
 
 use crate::router::Router;
 use crate::router::transact::no_map;
-use crate::server::{Deadline, Door, RunLimits, SessionView, unknown_outcome};
+use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_eval::search::gather::{self, Incomplete, Results};
 use flotilla_eval::search::{Call, Request, Search};
@@ -55,7 +55,7 @@ impl Router {
             return Err(Reply::error("TRYAGAIN the namespace has no groups yet, or is gone"));
         }
         // No single node could be named in a MOVED, so the cluster port forwards these too.
-        let session = SessionView { door: Door::Plain, ..session };
+        let session = SessionView { door: ClientPort::Plain, ..session };
         let groups = Groups { router: &self, session, map: &map, ids, deadline: self.deadline() };
         match &request {
             Request::Create(definition) => groups.change(Call::Create(definition)).await,
@@ -87,7 +87,7 @@ impl Router {
 impl Groups<'_> {
     async fn ask(&self, group: GroupId, call: &Command) -> Reply {
         let (calls, session) = (from_ref(call), self.session);
-        let limits = RunLimits::new(calls, session.reply_bytes_max, None, self.deadline);
+        let limits = BatchLimits::new(calls, session.reply_bytes_max, None, self.deadline);
         let mut replies =
             self.router.execute_in_group(session, self.map, group, calls, &limits).await;
         replies.pop().unwrap_or_else(|| Reply::error("ERR the group returned no reply"))

@@ -4,7 +4,7 @@
 use crate::router::Router;
 use crate::router::commands::keyspace::end_of_scan;
 use crate::server::shards::Shards;
-use crate::server::{Door, RunLimits, SessionView};
+use crate::server::{BatchLimits, ClientPort, SessionView};
 use bytes::Bytes;
 use flotilla_eval::{ScanCursor, ScanOptions};
 use flotilla_protocol::command::{Command, Id};
@@ -19,10 +19,10 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         command: &Command,
-        limits: &RunLimits,
+        limits: &BatchLimits,
     ) -> Reply {
         let id = command.spec.id;
-        if session.door == Door::Plain || !matches!(id, Id::Scan | Id::Keys | Id::DbSize) {
+        if session.door == ClientPort::Plain || !matches!(id, Id::Scan | Id::Keys | Id::DbSize) {
             return self.over_keyspace(session, map, command, limits).await;
         }
         let shown = Shards::of(map, session.namespace).shown_by(&self.places.node);

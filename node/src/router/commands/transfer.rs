@@ -11,7 +11,7 @@
 use crate::router::Router;
 use crate::router::commands::keyspace::database_of;
 use crate::router::split::place;
-use crate::server::{Door, SessionView, unknown_outcome};
+use crate::server::{ClientPort, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
 use flotilla_group::messages::transaction::{Ask, Transaction, Watch, watched};
@@ -171,7 +171,7 @@ impl CopyOptions {
             }
         }
         if options.target != session.namespace {
-            if session.door == Door::Cluster {
+            if session.door == ClientPort::Cluster {
                 let line = "ERR Copying to another database is not allowed in cluster mode";
                 return Err(Reply::error(line));
             }
@@ -237,7 +237,7 @@ impl Router {
         map: &ClusterMap,
         args: &[Bytes],
     ) -> Result<Reply, Reply> {
-        if session.door == Door::Cluster {
+        if session.door == ClientPort::Cluster {
             return Err(Reply::error("ERR MOVE is not allowed in cluster mode"));
         }
         let namespace = database(map, &args[2])?;

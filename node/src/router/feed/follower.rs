@@ -206,7 +206,7 @@ impl Follower {
     ) {
         let is_new = |cursor: &FeedCursor| cursor.index.is_none();
         let is_prompt = link.is_behind(demand.round) || cursors.iter().any(is_new);
-        let will_do = |flight: &Flight| {
+        let suffices = |flight: &Flight| {
             let same = || {
                 let asked = |cursor| flight.cursors.contains(cursor);
                 flight.cursors.len() == cursors.len() && cursors.iter().all(asked)
@@ -216,7 +216,7 @@ impl Follower {
                 || is_overdue
                 || (!is_prompt && flight.keys == demand.keys && same())
         };
-        if link.flight.as_ref().is_some_and(will_do) || link.retry_at.is_some_and(|at| now < at) {
+        if link.flight.as_ref().is_some_and(suffices) || link.retry_at.is_some_and(|at| now < at) {
             return;
         }
         self.serial += 1;

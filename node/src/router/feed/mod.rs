@@ -51,9 +51,9 @@ async fn answer(
     loop {
         let mut grown = pin!(space.readers.notified());
         grown.as_mut().enable();
-        let mut room = PAGES_BYTES_MAX;
+        let mut bytes_left = PAGES_BYTES_MAX;
         let reads = groups.iter().zip(&poll.cursors).map(|(group, cursor)| match group {
-            Some(group) => group.read_feed(*cursor, poll.keys, &mut room),
+            Some(group) => group.read_feed(*cursor, poll.keys, &mut bytes_left),
             None => FeedRead::NotLeader(None),
         });
         let reads: Vec<FeedRead> = reads.collect();

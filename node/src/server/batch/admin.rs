@@ -1,9 +1,9 @@
 //! The parts of a batch that serve administration: pauses, and commands that have to wait.
 
-use super::super::backend::{Door, SessionView};
-use super::super::blocked::{Ended, Patience};
+use super::super::backend::{ClientPort, SessionView};
+use super::super::batch_limits::BatchLimits;
+use super::super::blocked::{BlockedClient, Ended};
 use super::super::local::{self, cluster, replication::Wait, slot_keys};
-use super::super::run_limits::RunLimits;
 use super::{Batch, within_deadline};
 use flotilla_protocol::command::{Command, Flags, Id, subcommand};
 use flotilla_protocol::resp::Reply;
@@ -49,7 +49,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     }
 
     /// Waits while a pause holds this command back. False if the connection ends instead.
-    pub(super) async fn sit_out_pause(&mut self, command: &Command) -> bool {
+    pub(super) async fn wait_while_paused(&mut self, command: &Command) -> bool {
         let shared = self.session.shared.clone();
         let writes = match command.spec.id {
             Id::Exec => self.session.transaction.any_queued(may_write),
@@ -81,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let done = loop {
             tokio::select! {
                 biased;
-                end = self.line.watch(queued, self.stop) => break Err(end),
+                end = self.socket.watch(queued, self.stop) => break Err(end),
                 done = &mut work => break Ok(done),
                 () = record.mailbox.ready() => if let Err(end) = self.write_pushes().await {
                     break Err(end);
@@ -110,7 +110,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             }
             Id::Wait | Id::WaitAof => return self.wait_for_replicas(command).await,
             _ if local::regions::is_one(command) => return self.across_clusters(command).await,
-            Id::Cluster if self.session.door == Door::Cluster => {
+            Id::Cluster if self.session.client_port == ClientPort::Cluster => {
                 if slot_keys::answers(command) {
                     let keys = slot_keys::execute(self.session, command);
                     let (Ok(reply) | Err(reply)) =
@@ -142,7 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         if wait.is_met(reached) {
             return Some(wait.reply(reached));
         }
-        let mut patience = Patience::begin(shared, record);
+        let mut blocked = BlockedClient::begin(shared, record);
         let enough = async {
             while !wait.is_met(reached) {
                 match counts.next().await {
@@ -155,7 +155,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             tokio::select! {
                 () = enough => None,
                 () = wait.timeout() => None,
-                ended = patience.ended() => Some(ended),
+                ended = blocked.ended() => Some(ended),
             }
         });
         match ended.await? {
@@ -169,11 +169,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let reply = match self.session.view() {
             Err(reply) => reply,
             Ok(view) if cluster::is_first_master(self.session) => {
-                let (view, run) =
-                    (SessionView { door: Door::Plain, ..view }, vec![command.clone()]);
-                let limits = RunLimits::new(&run, view.reply_bytes_max, None, self.deadline());
+                let (view, sub_batch) =
+                    (SessionView { door: ClientPort::Plain, ..view }, vec![command.clone()]);
+                let limits =
+                    BatchLimits::new(&sub_batch, view.reply_bytes_max, None, self.deadline());
                 let executed =
-                    self.session.shared.backend.clone().execute_within(view, run, limits);
+                    self.session.shared.backend.clone().execute_within(view, sub_batch, limits);
                 let reply = executed.await.replies.swap_remove(0);
                 self.admit(reply, false)
             }

@@ -3,7 +3,7 @@
 //! The mailbox is emptied only after a flush, when every executed command has its reply.
 
 use super::{Answer, Batch};
-use crate::server::backend::Door;
+use crate::server::backend::ClientPort;
 use crate::server::local::{self, change_subscriptions, subscription_change};
 use crate::server::login::selected_by;
 use crate::server::push::{Pushes, TrackingOptions, space_of};
@@ -54,10 +54,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
 
     /// Whether a command must begin a new sub-batch. On the cluster port PUBLISH is forwarded, not
     /// redirected, so it cannot share one with other commands.
-    pub(super) fn changes_door(&self, command: &Command) -> bool {
+    pub(super) fn changes_forwarding(&self, command: &Command) -> bool {
         let is_publish = |command: &Command| command.spec.id == Id::Publish;
-        self.session.door == Door::Cluster
-            && self.run.last().is_some_and(|last| is_publish(last) != is_publish(command))
+        self.session.client_port == ClientPort::Cluster
+            && self.sub_batch.last().is_some_and(|last| is_publish(last) != is_publish(command))
     }
 
     /// Executes a request of a connection that has pushes.
@@ -213,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         tokio::select! {
             biased;
             () = pushes.round() => {}
-            () = self.line.await_input() => {}
+            () = self.socket.await_input() => {}
         }
         (pushes.wrote, pushes.is_unannounced) = (wrote, false);
     }

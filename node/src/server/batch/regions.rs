@@ -1,6 +1,6 @@
 //! The part of a batch that executes WAITDC, FLOTILLA TOKEN and FLOTILLA AFTER.
 
-use super::super::blocked::{Ended, Patience};
+use super::super::blocked::{BlockedClient, Ended};
 use super::super::local::regions::{Request, Wanted, timed_out};
 use super::{Batch, within_deadline};
 use flotilla_group::messages::token::Token;
@@ -85,13 +85,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         timeout: Duration,
     ) -> Option<Result<T, Ended>> {
         let (shared, record) = (self.session.shared.clone(), self.session.record.clone());
-        let mut patience = Patience::begin(shared, record);
+        let mut blocked = BlockedClient::begin(shared, record);
         let waited = async {
             tokio::select! {
                 biased;
                 done = work => Ok(done),
                 () = tokio::time::sleep(timeout), if !timeout.is_zero() => Err(Ended::TimedOut),
-                ended = patience.ended() => Err(ended),
+                ended = blocked.ended() => Err(ended),
             }
         };
         self.while_connected(waited).await

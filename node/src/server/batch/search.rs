@@ -9,7 +9,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     pub(super) async fn search(&mut self, command: Command) {
         let writes = command.spec.is_write();
         if writes {
-            self.owe();
+            self.note_write();
         }
         let reply = match self.session.view() {
             Err(reply) => reply,

@@ -3,10 +3,10 @@
 //! A group is a shard: its leader is the master and its other replicas are the slaves. Each address
 //! has one role (see `shards`). NODES can name only one master per replica, SLOTS and SHARDS all.
 
-use super::super::backend::{Backend, Door};
+use super::super::backend::{Backend, ClientPort};
 use super::super::session::Session;
 use super::super::shards::{Shards, leader_name};
-use super::{error_about, needs_cluster_door};
+use super::{error_about, needs_cluster_port};
 use bytes::Bytes;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
@@ -15,7 +15,7 @@ use flotilla_topology::slot::{SLOT_COUNT, Slot};
 use std::fmt::Write;
 
 pub(super) fn cluster(session: &mut Session, name: &str, args: &[Bytes]) -> Reply {
-    if let Err(reply) = needs_cluster_door(session).and(session.check_routing(&session.namespace)) {
+    if let Err(reply) = needs_cluster_port(session).and(session.check_routing(&session.namespace)) {
         return reply;
     }
     match name {
@@ -48,7 +48,7 @@ pub(super) fn cluster(session: &mut Session, name: &str, args: &[Bytes]) -> Repl
 /// `None` on the plain port, and while the namespace is unknown.
 fn with_view<T>(session: &Session, read: impl FnOnce(&View<'_>) -> T) -> Option<T> {
     let backend = &*session.shared.backend;
-    let map = backend.map().filter(|_| session.door == Door::Cluster)?;
+    let map = backend.map().filter(|_| session.client_port == ClientPort::Cluster)?;
     let shards = Shards::of(&map, backend.namespace(&session.namespace)?);
     let port = u16::try_from(split_address(&session.record.local).1).ok();
     let at_replica_port = port.is_some() && port == backend.replica_port(backend.node());
@@ -75,10 +75,12 @@ pub(super) fn master_of(session: &Session) -> Option<Master> {
 /// nothing. redis-py sends KEYS and DBSIZE to the first master of CLUSTER SLOTS only, unless it is
 /// told to ask all. This way it gets each key once in both cases.
 pub(in crate::server) fn is_for_first_master(session: &Session, command: &Command) -> bool {
-    session.door == Door::Cluster && matches!(command.spec.id, Id::Keys | Id::DbSize) && {
-        let library = session.record.state().lib_name;
-        library.starts_with(b"redis-py") || library.starts_with(b"valkey-py")
-    }
+    session.client_port == ClientPort::Cluster
+        && matches!(command.spec.id, Id::Keys | Id::DbSize)
+        && {
+            let library = session.record.state().lib_name;
+            library.starts_with(b"redis-py") || library.starts_with(b"valkey-py")
+        }
 }
 
 /// Whether the connection's port is the first master, or one of its replicas.

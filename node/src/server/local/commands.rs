@@ -168,11 +168,11 @@ fn named_specs(spec: &Spec) -> Vec<Reply> {
         (_, None) => vec![unknown(false)],
         (_, Some(options)) => {
             let from = Reply::Int(i64::from(options.from));
-            let behind = |word: &&'static str| {
+            let after = |word: &&'static str| {
                 let begin = map([("keyword", Reply::bulk(*word)), ("startfrom", from.clone())]);
                 key_spec(true, "keyword", begin, range(0, 1))
             };
-            options.key_words.iter().map(behind).collect()
+            options.key_words.iter().map(after).collect()
         }
     }
 }

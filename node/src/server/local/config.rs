@@ -1,6 +1,6 @@
 //! CONFIG: this node's settings, under their Redis names where those exist.
 
-use super::super::backend::Door;
+use super::super::backend::ClientPort;
 use super::super::session::Session;
 use super::super::settings::Values;
 use super::{error_about, integer, kill, syntax_error};
@@ -73,8 +73,8 @@ pub(in crate::server) async fn with_groups(
 /// All settings by name.
 fn settings(session: &Session) -> BTreeMap<String, String> {
     let config = &session.shared.config;
-    let port = session.shared.ports.lock()[session.door as usize];
-    let cluster = if session.door == Door::Cluster { "yes" } else { "no" };
+    let port = session.shared.ports.lock()[session.client_port as usize];
+    let cluster = if session.client_port == ClientPort::Cluster { "yes" } else { "no" };
     let own = [
         // Settings that clients and tools query. The Raft log is synced before each reply.
         ("appendfsync", "always".to_owned()),

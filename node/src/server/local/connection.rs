@@ -1,8 +1,8 @@
 //! PING, HELLO, AUTH, SELECT, CLIENT, READONLY, QUIT, RESET.
 
-use super::super::backend::Door;
+use super::super::backend::ClientPort;
 use super::super::session::{DEFAULT_NAMESPACE, Session, Silence};
-use super::{cluster, error_about, integer, kill, needs_cluster_door, syntax_error};
+use super::{cluster, error_about, integer, kill, needs_cluster_port, syntax_error};
 use crate::server::blocked::Ended;
 use bytes::Bytes;
 use flotilla_protocol::command::CommandError;
@@ -34,7 +34,7 @@ pub(super) fn reset(session: &mut Session) -> Reply {
 }
 
 pub(super) fn readonly(session: &mut Session, readonly: bool) -> Reply {
-    if let Err(reply) = needs_cluster_door(session) {
+    if let Err(reply) = needs_cluster_port(session) {
         return reply;
     }
     session.readonly = readonly;
@@ -131,7 +131,7 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Reply {
 /// The reply to HELLO.
 fn about(session: &Session) -> Reply {
     let version = if session.protocol == Protocol::Resp3 { 3 } else { 2 };
-    let mode = super::info::mode(session.door);
+    let mode = super::info::mode(session.client_port);
     let role = if cluster::master_of(session).is_some() { "replica" } else { "master" };
     let fields = [
         ("server", Reply::bulk("redis")),
@@ -160,7 +160,7 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
     let may_exist =
         flotilla_topology::database::database_number(name).is_some() && backend.map().is_none();
     if name != DEFAULT_NAMESPACE && !may_exist && backend.namespace(name).is_none() {
-        if integer(given).is_some() && session.door == Door::Cluster {
+        if integer(given).is_some() && session.client_port == ClientPort::Cluster {
             return Reply::error("ERR SELECT is not allowed in cluster mode");
         }
         if integer(given).is_some() {

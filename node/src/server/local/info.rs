@@ -1,6 +1,6 @@
 //! INFO: the fields that tools expect, in Redis' sections, plus a `Flotilla` section.
 
-use super::super::backend::Door;
+use super::super::backend::ClientPort;
 use super::super::session::Session;
 use super::super::stats::CommandCounts;
 use super::connection::REDIS_VERSION;
@@ -90,7 +90,9 @@ fn own_fields(session: &Session, name: &str) -> Fields {
         "commandstats" => command_stats(session),
         "errorstats" => error_stats(session),
         "latencystats" => latency_stats(session),
-        "cluster" => fields([("cluster_enabled", cluster_enabled(session.door).to_string())]),
+        "cluster" => {
+            fields([("cluster_enabled", cluster_enabled(session.client_port).to_string())])
+        }
         _ => Fields::new(),
     }
 }
@@ -104,20 +106,20 @@ fn fixed<const N: usize>(fields: [(&str, &str); N]) -> Fields {
 }
 
 /// The server mode that a port reports in INFO and HELLO.
-pub(super) fn mode(door: Door) -> &'static str {
-    match door {
-        Door::Plain => "standalone",
-        Door::Cluster => "cluster",
+pub(super) fn mode(client_port: ClientPort) -> &'static str {
+    match client_port {
+        ClientPort::Plain => "standalone",
+        ClientPort::Cluster => "cluster",
     }
 }
 
-fn cluster_enabled(door: Door) -> u8 {
-    u8::from(door == Door::Cluster)
+fn cluster_enabled(client_port: ClientPort) -> u8 {
+    u8::from(client_port == ClientPort::Cluster)
 }
 
 fn server(session: &Session) -> Fields {
     let uptime = session.shared.started.elapsed().as_secs();
-    let port = session.shared.ports.lock()[session.door as usize];
+    let port = session.shared.ports.lock()[session.client_port as usize];
     let executable = std::env::current_exe().map(|path| path.display().to_string());
     fields([
         ("redis_version", REDIS_VERSION.into()),
@@ -125,7 +127,7 @@ fn server(session: &Session) -> Fields {
         ("redis_git_sha1", "00000000".into()),
         ("redis_git_dirty", "0".into()),
         ("redis_build_id", "0".into()),
-        ("redis_mode", mode(session.door).into()),
+        ("redis_mode", mode(session.client_port).into()),
         ("os", os()),
         ("arch_bits", "64".into()),
         ("multiplexing_api", "epoll".into()),
@@ -156,7 +158,7 @@ fn flotilla(session: &Session) -> Fields {
         ("flotilla_datacenter", backend.datacenter().into()),
         ("flotilla_cluster", cluster),
         ("flotilla_map_epoch", epoch.to_string()),
-        ("flotilla_door", session.door.as_str().into()),
+        ("flotilla_door", session.client_port.as_str().into()),
         ("flotilla_namespace", session.namespace.clone()),
     ])
 }

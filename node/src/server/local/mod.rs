@@ -19,7 +19,7 @@ mod slowlog;
 
 pub(super) use pubsub::{change_subscriptions, subscription_change};
 
-use super::backend::Door;
+use super::backend::ClientPort;
 use super::session::Session;
 use bytes::Bytes;
 use flotilla_protocol::command::{
@@ -60,7 +60,7 @@ pub(super) fn execute(session: &mut Session, command: &Command) -> Reply {
         Id::Info => info::info(session, args),
         Id::Time => time(),
         Id::Acl => container(session, command, acl::acl),
-        Id::Asking => needs_cluster_door(session).err().unwrap_or(Reply::Ok),
+        Id::Asking => needs_cluster_port(session).err().unwrap_or(Reply::Ok),
         Id::Role => replication::role(session),
         Id::Save => Reply::Ok,
         Id::BgSave => replication::background_save(args),
@@ -121,16 +121,16 @@ pub(super) fn help(command: &Command) -> Reply {
 }
 
 /// Refuses cluster commands on the plain port, so that clients do not auto-detect cluster mode.
-fn needs_cluster_door(session: &Session) -> Result<(), Reply> {
-    match session.door {
-        Door::Cluster => Ok(()),
-        Door::Plain => Err(Reply::error("ERR This instance has cluster support disabled")),
+fn needs_cluster_port(session: &Session) -> Result<(), Reply> {
+    match session.client_port {
+        ClientPort::Cluster => Ok(()),
+        ClientPort::Plain => Err(Reply::error("ERR This instance has cluster support disabled")),
     }
 }
 
 /// An error that quotes a client's bytes, which need not be UTF-8.
-fn error_about(before: &str, given: &[u8], behind: &str) -> Reply {
-    Reply::error([before.as_bytes(), given, behind.as_bytes()].concat())
+fn error_about(before: &str, given: &[u8], after: &str) -> Reply {
+    Reply::error([before.as_bytes(), given, after.as_bytes()].concat())
 }
 
 fn syntax_error() -> Reply {

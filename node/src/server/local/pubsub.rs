@@ -1,7 +1,7 @@
 //! The parts of pub/sub and client-side caching that need no waiting: PUBSUB, the bookkeeping of
 //! subscriptions, and CLIENT CACHING, GETREDIR and TRACKINGINFO. `batch::pushes` has the rest.
 
-use super::super::backend::Door;
+use super::super::backend::ClientPort;
 use super::super::push::{Pushes, confirmation};
 use super::super::session::Session;
 use super::{error_about, syntax_error};
@@ -62,7 +62,7 @@ pub(super) fn pubsub(session: &mut Session, name: &str, args: &[Bytes]) -> Reply
         Ok(space) => space,
         Err(reply) => return reply,
     };
-    let everywhere = session.door == Door::Plain;
+    let everywhere = session.client_port == ClientPort::Plain;
     let is_shard = name.starts_with("shard");
     let kind = if is_shard { SubscriptionKind::Shard } else { SubscriptionKind::Channel };
     match (name, &args[2..]) {

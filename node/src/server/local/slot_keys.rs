@@ -1,6 +1,6 @@
 //! CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT. Both scan the slot, so any node can answer them.
 
-use super::super::backend::{Door, SessionView};
+use super::super::backend::{ClientPort, SessionView};
 use super::super::session::Session;
 use super::{NOT_AN_INTEGER, integer};
 use bytes::Bytes;
@@ -38,7 +38,7 @@ fn parse(args: &[Bytes]) -> Result<(Slot, Option<usize>), Reply> {
 
 async fn scan_slot(session: &Session, args: &[Bytes]) -> Result<Reply, Reply> {
     let (slot, limit) = parse(args)?;
-    let view = SessionView { door: Door::Plain, ..session.view()? };
+    let view = SessionView { door: ClientPort::Plain, ..session.view()? };
     let (mut keys, mut count, mut bytes) = (Vec::new(), 0, 0);
     let mut cursor = Bytes::from(ScanCursor { slot, position: 0 }.to_integer().to_string());
     let mut step = FIRST_STEP_KEYS;

@@ -64,16 +64,16 @@ impl Monitors {
 pub(super) fn line(now: Duration, namespace: &str, peer: &str, command: &Command) -> String {
     let database = if namespace == DEFAULT_NAMESPACE { "0" } else { namespace };
     let mut line = format!("{}.{:06} [{database} {peer}]", now.as_secs(), now.subsec_micros());
-    let mut room = SHOWN_BYTES_MAX;
+    let mut bytes_left = SHOWN_BYTES_MAX;
     for (at, arg) in command.args.iter().enumerate() {
-        if room == 0 {
+        if bytes_left == 0 {
             // Writing to a string cannot fail.
             let _ = write!(line, " \"... ({} more arguments)\"", command.args.len() - at);
             break;
         }
         let arg = if is_secret(command, at) { b"(redacted)" } else { &arg[..] };
-        let (shown, rest) = arg.split_at(arg.len().min(room));
-        room = room.saturating_sub(shown.len() + 1);
+        let (shown, rest) = arg.split_at(arg.len().min(bytes_left));
+        bytes_left = bytes_left.saturating_sub(shown.len() + 1);
         line.push_str(" \"");
         shown.iter().for_each(|byte| escape(*byte, &mut line));
         if !rest.is_empty() {

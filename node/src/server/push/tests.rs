@@ -3,7 +3,7 @@ use super::mailbox::{Closed, Push};
 use super::tracking::{Tracker, Tracking};
 use super::*;
 use crate::server::clients::{ClientRecord, Clients};
-use crate::server::{Budget, Door};
+use crate::server::{Budget, ClientPort};
 use bytes::Bytes;
 use flotilla_group::messages::feed::{Poll, SpaceId, SubscriptionCount, SubscriptionKind};
 use flotilla_group::testing::{command, show, words};
@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 fn client(budget: &Arc<Budget>, output_bytes_max: usize) -> Arc<ClientRecord> {
-    let entered = Arc::new(Clients::default()).enter(Door::Plain, String::new(), String::new());
+    let entered =
+        Arc::new(Clients::default()).enter(ClientPort::Plain, String::new(), String::new());
     entered.record.mailbox.open(budget.clone(), output_bytes_max);
     entered.record.clone()
 }

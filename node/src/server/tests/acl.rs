@@ -43,7 +43,7 @@ async fn exec_checks_the_queued_commands_again() {
     administer(plain, "ACL SETUSER app resetkeys ~a").await;
     let aborted = format!("-EXECABORT Transaction discarded because of: {}", &NO_KEY[1..]);
     step(&mut client, "EXEC", &aborted).await;
-    assert!(fake.runs.lock().is_empty());
+    assert!(fake.batches.lock().is_empty());
 }
 
 #[tokio::test]
@@ -68,7 +68,7 @@ async fn a_user_starts_in_its_default_namespace_and_cannot_leave_its_namespaces(
     let (_server, plain, mut client) = with_user(fake.clone(), rules).await;
     step(&mut client, "SELECT default\r\nCOPY a b DB 0", &NO_DEFAULT.repeat(2)).await;
     step(&mut client, "SET a 1\r\nSELECT 0\r\nGET a", "+OK\r\n+OK\r\n$1\r\n1\r\n").await;
-    assert!(fake.runs.lock().iter().all(|(view, _)| view.namespace == NamespaceId(2)));
+    assert!(fake.batches.lock().iter().all(|(view, _)| view.namespace == NamespaceId(2)));
     // Commands before AUTH in a pipeline stay in the earlier namespace.
     let replies = talk(plain, b"GET a\r\nAUTH app secret\r\nGET a\r\nRESET\r\nGET a\r\n").await;
     assert_eq!(replies, "$-1\r\n+OK\r\n$1\r\n1\r\n+RESET\r\n$-1\r\n");
@@ -91,7 +91,7 @@ async fn a_node_that_does_not_know_its_users_serves_no_data() {
     let dir = tempfile::tempdir().unwrap();
     let users = Arc::new(Users::member(dir.path(), None, Some(7)));
     let server = Server::with_users(Fake::new(), ServerConfig::default(), users).unwrap();
-    let plain = server.listen(Door::Plain, "127.0.0.1:0").await.unwrap();
+    let plain = server.listen(ClientPort::Plain, "127.0.0.1:0").await.unwrap();
     let loading = "-LOADING this node has not received its cluster's ACL users yet, try again\r\n";
     let replies = talk(plain, b"PING\r\nGET a\r\nACL LIST\r\nAUTH app x\r\nCLIENT LIST\r\n").await;
     assert_eq!(replies, format!("+PONG\r\n{}", loading.repeat(4)));

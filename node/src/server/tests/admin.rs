@@ -14,7 +14,7 @@ async fn until_reply(address: SocketAddr, request: &[u8], text: &str) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect(text);
+    tokio::time::timeout(TIMEOUT, wait).await.expect(text);
 }
 
 /// A client that the server has registered.

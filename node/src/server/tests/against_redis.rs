@@ -34,7 +34,7 @@ impl Redis {
         let child = process.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let child = child.expect("redis-server is installed: apt-get install redis-server");
         let mut redis = Redis { child, address, _dir: dir };
-        let deadline = std::time::Instant::now() + PATIENCE;
+        let deadline = std::time::Instant::now() + TIMEOUT;
         while std::time::Instant::now() < deadline {
             if TcpStream::connect(address).await.is_ok() {
                 return Some(redis);

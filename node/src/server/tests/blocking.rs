@@ -8,18 +8,18 @@ use flotilla_group::leader::blocking::WAIT_KEYS_MAX;
 use std::time::Instant;
 
 /// A standalone node in a temporary directory.
-pub(super) struct Whole {
+pub(super) struct TestNode {
     pub(super) node: Node,
     pub(super) plain: SocketAddr,
     _dir: tempfile::TempDir,
 }
 
-impl Whole {
-    pub(super) async fn start() -> Whole {
-        Whole::with_partitions(Some(4)).await
+impl TestNode {
+    pub(super) async fn start() -> TestNode {
+        TestNode::with_partitions(Some(4)).await
     }
 
-    pub(super) async fn with_partitions(partitions: Option<u32>) -> Whole {
+    pub(super) async fn with_partitions(partitions: Option<u32>) -> TestNode {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::standalone(dir.path().to_owned(), 0);
         let any = || "127.0.0.1:0".to_owned();
@@ -29,7 +29,7 @@ impl Whole {
         config.threads = Some(4); // separate Raft threads, which small machines lack by default
         let node = Node::start(config, true).await.unwrap();
         let plain = node.addresses().resp.parse().unwrap();
-        Whole { node, plain, _dir: dir }
+        TestNode { node, plain, _dir: dir }
     }
 }
 
@@ -48,7 +48,7 @@ impl Client {
     }
 
     pub(super) async fn until_waiting(&mut self, wanted: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.waiting().await != wanted {
             assert!(Instant::now() < deadline, "expected {wanted} blocked clients");
             tokio::time::sleep(Duration::from_millis(2)).await;
@@ -63,7 +63,7 @@ impl Client {
 /// Runs steps on the connections `a`, `b` and `c`, and returns all replies. `a LINE` sends a
 /// command and reads its reply; `a> LINES` sends commands and waits until one more client is
 /// blocked; `a<` reads a reply; `$a` stands for the client id of `a`.
-async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> {
+async fn run_scenario(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> {
     let names = ["a", "b", "c"];
     let mut clients = Vec::new();
     let mut ids = Vec::new();
@@ -77,7 +77,7 @@ async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> 
     let mut observer = Client::connect(address).await;
     observer.ask("DEL {t}k {t}j {t}z {t}s").await;
     observer.until_waiting(0).await;
-    let mut said = Vec::new();
+    let mut replies = Vec::new();
     for step in steps {
         let at = names.iter().position(|name| step.starts_with(name)).unwrap();
         let (how, rest) = step[1..].split_at(1.min(step.len() - 1));
@@ -91,11 +91,11 @@ async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> 
                 clients[at].send(format!("{lines}\r\n").as_bytes()).await;
                 observer.until_waiting(before + 1).await;
             }
-            "<" => said.push(format!("{step} {}", clients[at].reply().await)),
-            _ => said.push(format!("{step} {}", clients[at].ask(&line).await)),
+            "<" => replies.push(format!("{step} {}", clients[at].reply().await)),
+            _ => replies.push(format!("{step} {}", clients[at].ask(&line).await)),
         }
     }
-    said
+    replies
 }
 
 const AT_ONCE: &[&str] = &[
@@ -298,22 +298,22 @@ const WAITS: &[&[&str]] = &[
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_clients_are_answered_as_by_redis() {
     let redis = Redis::start(&[]).await;
-    let whole = Whole::start().await;
-    let stories = [AT_ONCE, TIMES_UP, WRONG, IN_MULTI, KEYS_IN_TURN, STREAMS];
+    let standalone = TestNode::start().await;
+    let scenarios = [AT_ONCE, TIMES_UP, WRONG, IN_MULTI, KEYS_IN_TURN, STREAMS];
     for hello in ["HELLO 2", "HELLO 3"] {
-        for steps in stories.iter().chain(WAITS) {
+        for steps in scenarios.iter().chain(WAITS) {
             // Flotilla needs all keys in one slot. Redis gets the same names.
             let tagged: Vec<String> = steps.iter().map(|step| in_one_slot(step)).collect();
             let tagged: Vec<&str> = tagged.iter().map(String::as_str).collect();
-            let ours = story(whole.plain, hello, &tagged).await;
-            let theirs = story(redis.address, hello, &tagged).await;
+            let ours = run_scenario(standalone.plain, hello, &tagged).await;
+            let theirs = run_scenario(redis.address, hello, &tagged).await;
             for (ours, theirs) in ours.iter().zip(&theirs) {
                 assert_eq!(ours, theirs, "{hello}: {steps:?}");
             }
             assert_eq!(ours.len(), theirs.len());
         }
     }
-    whole.node.shutdown().await;
+    standalone.node.shutdown().await;
 }
 
 /// The step with keys that all have one hash tag.
@@ -331,13 +331,13 @@ fn in_one_slot(step: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocked_clients_are_served_in_fifo_order() {
     const CLIENTS: usize = 6;
-    let whole = Whole::start().await;
-    let mut observer = Client::connect(whole.plain).await;
+    let standalone = TestNode::start().await;
+    let mut observer = Client::connect(standalone.plain).await;
     // Retry: on a busy machine a woken client may be late, and the next one is then woken.
     for _ in 0..8 {
         let mut clients = Vec::new();
         for number in 0..CLIENTS {
-            let mut client = Client::connect(whole.plain).await;
+            let mut client = Client::connect(standalone.plain).await;
             client.send(b"BLPOP q 0\r\n").await;
             observer.until_waiting(number + 1).await;
             clients.push(client);
@@ -363,10 +363,10 @@ async fn blocked_clients_are_served_in_fifo_order() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_element_is_popped_for_a_disconnected_client() {
-    let whole = Whole::start().await;
-    let mut observer = Client::connect(whole.plain).await;
+    let standalone = TestNode::start().await;
+    let mut observer = Client::connect(standalone.plain).await;
     for round in 0..20 {
-        let mut client = Client::connect(whole.plain).await;
+        let mut client = Client::connect(standalone.plain).await;
         let line = ["BLPOP q 0", "BLMOVE q q LEFT LEFT 0", "BLPOP q 0\r\nPING\r\nPING"][round % 3];
         client.send(format!("{line}\r\n").as_bytes()).await;
         observer.until_waiting(1).await;
@@ -383,9 +383,9 @@ async fn no_element_is_popped_for_a_disconnected_client() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_push_wakes_at_once() {
     const ROUNDS: usize = 20;
-    let whole = Whole::start().await;
-    let mut observer = Client::connect(whole.plain).await;
-    let mut client = Client::connect(whole.plain).await;
+    let standalone = TestNode::start().await;
+    let mut observer = Client::connect(standalone.plain).await;
+    let mut client = Client::connect(standalone.plain).await;
     let mut quick = 0;
     for _ in 0..ROUNDS {
         client.send(b"BLPOP q 0\r\n").await;
@@ -402,8 +402,8 @@ async fn a_push_wakes_at_once() {
 async fn many_blocked_clients_pop_each_element_exactly_once() {
     const CLIENTS: usize = 40;
     const ELEMENTS: usize = 400;
-    let whole = Whole::start().await;
-    let mut observer = Client::connect(whole.plain).await;
+    let standalone = TestNode::start().await;
+    let mut observer = Client::connect(standalone.plain).await;
     let take = |address: SocketAddr, number: usize| async move {
         let mut client = Client::connect(address).await;
         let line = ["BLPOP q 5", "BRPOP nokey{q} q 5", "BLMPOP 5 1 q LEFT COUNT 2"][number % 3];
@@ -417,7 +417,7 @@ async fn many_blocked_clients_pop_each_element_exactly_once() {
             taken.extend(elements.map(str::to_owned));
         }
     };
-    let takers = (0..CLIENTS).map(|number| tokio::spawn(take(whole.plain, number)));
+    let takers = (0..CLIENTS).map(|number| tokio::spawn(take(standalone.plain, number)));
     let takers: Vec<_> = takers.collect();
     observer.until_waiting(CLIENTS).await;
     for number in 0..ELEMENTS / 2 {
@@ -436,8 +436,8 @@ async fn many_blocked_clients_pop_each_element_exactly_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blocking_command_waits_for_its_timeout() {
-    let whole = Whole::start().await;
-    let mut client = Client::connect(whole.plain).await;
+    let standalone = TestNode::start().await;
+    let mut client = Client::connect(standalone.plain).await;
     for seconds in [0.05, 1.3, 2.0] {
         let began = Instant::now();
         assert_eq!(client.ask(&format!("BLPOP q {seconds}")).await, "*-1\r\n");

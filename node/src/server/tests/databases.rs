@@ -1,7 +1,7 @@
 //! Numbered databases, flushing and transfers on a full standalone node.
 
 use super::against_redis::Redis;
-use super::blocking::Whole;
+use super::blocking::TestNode;
 use super::*;
 
 impl Client {
@@ -28,9 +28,9 @@ impl Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_directory_has_16_separate_databases_that_take_any_keys() {
-    let whole = Whole::with_partitions(None).await;
+    let standalone = TestNode::with_partitions(None).await;
     for number in [0, 1, 15] {
-        let mut client = Client::in_database(whole.plain, number).await;
+        let mut client = Client::in_database(standalone.plain, number).await;
         let steps = [
             ("MULTI", "+OK"),
             ("SETNX a 1", "+QUEUED"),
@@ -42,7 +42,7 @@ async fn a_new_directory_has_16_separate_databases_that_take_any_keys() {
         ];
         client.answers(&steps).await;
     }
-    let mut client = Client::connect(whole.plain).await;
+    let mut client = Client::connect(standalone.plain).await;
     let info = client.ask("INFO keyspace").await;
     let lines: Vec<_> = info.lines().filter_map(|line| line.split_once(",avg_ttl=")).collect();
     let counts: Vec<_> = lines.iter().map(|(counts, _)| *counts).collect();
@@ -55,10 +55,10 @@ async fn a_new_directory_has_16_separate_databases_that_take_any_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flush_of_partitions_breaks_watches_empties_caches_and_keeps_clients_blocked() {
-    let whole = Whole::start().await;
-    let mut client = Client::in_database(whole.plain, 0).await;
-    let mut other = Client::connect(whole.plain).await;
-    let mut blocked = Client::connect(whole.plain).await;
+    let standalone = TestNode::start().await;
+    let mut client = Client::in_database(standalone.plain, 0).await;
+    let mut other = Client::connect(standalone.plain).await;
+    let mut blocked = Client::connect(standalone.plain).await;
     blocked.send(b"BLPOP queue 0\r\n").await;
     client.until_waiting(1).await;
     // The second size is deleted as ranges.
@@ -79,10 +79,10 @@ async fn a_flush_of_partitions_breaks_watches_empties_caches_and_keeps_clients_b
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_lose_no_concurrent_increment() {
     const INCREMENTS: i64 = 300;
-    let whole = Whole::with_partitions(None).await;
-    let mut writer = Client::in_database(whole.plain, 0).await;
-    let mut mover = Client::in_database(whole.plain, 0).await;
-    let mut taker = Client::in_database(whole.plain, 1).await;
+    let standalone = TestNode::with_partitions(None).await;
+    let mut writer = Client::in_database(standalone.plain, 0).await;
+    let mut mover = Client::in_database(standalone.plain, 0).await;
+    let mut taker = Client::in_database(standalone.plain, 1).await;
     let writes = tokio::spawn(async move {
         for round in 0..INCREMENTS {
             writer.number("INCR n").await;
@@ -105,9 +105,9 @@ async fn moves_lose_no_concurrent_increment() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migrate_moves_keys_to_redis_and_back_into_the_right_database() {
-    let whole = Whole::with_partitions(None).await;
+    let standalone = TestNode::with_partitions(None).await;
     let redis = Redis::start(&["--requirepass", "secret"]).await;
-    let mut ours = Client::in_database(whole.plain, 1).await;
+    let mut ours = Client::in_database(standalone.plain, 1).await;
     let mut theirs = Client::connect(redis.address).await;
     theirs.answers(&[("AUTH secret", "+OK"), ("SELECT 2", "+OK"), ("SET taken 0", "+OK")]).await;
     let to = |rest: &str| format!("MIGRATE 127.0.0.1 {} {rest}", redis.address.port());
@@ -127,24 +127,24 @@ async fn migrate_moves_keys_to_redis_and_back_into_the_right_database() {
     ours.answers(&steps).await;
     theirs.answers(&[("MGET a taken", "*2 $1 1 $1 1"), ("HGET h f", "$1 v")]).await;
     assert!((1..=100).contains(&theirs.number("TTL a").await));
-    let back = format!("MIGRATE 127.0.0.1 {} h 1 9000", whole.plain.port());
+    let back = format!("MIGRATE 127.0.0.1 {} h 1 9000", standalone.plain.port());
     theirs.answers(&[(&back, "+OK"), ("EXISTS h", ":0")]).await;
     ours.answers(&[("HGET h f", "$1 v"), ("SELECT 0", "+OK"), ("DBSIZE", ":0")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn migrate_keeps_the_key_if_the_target_is_silent() {
-    let whole = Whole::with_partitions(None).await;
+    let standalone = TestNode::with_partitions(None).await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let migrate = format!("MIGRATE 127.0.0.1 {} k 0 50", silent.local_addr().unwrap().port());
-    let mut client = Client::in_database(whole.plain, 0).await;
+    let mut client = Client::in_database(standalone.plain, 0).await;
     client.answers(&[("SET k v", "+OK"), (&migrate, "-IOERR"), ("GET k", "$1 v")]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_and_field_expiries_move_and_a_large_flush_ends_a_group_read() {
-    let whole = Whole::with_partitions(None).await;
-    let mut client = Client::in_database(whole.plain, 1).await;
+    let standalone = TestNode::with_partitions(None).await;
+    let mut client = Client::in_database(standalone.plain, 1).await;
     let pairs: String = (0..3000).map(|key| format!(" {key} v")).collect();
     let steps = [
         ("XADD s 1-1 f v", "$3 1-1"),
@@ -159,7 +159,7 @@ async fn streams_and_field_expiries_move_and_a_large_flush_ends_a_group_read() {
         (&format!("MSET{pairs}"), "+OK"),
     ];
     client.answers(&steps).await;
-    let mut reader = Client::connect(whole.plain).await;
+    let mut reader = Client::connect(standalone.plain).await;
     reader.send(b"XREADGROUP GROUP g c BLOCK 0 STREAMS s >\r\n").await;
     client.until_waiting(1).await;
     client.answers(&[("FLUSHDB", "+OK")]).await;

@@ -79,7 +79,7 @@ async fn held(plain: SocketAddr) -> usize {
 /// Waits until the budget is charged for `wanted` connections that hold `bytes` each.
 async fn until_held(plain: SocketAddr, wanted: usize, bytes: usize) {
     let wait = async { while held(plain).await < wanted * (bytes - 64 * 1024) {} };
-    tokio::time::timeout(PATIENCE, wait).await.expect("the server reads what was sent");
+    tokio::time::timeout(TIMEOUT, wait).await.expect("the server reads what was sent");
 }
 
 #[tokio::test]
@@ -179,9 +179,13 @@ async fn large_replies_of_many_commands_are_written_as_they_come() {
     assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
     let many = request(&["GET", "k"]).repeat(150);
     assert_eq!(talk(plain, &many).await.len(), 150 * (value.len() + 12));
-    let runs: Vec<usize> = fake.runs.lock().iter().map(|(_, names)| names.len()).collect();
-    assert_eq!(runs[..3], [1, 8, 1], "SET, the initial size, then the adapted size: {runs:?}");
-    assert_eq!(runs.iter().sum::<usize>(), 151);
+    let batches: Vec<usize> = fake.batches.lock().iter().map(|(_, names)| names.len()).collect();
+    assert_eq!(
+        batches[..3],
+        [1, 8, 1],
+        "SET, the initial size, then the adapted size: {batches:?}"
+    );
+    assert_eq!(batches.iter().sum::<usize>(), 151);
 }
 
 #[tokio::test]
@@ -192,11 +196,11 @@ async fn client_that_never_reads_is_throttled_and_disconnected() {
     let (server, plain, _) = start(fake.clone(), config).await;
     let value = "v".repeat(1 << 20);
     assert_eq!(talk(plain, &request(&["SET", "k", &value])).await, "+OK\r\n");
-    let mut deaf = Client::connect(plain).await;
-    deaf.send(&request(&["GET", "k"]).repeat(300)).await;
+    let mut stalled = Client::connect(plain).await;
+    stalled.send(&request(&["GET", "k"]).repeat(300)).await;
     until("the client is connected", || server.clients() == 1).await;
     until("the stalled client is disconnected", || server.clients() == 0).await;
-    let served: usize = fake.runs.lock().iter().map(|(_, names)| names.len()).sum();
+    let served: usize = fake.batches.lock().iter().map(|(_, names)| names.len()).sum();
     assert!(served < 100, "only a few replies fit the socket: {served}");
 }
 
@@ -209,17 +213,17 @@ async fn client_that_floods_without_reading_is_throttled_and_disconnected() {
     let fake = Fake::new();
     let (server, plain, _) = start(fake.clone(), config).await;
     assert_eq!(talk(plain, &request(&["SET", "k", &"v".repeat(1 << 20)])).await, "+OK\r\n");
-    let mut deaf = Client::connect(plain).await;
+    let mut stalled = Client::connect(plain).await;
     let piece = request(&["GET", "k"]).repeat(1000);
-    let pour = async { while deaf.0.write_all(&piece).await.is_ok() {} };
-    tokio::time::timeout(PATIENCE, pour).await.expect("the server closes the connection");
+    let flood = async { while stalled.0.write_all(&piece).await.is_ok() {} };
+    tokio::time::timeout(TIMEOUT, flood).await.expect("the server closes the connection");
     until("the client is disconnected", || server.clients() == 0).await;
-    let served: usize = fake.runs.lock().iter().map(|(_, names)| names.len()).sum();
+    let served: usize = fake.batches.lock().iter().map(|(_, names)| names.len()).sum();
     assert!(served < 100, "only a few replies fit the socket: {served}");
 }
 
 /// Sends requests without reading replies, until the server stops accepting input.
-async fn pour(client: &mut Client) {
+async fn flood(client: &mut Client) {
     let piece = request(&["GET", "k"]).repeat(10_000);
     let mut moves =
         async || tokio::time::timeout(Duration::from_millis(500), client.0.write(&piece)).await;
@@ -230,8 +234,8 @@ async fn pour(client: &mut Client) {
 async fn unauthenticated_clients_use_none_of_the_memory_budget() {
     let config = ServerConfig { requirepass: Some("secret".into()), ..ServerConfig::default() };
     let (_server, plain, _) = start(Fake::new(), config).await;
-    let mut stranger = Client::connect(plain).await;
-    pour(&mut stranger).await;
+    let mut unauthenticated = Client::connect(plain).await;
+    flood(&mut unauthenticated).await;
     assert_eq!(held(plain).await, 0);
     // An incomplete request of nearly the largest size allowed before AUTH.
     let argument = format!("$16000\r\n{}\r\n", "x".repeat(16_000));
@@ -260,7 +264,7 @@ async fn unauthenticated_clients_are_disconnected_after_a_timeout() {
     Client::connect(plain).await.expect_end().await;
     let mut talks = Client::connect(plain).await;
     let talk = async { while talks.0.write_all(b"PING\r\n").await.is_ok() {} };
-    tokio::time::timeout(PATIENCE, talk).await.expect("the server closes the connection");
+    tokio::time::timeout(TIMEOUT, talk).await.expect("the server closes the connection");
     until("only the authenticated client is left", || server.clients() == 1).await;
     known.send(b"PING\r\nRESET\r\n").await;
     known.expect("+PONG\r\n+RESET\r\n").await;
@@ -279,9 +283,9 @@ async fn a_throttled_client_resumes_when_memory_is_released() {
     other.send(&request(&["SET", "q", &"v".repeat(1 << 20)]).repeat(6)).await;
     until_held(plain, 6, 1 << 20).await;
     let mut client = Client::connect(plain).await;
-    pour(&mut client).await;
+    flood(&mut client).await;
     drop(other);
-    let goes_on = tokio::time::timeout(PATIENCE, client.0.write(b"GET k\r\n")).await;
+    let goes_on = tokio::time::timeout(TIMEOUT, client.0.write(b"GET k\r\n")).await;
     assert!(goes_on.expect("the server resumes reading").is_ok(), "the connection stays open");
 }
 
@@ -324,7 +328,7 @@ async fn shutdown_finishes_commands_in_flight() {
         busy.expect("+OK\r\n").await;
         busy.expect_end().await;
     };
-    tokio::join!(server.shutdown(PATIENCE, PATIENCE), finish);
+    tokio::join!(server.shutdown(TIMEOUT, TIMEOUT), finish);
     assert_eq!(server.clients(), 0);
     assert!(TcpStream::connect(plain).await.is_err(), "the port is closed");
 }
@@ -344,18 +348,18 @@ async fn shutdown_waits_longer_for_writes_than_for_reads() {
         let mut client = Client::connect(plain).await;
         client.send(format!("{line}\r\n").as_bytes()).await;
         until("the command is in flight", || fake.begun.load(Ordering::Relaxed) == 1).await;
-        let mut stopping = std::pin::pin!(server.shutdown(grace, PATIENCE));
+        let mut stopping = std::pin::pin!(server.shutdown(grace, TIMEOUT));
         let stopped = tokio::time::timeout(10 * grace, &mut stopping).await.is_ok();
         assert_eq!(stopped, !waits, "{line}");
         fake.gate.add_permits(1);
-        let told = async {
+        let answered = async {
             client.expect(reply).await;
             client.expect_end().await;
         };
         if waits {
-            tokio::join!(stopping, told);
+            tokio::join!(stopping, answered);
         } else {
-            told.await;
+            answered.await;
         }
     }
 }

@@ -13,8 +13,8 @@ mod tls;
 mod transactions;
 mod waiting;
 
-use super::backend::{Backend, Door, SessionView};
-use super::blocked::Patience;
+use super::backend::{Backend, ClientPort, SessionView};
+use super::blocked::BlockedClient;
 use super::config::ServerConfig;
 use super::listener::Server;
 use bytes::Bytes;
@@ -40,12 +40,12 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 /// A timeout that no passing test reaches.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A backend that keeps keys in a map and records the batches it executes.
 pub(super) struct Fake {
     data: Mutex<BTreeMap<(NamespaceId, Bytes), Bytes>>,
-    pub(super) runs: Mutex<Vec<(SessionView, Vec<&'static str>)>>,
+    pub(super) batches: Mutex<Vec<(SessionView, Vec<&'static str>)>>,
     /// Each batch consumes a permit, so a test can stall execution.
     pub(super) gate: Semaphore,
     /// The number of batches submitted.
@@ -62,7 +62,7 @@ impl Fake {
         let gate = Semaphore::new(permits);
         Arc::new(Fake {
             data: Mutex::default(),
-            runs: Mutex::default(),
+            batches: Mutex::default(),
             gate,
             begun: AtomicUsize::new(0),
             with_map,
@@ -102,7 +102,7 @@ impl Backend for Fake {
             self.begun.fetch_add(1, Ordering::Relaxed);
             self.gate.acquire().await.unwrap().forget();
             let names = commands.iter().map(|command| command.spec.name).collect();
-            self.runs.lock().push((session, names));
+            self.batches.lock().push((session, names));
             commands.iter().map(|command| self.answer(session.namespace, command)).collect()
         }
         .boxed()
@@ -112,10 +112,10 @@ impl Backend for Fake {
         self: Arc<Self>,
         _: SessionView,
         command: Command,
-        mut patience: Patience,
+        mut blocked: BlockedClient,
     ) -> BoxFuture<'static, Option<Reply>> {
         async move {
-            let ended = patience.ended().await;
+            let ended = blocked.ended().await;
             // Simulates a pop that races with the end of the wait.
             let popped = command.args[1] == "popped";
             if popped { Some(Reply::bulk("element")) } else { ended.reply() }
@@ -230,8 +230,8 @@ pub(super) async fn start(
     config: ServerConfig,
 ) -> (Server, SocketAddr, SocketAddr) {
     let server = Server::new(backend, config).unwrap();
-    let plain = server.listen(Door::Plain, "127.0.0.1:0").await.unwrap();
-    let cluster = server.listen(Door::Cluster, "127.0.0.1:0").await.unwrap();
+    let plain = server.listen(ClientPort::Plain, "127.0.0.1:0").await.unwrap();
+    let cluster = server.listen(ClientPort::Cluster, "127.0.0.1:0").await.unwrap();
     (server, plain, cluster)
 }
 
@@ -244,7 +244,7 @@ pub(super) async fn talk(address: SocketAddr, input: &[u8]) -> String {
         stream.shutdown().await.unwrap();
         stream.read_to_end(&mut output).await.unwrap();
     };
-    tokio::time::timeout(PATIENCE, work).await.expect("the server answers and closes");
+    tokio::time::timeout(TIMEOUT, work).await.expect("the server answers and closes");
     String::from_utf8_lossy(&output).into_owned()
 }
 
@@ -264,7 +264,7 @@ pub(super) async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    assert!(tokio::time::timeout(PATIENCE, wait).await.is_ok(), "{what}");
+    assert!(tokio::time::timeout(TIMEOUT, wait).await.is_ok(), "{what}");
 }
 
 /// A client that reads as much as it expects.
@@ -283,7 +283,7 @@ impl Client {
     pub(super) async fn expect(&mut self, text: &str) {
         let mut bytes = vec![0; text.len()];
         let read = self.0.read_exact(&mut bytes);
-        tokio::time::timeout(PATIENCE, read).await.expect(text).expect(text);
+        tokio::time::timeout(TIMEOUT, read).await.expect(text).expect(text);
         assert_eq!(String::from_utf8_lossy(&bytes), text);
     }
 
@@ -291,7 +291,7 @@ impl Client {
     pub(super) async fn expect_end(&mut self) {
         let mut rest = Vec::new();
         let read = self.0.read_to_end(&mut rest);
-        let _ = tokio::time::timeout(PATIENCE, read).await.expect("the server closes");
+        let _ = tokio::time::timeout(TIMEOUT, read).await.expect("the server closes");
         assert_eq!(String::from_utf8_lossy(&rest), "");
     }
 }

@@ -10,8 +10,8 @@ use tokio_util::sync::CancellationToken;
 /// Sends all input over a pipe with a tiny buffer, and only then reads.
 async fn send_then_read(config: ServerConfig, input: &[u8]) -> String {
     let shared = Arc::new(Shared::new(Fake::new(), config));
-    let _place = listener::Place::take(&shared, Door::Plain).unwrap();
-    let entered = shared.clients.enter(Door::Plain, "pipe".into(), "pipe".into());
+    let _permit = listener::ConnectionPermit::take(&shared, ClientPort::Plain).unwrap();
+    let entered = shared.clients.enter(ClientPort::Plain, "pipe".into(), "pipe".into());
     let session = Session::new(shared.clone(), entered.record.clone());
     let charge = Charge::new(shared.budget.clone());
     let (mut ours, theirs) = tokio::io::duplex(4096);
@@ -24,7 +24,7 @@ async fn send_then_read(config: ServerConfig, input: &[u8]) -> String {
         output
     };
     let both = async { tokio::join!(server, client).1 };
-    let output = tokio::time::timeout(PATIENCE, both).await.expect("neither waits for the other");
+    let output = tokio::time::timeout(TIMEOUT, both).await.expect("neither waits for the other");
     assert_eq!(shared.budget.used(), 0);
     String::from_utf8(output).unwrap()
 }

@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 /// One connection over a pipe instead of a socket, fed in pieces that end at `cuts`.
 async fn over_a_pipe(input: Vec<u8>, cuts: Vec<usize>) -> Vec<u8> {
     let shared = Arc::new(Shared::new(Fake::new(), ServerConfig::default()));
-    let _place = listener::Place::take(&shared, Door::Plain).unwrap();
-    let entered = shared.clients.enter(Door::Plain, "pipe".into(), "pipe".into());
+    let _permit = listener::ConnectionPermit::take(&shared, ClientPort::Plain).unwrap();
+    let entered = shared.clients.enter(ClientPort::Plain, "pipe".into(), "pipe".into());
     let session = Session::new(shared.clone(), entered.record.clone());
     let charge = Charge::new(shared.budget.clone());
     let (ours, theirs) = tokio::io::duplex(64);
@@ -36,7 +36,7 @@ async fn over_a_pipe(input: Vec<u8>, cuts: Vec<usize>) -> Vec<u8> {
     let mut output = Vec::new();
     let take = read.read_to_end(&mut output);
     let all = async { tokio::join!(server, feed, take).2 };
-    tokio::time::timeout(PATIENCE, all).await.expect("the connection ends").unwrap();
+    tokio::time::timeout(TIMEOUT, all).await.expect("the connection ends").unwrap();
     assert_eq!(shared.budget.used(), 0);
     drop(entered);
     assert!(shared.clients.all().is_empty());
@@ -61,9 +61,9 @@ async fn replies_leave_in_the_order_of_requests() {
         expected.push_str("-ERR wrong number of arguments for 'get' command\r\n");
     }
     assert_eq!(talk(plain, &input).await, expected);
-    let runs = fake.runs.lock();
-    assert!(runs.len() < 3000, "local commands do not split batches of data commands");
-    assert!(runs.iter().all(|(_, names)| names.len() <= super::super::COMMANDS_MAX));
+    let batches = fake.batches.lock();
+    assert!(batches.len() < 3000, "local commands do not split batches of data commands");
+    assert!(batches.iter().all(|(_, names)| names.len() <= super::super::COMMANDS_MAX));
 }
 
 #[tokio::test]
@@ -160,8 +160,8 @@ async fn commands_over_all_groups_run_alone() {
     let input = b"SET a 1\r\nGET a\r\nDBSIZE\r\nSET b 2\r\nPING\r\nGET b\r\n";
     let expected = "+OK\r\n$1\r\n1\r\n:1\r\n+OK\r\n+PONG\r\n$1\r\n2\r\n";
     assert_eq!(talk(plain, input).await, expected);
-    let runs: Vec<_> = fake.runs.lock().iter().map(|(_, names)| names.clone()).collect();
-    assert_eq!(runs, [vec!["set", "get"], vec!["dbsize"], vec!["set", "get"]]);
+    let batches: Vec<_> = fake.batches.lock().iter().map(|(_, names)| names.clone()).collect();
+    assert_eq!(batches, [vec!["set", "get"], vec!["dbsize"], vec!["set", "get"]]);
 }
 
 #[tokio::test]

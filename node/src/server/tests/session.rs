@@ -54,7 +54,8 @@ async fn select_chooses_a_namespace() {
         create it (flotilla namespace create) or SELECT another one\r\n\
         -ERR DB index is out of range\r\n$1\r\n1\r\n";
     assert_eq!(talk(plain, input).await, expected);
-    let namespaces: Vec<u32> = fake.runs.lock().iter().map(|(view, _)| view.namespace.0).collect();
+    let namespaces: Vec<u32> =
+        fake.batches.lock().iter().map(|(view, _)| view.namespace.0).collect();
     assert_eq!(namespaces, [1, 2, 1, 1], "SELECT ends a sub-batch");
 }
 
@@ -64,15 +65,15 @@ async fn session_views_carry_port_protocol_and_readonly() {
     let (_server, plain, cluster) = start(fake.clone(), ServerConfig::default()).await;
     talk(plain, b"READONLY\r\nGET a\r\n").await;
     talk(cluster, b"HELLO 3\r\nREADONLY\r\nGET a\r\nREADWRITE\r\nGET a\r\n").await;
-    let runs = fake.runs.lock();
+    let batches = fake.batches.lock();
     let views: Vec<_> =
-        runs.iter().map(|(view, _)| (view.door, view.readonly, view.protocol)).collect();
+        batches.iter().map(|(view, _)| (view.door, view.readonly, view.protocol)).collect();
     assert_eq!(
         views,
         [
-            (Door::Plain, false, Protocol::Resp2),
-            (Door::Cluster, true, Protocol::Resp3),
-            (Door::Cluster, false, Protocol::Resp3),
+            (ClientPort::Plain, false, Protocol::Resp2),
+            (ClientPort::Cluster, true, Protocol::Resp3),
+            (ClientPort::Cluster, false, Protocol::Resp3),
         ]
     );
 }
@@ -137,10 +138,10 @@ async fn info_has_the_fields_that_tools_look_for() {
 /// Checks on a real node the keyspace section that the fake backend hard-codes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn info_keyspace_reports_the_key_count() {
-    let whole = super::blocking::Whole::start().await;
-    let mut client = Client::connect(whole.plain).await;
+    let standalone = super::blocking::TestNode::start().await;
+    let mut client = Client::connect(standalone.plain).await;
     client.ask("MSET a 1 b 2 c 3").await;
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         let text = client.ask("INFO keyspace").await;
         if text.contains("\r\ndb0:keys=3,expires=0,avg_ttl=0\r\n") {
@@ -151,7 +152,7 @@ async fn info_keyspace_reports_the_key_count() {
     }
     let stats = client.ask("INFO stats").await;
     assert!(stats.contains("keyspace_hits:") && stats.contains("expired_keys:"), "{stats}");
-    whole.node.shutdown().await;
+    standalone.node.shutdown().await;
 }
 
 #[tokio::test]
@@ -224,23 +225,23 @@ async fn a_node_without_a_map_asks_to_try_again() {
 async fn flotilla_is_a_container_that_groups_and_the_connection_share() {
     let fake = Fake::new();
     let (_server, plain, cluster) = start(fake.clone(), ServerConfig::default()).await;
-    for door in [plain, cluster] {
-        let help = talk(door, b"FLOTILLA HELP\r\n").await;
+    for client_port in [plain, cluster] {
+        let help = talk(client_port, b"FLOTILLA HELP\r\n").await;
         let first = "+FLOTILLA <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n";
         let conflicts = "+CONFLICTS\r\n+    [KEY key] [COUNT n]: writes that lost against another \
              cluster's, the newest first.\r\n";
         let rows = "+HELP\r\n+    Lists the subcommands.\r\n";
         assert!(help.contains(&format!("\r\n{first}+AFTER\r\n")), "{help}");
         assert!(help.contains(&format!("{conflicts}{rows}")), "{help}");
-        let wrong = talk(door, b"FLOTILLA FOO\r\nFLOTILLA\r\n").await;
+        let wrong = talk(client_port, b"FLOTILLA FOO\r\nFLOTILLA\r\n").await;
         let unknown = "-ERR unknown subcommand 'FOO'. Try FLOTILLA HELP.\r\n";
         let arity = "-ERR wrong number of arguments for 'flotilla' command\r\n";
         assert_eq!(wrong, format!("{unknown}{arity}"));
     }
-    assert!(fake.runs.lock().is_empty(), "none of these commands reaches a group");
+    assert!(fake.batches.lock().is_empty(), "none of these commands reaches a group");
     talk(plain, b"GET a\r\nFLOTILLA CONFLICTS\r\nGET a\r\n").await;
-    let runs: Vec<_> = fake.runs.lock().iter().map(|(_, names)| names.clone()).collect();
-    assert_eq!(runs, [["get"], ["flotilla"], ["get"]], "CONFLICTS is its own sub-batch");
+    let batches: Vec<_> = fake.batches.lock().iter().map(|(_, names)| names.clone()).collect();
+    assert_eq!(batches, [["get"], ["flotilla"], ["get"]], "CONFLICTS is its own sub-batch");
 }
 
 #[tokio::test]

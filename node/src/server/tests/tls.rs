@@ -55,7 +55,7 @@ fn connector(
 async fn serve(files: &ClientTlsFiles) -> (Server, SocketAddr) {
     let server = Server::new(Fake::new(), ServerConfig::default()).unwrap();
     let server = server.with_tls(Some(ClientTls::load(files).unwrap()));
-    let address = server.listen(Door::Plain, "127.0.0.1:0").await.unwrap();
+    let address = server.listen(ClientPort::Plain, "127.0.0.1:0").await.unwrap();
     (server, address)
 }
 
@@ -108,7 +108,7 @@ async fn an_unfinished_handshake_loses_its_connection_slot() {
     until("the client is accepted", || server.clients() == 1).await;
     tokio::time::sleep(Duration::from_millis(20)).await;
     assert_eq!(server.clients(), 1);
-    let closed = tokio::time::timeout(HANDSHAKE_MAX + PATIENCE, client.0.read(&mut [0])).await;
+    let closed = tokio::time::timeout(HANDSHAKE_MAX + TIMEOUT, client.0.read(&mut [0])).await;
     assert_eq!(closed.unwrap().unwrap(), 0);
     until("the connection slot is free", || server.clients() == 0).await;
 }
@@ -126,7 +126,7 @@ async fn written_bytes_arrive_without_a_flush_through_a_full_socket() {
         let mut received = vec![0; length];
         let both =
             async { tokio::join!(server.write_all(&sent), client.read_exact(&mut received)) };
-        let (written, read) = tokio::time::timeout(PATIENCE, both).await.expect("nothing is stuck");
+        let (written, read) = tokio::time::timeout(TIMEOUT, both).await.expect("nothing is stuck");
         assert!(written.is_ok() && read.is_ok() && received == sent, "{length}");
     }
 }

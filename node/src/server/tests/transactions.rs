@@ -34,9 +34,9 @@ impl Backend for Real {
         self: Arc<Self>,
         _: SessionView,
         _: Command,
-        mut patience: Patience,
+        mut blocked: BlockedClient,
     ) -> BoxFuture<'static, Option<Reply>> {
-        async move { patience.ended().await.reply() }.boxed()
+        async move { blocked.ended().await.reply() }.boxed()
     }
 
     fn may_queue(&self, _: SessionView, command: &Command) -> Result<(), Reply> {
@@ -93,9 +93,9 @@ impl Backend for Real {
 }
 
 /// Runs steps on two connections to one server, and returns all replies.
-async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> {
+async fn run_scenario(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> {
     let mut connections = [Client::connect(address).await, Client::connect(address).await];
-    let mut said = Vec::new();
+    let mut replies = Vec::new();
     for connection in &mut connections {
         connection.send(format!("{hello}\r\nECHO end\r\n").as_bytes()).await;
         connection.until("$3\r\nend\r\n").await;
@@ -115,12 +115,12 @@ async fn story(address: SocketAddr, hello: &str, steps: &[&str]) -> Vec<String> 
         }
         let lines: Vec<&str> = line.split(';').collect();
         connection.send(format!("{}\r\n", lines.join("\r\n")).as_bytes()).await;
-        said.push(format!("{step}: {}", connection.reply().await));
+        replies.push(format!("{step}: {}", connection.reply().await));
         for _ in 1..lines.len() {
-            said.push(connection.reply().await);
+            replies.push(connection.reply().await);
         }
     }
-    said
+    replies
 }
 
 impl Client {
@@ -132,7 +132,7 @@ impl Client {
                 text.push(self.0.read_u8().await.unwrap());
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.expect(end);
+        tokio::time::timeout(TIMEOUT, read).await.expect(end);
         String::from_utf8_lossy(&text).into_owned()
     }
 
@@ -153,7 +153,7 @@ impl Client {
             if line.starts_with('$') && !line.starts_with("$-") {
                 let mut bytes = vec![0; count() + 2];
                 let read = self.0.read_exact(&mut bytes);
-                tokio::time::timeout(PATIENCE, read).await.expect(&line).expect(&line);
+                tokio::time::timeout(TIMEOUT, read).await.expect(&line).expect(&line);
                 text.push_str(&String::from_utf8_lossy(&bytes));
             }
         }
@@ -161,7 +161,7 @@ impl Client {
     }
 }
 
-const STORIES: &[&[&str]] = &[
+const SCENARIOS: &[&[&str]] = &[
     &["a EXEC", "a DISCARD", "a EXEC x", "a MULTI x", "a UNWATCH", "a UNWATCH x", "a WATCH"],
     &[
         "a MULTI",
@@ -253,13 +253,17 @@ async fn transactions_answer_as_redis() {
     for synced in [true, false] {
         for hello in ["HELLO 2", "HELLO 3"] {
             let (_server, plain, _) = start(Real::new(synced), ServerConfig::default()).await;
-            for steps in STORIES {
+            for steps in SCENARIOS {
                 let clean = ["a DEL k j h s x"];
                 for address in [plain, redis.address] {
-                    story(address, hello, &clean).await;
+                    run_scenario(address, hello, &clean).await;
                 }
-                let ours = story(plain, hello, steps).await;
-                assert_eq!(ours, story(redis.address, hello, steps).await, "{synced} {hello}");
+                let ours = run_scenario(plain, hello, steps).await;
+                assert_eq!(
+                    ours,
+                    run_scenario(redis.address, hello, steps).await,
+                    "{synced} {hello}"
+                );
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Connection behaviour during a blocking command, with a backend whose keys never become ready.
 
 use super::*;
-use crate::server::socket::KEPT_BYTES_MAX;
+use crate::server::socket::BLOCKED_INPUT_BYTES_MAX;
 use std::time::Instant;
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn input_of_a_blocked_client_is_buffered_up_to_a_limit() {
     // Send more than the server buffers. The rest waits in the sockets.
     let (read, mut write) = client.0.into_split();
     let set = request(&["SET", "k", &"v".repeat(1 << 20)]);
-    let count = KEPT_BYTES_MAX / set.len() + 20;
+    let count = BLOCKED_INPUT_BYTES_MAX / set.len() + 20;
     let sender = tokio::spawn(async move {
         for _ in 0..count {
             write.write_all(&set).await.unwrap();
@@ -57,12 +57,12 @@ async fn input_of_a_blocked_client_is_buffered_up_to_a_limit() {
         let held = text.lines().find_map(|line| line.strip_prefix("mem_clients_normal:"));
         held.unwrap().trim().parse::<usize>().unwrap()
     };
-    let deadline = Instant::now() + PATIENCE;
-    while held(observer.ask("INFO memory").await) < KEPT_BYTES_MAX - (1 << 20) {
+    let deadline = Instant::now() + TIMEOUT;
+    while held(observer.ask("INFO memory").await) < BLOCKED_INPUT_BYTES_MAX - (1 << 20) {
         assert!(Instant::now() < deadline, "the server reads input while the client is blocked");
     }
     tokio::time::sleep(Duration::from_millis(100)).await;
-    assert!(held(observer.ask("INFO memory").await) < KEPT_BYTES_MAX + (1 << 20));
+    assert!(held(observer.ask("INFO memory").await) < BLOCKED_INPUT_BYTES_MAX + (1 << 20));
     assert_eq!(observer.waiting().await, 1);
     assert_eq!(observer.ask(&format!("CLIENT UNBLOCK {id}")).await, ":1\r\n");
     let write = sender.await.unwrap();
@@ -112,8 +112,8 @@ async fn shutdown_disconnects_blocked_clients() {
         }
         observer.expect_end().await;
     };
-    tokio::join!(server.shutdown(PATIENCE, PATIENCE), ended);
-    assert!(began.elapsed() < PATIENCE / 2);
+    tokio::join!(server.shutdown(TIMEOUT, TIMEOUT), ended);
+    assert!(began.elapsed() < TIMEOUT / 2);
     assert_eq!(server.clients(), 0);
 }
 
@@ -124,9 +124,9 @@ async fn an_element_popped_during_shutdown_is_delivered() {
     let mut observer = Client::connect(plain).await;
     client.send(b"BLPOP popped 0\r\nSET k v\r\n").await;
     observer.until_waiting(1).await;
-    let told = async {
+    let answered = async {
         client.expect("$7\r\nelement\r\n").await;
         client.expect_end().await;
     };
-    tokio::join!(server.shutdown(PATIENCE, PATIENCE), told);
+    tokio::join!(server.shutdown(TIMEOUT, TIMEOUT), answered);
 }

@@ -33,7 +33,7 @@ enum Kind {
 
 /// The memory and time that one batch may take.
 #[derive(Debug)]
-pub struct RunLimits {
+pub struct BatchLimits {
     kind: Kind,
     memory: Option<Arc<ReplyMemory>>,
     deadline: Option<Deadline>,
@@ -53,25 +53,28 @@ pub struct Executed {
     pub commands: Vec<Command>,
 }
 
-impl RunLimits {
+impl BatchLimits {
     /// Limits for `commands`. Without `memory`, nothing is charged or postponed.
     pub fn new(
         commands: &[Command],
         reply_bytes_max: usize,
         memory: Option<Arc<ReplyMemory>>,
         deadline: Option<Deadline>,
-    ) -> RunLimits {
+    ) -> BatchLimits {
         let kind = match commands {
             [_] => Kind::Single,
             _ if memory.is_some() && commands.iter().all(|one| !one.spec.is_write()) => Kind::Reads,
             _ => Kind::Mixed(reply_bytes_max),
         };
-        RunLimits { kind, memory, deadline, bytes: 0.into(), postponing: false.into() }
+        BatchLimits { kind, memory, deadline, bytes: 0.into(), postponing: false.into() }
     }
 
     /// Limits for replies whose commands have been executed already: only memory counts.
-    pub fn of_memory(memory: Arc<ReplyMemory>) -> RunLimits {
-        RunLimits { kind: Kind::Mixed(usize::MAX), ..RunLimits::new(&[], 0, Some(memory), None) }
+    pub fn of_memory(memory: Arc<ReplyMemory>) -> BatchLimits {
+        BatchLimits {
+            kind: Kind::Mixed(usize::MAX),
+            ..BatchLimits::new(&[], 0, Some(memory), None)
+        }
     }
 
     /// The reply deadline, if there is one.
@@ -192,10 +195,10 @@ mod tests {
         Reply::bulk(vec![0; mib * MIB])
     }
 
-    fn limits(lines: &[&str], budget: &Arc<Budget>) -> (RunLimits, Vec<Command>) {
+    fn limits(lines: &[&str], budget: &Arc<Budget>) -> (BatchLimits, Vec<Command>) {
         let commands: Vec<Command> = lines.iter().map(|line| command(line)).collect();
         let memory = Some(ReplyMemory::new(budget.clone()));
-        (RunLimits::new(&commands, 128 * MIB, memory, None), commands)
+        (BatchLimits::new(&commands, 128 * MIB, memory, None), commands)
     }
 
     #[test]
