@@ -50,9 +50,9 @@ impl Solo {
             origin: HOME,
             max_skew_ms: 500,
         });
-        let run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         Solo {
-            leader: Leader::new(context.clone(), run),
+            leader: Leader::new(context.clone(), proposer),
             rows: BTreeMap::new(),
             context,
             term: 1,
@@ -108,9 +108,9 @@ impl Solo {
 
     /// Starts the poll of a blocked client.
     pub fn wait(&mut self, wait: Wait) -> oneshot::Receiver<Told> {
-        let (answer, told) = oneshot::channel();
+        let (answer, result) = oneshot::channel();
         self.submit(Work::Wait { wait, answer });
-        told
+        result
     }
 
     /// Advances the monotonic clock, and handles the deadlines of blocked clients.
@@ -124,8 +124,8 @@ impl Solo {
         self.leader.run.stop();
         self.proposed.clear();
         let fence = Fence { term: self.term, next_seq: self.log.len() as u64 + 1 };
-        let run = Run::start(self.term, fence, self.applied, HOME);
-        self.leader = Leader::new(self.context.clone(), run);
+        let proposer = Run::start(self.term, fence, self.applied, HOME);
+        self.leader = Leader::new(self.context.clone(), proposer);
     }
 
     pub fn exec(&mut self, commands: Vec<Command>) -> Vec<Reply> {
@@ -199,11 +199,11 @@ impl Solo {
             vector: vec![],
             effects: effects.collect(),
         };
-        let (answer, mut told) = oneshot::channel();
+        let (answer, mut result) = oneshot::channel();
         self.submit(Work::Remote { batch, answer });
         self.land();
-        let told = format!("{:?}", told.try_recv().unwrap());
-        assert!(told.contains("Accepted"), "{told}");
+        let result = format!("{:?}", result.try_recv().unwrap());
+        assert!(result.contains("Accepted"), "{result}");
     }
 }
 

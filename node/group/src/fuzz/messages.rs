@@ -20,7 +20,7 @@ use crate::sync::full::export_request::{SourceAnswer, SourceRequest};
 use crate::sync::full::import_request::{OpenMerge, StateRequest, StateStep, StateVerdict};
 use crate::sync::incarnation::Life;
 use crate::sync::live_set::LiveSet;
-use crate::sync::reconcile::{Levelled, Levels};
+use crate::sync::reconcile::{FencedWatermarks, Reconciliation};
 use bytes::Bytes;
 use flotilla_base::fuzz::Target;
 use flotilla_eval::{Comparison, Condition, KeyDigest, SlotDigest};
@@ -60,10 +60,10 @@ fn kept() -> Vec<Target> {
     };
     let slots = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
     let life = Life { life: Incarnation(2), owed: BTreeMap::from([(ClusterId(3), slots.clone())]) };
-    let told = (SlotRange::partition(0, 3), sample::stamp(7, 4));
-    let levelled = Levelled(BTreeMap::from([((ORIGIN, GROUP), told)]));
+    let result = (SlotRange::partition(0, 3), sample::stamp(7, 4));
+    let levelled = FencedWatermarks(BTreeMap::from([((ORIGIN, GROUP), result)]));
     let pair = (ClusterId(4), ClusterId(3));
-    let levels = Levels(BTreeMap::from([(pair, (Incarnation(2), slots))]));
+    let levels = Reconciliation(BTreeMap::from([(pair, (Incarnation(2), slots))]));
     let merge = OpenMerge { id: 99, cut: sample::cut() };
     vec![
         Target::new("entry", entries(), Entry::decode, Entry::encode).sealed(),
@@ -72,8 +72,15 @@ fn kept() -> Vec<Target> {
         Target::new("synced", vec![sample::stamp(8, 2)], |b| synced::decode(b), synced::encode)
             .sealed(),
         Target::new("life", vec![life], |b| Life::decode(b), Life::encode).sealed(),
-        Target::new("levelled", vec![levelled], |b| Levelled::decode(b), Levelled::encode).sealed(),
-        Target::new("levels", vec![levels], |b| Levels::decode(b), Levels::encode).sealed(),
+        Target::new(
+            "levelled",
+            vec![levelled],
+            |b| FencedWatermarks::decode(b),
+            FencedWatermarks::encode,
+        )
+        .sealed(),
+        Target::new("levels", vec![levels], |b| Reconciliation::decode(b), Reconciliation::encode)
+            .sealed(),
         Target::new("open merge", vec![merge], |b| OpenMerge::decode(b), OpenMerge::encode)
             .sealed(),
     ]
@@ -354,7 +361,7 @@ fn waits() -> Vec<Target> {
         wait(3, Type::SortedSet, Duration::from_micros(u64::MAX)),
     ];
     let requests = waits.map(|wait| WaitRequest { group: GROUP, wait }).to_vec();
-    let told = vec![
+    let result = vec![
         Told::Ready(key()),
         Told::Nothing,
         Told::NotLeader { leader: Some("east-n1".into()) },
@@ -363,6 +370,6 @@ fn waits() -> Vec<Target> {
     ];
     vec![
         Target::new("wait request", requests, WaitRequest::decode, WaitRequest::encode),
-        Target::new("wait answer", told, Told::decode, Told::encode),
+        Target::new("wait answer", result, Told::decode, Told::encode),
     ]
 }

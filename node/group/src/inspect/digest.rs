@@ -38,7 +38,7 @@ const SLOTS_VERSION: u8 = 1;
 const DIGEST_VERSION: u8 = 2;
 const ASK_KEYS: u8 = 1;
 const ASK_REPLICA: u8 = 2;
-const ASK_LOOK: u8 = 3;
+const ASK_SAMPLE: u8 = 3;
 /// Maximum number of keys in one page.
 pub const PAGE_KEYS_MAX: usize = 4096;
 /// Approximate limit on the size of the keys in one page.
@@ -138,7 +138,7 @@ impl DigestCall {
             DigestCall::Look(request) => {
                 let mut out = Encoder::with_capacity(40);
                 out.put_u8(DIGEST_VERSION);
-                out.put_u8(ASK_LOOK);
+                out.put_u8(ASK_SAMPLE);
                 request.put(&mut out);
                 out.into_bytes()
             }
@@ -163,7 +163,7 @@ impl DigestCall {
                     max: usize::try_from(input.varint()?).unwrap_or(usize::MAX),
                 }),
                 ASK_REPLICA => DigestCall::Replica(input.group()?),
-                ASK_LOOK => DigestCall::Look(LookRequest::take(&mut input)?),
+                ASK_SAMPLE => DigestCall::Look(LookRequest::take(&mut input)?),
                 _ => return Err(unknown),
             },
             _ => return Err(unknown),
@@ -257,7 +257,7 @@ impl Group {
         if let Err(answer) = self.reach(request.at_ms).await {
             return answer;
         }
-        told(self.digest_applied(request))
+        to_answer(self.digest_applied(request))
     }
 
     /// Digests the keys of a slot at a group time, if this replica leads.
@@ -265,7 +265,7 @@ impl Group {
         if let Err(answer) = self.reach(request.at_ms).await {
             return answer;
         }
-        told(self.digest_page(request))
+        to_answer(self.digest_page(request))
     }
 
     /// Advances the applied clock to at least `at_ms`. The error is the answer to the request.
@@ -320,7 +320,7 @@ impl Group {
     }
 }
 
-fn told<T>(read: io::Result<T>) -> Answer<T> {
+fn to_answer<T>(read: io::Result<T>) -> Answer<T> {
     match read {
         Ok(answer) => Answer::Done(answer),
         Err(error) => Answer::Refused { reason: format!("cannot read: {error}") },

@@ -9,7 +9,7 @@
 //!
 //! No wake-up is lost: registering and checking the keys are one evaluator step, and every write
 //! goes through the proposer's overlay, which reports the keys that were touched (`view::waited`).
-//! A woken client's command is evaluated after the write that woke it. The wait queue (`Room`)
+//! A woken client's command is evaluated after the write that woke it. The wait queue (`WaitQueue`)
 //! decides which client is woken.
 
 mod readers;
@@ -17,7 +17,7 @@ mod readers;
 mod tests;
 mod wait_queue;
 
-pub(crate) use wait_queue::Room;
+pub(crate) use wait_queue::WaitQueue;
 pub use wait_queue::{NEXT_AFTER, ROOM_BYTES_MAX, WAITERS_MAX};
 
 use crate::leader::{Leader, LeaderClock};
@@ -163,7 +163,7 @@ impl Told {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
         let unknown = input.error("ready (0), nothing (1), not the leader (2) or full (3)");
-        let told = match input.u8()? {
+        let result = match input.u8()? {
             READY => Told::Ready(input.bytes(usize::MAX)?),
             NOTHING => Told::Nothing,
             NOT_LEADER => Told::NotLeader { leader: decode_name(&mut input)? },
@@ -171,7 +171,7 @@ impl Told {
             _ => return Err(unknown),
         };
         input.finish()?;
-        Ok(told)
+        Ok(result)
     }
 }
 
@@ -204,17 +204,17 @@ impl Leader {
         wait: Wait,
         answer: oneshot::Sender<Told>,
     ) -> io::Result<()> {
-        if let Some(told) = self.refuse_wait(&wait) {
-            let _ = answer.send(told); // the client may have disconnected
+        if let Some(result) = self.refuse_wait(&wait) {
+            let _ = answer.send(result); // the client may have disconnected
             return Ok(());
         }
         let waited = &mut self.run.overlay.waited;
-        let Some((id, names)) = self.room.enter(wait, answer, clock.now, waited) else {
+        let Some((id, names)) = self.wait_queue.enter(wait, answer, clock.now, waited) else {
             return Ok(());
         };
         for name in names {
-            self.look(rows, clock, &name, false)?;
-            if !self.room.has(id) {
+            self.check_key(rows, clock, &name, false)?;
+            if !self.wait_queue.has(id) {
                 break;
             }
         }
@@ -223,7 +223,7 @@ impl Leader {
 
     /// Checks the keys that were written since the last call, and wakes the clients blocked on
     /// them. `popped` is true if the write was a blocking command.
-    pub(crate) fn rouse(
+    pub(crate) fn wake(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
@@ -233,45 +233,45 @@ impl Leader {
             return Ok(());
         }
         for name in self.run.overlay.waited.take_touched() {
-            self.look(rows, clock, &name, popped)?;
+            self.check_key(rows, clock, &name, popped)?;
         }
         Ok(())
     }
 
     /// When [`Leader::rouse_due`] must be called next, or `None` if no client is blocked.
     pub fn wait_due(&self) -> Option<Instant> {
-        self.room.due()
+        self.wait_queue.due()
     }
 
     /// Answers the polls that have timed out, and wakes the next client of each key whose woken
     /// client has not executed its command in time.
     pub fn rouse_due(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
-        for name in self.room.pass(clock.now, &mut self.run.overlay.waited) {
-            self.look(rows, clock, &name, false)?;
+        for name in self.wait_queue.time_out(clock.now, &mut self.run.overlay.waited) {
+            self.check_key(rows, clock, &name, false)?;
         }
         Ok(())
     }
 
     /// Drops all polls without an answer, for a leader that is stepping down.
     pub fn end_waits(&mut self) {
-        self.room = Room::default();
+        self.wait_queue = WaitQueue::default();
     }
 
     /// Reads an awaited key through the overlay, and passes its state to the wait queue.
-    fn look(
+    fn check_key(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
         name: &Bytes,
         popped: bool,
     ) -> io::Result<()> {
-        let Some(key) = self.room.key(name) else { return Ok(()) };
+        let Some(key) = self.wait_queue.key(name) else { return Ok(()) };
         let at = self.next_context(rows, clock, false)?;
         let txn = Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         // An expired key needs no tick here, because the woken client's command reads it again.
-        let there = flotilla_eval::type_of_key(&txn, &key)?;
+        let key_type = flotilla_eval::type_of_key(&txn, &key)?;
         let mut readable = None;
-        if let Some(groups) = self.room.awaited_groups(name) {
+        if let Some(groups) = self.wait_queue.awaited_groups(name) {
             let tail = StreamTail::of(&txn, &key)?;
             let mut served = Vec::new();
             for group in groups {
@@ -283,11 +283,17 @@ impl Leader {
         }
         let waited = &mut self.run.overlay.waited;
         let Some((last_entry, served)) = readable else {
-            self.room.seen(name, there, popped, clock.now, waited);
+            self.wait_queue.update_key(name, key_type, popped, clock.now, waited);
             return Ok(());
         };
-        let readers = self.room.take_readers(name, last_entry, waited);
-        self.room.seen_with_groups(name, (there, &served), popped, clock.now, waited);
+        let readers = self.wait_queue.take_readers(name, last_entry, waited);
+        self.wait_queue.update_key_with_groups(
+            name,
+            (key_type, &served),
+            popped,
+            clock.now,
+            waited,
+        );
         if !readers.is_empty() {
             self.job(clock, WakeJob { key, readers }, false);
         }

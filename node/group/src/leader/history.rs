@@ -49,8 +49,8 @@ impl Leader {
         let current = known.as_ref().is_some_and(|known| known.incarnation >= incarnation);
         if !current || cold_after.is_some() {
             let (answer, _nobody_waits) = oneshot::channel();
-            self.entry(clock, answer, |run, stamp| {
-                let mut view = View::new(rows, &mut run.overlay);
+            self.entry(clock, answer, |proposer, stamp| {
+                let mut view = View::new(rows, &mut proposer.overlay);
                 let passed = passed(&view)?.unwrap_or(Hlc(u64::MAX));
                 let (now, first) = (stamp.hlc, known.is_none());
                 let mut record = match known {
@@ -82,8 +82,8 @@ impl Leader {
         clock: LeaderClock,
         answer: oneshot::Sender<Verdict>,
     ) -> io::Result<()> {
-        self.entry(clock, answer, |run, _| {
-            let mut view = View::new(rows, &mut run.overlay);
+        self.entry(clock, answer, |proposer, _| {
+            let mut view = View::new(rows, &mut proposer.overlay);
             if let Some(record) = Record::read(&view)? {
                 record.write(&mut view);
             }

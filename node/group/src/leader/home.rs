@@ -113,8 +113,8 @@ impl Leader {
         }
         self.close();
         let statement = Statement { home: order.home, name: order.name.clone() };
-        self.entry(clock, oneshot::channel().0, |run, stamp| {
-            let mut view = View::new(rows, &mut run.overlay);
+        self.entry(clock, oneshot::channel().0, |proposer, stamp| {
+            let mut view = View::new(rows, &mut proposer.overlay);
             home::settle(&mut view, &context, stamp.hlc.ms(), Some(&statement))?;
             discard.map_or(Ok(()), |order| home::discard(&mut view, &context, *stamp, order))
         })?;

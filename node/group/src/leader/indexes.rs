@@ -12,7 +12,7 @@ impl Leader {
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
-        self.upkeep.indexing = false;
+        self.maintenance.indexing = false;
         let has_none = !View::new(rows, &mut self.run.overlay).may_have_indexes();
         if has_none || self.loading || self.run.is_stopped() {
             return Ok(());
@@ -20,7 +20,7 @@ impl Leader {
         let at = self.next_context(rows, clock, false)?;
         let mut txn =
             Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
-        self.upkeep.indexing = flotilla_eval::maintain_indexes(&mut txn)?;
+        self.maintenance.indexing = flotilla_eval::maintain_indexes(&mut txn)?;
         self.close();
         Ok(())
     }
@@ -53,7 +53,7 @@ mod tests {
     fn housekeep(solo: &mut Solo) -> bool {
         solo.leader.housekeep(&solo.rows, solo.clock()).unwrap();
         solo.land();
-        solo.leader.upkeep.indexing
+        solo.leader.maintenance.indexing
     }
 
     #[test]

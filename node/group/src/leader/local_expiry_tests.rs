@@ -90,9 +90,9 @@ fn each_expired_string_is_reported_once_before_it_may_be_dropped() {
     solo.ask(Ask::Events(Some(KeyspaceEvents { flags, database: 0, transfer: None })));
     (0..600).for_each(|key| drop(solo.line(&format!("SET {key} v PX 10"))));
     maintain(&mut solo, 0);
-    assert_eq!(solo.leader.upkeep.next_expiry, Some(Duration::from_millis(10)));
+    assert_eq!(solo.leader.maintenance.next_expiry, Some(Duration::from_millis(10)));
     maintain(&mut solo, 10);
-    assert!(solo.leader.upkeep.pressing);
+    assert!(solo.leader.maintenance.pressing);
     compact(&mut solo.rows);
     // Some of these have been reported, and the others are reported by the write.
     (0..100).for_each(|key| drop(solo.line(&format!("SET {key} again"))));

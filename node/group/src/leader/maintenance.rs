@@ -42,15 +42,15 @@ pub const TICK_INTERVAL_IDLE: Duration = Duration::from_secs(30);
 pub struct Upkeep {
     /// An entry with effects was written since the last tick.
     pub moved: bool,
-    waits: bool,
+    has_garbage: bool,
     /// There are other live clusters.
     linked: bool,
     ticked: Option<Instant>,
     /// The previous step did nothing but tick, so this one must collect.
     ticked_alone: bool,
-    cleaned: Option<Instant>,
+    collected_at: Option<Instant>,
     /// The garbage collector has not finished its scan.
-    clean_more: bool,
+    gc_unfinished: bool,
     /// There are more expired keys or more garbage than one step can handle, so the next step
     /// should follow soon.
     pub pressing: bool,
@@ -66,20 +66,20 @@ impl Upkeep {
     pub fn step(
         &mut self,
         context: &GroupContext,
-        run: &mut Run,
+        proposer: &mut Run,
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
-        self.next_expiry = next_expiry(context, run, rows, clock)?;
-        if !run.synced(context, rows)?.is_on() {
-            self.pressing = expire_due(context, run, rows, clock)?;
-            if run.policy.options.expiration == Expiration::Local {
-                self.advance_horizon(context, run, rows, clock)?;
+        self.next_expiry = next_expiry(context, proposer, rows, clock)?;
+        if !proposer.synced(context, rows)?.is_on() {
+            self.pressing = expire_due(context, proposer, rows, clock)?;
+            if proposer.policy.options.expiration == Expiration::Local {
+                self.advance_horizon(context, proposer, rows, clock)?;
             }
             return Ok(());
         }
         let due = |at: Option<Instant>, interval| at.is_none_or(|at| clock.now >= at + interval);
-        let busy = self.waits || self.moved;
+        let busy = self.has_garbage || self.moved;
         let interval = if busy { TICK_INTERVAL } else { TICK_INTERVAL_IDLE };
         let may_tick_alone = !std::mem::take(&mut self.ticked_alone);
         // Tick first, based on the previous GC step. A collector that always has work must not keep
@@ -87,20 +87,20 @@ impl Upkeep {
         if self.linked && due(self.ticked, interval) {
             self.ticked = Some(clock.now);
             self.moved = false;
-            tick(run, clock);
+            tick(proposer, clock);
             // With collected rows in its entry, a tick counts as a write that peers lack. After a
             // mass delete, clusters could then not be compared until the collection has ended.
-            if may_tick_alone && self.clean_more && self.pressing {
+            if may_tick_alone && self.gc_unfinished && self.pressing {
                 self.ticked_alone = true;
                 return Ok(());
             }
         }
         // The collector removes the index rows by which expired keys are found.
-        if report_expired(context, run, rows, clock)? {
-            (self.pressing, self.clean_more) = (true, true);
-        } else if self.clean_more || due(self.cleaned, CLEAN_INTERVAL) {
-            self.cleaned = Some(clock.now);
-            self.clean(context, run, rows, clock)?;
+        if report_expired(context, proposer, rows, clock)? {
+            (self.pressing, self.gc_unfinished) = (true, true);
+        } else if self.gc_unfinished || due(self.collected_at, CLEAN_INTERVAL) {
+            self.collected_at = Some(clock.now);
+            self.collect_garbage(context, proposer, rows, clock)?;
         }
         Ok(())
     }
@@ -109,50 +109,52 @@ impl Upkeep {
     fn advance_horizon(
         &mut self,
         context: &GroupContext,
-        run: &mut Run,
+        proposer: &mut Run,
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
         let is_due = self.ticked.is_none_or(|at| clock.now >= at + TICK_INTERVAL);
-        if !is_due && !notify::reports_expiry(run.policy.events) {
+        if !is_due && !notify::reports_expiry(proposer.policy.events) {
             return Ok(());
         }
         self.ticked = Some(clock.now);
-        let at = now(context, run, rows, clock)?;
-        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+        let at = now(context, proposer, rows, clock)?;
+        let mut txn =
+            Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
         self.pressing |= flotilla_eval::advance_horizon(&mut txn, EXPIRE_BATCH)?.more;
         if txn.wrote() {
             // A dropped string must have expired for every later leader too.
-            run.observe(at.stamp);
+            proposer.observe(at.stamp);
         }
         Ok(())
     }
 
-    fn clean(
+    fn collect_garbage(
         &mut self,
         context: &GroupContext,
-        run: &mut Run,
+        proposer: &mut Run,
         rows: &dyn Rows,
         clock: LeaderClock,
     ) -> io::Result<()> {
-        let stamp = context.stamp(run.clock_at(clock.wall_ms));
-        let synced = run.synced(context, rows)?;
+        let stamp = context.stamp(proposer.clock_at(clock.wall_ms));
+        let synced = proposer.synced(context, rows)?;
         let at = eval_context(context, synced, stamp, stamp.hlc.ms(), stamp.hlc.ms());
         // Expired fields become tombstones even while collection is paused.
-        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+        let mut txn =
+            Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
         let more_fields = flotilla_eval::expire_fields(&mut txn, CLEAN_ROWS)?.more;
         if txn.wrote() {
-            run.observe(stamp);
+            proposer.observe(stamp);
         }
-        let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
-        self.waits = flotilla_eval::garbage_waits(&txn)?;
-        (self.clean_more, self.pressing) = (more_fields, more_fields);
+        let mut txn = Txn::new(View::new(rows, &mut proposer.overlay), at);
+        self.has_garbage = flotilla_eval::garbage_waits(&txn)?;
+        (self.gc_unfinished, self.pressing) = (more_fields, more_fields);
         let view = txn.view();
         let set = LiveSet::read(view)?;
         self.linked = set.as_ref().is_some_and(|set| !set.live.is_empty());
         let merging = import::any_open(view)? && !flaws::has(Flaw::GcWhileMerging);
-        let frozen = merging || !incarnation::is_whole(view)?;
-        let Some(set) = set.filter(|_| self.waits && !frozen) else { return Ok(()) };
+        let frozen = merging || !incarnation::has_rejoined(view)?;
+        let Some(set) = set.filter(|_| self.has_garbage && !frozen) else { return Ok(()) };
         let cursors = cursor::read_view(view)?;
         let counting = reconcile::counting(view, context.slots, &set)?;
         let stability =
@@ -161,12 +163,12 @@ impl Upkeep {
         let rules = CleanRules { stability: &stability, merges, budget: CLEAN_ROWS };
         let done = flotilla_eval::clean(&mut txn, &mut self.from, &rules)?;
         let wrote = txn.wrote();
-        run.forget(rows, done.forgotten_ms)?;
-        self.clean_more |= done.more;
+        proposer.forget(rows, done.forgotten_ms)?;
+        self.gc_unfinished |= done.more;
         self.pressing |= done.more && wrote;
         if wrote {
             // A key that was collected as expired must have expired for every later leader too.
-            run.observe(stamp);
+            proposer.observe(stamp);
             metrics::counter!("flotilla_collected_total").increment(done.collected);
         }
         metrics::gauge!("flotilla_collect_waiting", "group" => context.group.to_string())
@@ -175,27 +177,28 @@ impl Upkeep {
     }
 }
 
-fn tick(run: &mut Run, clock: LeaderClock) {
+fn tick(proposer: &mut Run, clock: LeaderClock) {
     let (answer, _nobody_waits) = oneshot::channel();
-    let job = run.begin_job(Box::new(EntryJob::new(answer)), clock.now);
-    let stamp = run.next_stamp(clock.wall_ms);
-    run.add(job, 0, Some(stamp), true);
-    run.end_job(job);
+    let job = proposer.begin_job(Box::new(EntryJob::new(answer)), clock.now);
+    let stamp = proposer.next_stamp(clock.wall_ms);
+    proposer.add(job, 0, Some(stamp), true);
+    proposer.end_job(job);
 }
 
 /// Deletes expired keys in an unsynced namespace. Returns whether there may be more.
 fn expire_due(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<bool> {
-    let stamp = context.stamp(run.clock_at(clock.wall_ms));
+    let stamp = context.stamp(proposer.clock_at(clock.wall_ms));
     let at = eval_context(context, Synced::No, stamp, stamp.hlc.ms(), stamp.hlc.ms());
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+    let mut txn =
+        Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let due = flotilla_eval::expire_due(&mut txn, EXPIRE_BATCH)?;
     if txn.wrote() {
-        run.observe(stamp);
+        proposer.observe(stamp);
         metrics::counter!("flotilla_expired_keys_total").increment(due.deleted as u64);
     }
     Ok(due.more)
@@ -204,34 +207,35 @@ fn expire_due(
 /// Publishes `expired` events in a synced namespace. Returns whether there may be more.
 fn report_expired(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<bool> {
-    if !notify::reports_expiry(run.policy.events) {
+    if !notify::reports_expiry(proposer.policy.events) {
         return Ok(false);
     }
-    let at = now(context, run, rows, clock)?;
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+    let at = now(context, proposer, rows, clock)?;
+    let mut txn =
+        Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let due = notify::report_expired(&mut txn, EXPIRE_BATCH)?;
     if txn.wrote() {
         // A key that was reported must have expired for every later leader too.
-        run.observe(at.stamp);
+        proposer.observe(at.stamp);
     }
     Ok(due.more)
 }
 
 fn next_expiry(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<Option<Duration>> {
-    if !notify::reports_expiry(run.policy.events) {
+    if !notify::reports_expiry(proposer.policy.events) {
         return Ok(None);
     }
-    let at = now(context, run, rows, clock)?;
-    let txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+    let at = now(context, proposer, rows, clock)?;
+    let txn = Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let next = notify::next_expiry_ms(&txn)?;
     Ok(next.map(|ms| Duration::from_millis(ms.saturating_sub(at.now_ms))))
 }
@@ -239,11 +243,11 @@ fn next_expiry(
 /// The context for maintenance at the group's clock.
 fn now(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     clock: LeaderClock,
 ) -> io::Result<EvalContext> {
-    let stamp = context.stamp(run.clock_at(clock.wall_ms));
-    let synced = run.synced(context, rows)?;
+    let stamp = context.stamp(proposer.clock_at(clock.wall_ms));
+    let synced = proposer.synced(context, rows)?;
     Ok(eval_context(context, synced, stamp, stamp.hlc.ms(), stamp.hlc.ms()))
 }

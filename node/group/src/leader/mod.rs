@@ -26,7 +26,7 @@ pub(crate) mod transaction;
 mod write_and_watch;
 
 use crate::context::{GroupContext, eval_context};
-use crate::leader::blocking::{Room, Told, Wait};
+use crate::leader::blocking::{Told, Wait, WaitQueue};
 use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Upkeep;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
@@ -35,7 +35,7 @@ use crate::messages::transaction::Ask;
 use crate::proposer::jobs::{AnswerJob, EntryJob, ExecJob};
 use crate::proposer::{ENTRY_BYTES_SOFT_MAX, Job, JobId, Proposal, Run, Verdict};
 use crate::sync::batch::{self, Merge};
-use crate::sync::full::import::{self, StateEnd};
+use crate::sync::full::import::{self, StepResult};
 use crate::sync::full::import_request::{StateRequest, StateVerdict};
 use crate::sync::home::{Statement, settle};
 use crate::sync::live_set::LiveSet;
@@ -184,9 +184,9 @@ pub struct Leader {
     /// What commands may do.
     pub policy: Policy,
     proposals: Vec<Proposal>,
-    pub(crate) upkeep: Upkeep,
+    pub(crate) maintenance: Upkeep,
     /// Clients blocked on keys.
-    pub(crate) room: Room,
+    pub(crate) wait_queue: WaitQueue,
     history: history::Tracking,
     gate: WriteGate,
     /// The Lua state, once a script has needed it, and when it was last used.
@@ -199,15 +199,15 @@ pub struct Leader {
 
 impl Leader {
     /// A leader that evaluates through this proposer.
-    pub fn new(context: Arc<GroupContext>, run: Run) -> Leader {
-        let (upkeep, room) = (Upkeep::default(), Room::default());
+    pub fn new(context: Arc<GroupContext>, proposer: Run) -> Leader {
+        let (maintenance, wait_queue) = (Upkeep::default(), WaitQueue::default());
         Leader {
             context,
-            run,
+            run: proposer,
             policy: Policy::UNRESTRICTED,
             proposals: Vec::new(),
-            upkeep,
-            room,
+            maintenance,
+            wait_queue,
             history: Default::default(),
             gate: WriteGate::default(),
             sandbox: None,
@@ -234,7 +234,7 @@ impl Leader {
             work = admitted;
         }
         self.work(rows, clock, work)?;
-        self.rouse(rows, clock, false)
+        self.wake(rows, clock, false)
     }
 
     fn work(&mut self, rows: &dyn Rows, clock: LeaderClock, work: Work) -> io::Result<()> {
@@ -258,13 +258,13 @@ impl Leader {
                 evaluated.and_then(|()| self.reload_home(rows, clock))
             }
             Work::Home { order } => self.follow_home(rows, clock, &order),
-            Work::LinkFloor { floor, answer } => {
-                self.entry(clock, answer, |run, _| batch::write_floor(run, rows, &floor))
-            }
+            Work::LinkFloor { floor, answer } => self.entry(clock, answer, |proposer, _| {
+                batch::store_acked_position(proposer, rows, &floor)
+            }),
             Work::Live { set, answer } => {
                 let context = Arc::clone(&self.context);
-                self.entry(clock, answer, |run, stamp| {
-                    let mut view = View::new(rows, &mut run.overlay);
+                self.entry(clock, answer, |proposer, stamp| {
+                    let mut view = View::new(rows, &mut proposer.overlay);
                     let known = LiveSet::read(&view)?;
                     let set = match known {
                         Some(known) if known.version >= set.version => known,
@@ -274,8 +274,8 @@ impl Leader {
                             set
                         }
                     };
-                    let reborn = !incarnation::is_current(&view, &context)?;
-                    import::refused_now(&mut view, &set, reborn)?;
+                    let is_new_incarnation = !incarnation::is_current(&view, &context)?;
+                    import::abort_refused(&mut view, &set, is_new_incarnation)?;
                     reconcile::follow(&mut view, &set)?;
                     incarnation::follow(&mut view, &context, &set)?;
                     settle(&mut view, &context, stamp.hlc.ms(), None)
@@ -285,8 +285,8 @@ impl Leader {
             Work::SwitchOn { answer } => {
                 self.close(); // earlier writes have no timestamps
                 let context = Arc::clone(&self.context);
-                let switched = self.entry(clock, answer, |run, stamp| {
-                    enable::switch_on(&context, run, rows, *stamp)
+                let switched = self.entry(clock, answer, |proposer, stamp| {
+                    enable::switch_on(&context, proposer, rows, *stamp)
                 });
                 self.close();
                 switched.and_then(|()| self.follow_history(rows, clock))
@@ -294,8 +294,8 @@ impl Leader {
             Work::Announce { answer } => self.announce(rows, clock, answer),
             Work::Tick { at_ms, answer } => {
                 let tick = self.context.stamp_at_ms(at_ms);
-                self.entry(clock, answer, |run, stamp| {
-                    run.observe(tick);
+                self.entry(clock, answer, |proposer, stamp| {
+                    proposer.observe(tick);
                     *stamp = (*stamp).max(tick);
                     Ok(())
                 })
@@ -341,7 +341,7 @@ impl Leader {
             // Wake blocked clients after each command, before the next one can remove what it
             // wrote.
             let popped = command.spec.is_blocking();
-            match evaluated.and_then(|reply| self.rouse(rows, clock, popped).map(|()| reply)) {
+            match evaluated.and_then(|reply| self.wake(rows, clock, popped).map(|()| reply)) {
                 Ok(reply) => bytes += reply,
                 Err(error) => {
                     failed = Err(error);
@@ -365,21 +365,21 @@ impl Leader {
         command: &Command,
     ) -> io::Result<usize> {
         let at = self.next_context(rows, clock, command.spec.is_write())?;
-        let (run, stamp) = (&mut self.run, at.stamp);
+        let (proposer, stamp) = (&mut self.run, at.stamp);
         let rows = MeteredRows::new(rows);
-        let txn = Txn::new(View::new(&rows, &mut run.overlay), at).with_policy(&self.policy);
+        let txn = Txn::new(View::new(&rows, &mut proposer.overlay), at).with_policy(&self.policy);
         let mut txn = txn.with_marks(&self.marks);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         rows.detach(&mut reply);
         let (tick, wrote) = (txn.needs_tick(), txn.wrote());
         if tick {
             // A key that this command saw expire must have expired for every later leader too.
-            run.observe(stamp);
+            proposer.observe(stamp);
         }
-        self.upkeep.moved |= wrote;
+        self.maintenance.moved |= wrote;
         let bytes = reply.size();
-        run.record(job, index, reply);
-        run.add(job, index, (tick || wrote).then_some(stamp), tick);
+        proposer.record(job, index, reply);
+        proposer.add(job, index, (tick || wrote).then_some(stamp), tick);
         Ok(bytes)
     }
 
@@ -390,16 +390,16 @@ impl Leader {
         clock: LeaderClock,
         writes: bool,
     ) -> io::Result<EvalContext> {
-        let run = &mut self.run;
+        let proposer = &mut self.run;
         let stamp = match writes {
-            true => run.next_stamp(clock.wall_ms),
-            false => self.context.stamp(run.clock_at(clock.wall_ms)),
+            true => proposer.next_stamp(clock.wall_ms),
+            false => self.context.stamp(proposer.clock_at(clock.wall_ms)),
         };
-        let synced = run.synced(&self.context, rows)?;
+        let synced = proposer.synced(&self.context, rows)?;
         let (now_ms, applied_ms) = (stamp.hlc.ms(), clock.applied.ms());
         let mut at = eval_context(&self.context, synced, stamp, now_ms, applied_ms);
-        at.forgotten_ms = run.forgotten_ms(rows)?;
-        at.origin = run.home;
+        at.forgotten_ms = proposer.forgotten_ms(rows)?;
+        at.origin = proposer.home;
         Ok(at)
     }
 
@@ -410,14 +410,14 @@ impl Leader {
         answer: oneshot::Sender<Verdict>,
         write: impl FnOnce(&mut Run, &mut Stamp) -> io::Result<()>,
     ) -> io::Result<()> {
-        let run = &mut self.run;
-        let job = run.begin_job(Box::new(EntryJob::new(answer)), clock.now);
-        let mut stamp = run.next_stamp(clock.wall_ms);
-        let written = write(run, &mut stamp);
+        let proposer = &mut self.run;
+        let job = proposer.begin_job(Box::new(EntryJob::new(answer)), clock.now);
+        let mut stamp = proposer.next_stamp(clock.wall_ms);
+        let written = write(proposer, &mut stamp);
         if written.is_ok() {
-            run.add(job, 0, Some(stamp), true);
+            proposer.add(job, 0, Some(stamp), true);
         }
-        run.end_job(job);
+        proposer.end_job(job);
         written
     }
 
@@ -428,15 +428,15 @@ impl Leader {
         batch: &RemoteBatch,
         answer: oneshot::Sender<RemoteAnswer>,
     ) -> io::Result<()> {
-        let (run, level) = (&mut self.run, self.policy.level);
-        match batch::evaluate_batch(&self.context, run, rows, clock.wall_ms, batch, level)? {
+        let (proposer, level) = (&mut self.run, self.policy.level);
+        match batch::evaluate_batch(&self.context, proposer, rows, clock.wall_ms, batch, level)? {
             // The answer was read through the overlay, so it must wait for the pending entries.
-            Merge::Answer(told) => self.job(clock, AnswerJob::new(told, answer), false),
+            Merge::Answer(result) => self.job(clock, AnswerJob::new(result, answer), false),
             Merge::Entry { cursor, first, last } => {
-                self.upkeep.moved |= !batch.effects.is_empty();
+                self.maintenance.moved |= !batch.effects.is_empty();
                 self.run.set_origin(batch.origin, first, last);
-                let told = Answer::Done(sync::Verdict::Accepted { cursor });
-                self.job(clock, AnswerJob::new(told, answer), true);
+                let result = Answer::Done(sync::Verdict::Accepted { cursor });
+                self.job(clock, AnswerJob::new(result, answer), true);
             }
         }
         Ok(())
@@ -451,12 +451,12 @@ impl Leader {
     ) -> io::Result<()> {
         let end = import::evaluate(&self.context, &mut self.run, rows, clock.wall_ms, request)?;
         match end {
-            StateEnd::Answer(told) => self.job(clock, AnswerJob::new(told, answer), false),
-            StateEnd::Entry { origin, last, verdict } => {
-                self.upkeep.moved = true;
+            StepResult::Answer(result) => self.job(clock, AnswerJob::new(result, answer), false),
+            StepResult::Entry { origin, last, verdict } => {
+                self.maintenance.moved = true;
                 self.run.set_origin(origin, last, last);
-                let told = Answer::Done(verdict);
-                self.job(clock, AnswerJob::new(told, answer), true);
+                let result = Answer::Done(verdict);
+                self.job(clock, AnswerJob::new(result, answer), true);
             }
         }
         Ok(())
@@ -480,12 +480,12 @@ impl Leader {
         self.follow_history(rows, clock)?;
         // Maintenance changes nothing visible. A watch knows by itself when its key expires.
         self.run.overlay.watches.mute(true);
-        let done = self.upkeep.step(&self.context, &mut self.run, rows, clock);
+        let done = self.maintenance.step(&self.context, &mut self.run, rows, clock);
         self.run.overlay.watches.mute(false);
         self.close();
         done?;
         self.maintain_indexes(rows, clock)?;
-        self.rouse(rows, clock, false)
+        self.wake(rows, clock, false)
     }
 
     /// Closes the open entry, if it holds anything that must be proposed.

@@ -59,7 +59,7 @@ fn each_expiry_is_reported_once_and_before_the_next_write() {
         solo.leader.load_settings(&solo.rows).unwrap();
         assert!(solo.events_of(|it| it.maintain(0)).is_empty(), "a new leader repeats nothing");
         assert_eq!(solo.events_of(|it| it.line("SET a v")), ["set a"]);
-        assert_eq!(solo.leader.upkeep.next_expiry, Some(Duration::from_millis(4900)));
+        assert_eq!(solo.leader.maintenance.next_expiry, Some(Duration::from_millis(4900)));
         assert_eq!(solo.events_of(|it| it.maintain(5000)), ["expired later"]);
     }
 }

@@ -10,8 +10,8 @@ pub(crate) fn new_leader(born_synced: bool) -> Leader {
     let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
     let (group, slots) = (GroupId(1), SlotRange::ALL);
     let context = GroupContext { group, slots, born_synced, origin, max_skew_ms: 500 };
-    let run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, origin);
-    Leader::new(Arc::new(context), run)
+    let proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, origin);
+    Leader::new(Arc::new(context), proposer)
 }
 
 #[test]
@@ -23,8 +23,8 @@ fn an_entry_too_large_to_replicate_is_not_proposed() {
     let mut entry_of = |mebibytes: u8| {
         let (answer, mut verdict) = oneshot::channel();
         let value = Bytes::from(vec![0; 1 << 20]);
-        let written = leader.entry(clock, answer, |run, _| {
-            let mut view = View::new(&rows, &mut run.overlay);
+        let written = leader.entry(clock, answer, |proposer, _| {
+            let mut view = View::new(&rows, &mut proposer.overlay);
             (0..mebibytes).for_each(|key| view.put(keys::single(key), value.clone(), Parts::NONE));
             Ok(())
         });

@@ -120,11 +120,11 @@ fn too_much() -> Reply {
 impl Run {
     /// Whether a watched key is known to have neither changed nor expired.
     fn is_unchanged(&self, watch: &Watch, now_ms: u64) -> bool {
-        let Since { term, run, change, end_ms } = watch.since;
-        let ended = end_ms != 0 && end_ms <= now_ms;
-        let ours = term == self.term && run == self.number;
+        let Since { term, run: proposer, change, end_ms } = watch.since;
+        let expired = end_ms != 0 && end_ms <= now_ms;
+        let ours = term == self.term && proposer == self.number;
         let watches = &self.overlay.watches;
-        ours && !ended && watches.is_unchanged(self.policy.slot(&watch.key), &watch.key, change)
+        ours && !expired && watches.is_unchanged(self.policy.slot(&watch.key), &watch.key, change)
     }
 }
 
@@ -179,17 +179,18 @@ impl Leader {
         job: JobId,
     ) -> io::Result<()> {
         let at = self.next_context(rows, clock, false)?;
-        let run = &mut self.run;
-        let mut ends = Vec::with_capacity(keys.len());
+        let proposer = &mut self.run;
+        let mut expiries = Vec::with_capacity(keys.len());
         let mut change = 0;
         for key in keys {
-            let txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&self.policy);
-            ends.push(flotilla_eval::end_of_key(&txn, key)?);
-            change = run.overlay.watches.watch(self.policy.slot(key), key, clock.now);
+            let txn =
+                Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&self.policy);
+            expiries.push(flotilla_eval::end_of_key(&txn, key)?);
+            change = proposer.overlay.watches.watch(self.policy.slot(key), key, clock.now);
         }
-        let since = Since { term: run.term, run: run.number, change, end_ms: 0 };
-        run.record(job, 0, told(since, ends));
-        run.add(job, 0, None, false);
+        let since = Since { term: proposer.term, run: proposer.number, change, end_ms: 0 };
+        proposer.record(job, 0, told(since, expiries));
+        proposer.add(job, 0, None, false);
         Ok(())
     }
 
@@ -204,7 +205,7 @@ impl Leader {
         let unchanged = |watch: &Watch| self.run.is_unchanged(watch, now_ms);
         let mut draft = self.begin_draft();
         let reply = match transaction.watches.iter().all(unchanged) {
-            true => self.carry_out(rows, clock, transaction, &mut draft)?,
+            true => self.execute_transaction(rows, clock, transaction, &mut draft)?,
             false => {
                 metrics::counter!("flotilla_transactions_total", "outcome" => "changed")
                     .increment(1);
@@ -229,12 +230,12 @@ impl Leader {
         draft: &Draft,
         reply: Reply,
     ) {
-        let run = &mut self.run;
-        run.record(job, index, reply);
+        let proposer = &mut self.run;
+        proposer.record(job, index, reply);
         let (first, last) = draft.stamps.unzip();
-        run.add(job, index, first, draft.ticks);
+        proposer.add(job, index, first, draft.ticks);
         if last > first {
-            run.add(job, index, last, draft.ticks);
+            proposer.add(job, index, last, draft.ticks);
         }
     }
 
@@ -244,7 +245,7 @@ impl Leader {
         if batch.bytes() > WRITE_BYTES_MAX {
             return Err(draft.discard(too_much()));
         }
-        self.upkeep.moved |= !batch.is_empty();
+        self.maintenance.moved |= !batch.is_empty();
         self.run.overlay.watches.mute(true);
         batch.write_to(&mut View::new(rows, &mut self.run.overlay));
         self.run.overlay.watches.adopt(std::mem::take(&mut draft.overlay.watches));
@@ -252,7 +253,7 @@ impl Leader {
     }
 
     /// Evaluates the branch that the conditions select, and moves its writes into the open entry.
-    fn carry_out(
+    fn execute_transaction(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,

@@ -22,11 +22,11 @@ impl Leader {
         let slot = self.policy.slot(&key);
         let before = self.run.overlay.watches.watch(slot, &key, clock.now);
         self.command(rows, clock, (job, 0), command)?;
-        let run = &mut self.run;
-        if !run.overlay.watches.is_unchanged(slot, &key, before) {
-            let change = run.overlay.watches.watch(slot, &key, clock.now);
-            let since = Since { term: run.term, run: run.number, change, end_ms: 0 };
-            run.record(job, 0, told(since, [0]));
+        let proposer = &mut self.run;
+        if !proposer.overlay.watches.is_unchanged(slot, &key, before) {
+            let change = proposer.overlay.watches.watch(slot, &key, clock.now);
+            let since = Since { term: proposer.term, run: proposer.number, change, end_ms: 0 };
+            proposer.record(job, 0, told(since, [0]));
         }
         Ok(())
     }

@@ -68,15 +68,15 @@ impl Job for EntryJob {
 
 /// Holds an answer back until the pending entries from which it was computed have taken effect.
 pub struct AnswerJob<T> {
-    told: Answer<T>,
+    result: Answer<T>,
     verdict: Verdict,
     answer: oneshot::Sender<Answer<T>>,
 }
 
 impl<T> AnswerJob<T> {
-    /// A job that replies with `told`.
-    pub fn new(told: Answer<T>, answer: oneshot::Sender<Answer<T>>) -> AnswerJob<T> {
-        AnswerJob { told, verdict: Verdict::NotApplied, answer }
+    /// A job that replies with `result`.
+    pub fn new(result: Answer<T>, answer: oneshot::Sender<Answer<T>>) -> AnswerJob<T> {
+        AnswerJob { result, verdict: Verdict::NotApplied, answer }
     }
 }
 
@@ -91,7 +91,7 @@ impl<T: Send> Job for AnswerJob<T> {
         // The sender may retry an unknown outcome: cursors detect duplicates, and the merge is
         // idempotent.
         let _ = self.answer.send(match self.verdict {
-            Verdict::Applied(_) => self.told,
+            Verdict::Applied(_) => self.result,
             Verdict::NotApplied | Verdict::Unknown => Answer::NotLeader(Default::default()),
         });
     }
@@ -110,62 +110,62 @@ mod tests {
 
     #[test]
     fn new_work_is_refused_once_a_full_pipeline_has_timed_out() {
-        let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let mut proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         let start = Instant::now();
         let mut waiting = Vec::new();
         for seq in 1..=ENTRIES_IN_FLIGHT_MAX as u64 {
-            assert!(run.can_take());
+            assert!(proposer.can_take());
             let (answer, verdict) = oneshot::channel();
             waiting.push(verdict);
-            let job = run.begin_job(Box::new(EntryJob::new(answer)), start);
-            run.add(job, 0, None, true);
-            run.end_job(job);
-            assert_eq!(run.close().unwrap().seq, seq);
+            let job = proposer.begin_job(Box::new(EntryJob::new(answer)), start);
+            proposer.add(job, 0, None, true);
+            proposer.end_job(job);
+            assert_eq!(proposer.close().unwrap().seq, seq);
         }
-        assert!(!run.can_take() && !run.is_stuck(), "no entry has timed out yet");
-        run.give_up(start + Duration::from_secs(1));
-        assert!(run.is_stuck());
+        assert!(!proposer.can_take() && !proposer.is_stuck(), "no entry has timed out yet");
+        proposer.give_up(start + Duration::from_secs(1));
+        assert!(proposer.is_stuck());
         assert!(waiting.iter_mut().all(|verdict| verdict.try_recv() == Ok(Verdict::Unknown)));
-        run.complete(1, Verdict::Applied(LogId::default()));
-        assert!(!run.is_stuck() && run.can_take());
+        proposer.complete(1, Verdict::Applied(LogId::default()));
+        assert!(!proposer.is_stuck() && proposer.can_take());
     }
 
     #[test]
     fn large_replies_that_wait_for_their_entry_hold_back_further_jobs() {
-        let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let mut proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         for gives_up in [false, true] {
             let job = ExecJob::new(1, oneshot::channel().0);
-            let job = run.begin_job(Box::new(job), Instant::now());
-            run.record(job, 0, Reply::bulk(vec![0; PENDING_REPLY_BYTES_MAX]));
-            run.add(job, 0, None, true);
-            run.end_job(job);
-            let seq = run.close().unwrap().seq;
-            assert!(!run.can_take());
+            let job = proposer.begin_job(Box::new(job), Instant::now());
+            proposer.record(job, 0, Reply::bulk(vec![0; PENDING_REPLY_BYTES_MAX]));
+            proposer.add(job, 0, None, true);
+            proposer.end_job(job);
+            let seq = proposer.close().unwrap().seq;
+            assert!(!proposer.can_take());
             match gives_up {
-                true => run.give_up(Instant::now() + Duration::from_secs(1)),
-                false => run.complete(seq, Verdict::Applied(LogId::default())),
+                true => proposer.give_up(Instant::now() + Duration::from_secs(1)),
+                false => proposer.complete(seq, Verdict::Applied(LogId::default())),
             }
-            assert!(run.can_take());
+            assert!(proposer.can_take());
         }
     }
 
     #[test]
     fn a_proposer_is_not_drained_while_a_leadership_check_is_pending() {
-        let mut run = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
+        let mut proposer = Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, HOME);
         let (answer, mut outcomes) = oneshot::channel();
-        let job = run.begin_job(Box::new(ExecJob::new(1, answer)), Instant::now());
-        run.record(job, 0, Reply::Int(0));
-        run.add(job, 0, None, false);
-        run.end_job(job);
-        assert!(run.close().is_none());
-        let unproposed = run.take_unproposed();
-        run.stop();
+        let job = proposer.begin_job(Box::new(ExecJob::new(1, answer)), Instant::now());
+        proposer.record(job, 0, Reply::Int(0));
+        proposer.add(job, 0, None, false);
+        proposer.end_job(job);
+        assert!(proposer.close().is_none());
+        let unproposed = proposer.take_unproposed();
+        proposer.stop();
         // Otherwise the next proposer could reuse the job id, and this confirmation would answer
         // the wrong job.
-        assert!(!run.is_drained());
+        assert!(!proposer.is_drained());
         assert!(outcomes.try_recv().is_err());
-        run.settle_unproposed(unproposed, Verdict::Applied(LogId::default()));
-        assert!(run.is_drained());
+        proposer.settle_unproposed(unproposed, Verdict::Applied(LogId::default()));
+        assert!(proposer.is_drained());
         assert_eq!(outcomes.try_recv().unwrap(), [Outcome::Done(Reply::Int(0))]);
     }
 }

@@ -45,7 +45,7 @@ pub const PENDING_REPLY_BYTES_MAX: usize = 16 << 20;
 
 /// Numbers the proposers of this process. Term and number identify a proposer, because a term has
 /// one leader and a restarted process can lead only in a later term.
-static NEXT_RUN: AtomicU64 = AtomicU64::new(1);
+static NEXT_PROPOSER: AtomicU64 = AtomicU64::new(1);
 
 /// The outcome of a proposed entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +76,7 @@ pub type Timer = fn() -> Instant;
 /// Identifies a job within its proposer.
 pub type JobId = u64;
 
-struct Waiting {
+struct PendingJob {
     id: JobId,
     job: Box<dyn Job>,
     /// The number of its entries that have not completed, plus one while the job is being
@@ -86,7 +86,7 @@ struct Waiting {
     reply_bytes: usize,
 }
 
-impl Waiting {
+impl PendingJob {
     fn count_down(&mut self) {
         assert!(self.entries > 0, "a job ends once, and each of its entries completes once");
         self.entries -= 1;
@@ -100,7 +100,7 @@ struct Ticket {
     to: usize,
 }
 
-struct Flight {
+struct InFlightEntry {
     seq: u64,
     tickets: Vec<Ticket>,
     since: Instant,
@@ -111,7 +111,7 @@ struct Flight {
 
 /// The entry that is being built.
 #[derive(Default)]
-struct Open {
+struct OpenEntry {
     tickets: Vec<Ticket>,
     commands: usize,
     first: Stamp,
@@ -143,16 +143,16 @@ pub struct Run {
     pub(crate) timer: Timer,
     /// The origin of local entries and of their counter totals. Changed only between entries.
     pub(crate) home: Origin,
-    open: Open,
-    flights: VecDeque<Flight>,
-    jobs: VecDeque<Waiting>,
+    open: OpenEntry,
+    flights: VecDeque<InFlightEntry>,
+    jobs: VecDeque<PendingJob>,
     next_job: JobId,
     /// Bytes of the replies that `jobs` hold.
     reply_bytes: usize,
     /// The number of pending leadership confirmations, see [`Run::take_unproposed`].
     unconfirmed: usize,
     /// An entry in flight has timed out, and no entry has completed since.
-    outlasted: bool,
+    timed_out: bool,
     stopped: bool,
     /// The lowest sequence number of an entry that was rejected.
     first_rejected: Option<u64>,
@@ -186,19 +186,19 @@ impl Run {
         overlay.begin(fence.next_seq);
         Run {
             term,
-            number: NEXT_RUN.fetch_add(1, Ordering::Relaxed),
+            number: NEXT_PROPOSER.fetch_add(1, Ordering::Relaxed),
             overlay,
             next_seq: fence.next_seq,
             clock,
             timer,
             home,
-            open: Open::default(),
+            open: OpenEntry::default(),
             flights: VecDeque::new(),
             jobs: VecDeque::new(),
             next_job: 1,
             reply_bytes: 0,
             unconfirmed: 0,
-            outlasted: false,
+            timed_out: false,
             stopped: false,
             first_rejected: None,
             forgotten_ms: None,
@@ -235,7 +235,7 @@ impl Run {
     /// Whether the pipeline is full and its oldest entry has timed out. New work should then be
     /// refused rather than queued, because without a quorum no entry will complete.
     pub fn is_stuck(&self) -> bool {
-        self.outlasted && !self.can_take()
+        self.timed_out && !self.can_take()
     }
 
     /// Whether the open entry has reached its limit of commands or bytes.
@@ -299,7 +299,7 @@ impl Run {
     pub fn begin_job(&mut self, job: Box<dyn Job>, now: Instant) -> JobId {
         let id = self.next_job;
         self.next_job += 1;
-        self.jobs.push_back(Waiting { id, job, entries: 1, since: now, reply_bytes: 0 });
+        self.jobs.push_back(PendingJob { id, job, entries: 1, since: now, reply_bytes: 0 });
         id
     }
 
@@ -350,10 +350,10 @@ impl Run {
     /// Records that all commands of the job have been evaluated.
     pub fn end_job(&mut self, job: JobId) {
         self.waiting(job).count_down();
-        self.answer_ended();
+        self.answer_completed();
     }
 
-    fn waiting(&mut self, job: JobId) -> &mut Waiting {
+    fn waiting(&mut self, job: JobId) -> &mut PendingJob {
         let index = self.jobs.partition_point(|waiting| waiting.id < job);
         let waiting = self.jobs.get_mut(index).filter(|waiting| waiting.id == job);
         waiting.expect("a job is known until its last entry completes")
@@ -369,7 +369,7 @@ impl Run {
         if !self.must_propose() {
             if let Some(last) = self.flights.back_mut() {
                 last.tickets.append(&mut self.open.tickets);
-                self.open = Open::default();
+                self.open = OpenEntry::default();
             }
             return None;
         }
@@ -394,7 +394,7 @@ impl Run {
         let ships = open.origin.is_none() || batch.rows.iter().any(|row| row.key[..] == [HOME]);
         let bytes = Entry { header, ops: ops_of(batch) }.encode_at(self.policy.level);
         let (since, tickets) = (self.now(), open.tickets);
-        self.flights.push_back(Flight { seq, tickets, since, bytes: bytes.len(), ships });
+        self.flights.push_back(InFlightEntry { seq, tickets, since, bytes: bytes.len(), ships });
         Some(Proposal { seq, bytes })
     }
 
@@ -425,7 +425,7 @@ impl Run {
 
     /// Records the outcome of entry `seq`. Any outcome other than applied stops the proposer.
     pub fn complete(&mut self, seq: u64, verdict: Verdict) {
-        self.outlasted = false;
+        self.timed_out = false;
         match verdict {
             Verdict::Applied(_) => self.overlay.retire(seq),
             Verdict::NotApplied | Verdict::Unknown => self.stopped = true,
@@ -458,7 +458,7 @@ impl Run {
     /// Times out the jobs that began before `deadline`, with an unknown outcome. Their entries stay
     /// in flight, since only Raft can complete them.
     pub fn give_up(&mut self, deadline: Instant) {
-        self.outlasted |= self.flights.front().is_some_and(|flight| flight.since < deadline);
+        self.timed_out |= self.flights.front().is_some_and(|flight| flight.since < deadline);
         let late = self.jobs.partition_point(|waiting| waiting.since < deadline);
         for mut waiting in self.jobs.drain(..late) {
             for flight in self.flights.iter_mut() {
@@ -480,11 +480,11 @@ impl Run {
                 waiting.count_down();
             }
         }
-        self.answer_ended();
+        self.answer_completed();
     }
 
     /// Answers the oldest jobs, up to the first one that still waits for an entry.
-    fn answer_ended(&mut self) {
+    fn answer_completed(&mut self) {
         let count = self.jobs.iter().take_while(|waiting| waiting.entries == 0).count();
         debug_assert!(
             count == 0 || !self.has_tickets_of(self.jobs[0].id..=self.jobs[count - 1].id),

@@ -12,38 +12,38 @@ fn start() -> Run {
     Run::start(1, Fence { term: 1, next_seq: 1 }, Hlc::ZERO, origin)
 }
 
-fn tick(run: &mut Run) -> JobId {
-    let job = run.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), run.now());
-    run.add(job, 0, None, true);
-    run.end_job(job);
+fn tick(proposer: &mut Run) -> JobId {
+    let job = proposer.begin_job(Box::new(EntryJob::new(oneshot::channel().0)), proposer.now());
+    proposer.add(job, 0, None, true);
+    proposer.end_job(job);
     job
 }
 
 /// A proposer with entries 1 and 3 in flight, whose entry 2 was rejected.
 fn after_rejection() -> Run {
-    let mut run = start();
+    let mut proposer = start();
     for seq in 1..=3 {
-        tick(&mut run);
-        assert_eq!(run.close().unwrap().seq, seq);
+        tick(&mut proposer);
+        assert_eq!(proposer.close().unwrap().seq, seq);
     }
-    run.complete(2, Verdict::NotApplied);
-    run
+    proposer.complete(2, Verdict::NotApplied);
+    proposer
 }
 
 #[test]
 fn an_entry_before_a_rejected_one_may_still_take_effect() {
-    let mut run = after_rejection();
-    run.complete(3, Verdict::NotApplied);
-    run.complete(1, Verdict::Applied(LogId::default()));
-    assert!(run.is_drained() && run.jobs.is_empty());
+    let mut proposer = after_rejection();
+    proposer.complete(3, Verdict::NotApplied);
+    proposer.complete(1, Verdict::Applied(LogId::default()));
+    assert!(proposer.is_drained() && proposer.jobs.is_empty());
 }
 
 #[test]
 #[should_panic(expected = "a stopped proposer proposes nothing")]
 fn proposing_after_a_rejection_panics() {
-    let mut run = after_rejection();
-    tick(&mut run);
-    run.close();
+    let mut proposer = after_rejection();
+    tick(&mut proposer);
+    proposer.close();
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn applying_an_entry_after_a_rejected_one_panics() {
 #[cfg(debug_assertions)]
 #[should_panic(expected = "after all its entries have completed")]
 fn answering_a_job_before_its_entry_panics() {
-    let mut run = start();
-    let job = tick(&mut run);
-    run.end_job(job);
+    let mut proposer = start();
+    let job = tick(&mut proposer);
+    proposer.end_job(job);
 }

@@ -61,7 +61,7 @@ impl Group {
             },
         };
         self.wait_applied(index).await.map_err(|_| None)?;
-        Ok(self.barrier_behind(self.applied()))
+        Ok(self.barrier_at(self.applied()))
     }
 
     /// The barrier for a read on `node`, if the leader lease allows an immediate answer. The
@@ -77,7 +77,7 @@ impl Group {
         };
         // Grant the read lease first, because applied state does not change while it lasts.
         let leased = read_lease.is_some_and(|length| self.raft.grant_read_lease(length));
-        let mut barrier = Barrier { leased, ..self.barrier_behind(self.applied()) };
+        let mut barrier = Barrier { leased, ..self.barrier_at(self.applied()) };
         if barrier.log_id.index < index {
             // The term stays right: a leader with a lease has applied the first entry of its term.
             barrier.log_id.index = index;
@@ -94,7 +94,7 @@ impl Group {
         Ok(barrier)
     }
 
-    fn barrier_behind(&self, applied: AppliedState) -> Barrier {
+    fn barrier_at(&self, applied: AppliedState) -> Barrier {
         let wall_ms = self.skew.lock().limited_ms(flotilla_base::clock::wall_ms(), Instant::now());
         Barrier { log_id: applied.log_id, clock_ms: applied.clock.ms().max(wall_ms), leased: false }
     }

@@ -13,10 +13,10 @@ use crate::proposer::{Run, Unproposed, Verdict};
 use crate::replica::apply::AppliedState;
 use crate::replica::feed::Messaging;
 use crate::replica::history::Opened;
-use crate::replica::queue::{Queued, pause_behind};
+use crate::replica::queue::{Queued, pause_after};
 use crate::replica::skew::{Clocks, SkewLimit, voters_clocks};
 use crate::replica::stall::{self, UNKNOWN_AFTER};
-use crate::replica::transfer::{HandOver, LOOK_AGAIN_AFTER};
+use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
 use flotilla_base::clock;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
@@ -69,9 +69,9 @@ pub(crate) struct Evaluator {
     completed_at: Instant,
     /// Until when work waits for the next leader to become known, after a leadership transfer.
     successor_by: Option<Instant>,
-    handovers: mpsc::Receiver<HandOver>,
+    transfers: mpsc::Receiver<LeaderTransfer>,
     /// The leadership transfer in progress, during which no work is taken.
-    handing_over: Option<HandOver>,
+    transfer: Option<LeaderTransfer>,
     /// No work is evaluated before this time, because the storage engine is throttled.
     paused_until: Option<Instant>,
     opened: Opened,
@@ -85,7 +85,7 @@ impl Evaluator {
         engine: Arc<Engine>,
         raft: RaftGroup,
         applied: watch::Receiver<AppliedState>,
-        (work, handovers): (mpsc::Receiver<Queued>, mpsc::Receiver<HandOver>),
+        (work, transfers): (mpsc::Receiver<Queued>, mpsc::Receiver<LeaderTransfer>),
         completions: Completions,
         (clocks, skew): (Arc<dyn Clocks>, Arc<Mutex<SkewLimit>>),
     ) -> Evaluator {
@@ -112,8 +112,8 @@ impl Evaluator {
             busy: Instant::now(),
             completed_at: Instant::now(),
             successor_by: None,
-            handovers,
-            handing_over: None,
+            transfers,
+            transfer: None,
             paused_until: None,
             opened,
             messaging: Arc::default(),
@@ -126,24 +126,24 @@ impl Evaluator {
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            self.hand_over().await;
+            self.transfer_leadership().await;
             self.follow_raft();
             self.begin_history().await;
             self.paused_until.take_if(|until| *until <= Instant::now());
             let takes = self.takes_work();
-            let goes_on = self.handing_over.is_none();
-            let look_again = (!goes_on).then(|| tokio::time::sleep(LOOK_AGAIN_AFTER));
-            let due = self.leader.as_ref().filter(|_| goes_on).and_then(Leader::wait_due);
+            let is_serving = self.transfer.is_none();
+            let recheck = (!is_serving).then(|| tokio::time::sleep(RECHECK_INTERVAL));
+            let due = self.leader.as_ref().filter(|_| is_serving).and_then(Leader::wait_due);
             let due = due.map(|due| tokio::time::sleep_until(due.into()));
-            let patience = self.waits_for_successor().or(self.paused_until);
-            let patience = patience.map(|until| tokio::time::sleep_until(until.into()));
+            let resume = self.waits_for_successor().or(self.paused_until);
+            let resume = resume.map(|until| tokio::time::sleep_until(until.into()));
             tokio::select! {
                 biased;
                 Some(completion) = self.completions.recv() => self.completed(completion),
                 Some(confirmation) = self.confirmations.recv() => self.confirmed(confirmation),
                 changed = self.status.changed() => if changed.is_err() { break },
-                Some(asked) = self.handovers.recv(), if goes_on => self.handing_over = Some(asked),
-                Some(()) = OptionFuture::from(look_again) => {}
+                Some(asked) = self.transfers.recv(), if is_serving => self.transfer = Some(asked),
+                Some(()) = OptionFuture::from(recheck) => {}
                 // Only a new leader waits for an apply. A follower need not wake up for each entry.
                 changed = self.applied.changed(), if self.leader.is_none() && self.is_leader() => {
                     if changed.is_err() { break }
@@ -158,14 +158,14 @@ impl Evaluator {
                     }
                     None => break,
                 },
-                _ = housekeeping.tick(), if self.leader.is_some() && goes_on => {
+                _ = housekeeping.tick(), if self.leader.is_some() && is_serving => {
                     self.housekeep().await;
                     if let Some(interval) = self.housekeeping_interval() {
                         housekeeping.reset_after(interval);
                     }
                 }
-                Some(()) = OptionFuture::from(due) => self.rouse(),
-                Some(()) = OptionFuture::from(patience) => {}
+                Some(()) = OptionFuture::from(due) => self.wake(),
+                Some(()) = OptionFuture::from(resume) => {}
             }
         }
         if let Some(mut leader) = self.leader.take() {
@@ -196,11 +196,12 @@ impl Evaluator {
         if self.leader.is_none() && may_lead && state.fence.term == term {
             self.rows = TabletRows::new(&self.engine, state.tablet);
             let origin = self.context.origin;
-            let run = Run::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
-            let leader = self.leader.insert(Leader::new(self.context.clone(), run));
+            let proposer =
+                Run::start_with_timer(term, state.fence, state.clock, origin, Instant::now);
+            let leader = self.leader.insert(Leader::new(self.context.clone(), proposer));
             let loaded =
                 leader.load_home(&self.rows).and_then(|()| leader.load_settings(&self.rows));
-            self.ends_on_error(loaded);
+            self.stop_on_error(loaded);
             self.busy = Instant::now();
             self.follow_policy();
             self.learn_clocks();
@@ -230,7 +231,7 @@ impl Evaluator {
         let (clock, cold_after) = (self.clock(), self.opened.cold_after(&self.applied.borrow()));
         let Some(leader) = &mut self.leader else { return };
         let begun = leader.begin_history(&self.rows, clock, cold_after);
-        self.ends_on_error(begun);
+        self.stop_on_error(begun);
         self.follow_home(clock);
         self.propose().await;
     }
@@ -240,28 +241,28 @@ impl Evaluator {
         let order = self.home.lock().clone();
         let (Some(order), Some(leader)) = (order, &mut self.leader) else { return };
         let followed = leader.follow_home(&self.rows, clock, &order);
-        self.ends_on_error(followed);
+        self.stop_on_error(followed);
     }
 
     /// Performs a requested leadership transfer, once nothing is in flight and the target has
     /// caught up.
-    async fn hand_over(&mut self) {
-        let Some(asked) = self.handing_over.take() else { return };
+    async fn transfer_leadership(&mut self) {
+        let Some(asked) = self.transfer.take() else { return };
         let drained = self.leader.as_ref().is_none_or(|leader| leader.run.is_drained());
         if !drained && asked.can_wait() {
-            self.handing_over = Some(asked);
+            self.transfer = Some(asked);
             return;
         }
-        let told = self.raft.transfer_leader(asked.to).await;
-        if matches!(told, Err(ChangeError::Refused(_))) && asked.can_wait() {
-            self.handing_over = Some(asked);
+        let result = self.raft.transfer_leader(asked.to).await;
+        if matches!(result, Err(ChangeError::Refused(_))) && asked.can_wait() {
+            self.transfer = Some(asked);
             return;
         }
-        if let (Ok(()), Some(leader)) = (&told, &mut self.leader) {
+        if let (Ok(()), Some(leader)) = (&result, &mut self.leader) {
             leader.run.stop();
             self.successor_by = Some(Instant::now() + SUCCESSOR_WAIT);
         }
-        asked.end(told);
+        asked.end(result);
     }
 
     /// Whether to take work from the queue, either to evaluate or to refuse it. Work stays queued
@@ -269,9 +270,9 @@ impl Evaluator {
     /// successor.
     fn takes_work(&self) -> bool {
         match self.leader.as_ref().map(|leader| &leader.run) {
-            _ if self.handing_over.is_some() => false,
-            Some(run) if !run.is_stopped() => {
-                (run.can_take() && self.paused_until.is_none()) || run.is_stuck()
+            _ if self.transfer.is_some() => false,
+            Some(proposer) if !proposer.is_stopped() => {
+                (proposer.can_take() && self.paused_until.is_none()) || proposer.is_stuck()
             }
             _ if self.waits_for_successor().is_some() => false,
             Some(_) => true,
@@ -301,12 +302,14 @@ impl Evaluator {
 
     /// The time until the next maintenance, unless it is the usual one.
     fn housekeeping_interval(&self) -> Option<Duration> {
-        let upkeep = self.leader.as_ref().map(|leader| &leader.upkeep);
-        if upkeep.is_some_and(|upkeep| upkeep.pressing || upkeep.indexing) {
+        let maintenance = self.leader.as_ref().map(|leader| &leader.maintenance);
+        if maintenance.is_some_and(|maintenance| maintenance.pressing || maintenance.indexing) {
             return Some(HOUSEKEEPING_INTERVAL_PRESSED);
         }
         let idle = self.is_idle().then_some(HOUSEKEEPING_INTERVAL_IDLE);
-        let Some(expiry) = upkeep.and_then(|upkeep| upkeep.next_expiry) else { return idle };
+        let Some(expiry) = maintenance.and_then(|maintenance| maintenance.next_expiry) else {
+            return idle;
+        };
         Some(expiry.clamp(HOUSEKEEPING_INTERVAL_PRESSED, idle.unwrap_or(HOUSEKEEPING_INTERVAL)))
     }
 
@@ -338,8 +341,8 @@ impl Evaluator {
         }
     }
 
-    fn confirmed(&mut self, (run, unproposed, verdict): Confirmation) {
-        if let Some(leader) = self.leader.as_mut().filter(|leader| leader.run.number == run) {
+    fn confirmed(&mut self, (proposer, unproposed, verdict): Confirmation) {
+        if let Some(leader) = self.leader.as_mut().filter(|leader| leader.run.number == proposer) {
             leader.run.settle_unproposed(unproposed, verdict);
         }
     }
@@ -353,8 +356,8 @@ impl Evaluator {
         let mut next = Some(first);
         while let Some(queued) = next.take() {
             let can_evaluate = |leader: &Leader| {
-                let run = &leader.run;
-                !run.is_stopped() && !run.is_stuck() && leader.has_level_for(&queued.work)
+                let proposer = &leader.run;
+                !proposer.is_stopped() && !proposer.is_stuck() && leader.has_level_for(&queued.work)
             };
             if !self.leader.as_ref().is_some_and(can_evaluate) {
                 self.refuse(queued.work);
@@ -364,9 +367,9 @@ impl Evaluator {
             } else {
                 self.evaluate(queued.work).await;
             }
-            let run = self.leader.as_ref().map(|leader| &leader.run);
+            let proposer = self.leader.as_ref().map(|leader| &leader.run);
             if self.paused_until.is_none()
-                && run.is_some_and(|run| run.can_take() && !run.is_entry_full())
+                && proposer.is_some_and(|proposer| proposer.can_take() && !proposer.is_entry_full())
             {
                 next = self.work.try_recv().ok();
             }
@@ -410,13 +413,13 @@ impl Evaluator {
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
         let evaluated = leader.evaluate(&self.rows, clock, work);
-        self.ends_on_error(evaluated);
+        self.stop_on_error(evaluated);
         self.propose().await;
     }
 
     /// Stops the proposer after a failed read, because partial writes in the overlay must not be
     /// proposed.
-    fn ends_on_error(&mut self, evaluated: io::Result<()>) {
+    fn stop_on_error(&mut self, evaluated: io::Result<()>) {
         if let (Err(error), Some(leader)) = (evaluated, &mut self.leader) {
             tracing::error!(group = %self.context.group, %error, "evaluation failed; stopping the proposer");
             leader.run.stop();
@@ -428,7 +431,7 @@ impl Evaluator {
         let term = leader.run.term;
         for proposal in leader.take_proposals() {
             // A pause is never extended, or the leader's own maintenance could starve queued work.
-            let pause = pause_behind(proposal.bytes.len(), self.engine.throttle(), Instant::now());
+            let pause = pause_after(proposal.bytes.len(), self.engine.throttle(), Instant::now());
             self.paused_until = self.paused_until.or(pause);
             if let Err(stopped) = self.raft.propose(proposal.bytes, term, proposal.seq).await {
                 tracing::error!(group = %self.context.group, error = %stopped, "cannot propose");
@@ -460,11 +463,11 @@ impl Evaluator {
     }
 
     /// Handles the deadlines of blocked clients.
-    fn rouse(&mut self) {
+    fn wake(&mut self) {
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
-        let roused = leader.rouse_due(&self.rows, clock);
-        self.ends_on_error(roused);
+        let woken = leader.rouse_due(&self.rows, clock);
+        self.stop_on_error(woken);
     }
 
     /// Whether waiting jobs have gone without progress for too long. Evaluation time never counts.
@@ -491,7 +494,7 @@ impl Evaluator {
             leader.run.give_up(deadline);
         }
         let kept = leader.housekeep(&self.rows, clock);
-        self.ends_on_error(kept);
+        self.stop_on_error(kept);
         self.follow_home(clock);
         self.propose().await;
     }

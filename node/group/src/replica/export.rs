@@ -36,16 +36,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Maximum number of sync snapshots that a node keeps.
-const CUTS_MAX: usize = 16;
+const SNAPSHOTS_MAX: usize = 16;
 /// A sync snapshot is dropped after this long without a read.
 pub const CUT_IDLE: Duration = Duration::from_secs(60);
 /// Approximate size of the effects in one answer, which the target evaluates in one step. A single
 /// effect may be larger.
 pub const ROWS_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of rows that are scanned for one answer.
-const LOOKS_MAX: usize = 1 << 16;
+const SCAN_ROWS_MAX: usize = 1 << 16;
 
-struct Kept {
+struct KeptSnapshot {
     rows: Arc<FrozenRows>,
     now_ms: u64,
     used: Instant,
@@ -54,7 +54,7 @@ struct Kept {
 /// The sync snapshots that a node keeps.
 #[derive(Default)]
 pub struct Cuts {
-    kept: Mutex<HashMap<u64, Kept>>,
+    kept: Mutex<HashMap<u64, KeptSnapshot>>,
     next: AtomicU64,
 }
 
@@ -101,14 +101,16 @@ impl Cuts {
         }
         self.drop_idle();
         let mut kept = self.kept.lock();
-        if kept.len() >= CUTS_MAX {
-            return Err(format!("{CUTS_MAX} sync snapshots are already being read here: {LATER}"));
+        if kept.len() >= SNAPSHOTS_MAX {
+            return Err(format!(
+                "{SNAPSHOTS_MAX} sync snapshots are already being read here: {LATER}"
+            ));
         }
         // The id includes the time, so that it differs from the ids issued before a restart.
         let cut = flotilla_base::clock::wall_ms() << 20
             | self.next.fetch_add(1, Ordering::Relaxed) & 0xF_FFFF;
         let now_ms = meta.clock.ms();
-        kept.insert(cut, Kept { rows: Arc::new(rows), now_ms, used: Instant::now() });
+        kept.insert(cut, KeptSnapshot { rows: Arc::new(rows), now_ms, used: Instant::now() });
         Ok(SourceAnswer::Cut { cut, state })
     }
 
@@ -214,41 +216,41 @@ fn check(request: &SourceRequest) -> Result<(), SourceRefusal> {
 /// The key digests of as many leading row ranges as fit into an answer, and of at least one. The
 /// limit is applied to rows, which also bounds the keys.
 fn read_keys(rows: &FrozenRows, stretches: &[Stretch]) -> io::Result<Vec<StretchKeys>> {
-    let (mut told, mut left) = (Vec::new(), KEYS_MAX as u64);
+    let (mut result, mut left) = (Vec::new(), KEYS_MAX as u64);
     for stretch in stretches {
         match compare::key_states(rows, stretch, &mut left)? {
-            Some(keys) => told.push(StretchKeys { stretch: stretch.clone(), keys }),
-            None if told.is_empty() => {
+            Some(keys) => result.push(StretchKeys { stretch: stretch.clone(), keys }),
+            None if result.is_empty() => {
                 return Err(io::Error::other("a row range exceeds the row limit"));
             }
             None => break,
         }
     }
-    Ok(told)
+    Ok(result)
 }
 
 /// Reads the wanted rows in order, until the answer is full.
 fn read_rows(rows: &FrozenRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Vec<StretchRows>> {
-    let (mut told, mut looked, mut count, mut bytes) = (Vec::new(), 0, 0, 0);
+    let (mut result, mut scanned, mut count, mut bytes) = (Vec::new(), 0, 0, 0);
     for want in wanted.iter().take(PARTS_MAX) {
         let (mut stretch, mut effects) = (want.stretch.clone(), Vec::new());
         for unit in Units::of(rows, &want.stretch, now_ms) {
             let unit = unit?;
-            looked += 1;
+            scanned += 1;
             if want.has(&unit.key) {
                 let effect = encode_effect(&unit.effect);
                 (count, bytes) = (count + 1, bytes + effect.len());
                 effects.push(effect);
             }
-            if looked >= LOOKS_MAX || count >= ROWS_MAX || bytes >= ROWS_BYTES_MAX {
+            if scanned >= SCAN_ROWS_MAX || count >= ROWS_MAX || bytes >= ROWS_BYTES_MAX {
                 stretch.to = Some(unit.next);
-                told.push(StretchRows { stretch, effects });
-                return Ok(told);
+                result.push(StretchRows { stretch, effects });
+                return Ok(result);
             }
         }
-        told.push(StretchRows { stretch, effects });
+        result.push(StretchRows { stretch, effects });
     }
-    Ok(told)
+    Ok(result)
 }
 
 /// Compares with a target's applied state. Blocks on the disk.

@@ -119,9 +119,9 @@ impl Feed {
         }
     }
 
-    /// The events after `from` up to `applied` that fit into `room` bytes. Their size is subtracted
-    /// from `room`. Written keys are included only if `keys` is true.
-    fn page(&self, from: u64, applied: u64, keys: bool, room: &mut usize) -> FeedPage {
+    /// The events after `from` up to `applied` that fit into `budget` bytes. Their size is subtracted
+    /// from `budget`. Written keys are included only if `keys` is true.
+    fn page(&self, from: u64, applied: u64, keys: bool, budget: &mut usize) -> FeedPage {
         let mut page =
             FeedPage { index: applied.max(from), keys_lost: !keys, ..Default::default() };
         let mut rings = self.rings.lock();
@@ -135,11 +135,11 @@ impl Feed {
         let slots = rings.messages.between(from, applied);
         page.gap = slots.is_none();
         for slot in slots.into_iter().flatten() {
-            if slot.bytes > *room && *room < PAGES_BYTES_MAX {
+            if slot.bytes > *budget && *budget < PAGES_BYTES_MAX {
                 (page.index, page.more) = (slot.index - 1, true);
                 break;
             }
-            *room = room.saturating_sub(slot.bytes);
+            *budget = budget.saturating_sub(slot.bytes);
             page.messages.extend_from_slice(&slot.items);
         }
         if !keys {
@@ -148,11 +148,11 @@ impl Feed {
         let slots = rings.keys.as_ref().and_then(|ring| ring.between(from, page.index));
         page.keys_lost = slots.is_none();
         for slot in slots.into_iter().flatten() {
-            let Some(left) = room.checked_sub(slot.bytes) else {
+            let Some(left) = budget.checked_sub(slot.bytes) else {
                 (page.keys, page.keys_lost) = (Vec::new(), true);
                 break;
             };
-            *room = left;
+            *budget = left;
             page.keys.extend_from_slice(&slot.items);
         }
         page
@@ -189,12 +189,17 @@ fn written_keys(ops: &[RowOp]) -> Option<Vec<Bytes>> {
 }
 
 /// The keys that expire after `from_ms`, up to `to_ms`. `None` if they cannot be listed.
-fn expired_keys(rows: &dyn Rows, from_ms: u64, to_ms: u64, room: &mut usize) -> Option<Vec<Bytes>> {
+fn expired_keys(
+    rows: &dyn Rows,
+    from_ms: u64,
+    to_ms: u64,
+    budget: &mut usize,
+) -> Option<Vec<Bytes>> {
     let range = keys::expiries_until(from_ms).end..keys::expiries_until(to_ms).end;
     let mut expired = Vec::new();
     for (count, row) in rows.scan(range, false).enumerate() {
         let (row, _) = row.ok().filter(|_| count < EXPIRED_KEYS_MAX)?;
-        *room = room.checked_sub(row.len())?;
+        *budget = budget.checked_sub(row.len())?;
         if let RowKey::Expiry { key, .. } = keys::decode(&row).ok()? {
             expired.push(key);
         }
@@ -207,12 +212,12 @@ fn expired_strings(
     rows: &dyn Rows,
     from_ms: u64,
     to_ms: u64,
-    room: &mut usize,
+    budget: &mut usize,
 ) -> Option<Vec<Bytes>> {
     let rows = rows.scan(index_after(from_ms)..index_after(to_ms), false).enumerate();
     rows.map(|(count, row)| {
         let (row, _) = row.ok().filter(|_| count < EXPIRED_KEYS_MAX)?;
-        *room = room.checked_sub(row.len())?;
+        *budget = budget.checked_sub(row.len())?;
         Some(decode_index_row(&row).ok()?.2)
     })
     .collect()
@@ -246,7 +251,7 @@ impl Group {
 
     /// What has happened after `cursor`, if this replica leads. It takes no read barrier, so it
     /// does not wake a parked group: a deposed leader's page is short, but never wrong.
-    pub fn read_feed(&self, cursor: FeedCursor, keys: bool, room: &mut usize) -> FeedRead {
+    pub fn read_feed(&self, cursor: FeedCursor, keys: bool, budget: &mut usize) -> FeedRead {
         let Some((feed, _)) = self.messaging.0.get().filter(|_| self.leads()) else {
             return FeedRead::NotLeader(self.leader());
         };
@@ -257,7 +262,7 @@ impl Group {
             let (gap, keys_lost) = (true, true);
             return FeedRead::Page(FeedPage { index, gap, keys_lost, ..Default::default() });
         }
-        let mut page = feed.page(cursor.index.unwrap_or(index), index, keys, room);
+        let mut page = feed.page(cursor.index.unwrap_or(index), index, keys, budget);
         if !keys {
             return FeedRead::Page(page);
         }
@@ -269,12 +274,12 @@ impl Group {
             page.keys_ms = now_ms;
             // An unsynced group deletes expired keys through its log; a synced one writes nothing.
             if self.synced().is_on() {
-                match expired_keys(&self.rows(), cursor.keys_ms, now_ms, room) {
+                match expired_keys(&self.rows(), cursor.keys_ms, now_ms, budget) {
                     Some(expired) => page.keys.extend(expired),
                     None => page.keys_lost = true,
                 }
             } else if self.policy.get().options.expiration == Expiration::Local {
-                let expired = expired_strings(&self.rows(), cursor.keys_ms, now_ms, room);
+                let expired = expired_strings(&self.rows(), cursor.keys_ms, now_ms, budget);
                 // Checked after the scan, since compactions drop index rows too.
                 let is_complete = self.engine.drops_expired_until(applied.tablet) <= cursor.keys_ms;
                 match expired.filter(|_| is_complete) {

@@ -48,7 +48,7 @@ impl Group {
 
     /// Whether the group still needs a peer's state before it sends anything in this incarnation.
     pub fn is_rejoining(&self) -> io::Result<bool> {
-        self.with_view(|view| Ok(!incarnation::is_whole(view)?))
+        self.with_view(|view| Ok(!incarnation::has_rejoined(view)?))
     }
 
     /// Whether this replica has the writes of a mark. Once it has, every later read sees them,

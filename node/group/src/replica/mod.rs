@@ -54,7 +54,7 @@ use crate::proposer::Verdict;
 use crate::replica::driver::Evaluator;
 use crate::replica::queue::Queued;
 use crate::replica::skew::{Clocks, SkewLimit};
-use crate::replica::transfer::{ANSWER_MAX, HandOver};
+use crate::replica::transfer::{ANSWER_MAX, LeaderTransfer};
 use crate::sync::full::import_request::{StateRequest, StateVerdict};
 use crate::sync::incarnation;
 use crate::sync::live_set::LiveSet;
@@ -102,7 +102,7 @@ pub struct Group {
     applied: watch::Receiver<AppliedState>,
     skew: Arc<Mutex<SkewLimit>>,
     work: mpsc::Sender<Queued>,
-    handovers: mpsc::Sender<HandOver>,
+    transfers: mpsc::Sender<LeaderTransfer>,
     /// What the map says about the home; shared with the evaluator.
     home: Arc<Mutex<Option<NamespaceHome>>>,
     scans: ScanMarks,
@@ -140,7 +140,7 @@ impl Group {
         workers: &Workers,
     ) -> Arc<Group> {
         let (work, queue) = mpsc::channel(WORK_QUEUE_MAX);
-        let (handovers, asked) = mpsc::channel(1);
+        let (transfers, asked) = mpsc::channel(1);
         let skew = Arc::new(Mutex::new(SkewLimit::new(context.max_skew_ms)));
         let policy = Arc::new(SharedPolicy::new(policy));
         let evaluator = Evaluator::new(
@@ -167,7 +167,7 @@ impl Group {
             applied,
             skew,
             work,
-            handovers,
+            transfers,
             home,
             scans,
             lags_until: Mutex::default(),
@@ -182,12 +182,12 @@ impl Group {
     /// behind is refused at once. Returns when the target has been notified, or with the reason why
     /// it was not.
     pub async fn hand_over(&self, to: ReplicaId, applied: u64) -> Result<(), ChangeError> {
-        HandOver::check(&self.raft.status(), to, applied)?;
+        LeaderTransfer::check(&self.raft.status(), to, applied)?;
         let ended = || Stopped("the group's evaluator has stopped".to_owned());
-        let (asked, told) = HandOver::new(to);
+        let (asked, result) = LeaderTransfer::new(to);
         let answered = async {
-            self.handovers.send(asked).await.map_err(|_| ended())?;
-            told.await.unwrap_or_else(|_| Err(ended().into()))
+            self.transfers.send(asked).await.map_err(|_| ended())?;
+            result.await.unwrap_or_else(|_| Err(ended().into()))
         };
         let busy = || ChangeError::Refused("the group's evaluator is busy: try again".to_owned());
         tokio::time::timeout(ANSWER_MAX, answered).await.unwrap_or_else(|_| Err(busy()))
@@ -285,11 +285,11 @@ impl Group {
 
     /// Waits until one of the keys exists or the poll times out, if this replica leads.
     pub async fn wait(&self, wait: Wait) -> Told {
-        let (answer, told) = oneshot::channel();
+        let (answer, result) = oneshot::channel();
         if self.work.send(Work::Wait { wait, answer }.into()).await.is_err() {
             return Told::NotLeader { leader: None };
         }
-        told.await.unwrap_or_else(|_| Told::NotLeader { leader: self.leader() })
+        result.await.unwrap_or_else(|_| Told::NotLeader { leader: self.leader() })
     }
 
     /// Merges a batch of another cluster, if this replica leads.
@@ -345,7 +345,7 @@ impl Group {
     /// Whether the group is rejoining and still needs a full sync from this cluster.
     pub fn covers(&self, cluster: ClusterId) -> io::Result<bool> {
         let (rows, mut overlay) = (self.rows(), Overlay::new());
-        incarnation::covers(&View::new(&rows, &mut overlay), cluster)
+        incarnation::needs_full_sync(&View::new(&rows, &mut overlay), cluster)
     }
 
     /// Stores the position that a peer has acknowledged, if this replica leads.

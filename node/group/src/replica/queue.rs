@@ -35,7 +35,7 @@ impl Queued {
 }
 
 /// Charges an entry of this size to the throttle, and returns until when the evaluator must pause.
-pub(crate) fn pause_behind(bytes: usize, throttle: &Throttle, now: Instant) -> Option<Instant> {
+pub(crate) fn pause_after(bytes: usize, throttle: &Throttle, now: Instant) -> Option<Instant> {
     let wait = throttle.charge(Writes::Led, bytes, now).filter(|wait| !wait.is_zero())?;
     Some(now + wait.min(PAUSE_MAX))
 }

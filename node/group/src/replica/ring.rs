@@ -26,15 +26,15 @@ pub(super) struct Slot<T> {
 #[derive(Debug)]
 pub(super) struct Ring<T> {
     /// The ring has everything that entries after this index produced.
-    floor: u64,
+    complete_after: u64,
     slots: VecDeque<Slot<T>>,
     bytes: usize,
 }
 
 impl<T> Ring<T> {
-    /// A ring that is complete from the entry after `floor` on.
-    pub(super) fn after(floor: u64) -> Ring<T> {
-        Ring { floor, slots: VecDeque::new(), bytes: 0 }
+    /// A ring that is complete from the entry after `complete_after` on.
+    pub(super) fn after(complete_after: u64) -> Ring<T> {
+        Ring { complete_after, slots: VecDeque::new(), bytes: 0 }
     }
 
     pub(super) fn push(&mut self, index: u64, items: Vec<T>, bytes: usize, now: Instant) {
@@ -58,7 +58,7 @@ impl<T> Ring<T> {
 
     fn pop(&mut self) {
         if let Some(slot) = self.slots.pop_front() {
-            self.floor = slot.index;
+            self.complete_after = slot.index;
             self.bytes -= slot.bytes;
             ALL_BYTES.fetch_sub(slot.bytes, Ordering::Relaxed);
         }
@@ -68,7 +68,7 @@ impl<T> Ring<T> {
     pub(super) fn between(&self, from: u64, to: u64) -> Option<impl Iterator<Item = &Slot<T>>> {
         let first = self.slots.partition_point(|slot| slot.index <= from);
         let slots = self.slots.range(first..).take_while(move |slot| slot.index <= to);
-        (from >= self.floor).then_some(slots)
+        (from >= self.complete_after).then_some(slots)
     }
 }
 

@@ -24,20 +24,22 @@ const APPLIED_VERSION: u8 = 1;
 /// evaluator may still perform the transfer.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// The interval between checks of whether the target has caught up.
-pub(crate) const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(1);
+pub(crate) const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A request to transfer leadership to another replica.
-pub(crate) struct HandOver {
+pub(crate) struct LeaderTransfer {
     pub(crate) to: ReplicaId,
     until: Instant,
     answer: oneshot::Sender<Result<(), ChangeError>>,
 }
 
-impl HandOver {
+impl LeaderTransfer {
     /// A request that starts now, and the receiver of its result.
-    pub(crate) fn new(to: ReplicaId) -> (HandOver, oneshot::Receiver<Result<(), ChangeError>>) {
-        let (answer, told) = oneshot::channel();
-        (HandOver { to, until: Instant::now() + PAUSE_MAX, answer }, told)
+    pub(crate) fn new(
+        to: ReplicaId,
+    ) -> (LeaderTransfer, oneshot::Receiver<Result<(), ChangeError>>) {
+        let (answer, result) = oneshot::channel();
+        (LeaderTransfer { to, until: Instant::now() + PAUSE_MAX, answer }, result)
     }
 
     /// Refuses a target that lags too far to be waited for. Its `applied` index counts as well as
@@ -67,8 +69,8 @@ impl HandOver {
     }
 
     /// Reports the result.
-    pub(crate) fn end(self, told: Result<(), ChangeError>) {
-        let _ = self.answer.send(told); // the requester may have timed out
+    pub(crate) fn end(self, result: Result<(), ChangeError>) {
+        let _ = self.answer.send(result); // the requester may have timed out
     }
 }
 
@@ -115,7 +117,7 @@ mod tests {
             membership: Arc::new(Membership::default()),
             purged: LogId::default(),
         };
-        let check = |to, applied| HandOver::check(&status, to, applied);
+        let check = |to, applied| LeaderTransfer::check(&status, to, applied);
         assert_eq!(check(near, 1000 - NEAR_ENTRIES), Ok(()));
         let refused = |to, applied| matches!(check(to, applied), Err(ChangeError::Refused(_)));
         assert!(refused(near, 999 - NEAR_ENTRIES), "it would have to apply first");

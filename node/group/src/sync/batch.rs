@@ -50,22 +50,22 @@ pub(crate) enum Merge {
 /// Evaluates a batch of another cluster into the open entry, which must be empty.
 pub(crate) fn evaluate_batch(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     wall_ms: u64,
     batch: &RemoteBatch,
     level: FormatLevel,
 ) -> io::Result<Merge> {
     assert!(
-        run.is_stopped() || run.overlay.entry_is_empty(),
+        proposer.is_stopped() || proposer.overlay.entry_is_empty(),
         "remote writes never share an entry with local ones"
     );
     let source = (batch.origin, batch.source_group);
     let key = keys::cursor(batch.origin, batch.source_group);
-    if let Some(reason) = source_refusal(context, run, rows, batch)? {
+    if let Some(reason) = source_refusal(context, proposer, rows, batch)? {
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
-    let view = View::new(rows, &mut run.overlay);
+    let view = View::new(rows, &mut proposer.overlay);
     let mut ahead_ms = batch.closed.hlc.ms().saturating_sub(wall_ms);
     let stored = view.get(&key)?.map(|value| Cursor::decode(&value)).transpose();
     let cursor = stored.map_err(io::Error::other)?;
@@ -92,7 +92,7 @@ pub(crate) fn evaluate_batch(
         Ok(statement) => statement,
         Err(reason) => return Ok(Merge::Answer(Answer::Refused { reason })),
     };
-    let decoded = (decode_effects(context, run, rows_only), decode_messages(bodies, wall_ms));
+    let decoded = (decode_effects(context, proposer, rows_only), decode_messages(bodies, wall_ms));
     let (effects, messages) = match decoded {
         (Ok(effects), Ok(messages)) => (effects, messages),
         (Err(reason), _) | (_, Err(reason)) => {
@@ -103,15 +103,15 @@ pub(crate) fn evaluate_batch(
     let lowest = effects.iter().map(Effect::max_stamp).min().unwrap_or(batch.closed);
     ahead_ms = ahead_ms.max(highest.hlc.ms().saturating_sub(wall_ms));
     if ahead_ms > context.max_skew_ms {
-        let mut view = View::new(rows, &mut run.overlay);
+        let mut view = View::new(rows, &mut proposer.overlay);
         receipts::clock_ran_ahead(&mut view, batch.origin, wall_ms + ahead_ms)?;
         let parked = sync::Verdict::Parked { ahead_ms };
         return Ok(Merge::Answer(Answer::Done(parked)));
     }
     if !flaws::has(Flaw::ClockBehind) {
-        run.observe(highest.max(batch.closed));
+        proposer.observe(highest.max(batch.closed));
     }
-    match join(context, run, rows, wall_ms, &effects, &Closed::new()) {
+    match join(context, proposer, rows, wall_ms, &effects, &Closed::new()) {
         Err(error) if MissingBase::caused(&error) => {
             return Ok(Merge::Answer(Answer::Refused { reason: error.to_string() }));
         }
@@ -125,14 +125,14 @@ pub(crate) fn evaluate_batch(
     };
     let next = advanced(cursor.clone(), to);
     assert!(next.position.index >= batch.to.index, "a cursor advances past each merged batch");
-    let (first, now_ms) = (cursor.is_none(), run.clock_at(wall_ms).ms());
+    let (first, now_ms) = (cursor.is_none(), proposer.clock_at(wall_ms).ms());
     if first {
-        run.current_sources.clear();
+        proposer.current_sources.clear();
     }
-    let mut view = View::new(rows, &mut run.overlay);
+    let mut view = View::new(rows, &mut proposer.overlay);
     receipts::cursor_moved(&mut view, source, cursor.as_ref(), &next)?;
     if first {
-        import::end_former(&mut view, source, batch.source_slots)?;
+        import::abort_superseded(&mut view, source, batch.source_slots)?;
     }
     // Below level 2 this cluster has no subscribers, and a replica might not read the entry.
     if level >= FormatLevel::TWO {
@@ -149,24 +149,24 @@ pub(crate) fn evaluate_batch(
 /// The reason to refuse the source group of this batch, if there is one.
 fn source_refusal(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     batch: &RemoteBatch,
 ) -> io::Result<Option<String>> {
     let (source, slots) = ((batch.origin, batch.source_group), batch.source_slots);
-    if let Some(reason) = refusal(context, run.synced(context, rows)?, batch.origin, slots) {
+    if let Some(reason) = refusal(context, proposer.synced(context, rows)?, batch.origin, slots) {
         return Ok(Some(reason));
     }
-    let view = View::new(rows, &mut run.overlay);
+    let view = View::new(rows, &mut proposer.overlay);
     if let Some(reason) = live_set::fenced(&view, batch.origin)? {
         return Ok(Some(reason));
     }
-    if run.current_sources.get(&source) == Some(&slots) {
+    if proposer.current_sources.get(&source) == Some(&slots) {
         return Ok(None);
     }
     let reason = live_set::superseded(&view, source, slots)?;
     if reason.is_none() && view.get(&keys::cursor(source.0, source.1))?.is_some() {
-        run.current_sources.insert(source, slots);
+        proposer.current_sources.insert(source, slots);
     }
     Ok(reason)
 }
@@ -204,7 +204,7 @@ fn decode_messages<'b>(
 /// them.
 pub(crate) fn decode_effects<'b>(
     context: &GroupContext,
-    run: &Run,
+    proposer: &Run,
     bodies: impl Iterator<Item = &'b Bytes>,
 ) -> Result<Vec<Effect>, String> {
     let mut effects = Vec::new();
@@ -212,7 +212,7 @@ pub(crate) fn decode_effects<'b>(
         let mut input = Decoder::shared(body);
         let effect = Effect::from_wire(&mut input).and_then(|e| input.finish().map(|()| e));
         let effect = effect.map_err(|error| format!("{error}: upgrade this cluster"))?;
-        if effect.level() > run.policy.level {
+        if effect.level() > proposer.policy.level {
             // This leader could store it, but other replicas may be unable to read it.
             return Err(format!(
                 "a write needs format level {}: upgrade every member of the receiving cluster",
@@ -258,19 +258,20 @@ pub(crate) fn refusal(
 /// group has already received all writes up to the watermarks in `seen`.
 pub(crate) fn join(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     wall_ms: u64,
     effects: &[Effect],
     seen: &Closed,
 ) -> io::Result<()> {
-    let now = run.clock_at(wall_ms);
-    let synced = run.synced(context, rows)?;
+    let now = proposer.clock_at(wall_ms);
+    let synced = proposer.synced(context, rows)?;
     let mut at = eval_context(context, synced, context.stamp(now), now.ms(), now.ms());
-    at.forgotten_ms = run.forgotten_ms(rows)?;
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
+    at.forgotten_ms = proposer.forgotten_ms(rows)?;
+    let mut txn =
+        Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let losers = flotilla_eval::remote_state(&mut txn, effects, seen)?;
-    conflict_log::record(&mut View::new(rows, &mut run.overlay), now, &losers.told)?;
+    conflict_log::record(&mut View::new(rows, &mut proposer.overlay), now, &losers.told)?;
     for (kind, count) in LoserKind::ALL.iter().zip(losers.counts) {
         if count > 0 {
             metrics::counter!("flotilla_merge_losers_total", "kind" => kind.name())
@@ -301,18 +302,22 @@ pub(crate) fn advanced(cursor: Option<Cursor>, to: Cursor) -> Cursor {
 
 /// Stores a peer's acknowledged position, unless a later one is stored, and the epoch of its last
 /// completed full sync.
-pub(crate) fn write_floor(run: &mut Run, rows: &dyn Rows, floor: &LinkFloor) -> io::Result<()> {
-    let key = keys::link_floor(floor.peer);
-    let mut view = View::new(rows, &mut run.overlay);
+pub(crate) fn store_acked_position(
+    proposer: &mut Run,
+    rows: &dyn Rows,
+    acked: &LinkFloor,
+) -> io::Result<()> {
+    let key = keys::link_floor(acked.peer);
+    let mut view = View::new(rows, &mut proposer.overlay);
     let known = view.get(&key)?.map(|value| LinkFloor::decode(&value)).transpose();
     let known = known.map_err(io::Error::other)?;
-    let merged = floor.merged.or(known.as_ref().and_then(|known| known.merged));
+    let merged = acked.merged.or(known.as_ref().and_then(|known| known.merged));
     let newer = match known {
-        Some(known) if known.position.index >= floor.position.index => {
+        Some(known) if known.position.index >= acked.position.index => {
             let same = known.merged == merged;
             (!same).then_some(LinkFloor { merged, ..known })
         }
-        _ => Some(LinkFloor { merged, ..floor.clone() }),
+        _ => Some(LinkFloor { merged, ..acked.clone() }),
     };
     if let Some(newer) = newer {
         view.put(key, newer.encode(), Parts::NONE);

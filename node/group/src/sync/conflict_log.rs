@@ -152,12 +152,12 @@ mod tests {
             let reply = flotilla_eval::command(&mut txn, &command).unwrap();
             self.leader.run.overlay = overlay;
             let Reply::Array(all) = reply else { panic!("{reply:?}") };
-            all.into_iter().map(told).collect()
+            all.into_iter().map(summary).collect()
         }
     }
 
     /// The kind of a conflict, the losing cluster and the winning cluster.
-    fn told(reply: Reply) -> (String, i64, i64) {
+    fn summary(reply: Reply) -> (String, i64, i64) {
         let Reply::Map(fields) = reply else { panic!("{reply:?}") };
         let field = |wanted: &'static str| {
             let found = fields.iter().find(|(name, _)| *name == Reply::bulk(wanted));
@@ -206,13 +206,13 @@ mod tests {
             calls in prop::collection::vec((0u64..130, 1usize..6), 1..40),
         ) {
             let (mut rows, mut overlay) = (BTreeMap::<Bytes, Bytes>::new(), Overlay::new());
-            let (mut flying, mut seq, mut told) = (VecDeque::new(), 0, 0);
+            let (mut flying, mut seq, mut recorded) = (VecDeque::new(), 0, 0);
             for (count, in_flight) in calls {
                 seq += 1;
                 overlay.begin(seq);
-                let losers: Vec<Loser> = (told..told + count).map(loser).collect();
+                let losers: Vec<Loser> = (recorded..recorded + count).map(loser).collect();
                 record(&mut View::new(&rows, &mut overlay), Hlc(seq), &losers).unwrap();
-                told += count;
+                recorded += count;
                 let batch = overlay.finish();
                 prop_assert!(batch.rows.iter().all(|row| row.parts.is_none()), "nothing is shipped");
                 flying.push_back((seq, batch));
@@ -227,7 +227,7 @@ mod tests {
                 .scan(keys::of_kind(keys::LOSER), false)
                 .map(|row| LoserRow::decode(&row.unwrap().1).unwrap().loser.key)
                 .collect();
-            let wanted = told.saturating_sub(LOSERS_KEPT)..told;
+            let wanted = recorded.saturating_sub(LOSERS_KEPT)..recorded;
             prop_assert_eq!(kept, wanted.map(|n| Bytes::from(n.to_string())).collect::<Vec<_>>());
         }
     }

@@ -26,7 +26,7 @@ use std::io;
 
 /// Maximum number of expired keys that the entry which enables sync deletes. If there are more, the
 /// entry only deletes keys, and the request must be repeated.
-const ENDED_MAX: usize = 1024;
+const EXPIRED_KEYS_MAX: usize = 1024;
 
 impl GroupContext {
     /// Whether the group is synced, according to its rows.
@@ -69,22 +69,23 @@ impl Run {
 /// many expired keys remain, this only deletes some of them.
 pub(crate) fn switch_on(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     stamp: Stamp,
 ) -> io::Result<()> {
-    if run.synced(context, rows)?.is_on() {
+    if proposer.synced(context, rows)?.is_on() {
         return Ok(());
     }
     let now_ms = stamp.hlc.ms();
     let at = eval_context(context, Synced::No, stamp, now_ms, now_ms);
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at).with_policy(&run.policy);
-    if flotilla_eval::expire_due(&mut txn, ENDED_MAX)?.more {
+    let mut txn =
+        Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
+    if flotilla_eval::expire_due(&mut txn, EXPIRED_KEYS_MAX)?.more {
         return Ok(());
     }
-    let mut view = View::new(rows, &mut run.overlay);
+    let mut view = View::new(rows, &mut proposer.overlay);
     view.put(keys::single(keys::SYNCED), encode(&stamp), Parts::NONE);
-    run.synced = Some(Synced::Since(stamp));
+    proposer.synced = Some(Synced::Since(stamp));
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use flotilla_topology::slot::{SLOT_COUNT, SlotRange};
 use std::collections::BTreeMap;
 use std::io;
 
-const LIFE_VERSION: u8 = 1;
+const INCARNATION_VERSION: u8 = 1;
 /// Maximum number of other clusters. Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 254;
 
@@ -35,7 +35,7 @@ pub struct Life {
 impl Life {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        out.put_u8(LIFE_VERSION);
+        out.put_u8(INCARNATION_VERSION);
         out.put_u32(self.life.0);
         out.put_varint(self.owed.len() as u64);
         for (cluster, slots) in &self.owed {
@@ -48,7 +48,7 @@ impl Life {
 
     pub(crate) fn decode(value: &[u8]) -> Result<Life, DecodeError> {
         let mut input = Decoder::new(unseal(value)?);
-        input.version(LIFE_VERSION)?;
+        input.version(INCARNATION_VERSION)?;
         let life = Incarnation(input.u32()?);
         let mut owed = BTreeMap::new();
         for _ in 0..input.count(CLUSTERS_MAX, 1)? {
@@ -112,7 +112,7 @@ pub(crate) fn is_current(view: &View<'_>, context: &GroupContext) -> io::Result<
 /// The reason to refuse full syncs while the group has not recorded its cluster's new incarnation.
 /// The group does not know yet that it is rejoining, so the full sync would drop no deleted rows,
 /// and its sender would not repeat it.
-pub(crate) fn refuses_states(
+pub(crate) fn full_sync_refusal(
     view: &View<'_>,
     context: &GroupContext,
 ) -> io::Result<Option<String>> {
@@ -153,17 +153,17 @@ pub(crate) fn follow(view: &mut View<'_>, context: &GroupContext, set: &LiveSet)
 }
 
 /// Whether the group is rejoining and still needs a full sync from this cluster.
-pub(crate) fn covers(view: &View<'_>, cluster: ClusterId) -> io::Result<bool> {
+pub(crate) fn needs_full_sync(view: &View<'_>, cluster: ClusterId) -> io::Result<bool> {
     Ok(Life::read(view)?.is_some_and(|life| life.owed.contains_key(&cluster)))
 }
 
 /// Whether the group needs no further full sync to rejoin.
-pub(crate) fn is_whole(view: &View<'_>) -> io::Result<bool> {
+pub(crate) fn has_rejoined(view: &View<'_>) -> io::Result<bool> {
     Ok(Life::read(view)?.is_none_or(|life| life.is_whole()))
 }
 
 /// Records that the full sync of this snapshot's slots is no longer needed to rejoin.
-pub(crate) fn covered(view: &mut View<'_>, cut: &StateCut) -> io::Result<()> {
+pub(crate) fn record_full_sync(view: &mut View<'_>, cut: &StateCut) -> io::Result<()> {
     let Some(mut life) = Life::read(view)? else { return Ok(()) };
     let Some(owed) = life.owed.get_mut(&cut.origin.cluster) else { return Ok(()) };
     *owed = owed.iter().flat_map(|slots| slots.without(&cut.slots)).collect();
@@ -204,7 +204,7 @@ mod tests {
             let life = known.map(|life| Life { life: Incarnation(life), ..Life::default() });
             let row = life.map(|life| (keys::single(keys::LIFE), life.encode()));
             let rows: BTreeMap<Bytes, Bytes> = row.into_iter().collect();
-            refuses_states(&View::new(&rows, &mut Overlay::new()), &context).unwrap()
+            full_sync_refusal(&View::new(&rows, &mut Overlay::new()), &context).unwrap()
         };
         assert_eq!(refuses(None), None, "a new group has no earlier incarnation");
         assert!(

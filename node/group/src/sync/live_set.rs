@@ -83,8 +83,9 @@ impl LiveSet {
     pub fn after(mut self, known: Option<LiveSet>, cursors: &Cursors) -> LiveSet {
         self.barred = known.map(|known| known.barred).unwrap_or_default();
         for cluster in &self.fenced {
-            let lives = cursors.keys().map(|(origin, _)| *origin).filter(|o| o.cluster == *cluster);
-            let last = lives.map(|origin| origin.incarnation).max().unwrap_or(Incarnation(1));
+            let origins =
+                cursors.keys().map(|(origin, _)| *origin).filter(|o| o.cluster == *cluster);
+            let last = origins.map(|origin| origin.incarnation).max().unwrap_or(Incarnation(1));
             let barred = self.barred.entry(*cluster).or_default();
             *barred = (*barred).max(last);
         }
@@ -128,13 +129,13 @@ pub fn stability(
     counting: &BTreeSet<ClusterId>,
 ) -> Stability {
     let heard: Closed = cursor::closed_vector(cursors, slots).into_iter().collect();
-    let told = counting.iter().map(|live| (*live, told_by(*live, slots, cursors)));
+    let told = counting.iter().map(|live| (*live, reported_by(*live, slots, cursors)));
     Stability { own, heard, told: told.collect() }
 }
 
 /// The version vector that a cluster has reported over its own link: the minimum over its groups
 /// that overlap our slots.
-fn told_by(cluster: ClusterId, slots: SlotRange, cursors: &Cursors) -> Closed {
+fn reported_by(cluster: ClusterId, slots: SlotRange, cursors: &Cursors) -> Closed {
     let newest = cursors.keys().map(|(origin, _)| *origin).filter(|o| o.cluster == cluster).max();
     let Some(newest) = newest else { return Closed::new() };
     let Some(sources) = cursor::sources_of(cursors, newest, slots) else { return Closed::new() };
@@ -257,7 +258,7 @@ mod tests {
         let life =
             |incarnation| Origin { cluster: ClusterId(2), incarnation: Incarnation(incarnation) };
         let mut rows: BTreeMap<Bytes, Bytes> = BTreeMap::new();
-        let go_by = |rows: &mut BTreeMap<Bytes, Bytes>, fenced: &[u8], cursors: &Cursors| {
+        let adopt = |rows: &mut BTreeMap<Bytes, Bytes>, fenced: &[u8], cursors: &Cursors| {
             let (mut overlay, fenced) = (Overlay::new(), fenced.iter().map(|id| ClusterId(*id)));
             let known = LiveSet::read(&View::new(rows, &mut overlay)).unwrap();
             let set = LiveSet { fenced: fenced.collect(), ..LiveSet::default() };
@@ -270,9 +271,9 @@ mod tests {
             refusal(&view, (origin, GroupId(7)), SlotRange::ALL).unwrap().is_none()
         };
         assert!(taken(&rows, life(1)));
-        go_by(&mut rows, &[2], &Cursors::new());
+        adopt(&mut rows, &[2], &Cursors::new());
         assert!(!taken(&rows, life(1)) && !taken(&rows, life(2)), "fenced");
-        go_by(&mut rows, &[], &Cursors::new());
+        adopt(&mut rows, &[], &Cursors::new());
         assert!(!taken(&rows, life(1)) && taken(&rows, life(2)), "rejoined as a later incarnation");
         rows.insert(keys::cursor(life(3), GroupId(7)), Bytes::new());
         assert!(!taken(&rows, life(2)) && taken(&rows, life(3)), "an earlier incarnation");

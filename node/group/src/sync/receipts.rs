@@ -181,7 +181,7 @@ pub(crate) fn safe_times(
     for origin in origins.iter().copied() {
         // The previous incarnation stands in while the newest has not sent all its groups.
         let later = origins.range(origin..).filter(|it| it.cluster == origin.cluster).count() - 1;
-        if later > 1 || incarnation::covers(view, origin.cluster)? {
+        if later > 1 || incarnation::needs_full_sync(view, origin.cluster)? {
             continue;
         }
         let time_of = |cursor: &Cursor| {
@@ -220,7 +220,7 @@ pub(crate) fn arrival(
     if any_history && mark.written == Hlc::ZERO {
         return Ok(Arrival::Arrived);
     }
-    if incarnation::covers(view, origin.cluster)? {
+    if incarnation::needs_full_sync(view, origin.cluster)? {
         return Ok(Arrival::Pending);
     }
     let row = view.get(&keys::cursor(origin, mark.group))?;

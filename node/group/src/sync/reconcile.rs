@@ -21,19 +21,19 @@ use flotilla_topology::stamp::Stamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-const LEVELLED_VERSION: u8 = 1;
+const RECONCILIATION_VERSION: u8 = 1;
 /// Maximum number of records in a row. Each comes from a group that overlaps this group's slots.
-const TOLD_MAX: usize = 1 << 16;
+const RECORDS_MAX: usize = 1 << 16;
 
 /// The watermarks that groups of live clusters had for one group of a fenced cluster, each with the
 /// slots to which it applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Levelled(pub(crate) BTreeMap<SourceGroup, (SlotRange, Stamp)>);
+pub(crate) struct FencedWatermarks(pub(crate) BTreeMap<SourceGroup, (SlotRange, Stamp)>);
 
-impl Levelled {
+impl FencedWatermarks {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        out.put_u8(LEVELLED_VERSION);
+        out.put_u8(RECONCILIATION_VERSION);
         out.put_varint(self.0.len() as u64);
         for ((origin, group), (slots, closed)) in &self.0 {
             out.put_origin(*origin);
@@ -45,29 +45,29 @@ impl Levelled {
         out.into_bytes()
     }
 
-    pub(crate) fn decode(value: &[u8]) -> Result<Levelled, DecodeError> {
+    pub(crate) fn decode(value: &[u8]) -> Result<FencedWatermarks, DecodeError> {
         let mut input = Decoder::new(unseal(value)?);
-        input.version(LEVELLED_VERSION)?;
-        let mut told = BTreeMap::new();
-        for _ in 0..input.count(TOLD_MAX, 1)? {
+        input.version(RECONCILIATION_VERSION)?;
+        let mut reported = BTreeMap::new();
+        for _ in 0..input.count(RECORDS_MAX, 1)? {
             let source: (Origin, GroupId) = (input.origin()?, input.group()?);
-            told.insert(source, (input.slots()?, input.stamp()?));
+            reported.insert(source, (input.slots()?, input.stamp()?));
         }
         input.finish()?;
-        Ok(Levelled(told))
+        Ok(FencedWatermarks(reported))
     }
 
     /// The watermark that holds for all `slots`: the minimum, over the slots, of each slot's
     /// highest watermark.
     fn closed(&self, slots: SlotRange) -> Stamp {
-        let ends = self.0.values().map(|(told, _)| told.last.0.saturating_add(1));
-        let starts = self.0.values().map(|(told, _)| told.first.0);
-        let cuts = starts.chain(ends).chain([slots.first.0]).map(Slot);
+        let ends = self.0.values().map(|(reported, _)| reported.last.0.saturating_add(1));
+        let starts = self.0.values().map(|(reported, _)| reported.first.0);
+        let points = starts.chain(ends).chain([slots.first.0]).map(Slot);
         let of = |slot: Slot| {
-            let telling = self.0.values().filter(|(told, _)| told.contains(slot));
-            telling.map(|(_, closed)| *closed).max().unwrap_or(Stamp::ZERO)
+            let reporting = self.0.values().filter(|(reported, _)| reported.contains(slot));
+            reporting.map(|(_, closed)| *closed).max().unwrap_or(Stamp::ZERO)
         };
-        cuts.filter(|slot| slots.contains(*slot)).map(of).min().unwrap_or(Stamp::ZERO)
+        points.filter(|slot| slots.contains(*slot)).map(of).min().unwrap_or(Stamp::ZERO)
     }
 }
 
@@ -75,14 +75,14 @@ impl Levelled {
 /// slots merged from snapshots that the survivor took after the fence. It also holds the last
 /// fenced incarnation that the survivor knew, which earlier releases compare.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Levels(
+pub(crate) struct Reconciliation(
     pub(crate) BTreeMap<(ClusterId, ClusterId), (Incarnation, Vec<SlotRange>)>,
 );
 
-impl Levels {
+impl Reconciliation {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        out.put_u8(LEVELLED_VERSION);
+        out.put_u8(RECONCILIATION_VERSION);
         out.put_varint(self.0.len() as u64);
         for ((fenced, by), (life, slots)) in &self.0 {
             out.put_cluster(*fenced);
@@ -94,22 +94,22 @@ impl Levels {
         out.into_bytes()
     }
 
-    pub(crate) fn decode(value: &[u8]) -> Result<Levels, DecodeError> {
+    pub(crate) fn decode(value: &[u8]) -> Result<Reconciliation, DecodeError> {
         let mut input = Decoder::new(unseal(value)?);
-        input.version(LEVELLED_VERSION)?;
-        let mut levels = BTreeMap::new();
-        for _ in 0..input.count(TOLD_MAX, 1)? {
+        input.version(RECONCILIATION_VERSION)?;
+        let mut progress = BTreeMap::new();
+        for _ in 0..input.count(RECORDS_MAX, 1)? {
             let pair = (input.cluster()?, input.cluster()?);
             let life = Incarnation(input.u32()?);
-            levels.insert(pair, (life, take_ranges(&mut input)?));
+            progress.insert(pair, (life, take_ranges(&mut input)?));
         }
         input.finish()?;
-        Ok(Levels(levels))
+        Ok(Reconciliation(progress))
     }
 
-    fn read(view: &View<'_>) -> io::Result<Levels> {
+    fn read(view: &View<'_>) -> io::Result<Reconciliation> {
         let row = view.get(&keys::single(keys::LEVELS))?;
-        let known = row.map(|value| Levels::decode(&value)).transpose();
+        let known = row.map(|value| Reconciliation::decode(&value)).transpose();
         Ok(known.map_err(io::Error::other)?.unwrap_or_default())
     }
 
@@ -137,11 +137,11 @@ pub(crate) fn counting(
     own: SlotRange,
     set: &LiveSet,
 ) -> io::Result<BTreeSet<ClusterId>> {
-    let levels = Levels::read(view)?;
+    let progress = Reconciliation::read(view)?;
     let mut counting = set.live.clone();
     for fenced in &set.fenced {
-        let level = set.live.iter().all(|by| levels.has(*fenced, *by, own));
-        if !level && !flaws::has(Flaw::NoLevel) {
+        let is_reconciled = set.live.iter().all(|by| progress.has(*fenced, *by, own));
+        if !is_reconciled && !flaws::has(Flaw::NoLevel) {
             counting.insert(*fenced);
         }
     }
@@ -163,11 +163,11 @@ pub(crate) fn opened(view: &View<'_>, mut cut: StateCut) -> io::Result<StateCut>
 /// Updates the rows for a new live set. Once a fence is lifted, neither finished nor open full
 /// syncs count as reconciliation for that cluster.
 pub(crate) fn follow(view: &mut View<'_>, set: &LiveSet) -> io::Result<()> {
-    let known = Levels::read(view)?;
-    let mut levels = known.clone();
-    levels.0.retain(|(fenced, _), _| !set.live.contains(fenced));
-    if levels != known {
-        levels.write(view);
+    let known = Reconciliation::read(view)?;
+    let mut progress = known.clone();
+    progress.0.retain(|(fenced, _), _| !set.live.contains(fenced));
+    if progress != known {
+        progress.write(view);
     }
     let merges: Vec<Row> =
         view.scan(keys::of_kind(keys::MERGE), false).collect::<Result<_, _>>()?;
@@ -185,23 +185,23 @@ pub(crate) fn follow(view: &mut View<'_>, set: &LiveSet) -> io::Result<()> {
 /// Records a finished full sync: this group now has the snapshot's writes of fenced clusters.
 pub(crate) fn merged(view: &mut View<'_>, own: SlotRange, cut: &StateCut) -> io::Result<()> {
     if !cut.fenced.is_empty() {
-        let mut levels = Levels::read(view)?;
+        let mut progress = Reconciliation::read(view)?;
         for (fenced, life) in &cut.fenced {
-            let level = levels.0.entry((*fenced, cut.origin.cluster)).or_default();
-            level.0 = level.0.max(*life);
-            if !level.1.contains(&cut.slots) {
-                level.1.push(cut.slots);
+            let record = progress.0.entry((*fenced, cut.origin.cluster)).or_default();
+            record.0 = record.0.max(*life);
+            if !record.1.contains(&cut.slots) {
+                record.1.push(cut.slots);
             }
         }
-        levels.write(view);
+        progress.write(view);
     }
     let set = LiveSet::read(view)?.unwrap_or_default();
     // This includes clusters that have since been removed, or their last rows could never be
     // collected.
     for heard in cut.heard.iter().filter(|heard| set.gave_up(heard.origin.cluster)) {
         let Some(wanted) = heard.slots.common(&own) else { continue };
-        let Some(told) = cut.slots.common(&wanted) else { continue };
-        take(view, (cut.origin, cut.group), heard, wanted, told)?;
+        let Some(reported) = cut.slots.common(&wanted) else { continue };
+        take(view, (cut.origin, cut.group), heard, wanted, reported)?;
     }
     Ok(())
 }
@@ -211,13 +211,13 @@ fn take(
     by: SourceGroup,
     heard: &Heard,
     wanted: SlotRange,
-    told: SlotRange,
+    reported: SlotRange,
 ) -> io::Result<()> {
     let row = keys::levelled(heard.origin, heard.group);
-    let known = view.get(&row)?.map(|value| Levelled::decode(&value)).transpose();
-    let mut levelled = known.map_err(io::Error::other)?.unwrap_or_default();
-    levelled.0.insert(by, (told, heard.closed));
-    view.put(row, levelled.encode(), Parts::NONE);
+    let known = view.get(&row)?.map(|value| FencedWatermarks::decode(&value)).transpose();
+    let mut watermarks = known.map_err(io::Error::other)?.unwrap_or_default();
+    watermarks.0.insert(by, (reported, heard.closed));
+    view.put(row, watermarks.encode(), Parts::NONE);
 
     let row = keys::cursor(heard.origin, heard.group);
     let known = view.get(&row)?.map(|value| Cursor::decode(&value)).transpose();
@@ -229,7 +229,7 @@ fn take(
         vector: Vec::new(),
     });
     // A cursor's watermark must hold for all shared slots.
-    let closed = levelled.closed(wanted);
+    let closed = watermarks.closed(wanted);
     if closed > cursor.closed && !flaws::has(Flaw::LevelUntold) {
         crate::sync::receipts::end_history(view, (heard.origin, heard.group), &mut cursor)?;
         cursor.closed = closed;
@@ -256,22 +256,22 @@ mod tests {
 
     #[test]
     fn the_reconciled_watermark_is_the_minimum_over_all_slots() {
-        let mut levelled = Levelled::default();
-        levelled.0.insert(by(2, 1), (SlotRange::partition(0, 2), stamp(5)));
-        assert_eq!(levelled.closed(SlotRange::ALL), Stamp::ZERO, "half is missing");
-        assert_eq!(levelled.closed(SlotRange::partition(0, 4)), stamp(5));
-        levelled.0.insert(by(2, 2), (SlotRange::partition(1, 2), stamp(9)));
-        assert_eq!(levelled.closed(SlotRange::ALL), stamp(5));
-        assert_eq!(levelled.closed(SlotRange::partition(1, 2)), stamp(9));
-        levelled.0.insert(by(3, 1), (SlotRange::ALL, stamp(7)));
-        assert_eq!(levelled.closed(SlotRange::ALL), stamp(7), "the highest of each slot");
-        let mut levels = Levels::default();
+        let mut watermarks = FencedWatermarks::default();
+        watermarks.0.insert(by(2, 1), (SlotRange::partition(0, 2), stamp(5)));
+        assert_eq!(watermarks.closed(SlotRange::ALL), Stamp::ZERO, "half is missing");
+        assert_eq!(watermarks.closed(SlotRange::partition(0, 4)), stamp(5));
+        watermarks.0.insert(by(2, 2), (SlotRange::partition(1, 2), stamp(9)));
+        assert_eq!(watermarks.closed(SlotRange::ALL), stamp(5));
+        assert_eq!(watermarks.closed(SlotRange::partition(1, 2)), stamp(9));
+        watermarks.0.insert(by(3, 1), (SlotRange::ALL, stamp(7)));
+        assert_eq!(watermarks.closed(SlotRange::ALL), stamp(7), "the highest of each slot");
+        let mut progress = Reconciliation::default();
         let halves = vec![SlotRange::partition(0, 2), SlotRange::partition(1, 2)];
-        levels.0.insert((ClusterId(9), ClusterId(2)), (Incarnation(3), halves));
-        let has = |by| levels.has(ClusterId(9), ClusterId(by), SlotRange::ALL);
+        progress.0.insert((ClusterId(9), ClusterId(2)), (Incarnation(3), halves));
+        let has = |by| progress.has(ClusterId(9), ClusterId(by), SlotRange::ALL);
         assert!(has(2) && !has(4));
-        assert_eq!(Levels::decode(&levels.encode()).unwrap(), levels);
-        assert_eq!(Levelled::decode(&levelled.encode()).unwrap(), levelled);
+        assert_eq!(Reconciliation::decode(&progress.encode()).unwrap(), progress);
+        assert_eq!(FencedWatermarks::decode(&watermarks.encode()).unwrap(), watermarks);
     }
 
     /// A snapshot of one half of cluster 2, with this incarnation and watermark of cluster 9.
@@ -296,7 +296,7 @@ mod tests {
 
     /// The state after merging these snapshots, with cluster 2 live and cluster 9 fenced in
     /// incarnation 2.
-    fn after(cuts: &[StateCut], fenced: &[u8]) -> (BTreeSet<ClusterId>, Cursors) {
+    fn after(snapshots: &[StateCut], fenced: &[u8]) -> (BTreeSet<ClusterId>, Cursors) {
         let set = LiveSet {
             version: 1,
             live: BTreeSet::from([ClusterId(2)]),
@@ -306,7 +306,7 @@ mod tests {
         let rows = BTreeMap::from([(keys::single(keys::LIVE), set.encode())]);
         let mut overlay = Overlay::new();
         let mut view = View::new(&rows, &mut overlay);
-        for cut in cuts {
+        for cut in snapshots {
             merged(&mut view, SlotRange::ALL, cut).unwrap();
         }
         let counting = counting(&view, SlotRange::ALL, &set).unwrap();
@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn a_survivor_that_missed_the_last_incarnation_still_reconciles() {
-        let counting = |cuts: &[StateCut]| after(cuts, &[9]).0.len();
+        let counting = |snapshots: &[StateCut]| after(snapshots, &[9]).0.len();
         assert_eq!(counting(&[cut(0, 1, 5)]), 2, "half is missing");
         assert_eq!(counting(&[cut(0, 1, 5), cut(1, 1, 5)]), 1);
         assert_eq!(counting(&[cut(0, 1, 5), cut(1, 2, 5)]), 1, "it had reached half of its groups");
@@ -332,7 +332,7 @@ mod tests {
         };
         let cut = StateCut { slots: SlotRange::ALL, ..cut(0, 1, 5) };
         let row = keys::merge(cut.origin, cut.group);
-        let is_level = |opens: &str, meanwhile: &str| {
+        let is_reconciled = |opens: &str, meanwhile: &str| {
             let rows = BTreeMap::from([(keys::single(keys::LIVE), set(opens).encode())]);
             let mut overlay = Overlay::new();
             let mut view = View::new(&rows, &mut overlay);
@@ -345,9 +345,9 @@ mod tests {
             merged(&mut view, SlotRange::ALL, &open.cut).unwrap();
             counting(&view, SlotRange::ALL, &set("fenced")).unwrap().len() == 1
         };
-        assert!(is_level("fenced", "fenced"));
-        assert!(!is_level("fenced", "live"), "it was back meanwhile");
-        assert!(!is_level("live", "fenced"), "it was back already");
+        assert!(is_reconciled("fenced", "fenced"));
+        assert!(!is_reconciled("fenced", "live"), "it was back meanwhile");
+        assert!(!is_reconciled("live", "fenced"), "it was back already");
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //! visible data can change and change back. The response also identifies the writes that the group
 //! had seen: its clock, an upper bound on its timestamps, and its version vector.
 
-use super::{Decoded, put_sum, take_sum, told};
+use super::{Decoded, put_sum, take_sum, to_answer};
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::{
     Answer, Outcome, TEXT_BYTES_MAX, VECTOR_MAX, Vector, put_vector, take_vector,
@@ -176,11 +176,11 @@ impl Group {
         if let Err(answer) = self.reach(request.at_ms).await {
             return answer;
         }
-        let looked = tokio::task::spawn_blocking(move || {
+        let sampled = tokio::task::spawn_blocking(move || {
             let (rows, meta) = FrozenRows::of_group(&self.engine, self.context.group)?;
             look(&self.context, &rows, &meta, &request)
         });
-        told(looked.await.unwrap_or_else(|error| Err(io::Error::other(error))))
+        to_answer(sampled.await.unwrap_or_else(|error| Err(io::Error::other(error))))
     }
 }
 
@@ -195,7 +195,7 @@ fn look(
     let set = LiveSet::read(&view)?.unwrap_or_default();
     let unsettled = if set.live.is_empty() {
         Some("the group does not know of other clusters yet")
-    } else if !incarnation::is_whole(&view)? {
+    } else if !incarnation::has_rejoined(&view)? {
         Some("the group has not dropped already-deleted rows since its cluster rejoined")
     } else if reconcile::counting(&view, context.slots, &set)? != set.live {
         Some("the group has not yet received its peers' copies of a fenced cluster's writes")

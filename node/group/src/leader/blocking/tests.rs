@@ -26,96 +26,96 @@ fn ready(name: &str) -> Result<Told, oneshot::error::TryRecvError> {
 
 /// A wait queue with a manual clock.
 struct Rig {
-    room: Room,
+    wait_queue: WaitQueue,
     waited: Waited,
     now: Instant,
 }
 
 impl Rig {
     fn new() -> Rig {
-        Rig { room: Room::default(), waited: Waited::default(), now: Instant::now() }
+        Rig { wait_queue: WaitQueue::default(), waited: Waited::default(), now: Instant::now() }
     }
 
     fn enter(&mut self, wait: Wait) -> oneshot::Receiver<Told> {
-        let (answer, told) = oneshot::channel();
-        self.room.enter(wait, answer, self.now, &mut self.waited);
-        told
+        let (answer, result) = oneshot::channel();
+        self.wait_queue.enter(wait, answer, self.now, &mut self.waited);
+        result
     }
 
     fn lists(&mut self, keys: &str, waited_ms: u32) -> oneshot::Receiver<Told> {
         self.enter(poll(keys, Type::List, waited_ms))
     }
 
-    fn seen(&mut self, name: &str, there: Option<Type>, popped: bool) {
+    fn update_key(&mut self, name: &str, there: Option<Type>, popped: bool) {
         let name = Waited::name(name.as_bytes());
-        self.room.seen(&name, there, popped, self.now, &mut self.waited);
+        self.wait_queue.update_key(&name, there, popped, self.now, &mut self.waited);
     }
 
     /// Advances the clock, and returns the names of the keys that must be checked again.
     fn pass(&mut self, time: Duration) -> Vec<Bytes> {
         self.now += time;
-        self.room.pass(self.now, &mut self.waited)
+        self.wait_queue.time_out(self.now, &mut self.waited)
     }
 }
 
-fn count_ready(told: &mut [oneshot::Receiver<Told>]) -> Vec<bool> {
-    told.iter_mut().map(|told| matches!(told.try_recv(), Ok(Told::Ready(_)))).collect()
+fn count_ready(result: &mut [oneshot::Receiver<Told>]) -> Vec<bool> {
+    result.iter_mut().map(|result| matches!(result.try_recv(), Ok(Told::Ready(_)))).collect()
 }
 
 #[test]
 fn the_longest_waiting_client_is_woken_first_whenever_it_polled() {
     let mut rig = Rig::new();
-    let mut told: Vec<_> = [10, 500, 70_000, 0].map(|ms| rig.lists("k", ms)).into();
+    let mut result: Vec<_> = [10, 500, 70_000, 0].map(|ms| rig.lists("k", ms)).into();
     rig.now += 300 * MS; // the next client has waited longer than two of these
-    told.push(rig.lists("k", 450));
+    result.push(rig.lists("k", 450));
     let mut order = Vec::new();
     for _ in 0..5 {
-        rig.seen("k", LIST, true);
-        let woken = count_ready(&mut told);
+        rig.update_key("k", LIST, true);
+        let woken = count_ready(&mut result);
         assert_eq!(woken.iter().filter(|woken| **woken).count(), 1, "one at a time");
         order.push(woken.iter().position(|woken| *woken).unwrap());
     }
     assert_eq!(order, [2, 1, 4, 0, 3]);
-    assert_eq!(rig.room.sizes()[0], 0);
+    assert_eq!(rig.wait_queue.sizes()[0], 0);
 }
 
 #[test]
 fn the_next_client_is_woken_after_a_pop_or_a_timeout() {
     let mut rig = Rig::new();
-    let mut told: Vec<_> = [3, 2, 1].map(|ms| rig.lists("k", ms)).into();
-    rig.seen("k", LIST, false);
-    assert_eq!(count_ready(&mut told), [true, false, false]);
+    let mut result: Vec<_> = [3, 2, 1].map(|ms| rig.lists("k", ms)).into();
+    rig.update_key("k", LIST, false);
+    assert_eq!(count_ready(&mut result), [true, false, false]);
     // Another push arrives before the first client has popped.
-    rig.seen("k", LIST, false);
-    assert_eq!(count_ready(&mut told), [false, false, false]);
-    rig.seen("k", LIST, true);
-    assert_eq!(count_ready(&mut told), [false, true, false]);
-    assert_eq!(rig.room.due(), Some(rig.now + NEXT_AFTER));
+    rig.update_key("k", LIST, false);
+    assert_eq!(count_ready(&mut result), [false, false, false]);
+    rig.update_key("k", LIST, true);
+    assert_eq!(count_ready(&mut result), [false, true, false]);
+    assert_eq!(rig.wait_queue.due(), Some(rig.now + NEXT_AFTER));
     assert!(rig.pass(NEXT_AFTER - MS).is_empty());
     let again = rig.pass(MS);
     assert_eq!(again, [Waited::name(b"k")]);
-    rig.seen("k", LIST, false);
-    assert_eq!(count_ready(&mut told), [false, false, true]);
+    rig.update_key("k", LIST, false);
+    assert_eq!(count_ready(&mut result), [false, false, true]);
     assert_eq!(rig.pass(NEXT_AFTER), [Waited::name(b"k")]);
-    assert_eq!(rig.room.sizes(), [0; 5]);
-    assert_eq!(rig.room.due(), None);
+    assert_eq!(rig.wait_queue.sizes(), [0; 5]);
+    assert_eq!(rig.wait_queue.due(), None);
 }
 
 #[test]
 fn an_element_that_another_client_pops_neither_wakes_nor_delays_blocked_clients() {
     let mut rig = Rig::new();
-    let mut told: Vec<_> = [2, 1].map(|ms| rig.lists("k", ms)).into();
-    rig.seen("k", LIST, false);
-    assert_eq!(count_ready(&mut told), [true, false]);
-    rig.seen("k", None, false); // by LPOP
-    assert_eq!(count_ready(&mut told), [false, false]);
-    rig.seen("k", LIST, false);
-    assert_eq!(count_ready(&mut told), [false, true]);
+    let mut result: Vec<_> = [2, 1].map(|ms| rig.lists("k", ms)).into();
+    rig.update_key("k", LIST, false);
+    assert_eq!(count_ready(&mut result), [true, false]);
+    rig.update_key("k", None, false); // by LPOP
+    assert_eq!(count_ready(&mut result), [false, false]);
+    rig.update_key("k", LIST, false);
+    assert_eq!(count_ready(&mut result), [false, true]);
     // A client that arrives while another has been woken waits until that one has popped.
     let mut late = rig.lists("k", 0);
-    rig.seen("k", LIST, false);
+    rig.update_key("k", LIST, false);
     assert!(late.try_recv().is_err());
-    rig.seen("k", LIST, true);
+    rig.update_key("k", LIST, true);
     assert_eq!(late.try_recv(), ready("k"));
 }
 
@@ -125,16 +125,16 @@ fn each_key_and_type_has_its_own_queue() {
     let mut zset = rig.enter(poll("k", Type::SortedSet, 900));
     let mut both = rig.lists("j k", 5);
     let mut one = rig.lists("k", 1);
-    rig.seen("k", Some(Type::String), false);
-    rig.seen("k", Some(Type::Hash), false);
+    rig.update_key("k", Some(Type::String), false);
+    rig.update_key("k", Some(Type::Hash), false);
     assert!(zset.try_recv().is_err() && both.try_recv().is_err());
-    rig.seen("k", LIST, false);
+    rig.update_key("k", LIST, false);
     assert_eq!(both.try_recv(), ready("k"), "the key that exists, not the first one");
-    rig.seen("j", LIST, false);
+    rig.update_key("j", LIST, false);
     assert!(one.try_recv().is_err() && zset.try_recv().is_err());
-    rig.seen("k", Some(Type::SortedSet), true);
+    rig.update_key("k", Some(Type::SortedSet), true);
     assert_eq!(zset.try_recv(), ready("k"));
-    rig.seen("other", LIST, false);
+    rig.update_key("other", LIST, false);
     assert!(one.try_recv().is_err());
 }
 
@@ -144,46 +144,46 @@ fn polls_time_out_and_disconnected_clients_are_skipped() {
     let mut short = rig.enter(Wait { max: 5 * MS, ..poll("k", Type::List, 9) });
     let gone = rig.lists("k", 8);
     let mut there = rig.lists("k j", 7);
-    assert_eq!(rig.room.due(), Some(rig.now + 5 * MS));
+    assert_eq!(rig.wait_queue.due(), Some(rig.now + 5 * MS));
     assert!(rig.pass(5 * MS).is_empty());
     assert_eq!(short.try_recv(), Ok(Told::Nothing));
     drop(gone);
-    rig.seen("k", LIST, false);
+    rig.update_key("k", LIST, false);
     assert_eq!(there.try_recv(), ready("k"), "a disconnected client causes no delay");
     let mut last = rig.lists("k", 0);
     rig.pass(WAIT_MAX - MS);
     assert!(last.try_recv().is_err());
     rig.pass(MS);
     assert_eq!(last.try_recv(), Ok(Told::Nothing));
-    assert_eq!(rig.room.sizes(), [0; 5]);
+    assert_eq!(rig.wait_queue.sizes(), [0; 5]);
 }
 
 #[test]
 fn the_wait_queue_is_bounded_by_clients_and_by_bytes() {
     let mut rig = Rig::new();
-    let mut told: Vec<_> = (0..WAITERS_MAX).map(|_| rig.lists("k", 0)).collect();
+    let mut result: Vec<_> = (0..WAITERS_MAX).map(|_| rig.lists("k", 0)).collect();
     assert_eq!(rig.lists("k", 9).try_recv(), Ok(Told::Full));
-    told.truncate(WAITERS_MAX / 2);
+    result.truncate(WAITERS_MAX / 2);
     assert!(rig.lists("k", 9).try_recv().is_err(), "disconnected clients were removed");
-    assert_eq!(rig.room.sizes()[0], WAITERS_MAX / 2 + 1);
-    drop(told);
+    assert_eq!(rig.wait_queue.sizes()[0], WAITERS_MAX / 2 + 1);
+    drop(result);
 
     let mut rig = Rig::new();
     let name = |number: usize| format!("{number:0>60000}");
-    let mut told = Vec::new();
+    let mut result = Vec::new();
     for number in 0.. {
         let keys: Vec<Bytes> = (0..4).map(|part| key(&name(4 * number + part))).collect();
         let mut one = rig.enter(Wait { keys, ..poll("k", Type::List, 0) });
         if one.try_recv() == Ok(Told::Full) {
             break;
         }
-        told.push(one);
+        result.push(one);
     }
-    let held: usize = told.len() * 4 * 60_000;
+    let held: usize = result.len() * 4 * 60_000;
     assert!((ROOM_BYTES_MAX / 4..=ROOM_BYTES_MAX).contains(&held), "{held}");
     rig.pass(WAIT_MAX);
-    assert!(told.iter_mut().all(|told| told.try_recv() == Ok(Told::Nothing)));
-    assert_eq!(rig.room.sizes(), [0; 5]);
+    assert!(result.iter_mut().all(|result| result.try_recv() == Ok(Told::Nothing)));
+    assert_eq!(rig.wait_queue.sizes(), [0; 5]);
 }
 
 /// Under random operations, each client is answered at most once and only for one of its keys, no
@@ -200,7 +200,7 @@ fn no_client_is_answered_twice_and_nothing_leaks() {
     let names = ["a", "b", "c", "d"];
     for _ in 0..200 {
         let mut rig = Rig::new();
-        let mut told: BTreeMap<usize, (Wait, oneshot::Receiver<Told>)> = BTreeMap::new();
+        let mut result: BTreeMap<usize, (Wait, oneshot::Receiver<Told>)> = BTreeMap::new();
         for step in 0..100 {
             match roll(6) {
                 0 | 1 => {
@@ -209,39 +209,39 @@ fn no_client_is_answered_twice_and_nothing_leaks() {
                     let ty = [Type::List, Type::SortedSet][roll(2) as usize];
                     let max = MS * (1 + roll(60) as u32);
                     let wait = Wait { max, ..poll(&keys, ty, roll(100) as u32) };
-                    told.insert(step, (wait.clone(), rig.enter(wait)));
+                    result.insert(step, (wait.clone(), rig.enter(wait)));
                 }
                 2 | 3 => {
                     let there = [None, LIST, Some(Type::SortedSet)][roll(3) as usize];
-                    rig.seen(names[roll(4) as usize], there, roll(2) == 0);
+                    rig.update_key(names[roll(4) as usize], there, roll(2) == 0);
                 }
                 4 => drop(rig.pass(MS * roll(30) as u32)),
                 _ => {
-                    let first = told.first_key_value().map(|(first, _)| *first);
-                    first.filter(|_| roll(4) == 0).and_then(|first| told.remove(&first));
+                    let first = result.first_key_value().map(|(first, _)| *first);
+                    first.filter(|_| roll(4) == 0).and_then(|first| result.remove(&first));
                 }
             }
-            told.retain(|_, (wait, told)| match told.try_recv() {
+            result.retain(|_, (wait, result)| match result.try_recv() {
                 Ok(Told::Ready(key)) => {
                     assert!(wait.keys.contains(&key));
                     false
                 }
-                Ok(told) => {
-                    assert_eq!(told, Told::Nothing);
+                Ok(result) => {
+                    assert_eq!(result, Told::Nothing);
                     false
                 }
                 Err(oneshot::error::TryRecvError::Empty) => true,
                 Err(error) => panic!("dropped without an answer: {error}"),
             });
-            let [waiters, lines, ends, ..] = rig.room.sizes();
+            let [waiters, lines, ends, ..] = rig.wait_queue.sizes();
             assert_eq!(waiters, ends);
-            assert!(lines <= names.len() && waiters >= told.len());
+            assert!(lines <= names.len() && waiters >= result.len());
         }
         rig.pass(WAIT_MAX);
-        for (_, (_, mut told)) in told {
-            assert_eq!(told.try_recv(), Ok(Told::Nothing));
+        for (_, (_, mut result)) in result {
+            assert_eq!(result.try_recv(), Ok(Told::Nothing));
         }
-        assert_eq!(rig.room.sizes(), [0; 5]);
+        assert_eq!(rig.wait_queue.sizes(), [0; 5]);
         assert!(rig.waited.is_empty());
     }
 }
@@ -269,13 +269,13 @@ fn a_poll_is_answered_as_soon_as_its_key_exists() {
         solo.run("SET s x");
         assert_eq!(solo.lists("s l", 0).try_recv(), ready("l"));
         solo.run("LPOP l");
-        let mut told = solo.lists("s l", 0);
+        let mut result = solo.lists("s l", 0);
         for line in ["SADD l x", "DEL l", "SET l x", "DEL l", "EXPIRE s 100", "RPUSH other x"] {
             solo.run(line);
-            assert!(told.try_recv().is_err(), "{line}");
+            assert!(result.try_recv().is_err(), "{line}");
         }
         solo.run("RPUSH l x");
-        assert_eq!(told.try_recv(), ready("l"));
+        assert_eq!(result.try_recv(), ready("l"));
     }
 }
 
@@ -296,12 +296,12 @@ fn every_command_that_creates_a_list_wakes_a_client() {
             let dumped = solo.exec(vec![Command::parse(vec![key("DUMP"), key("source")]).unwrap()]);
             let Reply::Bulk(dumped) = dumped[0].clone() else { panic!("{dumped:?}") };
             solo.run(before);
-            let mut told = solo.lists("l", 0);
-            assert!(told.try_recv().is_err(), "{before}");
+            let mut result = solo.lists("l", 0);
+            assert!(result.try_recv().is_err(), "{before}");
             let word = |word| if word == "DUMPED" { dumped.clone() } else { key(word) };
             let words = line.split(' ').map(word).collect();
             let reply = show(&solo.exec(vec![Command::parse(words).unwrap()]));
-            assert_eq!(told.try_recv(), ready("l"), "{line}: {reply}");
+            assert_eq!(result.try_recv(), ready("l"), "{line}: {reply}");
         }
     }
 }
@@ -309,11 +309,11 @@ fn every_command_that_creates_a_list_wakes_a_client() {
 #[test]
 fn only_the_final_state_of_a_transaction_wakes_clients() {
     let mut solo = Solo::new(true);
-    let mut told = solo.lists("l j", 0);
+    let mut result = solo.lists("l j", 0);
     solo.transact(vec![], &["RPUSH l x", "LPOP l"]);
-    assert!(told.try_recv().is_err());
+    assert!(result.try_recv().is_err());
     solo.transact(vec![], &["RPUSH l x", "RPUSH j x", "LPOP nokey"]);
-    assert_eq!(told.try_recv(), ready("l"), "the key that was written first");
+    assert_eq!(result.try_recv(), ready("l"), "the key that was written first");
 }
 
 #[test]
@@ -322,24 +322,24 @@ fn a_push_from_another_cluster_wakes_a_client() {
     west.run("RPUSH l x");
     let effects = west.shipped(west.log.last().unwrap());
     let mut east = Solo::new(true);
-    let mut told = east.lists("l", 0);
+    let mut result = east.lists("l", 0);
     east.merge(0, &effects);
-    assert_eq!(told.try_recv(), ready("l"));
+    assert_eq!(result.try_recv(), ready("l"));
     assert!(east.run("BLPOP l 0").contains("b\"x\""));
 }
 
 #[test]
 fn each_element_wakes_one_and_each_pop_the_next() {
     let mut solo = Solo::new(true);
-    let mut told: Vec<_> = [5, 3, 4].map(|ms| solo.lists("l", ms)).into();
+    let mut result: Vec<_> = [5, 3, 4].map(|ms| solo.lists("l", ms)).into();
     solo.run("RPUSH l a b");
-    assert_eq!(count_ready(&mut told), [true, false, false]);
+    assert_eq!(count_ready(&mut result), [true, false, false]);
     solo.run("RPUSH l c");
-    assert_eq!(count_ready(&mut told), [false; 3], "the first client has yet to pop");
+    assert_eq!(count_ready(&mut result), [false; 3], "the first client has yet to pop");
     assert!(solo.run("BLPOP l 0").contains("b\"a\""));
-    assert_eq!(count_ready(&mut told), [false, false, true]);
+    assert_eq!(count_ready(&mut result), [false, false, true]);
     solo.pass(NEXT_AFTER);
-    assert_eq!(count_ready(&mut told), [false, true, false], "the woken client did not pop");
+    assert_eq!(count_ready(&mut result), [false, true, false], "the woken client did not pop");
     assert!(solo.run("BLPOP l 0").contains("b\"b\""));
     assert!(solo.run("BLPOP l 0").contains("b\"c\""));
     let mut last = solo.lists("l", 0);
@@ -353,23 +353,23 @@ fn an_expired_key_wakes_no_client() {
     solo.run("RPUSH l x");
     solo.run("PEXPIRE l 50");
     solo.wall_ms += 100;
-    let mut told = solo.lists("l", 0);
-    assert!(told.try_recv().is_err());
+    let mut result = solo.lists("l", 0);
+    assert!(result.try_recv().is_err());
     solo.run("RPUSH l y");
-    assert_eq!(told.try_recv(), ready("l"));
+    assert_eq!(result.try_recv(), ready("l"));
     assert!(solo.run("BLPOP l 0").contains("b\"y\""));
 }
 
 #[test]
 fn a_deposed_leader_drops_all_polls() {
     let mut solo = Solo::new(true);
-    let mut told = solo.lists("l", 0);
+    let mut result = solo.lists("l", 0);
     solo.restart();
-    assert_eq!(told.try_recv(), Err(oneshot::error::TryRecvError::Closed));
-    let (answer, mut told) = oneshot::channel();
+    assert_eq!(result.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+    let (answer, mut result) = oneshot::channel();
     let wait = poll("l", Type::List, 0);
     crate::leader::Work::Wait { wait, answer }.refuse(Some("n2".into()), 3);
-    assert_eq!(told.try_recv(), Ok(Told::NotLeader { leader: Some("n2".into()) }));
+    assert_eq!(result.try_recv(), Ok(Told::NotLeader { leader: Some("n2".into()) }));
 }
 
 #[test]
@@ -408,13 +408,13 @@ fn keys_serve_their_clients_in_the_order_in_which_they_became_ready() {
 #[test]
 fn a_held_key_is_released_when_the_woken_client_does_not_come() {
     let mut solo = Solo::new(true);
-    let mut told = [3, 2, 1].map(|ms| solo.lists("a b c", ms));
+    let mut result = [3, 2, 1].map(|ms| solo.lists("a b c", ms));
     solo.transact(vec![], &["RPUSH a 1", "RPUSH b 1", "RPUSH c 1"]);
-    assert_eq!(count_ready(&mut told), [true, false, false]);
+    assert_eq!(count_ready(&mut result), [true, false, false]);
     solo.pass(NEXT_AFTER);
-    assert_eq!(told[1].try_recv(), ready("a"));
+    assert_eq!(result[1].try_recv(), ready("a"));
     solo.run("DEL b a");
-    assert_eq!(told[2].try_recv(), ready("c"));
+    assert_eq!(result[2].try_recv(), ready("c"));
 }
 
 fn stream_poll(condition: &StreamWait, waited_ms: u32) -> Wait {
@@ -429,22 +429,22 @@ fn after(ms: u64) -> StreamWait {
 fn an_entry_wakes_all_readers_before_it_once_it_is_applied() {
     let mut solo = Solo::new(true);
     solo.run("XADD s 1-0 f v");
-    let mut told = [1, 1, 5].map(|ms| solo.wait(stream_poll(&after(ms), 0)));
+    let mut result = [1, 1, 5].map(|ms| solo.wait(stream_poll(&after(ms), 0)));
     solo.run("XSETID s 2-0");
-    assert_eq!(count_ready(&mut told), [false; 3]);
+    assert_eq!(count_ready(&mut result), [false; 3]);
     let commands = vec![crate::testing::command("XADD s 5-0 f v")];
     solo.submit(crate::leader::Work::Exec { commands, answer: oneshot::channel().0 });
-    assert_eq!(count_ready(&mut told), [false; 3], "a read would not find it yet");
+    assert_eq!(count_ready(&mut result), [false; 3], "a read would not find it yet");
     solo.land();
-    assert_eq!(count_ready(&mut told), [true, true, false]);
+    assert_eq!(count_ready(&mut result), [true, true, false]);
     solo.run("DEL s");
-    assert_eq!(count_ready(&mut told), [false; 3]);
+    assert_eq!(count_ready(&mut result), [false; 3]);
     let mut west = Solo::new(true);
     west.wall_ms = solo.wall_ms + 10;
     west.run("XADD s 6-0 f v");
     solo.merge(0, &west.shipped(west.log.last().unwrap()));
-    assert_eq!(count_ready(&mut told), [false, false, true]);
-    assert_eq!(solo.leader.room.sizes(), [0; 5]);
+    assert_eq!(count_ready(&mut result), [false, false, true]);
+    assert_eq!(solo.leader.wait_queue.sizes(), [0; 5]);
 }
 
 #[test]
@@ -452,16 +452,16 @@ fn an_entry_wakes_one_consumer_of_each_group() {
     let mut solo = Solo::new(false);
     solo.run("XGROUP CREATE s g 0 MKSTREAM");
     solo.run("XGROUP CREATE s h 0");
-    let mut told = [("g", 1), ("g", 3), ("g", 2), ("h", 0)]
+    let mut result = [("g", 1), ("g", 3), ("g", 2), ("h", 0)]
         .map(|(group, ms)| solo.wait(stream_poll(&StreamWait::Undelivered(key(group)), ms)));
     solo.transact(vec![], &["XADD s 1-0 f v", "XADD s 2-0 f v"]);
-    assert_eq!(count_ready(&mut told), [false, true, false, true]);
+    assert_eq!(count_ready(&mut result), [false, true, false, true]);
     solo.run("XREADGROUP GROUP g c COUNT 1 STREAMS s >");
-    assert_eq!(count_ready(&mut told), [false, false, true, false]);
+    assert_eq!(count_ready(&mut result), [false, false, true, false]);
     solo.run("XREADGROUP GROUP g d COUNT 1 STREAMS s >");
-    assert_eq!(count_ready(&mut told), [false; 4]);
+    assert_eq!(count_ready(&mut result), [false; 4]);
     solo.run("XGROUP DESTROY s g");
-    assert_eq!(count_ready(&mut told), [true, false, false, false], "it gets an error");
+    assert_eq!(count_ready(&mut result), [true, false, false, false], "it gets an error");
 }
 
 #[test]

@@ -52,7 +52,7 @@ struct Waiter {
 
 /// The clients that are blocked on one key.
 #[derive(Default)]
-struct Line {
+struct KeyQueue {
     key: Bytes,
     /// Ordered by type, and then with the longest waiting first.
     waiting: BTreeSet<(u8, Began, WaiterId)>,
@@ -76,23 +76,23 @@ struct Ready {
 
 /// The wait queue of one leader.
 #[derive(Default)]
-pub struct Room {
+pub struct WaitQueue {
     opened: Option<Instant>,
     next: WaiterId,
     bytes: usize,
     waiters: HashMap<WaiterId, Waiter>,
     /// Indexed by the key's name. The overlay's `Waited` holds the same names.
-    lines: HashMap<Bytes, Line>,
+    queues: HashMap<Bytes, KeyQueue>,
     /// When each poll times out.
-    ends: BTreeSet<(Instant, WaiterId)>,
+    poll_deadlines: BTreeSet<(Instant, WaiterId)>,
     /// When the next client of each key is woken, unless the previous one pops first.
-    lapses: BTreeSet<(Instant, Bytes)>,
+    wake_deadlines: BTreeSet<(Instant, Bytes)>,
     turns: u64,
     /// Keys that are no longer held and must be served, by turn. Empty between calls.
     released: BTreeSet<(u64, Bytes)>,
 }
 
-impl Room {
+impl WaitQueue {
     /// Queues a client. Returns its id and the names of its keys, which the caller must check now.
     /// If the queue is full, answers the client and returns `None`.
     pub fn enter(
@@ -104,10 +104,11 @@ impl Room {
     ) -> Option<(WaiterId, Vec<Bytes>)> {
         let key_bytes = |key: &Bytes| 3 * key.len() + KEY_BYTES;
         let bytes = WAITER_BYTES + wait.keys.iter().map(key_bytes).sum::<usize>();
-        let fits =
-            |room: &Room| room.waiters.len() < WAITERS_MAX && room.bytes + bytes <= ROOM_BYTES_MAX;
+        let fits = |wait_queue: &WaitQueue| {
+            wait_queue.waiters.len() < WAITERS_MAX && wait_queue.bytes + bytes <= ROOM_BYTES_MAX
+        };
         if !fits(self) {
-            self.sweep(waited);
+            self.remove_disconnected(waited);
             self.serve_released(now, waited);
         }
         if !fits(self) {
@@ -125,17 +126,17 @@ impl Room {
         self.next += 1;
         let names: Vec<Bytes> = keys.iter().map(|key| waited.name_of(key)).collect();
         for (at, (name, key)) in names.iter().zip(keys).enumerate() {
-            let line = self.lines.entry(name.clone()).or_insert_with(|| {
+            let queue = self.queues.entry(name.clone()).or_insert_with(|| {
                 waited.add(name.clone());
-                Line { key: key.clone(), ..Line::default() }
+                KeyQueue { key: key.clone(), ..KeyQueue::default() }
             });
             match conditions.get(at) {
-                Some(condition) => line.readers.insert(condition, began, id),
-                None => drop(line.waiting.insert((wait.ty.number(), began, id))),
+                Some(condition) => queue.readers.insert(condition, began, id),
+                None => drop(queue.waiting.insert((wait.ty.number(), began, id))),
             }
         }
         self.bytes += bytes;
-        self.ends.insert((until, id));
+        self.poll_deadlines.insert((until, id));
         let waiter =
             Waiter { names: names.clone(), conditions, ty: wait.ty, began, until, bytes, answer };
         self.waiters.insert(id, waiter);
@@ -149,26 +150,26 @@ impl Room {
 
     /// The key with this name, if a client is blocked on it or has just been woken for it.
     pub fn key(&self, name: &Bytes) -> Option<Bytes> {
-        self.lines.get(name).map(|line| line.key.clone())
+        self.queues.get(name).map(|queue| queue.key.clone())
     }
 
-    /// Updates the state of a key, and wakes its next client if possible. `there` is the key's type
+    /// Updates the state of a key, and wakes its next client if possible. `key_type` is the key's type
     /// if it exists. `popped` is true if a blocking command has just popped from it.
-    pub fn seen(
+    pub fn update_key(
         &mut self,
         name: &Bytes,
-        there: Option<Type>,
+        key_type: Option<Type>,
         popped: bool,
         now: Instant,
         waited: &mut Waited,
     ) {
-        self.seen_with_groups(name, (there, &[]), popped, now, waited);
+        self.update_key_with_groups(name, (key_type, &[]), popped, now, waited);
     }
 
     /// The consumer groups that clients wait for under a key. None if no client waits for a stream.
     pub fn awaited_groups(&self, name: &Bytes) -> Option<Vec<Bytes>> {
-        let line = self.lines.get(name).filter(|line| !line.readers.is_empty())?;
-        Some(line.readers.groups())
+        let queue = self.queues.get(name).filter(|queue| !queue.readers.is_empty())?;
+        Some(queue.readers.groups())
     }
 
     /// Removes the clients of XREAD that wait after an ID below `last_entry`. The caller wakes
@@ -179,35 +180,36 @@ impl Room {
         last_entry: [u8; 16],
         waited: &mut Waited,
     ) -> Vec<oneshot::Sender<Told>> {
-        let ids = self.lines.get(name).map(|line| line.readers.behind(last_entry));
+        let ids = self.queues.get(name).map(|queue| queue.readers.behind(last_entry));
         let left = ids.into_iter().flatten().filter_map(|id| self.leave(id, waited));
         left.map(|waiter| waiter.answer).collect()
     }
 
-    /// As [`Room::seen`], with the consumer groups that have something for their next client.
-    pub fn seen_with_groups(
+    /// As [`WaitQueue::update_key`], with the consumer groups that have something for their next client.
+    pub fn update_key_with_groups(
         &mut self,
         name: &Bytes,
-        (there, groups): (Option<Type>, &[Bytes]),
+        (key_type, groups): (Option<Type>, &[Bytes]),
         popped: bool,
         now: Instant,
         waited: &mut Waited,
     ) {
-        let drained = there == Some(Type::Stream) && groups.is_empty();
-        if popped || there.is_none() || drained {
-            self.lapse(name);
+        let drained = key_type == Some(Type::Stream) && groups.is_empty();
+        if popped || key_type.is_none() || drained {
+            self.clear_woken(name);
         }
-        if self.lines.get(name).is_some_and(|line| line.woken_until.is_none()) {
+        if self.queues.get(name).is_some_and(|queue| queue.woken_until.is_none()) {
             for group in groups {
-                while let Some(id) = self.lines.get(name).and_then(|line| line.readers.next(group))
+                while let Some(id) =
+                    self.queues.get(name).and_then(|queue| queue.readers.next(group))
                     && !self.wake(id, name, now, waited)
                 {}
             }
         }
-        if let Some(line) = self.lines.get_mut(name) {
+        if let Some(queue) = self.queues.get_mut(name) {
             self.turns += 1;
-            let still = line.ready.filter(|ready| Some(ready.ty) == there);
-            line.ready = still.or(there.map(|ty| Ready { turn: self.turns, ty }));
+            let still = queue.ready.filter(|ready| Some(ready.ty) == key_type);
+            queue.ready = still.or(key_type.map(|ty| Ready { turn: self.turns, ty }));
         }
         self.serve(name, now, waited);
         self.serve_released(now, waited);
@@ -215,17 +217,17 @@ impl Room {
 
     /// Wakes the next client of a key, unless a woken client has yet to pop or the key is held.
     fn serve(&mut self, name: &Bytes, now: Instant, waited: &mut Waited) {
-        while let Some(line) = self.lines.get_mut(name) {
-            self.released.append(&mut line.holds);
-            let Some(ready) = line.ready.filter(|_| line.woken_until.is_none()) else { break };
+        while let Some(queue) = self.queues.get_mut(name) {
+            self.released.append(&mut queue.holds);
+            let Some(ready) = queue.ready.filter(|_| queue.woken_until.is_none()) else { break };
             let ty = ready.ty.number();
             let of_type = (ty, Began::MIN, 0)..=(ty, Began::MAX, u64::MAX);
-            let Some(&(_, _, id)) = line.waiting.range(of_type).next() else {
-                line.ready = None;
+            let Some(&(_, _, id)) = queue.waiting.range(of_type).next() else {
+                queue.ready = None;
                 break;
             };
             if let Some(earlier) = self.earlier_key(id, ready)
-                && let Some(earlier) = self.lines.get_mut(&earlier)
+                && let Some(earlier) = self.queues.get_mut(&earlier)
             {
                 earlier.holds.insert((ready.turn, name.clone()));
                 break;
@@ -238,7 +240,7 @@ impl Room {
     /// A key of this client that became ready before `ready`, and may still have an element for it.
     fn earlier_key(&self, id: WaiterId, ready: Ready) -> Option<Bytes> {
         let is_earlier = |name: &&Bytes| {
-            let other = self.lines.get(*name).and_then(|line| line.ready);
+            let other = self.queues.get(*name).and_then(|queue| queue.ready);
             other.is_some_and(|other| other.ty == ready.ty && other.turn < ready.turn)
         };
         self.waiters.get(&id)?.names.iter().find(is_earlier).cloned()
@@ -247,31 +249,34 @@ impl Room {
     /// Serves the released keys. The loop terminates because a key holds only keys of later turns.
     fn serve_released(&mut self, now: Instant, waited: &mut Waited) {
         while let Some((turn, name)) = self.released.pop_first() {
-            let ready = self.lines.get(&name).and_then(|line| line.ready);
+            let ready = self.queues.get(&name).and_then(|queue| queue.ready);
             if ready.is_some_and(|ready| ready.turn == turn) {
                 self.serve(&name, now, waited);
             }
         }
     }
 
-    /// When [`Room::pass`] must be called next.
+    /// When [`WaitQueue::time_out`] must be called next.
     pub fn due(&self) -> Option<Instant> {
-        let end = self.ends.first().map(|(at, _)| *at);
-        let lapse = self.lapses.first().map(|(at, _)| *at);
-        end.into_iter().chain(lapse).min()
+        let end = self.poll_deadlines.first().map(|(at, _)| *at);
+        let wake = self.wake_deadlines.first().map(|(at, _)| *at);
+        end.into_iter().chain(wake).min()
     }
 
     /// Answers the polls that have timed out. Returns the names of the keys that must be checked
     /// again, because their woken client has not popped in time.
-    pub fn pass(&mut self, now: Instant, waited: &mut Waited) -> Vec<Bytes> {
-        while let Some((_, id)) = self.ends.first().filter(|(at, _)| *at <= now).copied() {
+    pub fn time_out(&mut self, now: Instant, waited: &mut Waited) -> Vec<Bytes> {
+        while let Some((_, id)) = self.poll_deadlines.first().filter(|(at, _)| *at <= now).copied()
+        {
             if let Some(waiter) = self.leave(id, waited) {
                 let _ = waiter.answer.send(Told::Nothing); // the client may have disconnected
             }
         }
         let mut again = Vec::new();
-        while let Some((_, name)) = self.lapses.first().filter(|(at, _)| *at <= now).cloned() {
-            self.lapse(&name);
+        while let Some((_, name)) =
+            self.wake_deadlines.first().filter(|(at, _)| *at <= now).cloned()
+        {
+            self.clear_woken(&name);
             self.close(&name, waited);
             again.push(name);
         }
@@ -288,9 +293,9 @@ impl Room {
             self.close(other, waited);
         }
         let is_woken = waiter.answer.send(Told::Ready(key)).is_ok();
-        if is_woken && let Some(line) = self.lines.get_mut(name) {
-            let until = *line.woken_until.get_or_insert(now + NEXT_AFTER);
-            self.lapses.insert((until, name.clone()));
+        if is_woken && let Some(queue) = self.queues.get_mut(name) {
+            let until = *queue.woken_until.get_or_insert(now + NEXT_AFTER);
+            self.wake_deadlines.insert((until, name.clone()));
         }
         is_woken
     }
@@ -305,41 +310,41 @@ impl Room {
     fn take(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.waiters.remove(&id)?;
         self.bytes -= waiter.bytes;
-        self.ends.remove(&(waiter.until, id));
+        self.poll_deadlines.remove(&(waiter.until, id));
         for (at, name) in waiter.names.iter().enumerate() {
-            let Some(line) = self.lines.get_mut(name) else { continue };
+            let Some(queue) = self.queues.get_mut(name) else { continue };
             match waiter.conditions.get(at) {
-                Some(condition) => line.readers.remove(condition, waiter.began, id),
-                None => drop(line.waiting.remove(&(waiter.ty.number(), waiter.began, id))),
+                Some(condition) => queue.readers.remove(condition, waiter.began, id),
+                None => drop(queue.waiting.remove(&(waiter.ty.number(), waiter.began, id))),
             }
         }
         Some(waiter)
     }
 
     /// Stops waiting for the client that was woken for this key.
-    fn lapse(&mut self, name: &Bytes) {
-        if let Some(line) = self.lines.get_mut(name)
-            && let Some(until) = line.woken_until.take()
+    fn clear_woken(&mut self, name: &Bytes) {
+        if let Some(queue) = self.queues.get_mut(name)
+            && let Some(until) = queue.woken_until.take()
         {
-            self.lapses.remove(&(until, name.clone()));
+            self.wake_deadlines.remove(&(until, name.clone()));
         }
     }
 
     /// Drops a key's queue if it has neither a blocked nor a woken client.
     fn close(&mut self, name: &Bytes, waited: &mut Waited) {
-        let empty = |line: &Line| {
-            line.waiting.is_empty() && line.readers.is_empty() && line.woken_until.is_none()
+        let empty = |queue: &KeyQueue| {
+            queue.waiting.is_empty() && queue.readers.is_empty() && queue.woken_until.is_none()
         };
-        if self.lines.get(name).is_some_and(empty)
-            && let Some(line) = self.lines.remove(name)
+        if self.queues.get(name).is_some_and(empty)
+            && let Some(queue) = self.queues.remove(name)
         {
-            self.released.extend(line.holds);
+            self.released.extend(queue.holds);
             waited.remove(name);
         }
     }
 
     /// Removes the clients that have disconnected.
-    fn sweep(&mut self, waited: &mut Waited) {
+    fn remove_disconnected(&mut self, waited: &mut Waited) {
         let gone = |(id, waiter): (&WaiterId, &Waiter)| waiter.answer.is_closed().then_some(*id);
         let gone: Vec<WaiterId> = self.waiters.iter().filter_map(gone).collect();
         for id in gone {
@@ -349,11 +354,17 @@ impl Room {
 }
 
 #[cfg(test)]
-impl Room {
+impl WaitQueue {
     /// The numbers of clients, keys, deadlines of both kinds, and bytes. All are zero in an empty
     /// queue.
     pub fn sizes(&self) -> [usize; 5] {
-        let lapses = self.lapses.len();
-        [self.waiters.len(), self.lines.len(), self.ends.len(), lapses, self.bytes]
+        let wake_deadlines = self.wake_deadlines.len();
+        [
+            self.waiters.len(),
+            self.queues.len(),
+            self.poll_deadlines.len(),
+            wake_deadlines,
+            self.bytes,
+        ]
     }
 }

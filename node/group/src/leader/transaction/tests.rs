@@ -81,17 +81,17 @@ fn a_transaction_that_is_too_large_writes_nothing() {
 #[test]
 fn a_transaction_is_refused_for_its_time_only_while_commands_are_left() {
     let mut solo = Solo::new(true);
-    let mut carried_out = |before: &[Duration], lines: &[&str]| {
+    let mut execute = |before: &[Duration], lines: &[&str]| {
         let (clock, mut draft) = (solo.clock(), Draft::new());
         before.iter().for_each(|took| draft.count(*took));
         let transaction = multi(vec![], lines);
-        let reply = solo.leader.carry_out(&solo.rows, clock, &transaction, &mut draft);
+        let reply = solo.leader.execute_transaction(&solo.rows, clock, &transaction, &mut draft);
         show(&reply.unwrap())
     };
     let long = 2 * DRAFT_TIME_MAX;
-    assert_eq!(carried_out(&[long, long], &["SET a 1"]), "*1 +OK", "it was the last one");
-    assert_eq!(carried_out(&[long], &["SET a 1", "SET b 1"]), "*2 +OK +OK", "it was one command");
-    let refused = carried_out(&[long, long], &["SET a 2", "SET b 2"]);
+    assert_eq!(execute(&[long, long], &["SET a 1"]), "*1 +OK", "it was the last one");
+    assert_eq!(execute(&[long], &["SET a 1", "SET b 1"]), "*2 +OK +OK", "it was one command");
+    let refused = execute(&[long, long], &["SET a 2", "SET b 2"]);
     assert!(refused.starts_with("-ERR not executed: this transaction takes"), "{refused}");
 }
 

@@ -26,14 +26,14 @@ const HOME: Origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1)
 const GROUP: GroupId = GroupId(1);
 
 /// The leader of a group that was created unsynced. Its entries are never applied.
-struct Led {
+struct TestLeader {
     leader: Leader,
     rows: BTreeMap<Bytes, Bytes>,
 }
 
-impl Led {
-    fn new() -> Led {
-        Led { leader: new_leader(false), rows: BTreeMap::new() }
+impl TestLeader {
+    fn new() -> TestLeader {
+        TestLeader { leader: new_leader(false), rows: BTreeMap::new() }
     }
 
     fn clock(ms: u64) -> LeaderClock {
@@ -46,7 +46,7 @@ impl Led {
     }
 
     fn evaluate(&mut self, ms: u64, work: Work) -> Vec<Bytes> {
-        self.leader.evaluate(&self.rows, Led::clock(ms), work).unwrap();
+        self.leader.evaluate(&self.rows, TestLeader::clock(ms), work).unwrap();
         self.proposed()
     }
 
@@ -80,37 +80,37 @@ fn head_of(entry: &Entry) -> Bytes {
 
 #[test]
 fn sync_is_enabled_once_and_later_writes_have_timestamps() {
-    let mut led = Led::new();
-    let entries = led.run(100, "SET k v");
+    let mut group = TestLeader::new();
+    let entries = group.run(100, "SET k v");
     let before = decode_head(&head_of(&decoded(&entries)[0])).unwrap();
     assert!(before.max_stamp().is_zero(), "{before:?}");
 
-    let entries = led.switch(200);
+    let entries = group.switch(200);
     let [entry] = &decoded(&entries)[..] else { panic!("one entry") };
     assert_eq!(switches(&entries), [entry.header.last], "the entry stores its own timestamp");
     assert!(entry.header.last > Stamp::ZERO && entry.header.first == entry.header.last);
     let since = entry.header.last;
-    assert!(switches(&led.switch(300)).is_empty(), "a second request changes nothing");
+    assert!(switches(&group.switch(300)).is_empty(), "a second request changes nothing");
 
     // The row is unchanged, and counts as written by that entry.
-    let view = View::new(&led.rows, &mut led.leader.run.overlay);
+    let view = View::new(&group.rows, &mut group.leader.run.overlay);
     let row = view.get(&keys::head(Slot::of(b"k"), b"k")).unwrap().unwrap();
     assert_eq!(decode_head_since(&row, since).unwrap().max_stamp(), since);
-    let entries = led.run(400, "DEL k");
+    let entries = group.run(400, "DEL k");
     let head = decode_head(&head_of(&decoded(&entries)[0])).unwrap();
     assert!(head.floor.hides(since), "a tombstone: {head:?}");
 }
 
 #[test]
 fn expired_keys_are_deleted_in_steps_before_sync_is_enabled() {
-    let mut led = Led::new();
-    let keys = ENDED_MAX as u64 + 10;
+    let mut group = TestLeader::new();
+    let keys = EXPIRED_KEYS_MAX as u64 + 10;
     for key in 0..keys {
-        led.run(100, &format!("SET k{key} v PXAT 150"));
+        group.run(100, &format!("SET k{key} v PXAT 150"));
     }
-    led.run(100, "SET stays v PXAT 900");
-    assert!(switches(&led.switch(200)).is_empty(), "too many at once");
-    let entries = led.switch(200);
+    group.run(100, "SET stays v PXAT 900");
+    assert!(switches(&group.switch(200)).is_empty(), "too many at once");
+    let entries = group.switch(200);
     assert_eq!(switches(&entries).len(), 1);
     let deletes = |entry: &Entry| {
         let deleted = |op: &&RowOp| matches!(op, RowOp::Delete { key } if key[0] == keys::HEAD);
@@ -121,7 +121,7 @@ fn expired_keys_are_deleted_in_steps_before_sync_is_enabled() {
 
 #[test]
 fn remote_batches_are_refused_until_sync_is_enabled() {
-    let mut led = Led::new();
+    let mut group = TestLeader::new();
     let batch = || RemoteBatch {
         target: GROUP,
         origin: Origin { cluster: ClusterId(2), ..HOME },
@@ -134,21 +134,21 @@ fn remote_batches_are_refused_until_sync_is_enabled() {
         vector: vec![],
         effects: vec![],
     };
-    let send = |led: &mut Led| {
-        let (answer, mut told) = oneshot::channel::<RemoteAnswer>();
-        let entries = led.evaluate(100, Work::Remote { batch: batch(), answer });
+    let send = |group: &mut TestLeader| {
+        let (answer, mut result) = oneshot::channel::<RemoteAnswer>();
+        let entries = group.evaluate(100, Work::Remote { batch: batch(), answer });
         if entries.is_empty() {
-            let unproposed = led.leader.run.take_unproposed();
+            let unproposed = group.leader.run.take_unproposed();
             let at = crate::proposer::Verdict::Applied(LogId::default());
-            led.leader.run.settle_unproposed(unproposed, at);
-            return told.try_recv().ok();
+            group.leader.run.settle_unproposed(unproposed, at);
+            return result.try_recv().ok();
         }
         None
     };
-    let Some(Answer::Refused { reason }) = send(&mut led) else { panic!("it is refused") };
+    let Some(Answer::Refused { reason }) = send(&mut group) else { panic!("it is refused") };
     assert!(reason.contains("flotilla namespace sync"), "{reason}");
-    led.switch(100);
-    assert_eq!(send(&mut led), None, "it becomes an entry");
+    group.switch(100);
+    assert_eq!(send(&mut group), None, "it becomes an entry");
 }
 
 fn committed(index: u64, bytes: &Bytes) -> Committed {
@@ -164,9 +164,9 @@ fn sync_stays_enabled_across_restarts_and_snapshots() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let config = EngineConfig::for_memory(64 << 20);
     let open = |which: usize| Engine::open(dirs[which].path(), &config).unwrap();
-    let mut led = Led::new();
-    let mut entries = led.run(100, "SET k v");
-    entries.extend(led.switch(200));
+    let mut group = TestLeader::new();
+    let mut entries = group.run(100, "SET k v");
+    entries.extend(group.switch(200));
     let since = switches(&entries)[0];
 
     let engine = open(0);

@@ -25,7 +25,7 @@ const SEED: u64 = 0x5374_6174;
 const KEY_SEED: u64 = 0x4B65_7973;
 /// Maximum number of its own rows that a target scans for one comparison, whatever the request
 /// says.
-const LOOKS_MAX: u64 = 1 << 17;
+const SCAN_ROWS_MAX: u64 = 1 << 17;
 
 /// Limits on how much the source scans in one step.
 #[derive(Debug, Clone, Copy)]
@@ -99,48 +99,52 @@ pub struct States {
 }
 
 /// Accumulates row digests into one digest for each row range.
-struct Survey {
-    told: Vec<StretchState>,
+struct RangeDigester {
+    digests: Vec<StretchState>,
     now: StretchState,
     /// Whether empty ranges are reported too.
     all: bool,
 }
 
-impl Survey {
-    fn new(first: Stretch, all: bool) -> Survey {
-        Survey { told: Vec::new(), now: StretchState { stretch: first, sum: 0, rows: 0 }, all }
+impl RangeDigester {
+    fn new(first: Stretch, all: bool) -> RangeDigester {
+        RangeDigester {
+            digests: Vec::new(),
+            now: StretchState { stretch: first, sum: 0, rows: 0 },
+            all,
+        }
     }
 
     fn begin(&mut self, stretch: Stretch) {
         let ended = std::mem::replace(&mut self.now, StretchState { stretch, sum: 0, rows: 0 });
         if ended.rows > 0 || self.all {
-            self.told.push(ended);
+            self.digests.push(ended);
         }
     }
 
-    fn come_to(&mut self, slot: Slot) {
+    fn advance_to(&mut self, slot: Slot) {
         while self.now.stretch.slot < slot {
             self.begin(Stretch::of_slot(Slot(self.now.stretch.slot.0 + 1)));
         }
     }
 
     fn row(&mut self, slot: Slot, digest: u64) {
-        self.come_to(slot);
+        self.advance_to(slot);
         self.now.sum = self.now.sum.wrapping_add(digest);
         self.now.rows += 1;
     }
 
     /// Ends the current range at `place`, and starts another for the rest of its slot.
-    fn cut(&mut self, place: Resume) {
+    fn split(&mut self, place: Resume) {
         let slot = self.now.stretch.slot;
         self.now.stretch.to = Some(place.clone());
         self.begin(Stretch { slot, from: Some(place), to: None });
     }
 
     fn end(mut self, last: Slot) -> Vec<StretchState> {
-        self.come_to(last);
+        self.advance_to(last);
         self.begin(Stretch::of_slot(last)); // flushes the last range
-        self.told
+        self.digests
     }
 }
 
@@ -157,24 +161,24 @@ pub fn states(
     let within = SlotRange { first: slots.first, last };
     let first = Stretch { slot: slots.first, from, to: None };
     let begin = first.begin();
-    let mut survey = Survey::new(first, all);
-    let (mut looked, mut bytes) = (0, 0);
+    let mut digester = RangeDigester::new(first, all);
+    let (mut scanned, mut bytes) = (0, 0);
     for unit in Units::new(rows, within, &begin, 0) {
         let unit = unit?;
         let (digest, size) = row_digest(&unit.effect);
-        survey.row(unit.slot, digest);
-        (looked, bytes) = (looked + 1, bytes + size);
-        let full = looked >= step.rows || bytes >= step.bytes;
-        if full || survey.now.rows >= step.stretch_rows {
-            survey.cut(unit.next);
+        digester.row(unit.slot, digest);
+        (scanned, bytes) = (scanned + 1, bytes + size);
+        let full = scanned >= step.rows || bytes >= step.bytes;
+        if full || digester.now.rows >= step.stretch_rows {
+            digester.split(unit.next);
         }
         if full {
-            let Survey { told: states, now, .. } = survey;
+            let RangeDigester { digests: states, now, .. } = digester;
             return Ok(States { states, next: Some(now.stretch) });
         }
     }
     let next = (last < slots.last).then(|| Stretch::of_slot(Slot(last.0 + 1)));
-    Ok(States { states: survey.end(last), next })
+    Ok(States { states: digester.end(last), next })
 }
 
 /// A row range whose digest differs at the target.
@@ -189,7 +193,7 @@ pub struct Different {
 /// The ranges among `theirs` whose digest differs from the local one.
 pub fn differing(rows: &dyn Rows, theirs: &[StretchState]) -> io::Result<Vec<Different>> {
     let mut different = Vec::new();
-    let mut left = LOOKS_MAX;
+    let mut left = SCAN_ROWS_MAX;
     for (at, state) in theirs.iter().enumerate() {
         // One row more than the source has is enough to prove a difference.
         let most = state.rows.saturating_add(1);
@@ -277,7 +281,7 @@ impl Wanted {
 /// omitted.
 pub fn wanted_of(rows: &dyn Rows, theirs: &[StretchKeys]) -> io::Result<Vec<Wanted>> {
     let mut wanted = Vec::new();
-    let mut left = LOOKS_MAX;
+    let mut left = SCAN_ROWS_MAX;
     for StretchKeys { stretch, keys } in theirs {
         let Some(ours) = key_states(rows, stretch, &mut left)? else {
             wanted.push(Wanted::all(stretch.clone()));

@@ -26,10 +26,10 @@ use std::io;
 
 /// Maximum number of its own rows that a rejoining target scans in one step. The step ends earlier
 /// if the rows are large.
-const COVER_ROWS: usize = 4096;
+const REJOIN_ROWS_MAX: usize = 4096;
 
 /// The result of evaluating one step.
-pub(crate) enum StateEnd {
+pub(crate) enum StepResult {
     /// Nothing was merged, and this is the answer.
     Answer(Answer<StateVerdict>),
     /// The step was evaluated into the open entry.
@@ -43,61 +43,61 @@ pub(crate) enum StateEnd {
     },
 }
 
-fn told(verdict: StateVerdict) -> io::Result<StateEnd> {
-    Ok(StateEnd::Answer(Answer::Done(verdict)))
+fn answered(verdict: StateVerdict) -> io::Result<StepResult> {
+    Ok(StepResult::Answer(Answer::Done(verdict)))
 }
 
-fn refused(reason: String) -> io::Result<StateEnd> {
-    Ok(StateEnd::Answer(Answer::Refused { reason }))
+fn refused(reason: String) -> io::Result<StepResult> {
+    Ok(StepResult::Answer(Answer::Refused { reason }))
 }
 
 /// Evaluates a step into the open entry, which must be empty.
 pub(crate) fn evaluate(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     wall_ms: u64,
     request: &StateRequest,
-) -> io::Result<StateEnd> {
+) -> io::Result<StepResult> {
     assert!(
-        run.is_stopped() || run.overlay.entry_is_empty(),
+        proposer.is_stopped() || proposer.overlay.entry_is_empty(),
         "remote writes never share an entry with local ones"
     );
     match &request.step {
-        StateStep::Open(cut) => open(context, run, rows, (wall_ms, request.id), cut),
+        StateStep::Open(cut) => open(context, proposer, rows, (wall_ms, request.id), cut),
         StateStep::Chunk { origin, group, effects } => {
-            let view = View::new(rows, &mut run.overlay);
+            let view = View::new(rows, &mut proposer.overlay);
             if !is_open(&view, *origin, *group, request.id)? && !flaws::has(Flaw::LateChunk) {
-                return told(StateVerdict::NotOpen);
+                return answered(StateVerdict::NotOpen);
             }
-            match batch::decode_effects(context, run, effects.iter()) {
-                Ok(effects) => chunk(context, run, rows, wall_ms, *origin, &effects),
+            match batch::decode_effects(context, proposer, effects.iter()) {
+                Ok(effects) => chunk(context, proposer, rows, wall_ms, *origin, &effects),
                 Err(reason) => refused(reason),
             }
         }
         StateStep::Cover { origin, group, rows: stretches } => {
-            let open = read_open(&View::new(rows, &mut run.overlay), *origin, *group)?;
+            let open = read_open(&View::new(rows, &mut proposer.overlay), *origin, *group)?;
             match open.filter(|open| open.id == request.id) {
-                Some(open) => cover(context, run, rows, wall_ms, &open.cut, stretches),
-                None => told(StateVerdict::NotOpen),
+                Some(open) => merge_ranges(context, proposer, rows, wall_ms, &open.cut, stretches),
+                None => answered(StateVerdict::NotOpen),
             }
         }
         StateStep::Close { origin, group } => {
-            run.current_sources.clear();
-            let (row, now_ms) = (keys::merge(*origin, *group), run.clock_at(wall_ms).ms());
-            let mut view = View::new(rows, &mut run.overlay);
+            proposer.current_sources.clear();
+            let (row, now_ms) = (keys::merge(*origin, *group), proposer.clock_at(wall_ms).ms());
+            let mut view = View::new(rows, &mut proposer.overlay);
             let Some(open) = read_open(&view, *origin, *group)?.filter(|o| o.id == request.id)
             else {
-                return told(StateVerdict::NotOpen);
+                return answered(StateVerdict::NotOpen);
             };
-            ended(&mut view, row)?;
+            end_full_sync(&mut view, row)?;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
-            incarnation::covered(&mut view, &open.cut)?;
+            incarnation::record_full_sync(&mut view, &open.cut)?;
             let key = keys::cursor(*origin, *group);
             let cursor = read_cursor(&view, *origin, *group)?;
             let cut = open.cut;
             if cursor.is_none() {
-                end_former(&mut view, (*origin, *group), cut.slots)?;
+                abort_superseded(&mut view, (*origin, *group), cut.slots)?;
             }
             let closed = cut.closed;
             let to =
@@ -117,39 +117,39 @@ pub(crate) fn evaluate(
             )?;
             // The source's GC horizon now applies here too: its rows no longer show what it has
             // collected.
-            run.forget(rows, cut.forgotten_ms)?;
-            run.observe(closed);
-            Ok(StateEnd::Entry { origin: *origin, last: closed, verdict: StateVerdict::Done })
+            proposer.forget(rows, cut.forgotten_ms)?;
+            proposer.observe(closed);
+            Ok(StepResult::Entry { origin: *origin, last: closed, verdict: StateVerdict::Done })
         }
     }
 }
 
 fn open(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     (wall_ms, id): (u64, u64),
     cut: &StateCut,
-) -> io::Result<StateEnd> {
-    if cut.home.is_some() && run.policy.level < FormatLevel::TWO {
+) -> io::Result<StepResult> {
+    if cut.home.is_some() && proposer.policy.level < FormatLevel::TWO {
         return refused(batch::HOME_NEEDS_LEVEL_2.to_owned());
     }
-    let now_ms = run.clock_at(wall_ms).ms();
-    let never = batch::refusal(context, run.synced(context, rows)?, cut.origin, cut.slots);
-    let mut view = View::new(rows, &mut run.overlay);
+    let now_ms = proposer.clock_at(wall_ms).ms();
+    let never = batch::refusal(context, proposer.synced(context, rows)?, cut.origin, cut.slots);
+    let mut view = View::new(rows, &mut proposer.overlay);
     let source = (cut.origin, cut.group);
     if let Some(reason) =
         never.map_or_else(|| live_set::refusal(&view, source, cut.slots), |n| Ok(Some(n)))?
     {
         return refused(reason);
     }
-    if let Some(reason) = incarnation::refuses_states(&view, context)? {
+    if let Some(reason) = incarnation::full_sync_refusal(&view, context)? {
         return refused(reason);
     }
     let cursor = read_cursor(&view, cut.origin, cut.group)?;
     let position = cursor.map_or(LogId::default(), |cursor| cursor.position);
     if cut.position.index < position.index && !flaws::has(Flaw::OldSnapshot) {
-        return told(StateVerdict::Older { cursor: position });
+        return answered(StateVerdict::Older { cursor: position });
     }
     // A syncer that cannot reach PD does not learn that the group was assigned to another syncer.
     if read_open(&view, cut.origin, cut.group)?.is_some_and(|open| is_former(id, open.id)) {
@@ -160,27 +160,27 @@ fn open(
     if let Some(reason) = home::open_full_sync(&mut view, context, now_ms, cut)? {
         return refused(reason);
     }
-    end_former(&mut view, source, cut.slots)?;
+    abort_superseded(&mut view, source, cut.slots)?;
     let row = keys::merge(cut.origin, cut.group);
     let opened = OpenMerge { id, cut: reconcile::opened(&view, cut.clone())? };
     view.put(row, opened.encode(), Parts::NONE);
-    let verdict = match incarnation::covers(&view, cut.origin.cluster)? {
+    let verdict = match incarnation::needs_full_sync(&view, cut.origin.cluster)? {
         true => StateVerdict::Covers,
         false => StateVerdict::Done,
     };
-    Ok(StateEnd::Entry { origin: cut.origin, last: Stamp::ZERO, verdict })
+    Ok(StepResult::Entry { origin: cut.origin, last: Stamp::ZERO, verdict })
 }
 
 /// Merges whole row ranges of the snapshot. A rejoining group also drops its rows in those ranges
 /// that the source once had and has deleted.
-fn cover(
+fn merge_ranges(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     wall_ms: u64,
     cut: &StateCut,
     stretches: &[StretchRows],
-) -> io::Result<StateEnd> {
+) -> io::Result<StepResult> {
     for StretchRows { stretch, .. } in stretches {
         let slot = stretch.slot;
         if !stretch.is_sound() || !cut.slots.contains(slot) || !context.slots.contains(slot) {
@@ -188,16 +188,18 @@ fn cover(
         }
     }
     let all = stretches.iter().flat_map(|one| &one.effects);
-    let effects = match batch::decode_effects(context, run, all) {
+    let effects = match batch::decode_effects(context, proposer, all) {
         Ok(effects) => effects,
         Err(reason) => return refused(reason),
     };
-    let joined = chunk(context, run, rows, wall_ms, cut.origin, &effects)?;
-    let covers = incarnation::covers(&View::new(rows, &mut run.overlay), cut.origin.cluster)?;
+    let joined = chunk(context, proposer, rows, wall_ms, cut.origin, &effects)?;
+    let covers =
+        incarnation::needs_full_sync(&View::new(rows, &mut proposer.overlay), cut.origin.cluster)?;
     match joined {
-        StateEnd::Entry { origin, last, .. } if covers => {
-            let verdict = drop_deleted(context, run, rows, wall_ms, cut, (stretches, &effects))?;
-            Ok(StateEnd::Entry { origin, last, verdict })
+        StepResult::Entry { origin, last, .. } if covers => {
+            let verdict =
+                drop_deleted(context, proposer, rows, wall_ms, cut, (stretches, &effects))?;
+            Ok(StepResult::Entry { origin, last, verdict })
         }
         joined => Ok(joined),
     }
@@ -207,17 +209,17 @@ fn cover(
 /// limits of one step. `effects` holds all the source's rows in the ranges, and is already merged.
 fn drop_deleted(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     wall_ms: u64,
     cut: &StateCut,
     (stretches, effects): (&[StretchRows], &[Effect]),
 ) -> io::Result<StateVerdict> {
-    let now = run.clock_at(wall_ms);
-    let synced = run.synced(context, rows)?;
+    let now = proposer.clock_at(wall_ms);
+    let synced = proposer.synced(context, rows)?;
     let at = eval_context(context, synced, context.stamp(now), now.ms(), now.ms());
-    let mut txn = Txn::new(View::new(rows, &mut run.overlay), at);
-    let (mut budget, mut effects) = (COVER_ROWS, effects);
+    let mut txn = Txn::new(View::new(rows, &mut proposer.overlay), at);
+    let (mut budget, mut effects) = (REJOIN_ROWS_MAX, effects);
     let bytes_max = txn.view().entry_bytes() + STEP_BYTES_MAX;
     for (done, StretchRows { stretch, effects: here }) in stretches.iter().enumerate() {
         if txn.view().entry_bytes() >= bytes_max {
@@ -240,24 +242,28 @@ fn drop_deleted(
 
 fn chunk(
     context: &GroupContext,
-    run: &mut Run,
+    proposer: &mut Run,
     rows: &dyn Rows,
     wall_ms: u64,
     origin: Origin,
     effects: &[Effect],
-) -> io::Result<StateEnd> {
+) -> io::Result<StepResult> {
     let last = effects.iter().map(Effect::max_stamp).max().unwrap_or(Stamp::ZERO);
     let ahead_ms = last.hlc.ms().saturating_sub(wall_ms);
     if ahead_ms > context.max_skew_ms {
-        receipts::clock_ran_ahead(&mut View::new(rows, &mut run.overlay), origin, last.hlc.ms())?;
-        return told(StateVerdict::Parked { ahead_ms });
+        receipts::clock_ran_ahead(
+            &mut View::new(rows, &mut proposer.overlay),
+            origin,
+            last.hlc.ms(),
+        )?;
+        return answered(StateVerdict::Parked { ahead_ms });
     }
     if !flaws::has(Flaw::ClockBehind) {
-        run.observe(last);
+        proposer.observe(last);
     }
-    let seen = seen(context, &View::new(rows, &mut run.overlay))?;
-    batch::join(context, run, rows, wall_ms, effects, &seen)?;
-    Ok(StateEnd::Entry { origin, last, verdict: StateVerdict::Done })
+    let seen = seen(context, &View::new(rows, &mut proposer.overlay))?;
+    batch::join(context, proposer, rows, wall_ms, effects, &seen)?;
+    Ok(StepResult::Entry { origin, last, verdict: StateVerdict::Done })
 }
 
 /// The watermarks of the writes that this group has already received: all local writes, and remote
@@ -271,7 +277,7 @@ fn seen(context: &GroupContext, view: &View<'_>) -> io::Result<Closed> {
 
 /// Ends a full sync and counts it, so that a GC scan in progress notices that rows may have been
 /// added.
-fn ended(view: &mut View<'_>, row: Bytes) -> io::Result<()> {
+fn end_full_sync(view: &mut View<'_>, row: Bytes) -> io::Result<()> {
     let merges = merges(view)? + 1;
     number::write(view, keys::MERGES, merges);
     view.delete(row);
@@ -281,12 +287,16 @@ fn ended(view: &mut View<'_>, row: Bytes) -> io::Result<()> {
 /// Aborts the full syncs from clusters that are no longer accepted. When the group starts a new
 /// incarnation it aborts all of them, because one that was opened earlier would be mistaken for a
 /// rejoin, without having dropped deleted rows.
-pub(crate) fn refused_now(view: &mut View<'_>, set: &LiveSet, reborn: bool) -> io::Result<()> {
+pub(crate) fn abort_refused(
+    view: &mut View<'_>,
+    set: &LiveSet,
+    is_new_incarnation: bool,
+) -> io::Result<()> {
     for (row, (origin, _)) in all_open(view)? {
-        let former = reborn && !flaws::has(Flaw::CoveredByJoin);
+        let former = is_new_incarnation && !flaws::has(Flaw::CoveredByJoin);
         let refused = set.fenced.contains(&origin.cluster) || !set.live.contains(&origin.cluster);
         if former || (refused && !flaws::has(Flaw::MergesOnFenced)) {
-            ended(view, row)?;
+            end_full_sync(view, row)?;
         }
     }
     Ok(())
@@ -296,7 +306,7 @@ pub(crate) fn refused_now(view: &mut View<'_>, set: &LiveSet, reborn: bool) -> i
 /// cluster, and from dropped groups whose slots it has taken over. They would never finish, and
 /// would block garbage collection forever. Aborting them at the fence is not enough, because a
 /// group that was down while the cluster was fenced never learns of the fence.
-pub(crate) fn end_former(
+pub(crate) fn abort_superseded(
     view: &mut View<'_>,
     (origin, group): SourceGroup,
     slots: SlotRange,
@@ -308,7 +318,7 @@ pub(crate) fn end_former(
             open.is_some_and(|open| open.cut.slots.intersects(&slots))
         };
         if earlier || dropped {
-            ended(view, row)?;
+            end_full_sync(view, row)?;
         }
     }
     Ok(())
@@ -338,7 +348,7 @@ pub(crate) fn overtaken(
         Some(open)
             if open.cut.position.index <= cursor.index && !flaws::has(Flaw::GcWhileMerging) =>
         {
-            ended(view, keys::merge(origin, group))
+            end_full_sync(view, keys::merge(origin, group))
         }
         _ => Ok(()),
     }

@@ -27,7 +27,7 @@ use flotilla_topology::stamp::Stamp;
 const STATE_VERSION: u8 = 1;
 /// Maximum number of source watermarks in a snapshot. Each is of a group that overlaps the
 /// snapshot's group.
-pub(crate) const HEARD_MAX: usize = 1 << 16;
+pub(crate) const WATERMARKS_MAX: usize = 1 << 16;
 /// Maximum number of fenced clusters in a snapshot. Cluster ids are 1 to 255.
 const FENCED_MAX: usize = 254;
 /// Sent in place of that count to say that the home row follows, and then the real count. A
@@ -142,7 +142,7 @@ impl StateCut {
             vector: take_vector(from)?,
             forgotten_ms: from.varint()?,
             heard: {
-                let count = from.count(HEARD_MAX, 1)?;
+                let count = from.count(WATERMARKS_MAX, 1)?;
                 (0..count).map(|_| Heard::take(from)).collect::<Decoded<_>>()?
             },
             fenced: {

@@ -14,7 +14,7 @@
 pub(crate) mod record;
 
 use crate::messages::sync::Outcome;
-use crate::sync::full::import_request::{HEARD_MAX, Heard};
+use crate::sync::full::import_request::{Heard, WATERMARKS_MAX};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::keys;
@@ -177,7 +177,7 @@ impl Outcome for History {
             latest: from.hlc()?,
             gaps: take_gaps(from)?,
             heard: {
-                let count = from.count(HEARD_MAX, 1)?;
+                let count = from.count(WATERMARKS_MAX, 1)?;
                 (0..count).map(|_| Heard::take(from)).collect::<Decoded<_>>()?
             },
             barred: Incarnation(from.varint32()?),

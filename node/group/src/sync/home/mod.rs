@@ -55,7 +55,7 @@ struct Peers {
 impl Peers {
     /// `None` until the group knows the live clusters and has rejoined them.
     fn read(view: &View<'_>, context: &GroupContext, home: Home) -> io::Result<Option<Peers>> {
-        let ready = incarnation::is_current(view, context)? && incarnation::is_whole(view)?;
+        let ready = incarnation::is_current(view, context)? && incarnation::has_rejoined(view)?;
         let Some(set) = LiveSet::read(view)?.filter(|_| ready) else { return Ok(None) };
         let (cursors, mut agreeing) = (cursor::read_view(view)?, Cursors::new());
         for (source, cursor) in &cursors {

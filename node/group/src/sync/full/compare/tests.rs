@@ -42,13 +42,13 @@ const STEPS: [Step; 4] = [
 ];
 
 /// The source's digests from all steps.
-fn told(rows: &Memory, all: bool, step: &Step) -> Vec<StretchState> {
+fn digests(rows: &Memory, all: bool, step: &Step) -> Vec<StretchState> {
     let slots = SlotRange { first: Slot(5), last: Slot(12) };
-    let (mut left, mut from, mut told) = (slots, None, Vec::new());
+    let (mut left, mut from, mut digests) = (slots, None, Vec::new());
     loop {
         let States { states: some, next } = states(rows, left, from, all, step).unwrap();
-        told.extend(some);
-        let Some(next) = next else { return told };
+        digests.extend(some);
+        let Some(next) = next else { return digests };
         (left.first, from) = (next.slot, next.from);
     }
 }
@@ -58,16 +58,18 @@ fn row_ranges_hold_each_row_once_and_respect_their_limit() {
     let rows = some_rows();
     for step in STEPS {
         for all in [false, true] {
-            let told = told(&rows, all, &step);
-            assert!(told.iter().all(|state| state.stretch.is_sound() && (all || state.rows > 0)));
-            assert!(told.iter().all(|state| state.rows <= step.stretch_rows), "{step:?}");
-            let units = told.iter().flat_map(|state| Units::of(&rows, &state.stretch, 0));
+            let digests = digests(&rows, all, &step);
+            assert!(
+                digests.iter().all(|state| state.stretch.is_sound() && (all || state.rows > 0))
+            );
+            assert!(digests.iter().all(|state| state.rows <= step.stretch_rows), "{step:?}");
+            let units = digests.iter().flat_map(|state| Units::of(&rows, &state.stretch, 0));
             let effects: Vec<Effect> = units.map(|unit| unit.unwrap().effect).collect();
             let whole = SlotRange::ALL;
             let expected = Units::new(&rows, whole, &Resume::at(whole), 0);
             let expected: Vec<Effect> = expected.map(|unit| unit.unwrap().effect).collect();
             assert_eq!(effects, expected, "{step:?}");
-            let slots: BTreeSet<u16> = told.iter().map(|state| state.stretch.slot.0).collect();
+            let slots: BTreeSet<u16> = digests.iter().map(|state| state.stretch.slot.0).collect();
             assert_eq!(slots, if all { (5..=12).collect() } else { BTreeSet::from([7, 9]) });
         }
     }
@@ -75,10 +77,10 @@ fn row_ranges_hold_each_row_once_and_respect_their_limit() {
 
 /// The rows of `theirs` that a full sync would request.
 fn wanted(ours: &Memory, theirs: &Memory, all: bool, step: &Step) -> Vec<Wanted> {
-    let told = told(theirs, all, step);
-    let different = differing(ours, &told).unwrap();
+    let digests = digests(theirs, all, step);
+    let different = differing(ours, &digests).unwrap();
     let (empty, some): (Vec<_>, Vec<_>) = different.into_iter().partition(|one| one.empty);
-    let stretch = |one: &Different| told[one.at].stretch.clone();
+    let stretch = |one: &Different| digests[one.at].stretch.clone();
     let keys: Vec<StretchKeys> = some
         .iter()
         .map(stretch)
@@ -122,10 +124,10 @@ fn a_slot_that_only_the_target_has_differs_only_if_empty_ranges_are_compared() {
     head(&mut ours, 10, "mine", "v");
     for step in STEPS {
         assert_eq!(wanted(&ours, &theirs, false, &step), []);
-        let told = told(&theirs, true, &step);
-        let different = differing(&ours, &told).unwrap();
+        let digests = digests(&theirs, true, &step);
+        let different = differing(&ours, &digests).unwrap();
         let slots: BTreeSet<u16> =
-            different.iter().map(|one| told[one.at].stretch.slot.0).collect();
+            different.iter().map(|one| digests[one.at].stretch.slot.0).collect();
         assert_eq!(slots, [10].into(), "{step:?}");
     }
 }
@@ -133,13 +135,13 @@ fn a_slot_that_only_the_target_has_differs_only_if_empty_ranges_are_compared() {
 #[test]
 fn a_target_over_its_scan_budget_requests_whole_ranges() {
     let (mut ours, theirs) = (some_rows(), some_rows());
-    for name in 0..LOOKS_MAX {
+    for name in 0..SCAN_ROWS_MAX {
         field(&mut ours, 7, "c", &format!("{name:06}"), "w");
     }
-    let told = told(&theirs, false, &Step::USUAL);
-    let different = differing(&ours, &told).unwrap();
+    let digests = digests(&theirs, false, &Step::USUAL);
+    let different = differing(&ours, &digests).unwrap();
     assert_eq!(different, [Different { at: 0, empty: false }]);
-    let stretch = &told[0].stretch;
+    let stretch = &digests[0].stretch;
     let mut left = 10;
     let keys = key_states(&theirs, stretch, &mut left).unwrap().unwrap();
     assert_eq!(left, 4, "six rows");
@@ -152,6 +154,6 @@ fn a_target_over_its_scan_budget_requests_whole_ranges() {
     let both = [asked[0].clone(), last];
     let whole = both.iter().map(|one| Wanted::all(one.stretch.clone())).collect::<Vec<_>>();
     assert_eq!(wanted_of(&ours, &both).unwrap(), whole);
-    let lie = StretchState { rows: u64::MAX, ..told[0].clone() };
+    let lie = StretchState { rows: u64::MAX, ..digests[0].clone() };
     assert_eq!(differing(&ours, &[lie]).unwrap(), [Different { at: 0, empty: false }]);
 }

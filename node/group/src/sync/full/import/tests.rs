@@ -18,18 +18,18 @@ const THERE: Origin = Origin { cluster: ClusterId(2), ..HOME };
 const GROUP: GroupId = GroupId(1);
 
 /// A leader whose proposals commit immediately.
-struct Led {
+struct TestLeader {
     leader: Leader,
     rows: BTreeMap<Bytes, Bytes>,
 }
 
-impl Led {
-    fn new() -> Led {
-        Led { leader: new_leader(true), rows: BTreeMap::new() }
+impl TestLeader {
+    fn new() -> TestLeader {
+        TestLeader { leader: new_leader(true), rows: BTreeMap::new() }
     }
 
     fn step(&mut self, id: u64, step: StateStep) -> Answer<StateVerdict> {
-        let (answer, mut told) = oneshot::channel();
+        let (answer, mut result) = oneshot::channel();
         let work = Work::State { request: StateRequest { target: GROUP, id, step }, answer };
         let clock = LeaderClock { wall_ms: 100, applied: Hlc::ZERO, now: Instant::now() };
         self.leader.evaluate(&self.rows, clock, work).unwrap();
@@ -50,7 +50,7 @@ impl Led {
             let unproposed = self.leader.run.take_unproposed();
             self.leader.run.settle_unproposed(unproposed, at);
         }
-        told.try_recv().unwrap()
+        result.try_recv().unwrap()
     }
 }
 
@@ -76,19 +76,19 @@ fn a_replaced_syncer_cannot_abort_the_full_sync_of_its_successor() {
     let cut = cut(GROUP, SlotRange::ALL);
     let open = || StateStep::Open(cut.clone());
     let chunk = || StateStep::Chunk { origin: THERE, group: GROUP, effects: Vec::new() };
-    let mut led = Led::new();
+    let mut group = TestLeader::new();
     let (first, second) = (merge_id(7, 0), merge_id(8, 0));
-    assert_eq!(led.step(first, open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(led.step(second, open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(led.step(first, chunk()), Answer::Done(StateVerdict::NotOpen));
-    let again = led.step(merge_id(7, 1), open());
+    assert_eq!(group.step(first, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(second, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(first, chunk()), Answer::Done(StateVerdict::NotOpen));
+    let again = group.step(merge_id(7, 1), open());
     assert!(matches!(&again, Answer::Refused { reason } if reason.contains("newer assignment")));
-    assert_eq!(led.step(second, chunk()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(second, chunk()), Answer::Done(StateVerdict::Done));
     // Another attempt under the same assignment, and one from a release whose ids carry no
     // assignment.
-    assert_eq!(led.step(merge_id(8, 1), open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(led.step(12345, open()), Answer::Done(StateVerdict::Done));
-    assert_eq!(led.step(first, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(merge_id(8, 1), open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(12345, open()), Answer::Done(StateVerdict::Done));
+    assert_eq!(group.step(first, open()), Answer::Done(StateVerdict::Done));
 }
 
 #[test]
@@ -99,7 +99,8 @@ fn a_full_sync_from_a_dropped_group_ends_when_a_new_one_has_its_slots() {
     let goes_on = |later, part| {
         let mut overlay = Overlay::new();
         let mut view = View::new(&rows, &mut overlay);
-        end_former(&mut view, (THERE, GroupId(later)), SlotRange::partition(part, 4)).unwrap();
+        abort_superseded(&mut view, (THERE, GroupId(later)), SlotRange::partition(part, 4))
+            .unwrap();
         any_open(&view).unwrap()
     };
     assert!(!goes_on(7, 1));
