@@ -16,7 +16,7 @@ use flotilla_model::local_expiry::{self, Horizon};
 use flotilla_topology::policy::{Expiration, KeyspaceEvents};
 use std::io;
 
-const MARK: Bytes = Bytes::from_static(&[0x72]);
+const CURSOR_ROW: Bytes = Bytes::from_static(&[0x72]);
 
 /// Whether `expired` events are published under this setting.
 pub fn reports_expiry(events: KeyspaceEvents) -> bool {
@@ -40,7 +40,7 @@ pub(crate) fn report_fields(txn: &mut Txn<'_>, key: &Bytes) -> io::Result<()> {
 
 /// Moves the cursor to the present, so that keys that expired earlier are not reported.
 pub(super) fn skip_past_expiries(txn: &mut Txn<'_>) {
-    txn.put_row(MARK, keys::expiries_until(txn.context.now_ms).end, Parts::NONE);
+    txn.put_row(CURSOR_ROW, keys::expiries_until(txn.context.now_ms).end, Parts::NONE);
 }
 
 /// When the key expired, if it existed until then and has not been written since.
@@ -65,14 +65,15 @@ pub(crate) fn is_unreported(txn: &Txn<'_>, key: &Key) -> io::Result<bool> {
         return Ok(row >= Horizon::read(&txn.view)?.next);
     }
     let row = keys::expiry(at, key.slot, &key.name);
-    Ok(!txn.is_synced() || txn.view.get(&MARK)?.is_none_or(|mark| row >= mark))
+    Ok(!txn.is_synced()
+        || txn.view.get(&CURSOR_ROW)?.is_none_or(|first_unreported| row >= first_unreported))
 }
 
 /// Reports up to `limit` keys of a synced group that have expired. It must have reported all of
 /// them before garbage is collected, which removes their index rows.
 pub fn report_expired(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
     let mut due = keys::expiries_until(txn.context.now_ms);
-    due.start = txn.view.get(&MARK)?.unwrap_or(due.start);
+    due.start = txn.view.get(&CURSOR_ROW)?.unwrap_or(due.start);
     let mut outcome = DueOutcome::default();
     if due.is_empty() {
         return Ok(outcome);
@@ -89,7 +90,7 @@ pub fn report_expired(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome>
         }
     }
     if let Some((last, _)) = rows.last() {
-        txn.put_row(MARK, keys::behind(last), Parts::NONE);
+        txn.put_row(CURSOR_ROW, keys::behind(last), Parts::NONE);
     }
     outcome.more = next.is_some();
     Ok(outcome)

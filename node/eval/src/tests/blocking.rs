@@ -1,6 +1,6 @@
 //! Evaluation of blocking commands, which never blocks, just as inside a Redis transaction.
 
-use super::redis::{Dice, Redis, Value, value_of, wall_ms};
+use super::redis::{Redis, Rng, Value, value_of, wall_ms};
 use super::world::World;
 
 const COMMANDS: usize = 6_000;
@@ -27,14 +27,14 @@ const NAMES: &[&str] = &[
     "BZMPOP",
 ];
 
-fn random_command(dice: &mut Dice) -> Vec<String> {
-    let name = dice.pick(NAMES);
+fn random_command(rng: &mut Rng) -> Vec<String> {
+    let name = rng.pick(NAMES);
     // At least half of the commands get a valid timeout.
-    let timeouts = if dice.roll(2) == 0 { &TIMEOUTS[..2] } else { TIMEOUTS };
+    let timeouts = if rng.roll(2) == 0 { &TIMEOUTS[..2] } else { TIMEOUTS };
     let mut words = vec![name.to_owned()];
     let mut add = |lists: &[&[&str]]| {
         for list in lists {
-            words.push(dice.pick(list).to_owned());
+            words.push(rng.pick(list).to_owned());
         }
     };
     match name {
@@ -48,10 +48,10 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         "BRPOPLPUSH" => add(&[KEYS, KEYS, timeouts]),
         _ => add(&[KEYS]),
     }
-    if name.ends_with("MPOP") && dice.roll(2) == 0 {
-        words.extend(["COUNT".to_owned(), dice.pick(NUMBERS).to_owned()]);
+    if name.ends_with("MPOP") && rng.roll(2) == 0 {
+        words.extend(["COUNT".to_owned(), rng.pick(NUMBERS).to_owned()]);
     }
-    match dice.roll(40) {
+    match rng.roll(40) {
         0 => words.push("extra".to_owned()),
         1 if words.len() > 1 => drop(words.pop()),
         _ => {}
@@ -79,12 +79,12 @@ fn blocking_commands_evaluate_as_in_a_redis_transaction() {
     let mut redis = Redis::start();
     for seed in 1..=SEEDS {
         redis.ask(&[b"FLUSHALL".to_vec()]);
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut worlds = [World::new(1, true), World::new(1, false)];
-        worlds.iter_mut().for_each(|world| world.flight_max = dice.roll(4));
+        worlds.iter_mut().for_each(|world| world.flight_max = rng.roll(4));
         let mut popped = 0;
         for step in 0..COMMANDS {
-            let command = random_command(&mut dice);
+            let command = random_command(&mut rng);
             let shown = format!("seed {seed} step {step}: {command:?}");
             let command: Vec<Vec<u8>> = command.into_iter().map(String::into_bytes).collect();
             let theirs = in_multi(&mut redis, &command);

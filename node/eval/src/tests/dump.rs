@@ -1,6 +1,6 @@
 //! DUMP and RESTORE: round trips through a running Redis, and malformed payloads.
 
-use super::redis::{Dice, Redis, Value, value_of, wall_ms};
+use super::redis::{Redis, Rng, Value, value_of, wall_ms};
 use super::world::World;
 use crate::{VALUE_BYTES_MAX, WRITE_BYTES_MAX};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ const KEYS_PER_SEED: usize = 80;
 const SEEDS: u64 = 4;
 
 /// A Redis 7.0 payload with this body.
-pub(super) fn sealed(body: &[u8]) -> Vec<u8> {
+pub(super) fn with_footer(body: &[u8]) -> Vec<u8> {
     versioned(body, 10)
 }
 
@@ -89,53 +89,53 @@ fn score(text: &Value) -> Value {
 }
 
 /// A value that is stored as an integer, short, compressible, or long.
-fn random_text(dice: &mut Dice) -> Vec<u8> {
-    let number = dice.roll(1 << 30) as i64 * [1, -1, 1 << 20, 1 << 33][dice.roll(4)];
-    let number = number >> dice.roll(40);
-    match dice.roll(10) {
+fn random_text(rng: &mut Rng) -> Vec<u8> {
+    let number = rng.roll(1 << 30) as i64 * [1, -1, 1 << 20, 1 << 33][rng.roll(4)];
+    let number = number >> rng.roll(40);
+    match rng.roll(10) {
         0..4 => number.to_string().into_bytes(),
-        4..7 => (0..dice.roll(30)).map(|_| dice.roll(256) as u8).collect(),
-        7 => vec![b'a' + dice.roll(3) as u8; dice.roll(400)],
-        8 => "a word and a number 17, again and again; ".repeat(dice.roll(40)).into_bytes(),
-        _ => (0..dice.roll(9_000)).map(|_| dice.roll(256) as u8).collect(),
+        4..7 => (0..rng.roll(30)).map(|_| rng.roll(256) as u8).collect(),
+        7 => vec![b'a' + rng.roll(3) as u8; rng.roll(400)],
+        8 => "a word and a number 17, again and again; ".repeat(rng.roll(40)).into_bytes(),
+        _ => (0..rng.roll(9_000)).map(|_| rng.roll(256) as u8).collect(),
     }
 }
 
-fn random_score(dice: &mut Dice) -> Vec<u8> {
+fn random_score(rng: &mut Rng) -> Vec<u8> {
     let fixed = ["inf", "-inf", "0", "-0", "1e300", "5e-324", "0.1", "-3.5", "1e21"];
-    match dice.roll(3) {
-        0 => dice.pick(&fixed).into(),
-        1 => (dice.roll(2_000) as i64 - 1_000).to_string().into_bytes(),
-        _ => (dice.roll(1 << 30) as f64 / 1_000.0).to_string().into_bytes(),
+    match rng.roll(3) {
+        0 => rng.pick(&fixed).into(),
+        1 => (rng.roll(2_000) as i64 - 1_000).to_string().into_bytes(),
+        _ => (rng.roll(1 << 30) as f64 / 1_000.0).to_string().into_bytes(),
     }
 }
 
 /// Commands that make a key of some type and size.
-fn random_key(dice: &mut Dice, key: &str) -> Vec<Vec<Vec<u8>>> {
-    let name = dice.pick(&["SET", "RPUSH", "SADD", "SADD", "HSET", "ZADD", "PFADD"]);
-    let many = [1, 3, 20, 150, 700][dice.roll(5)].min(1 + dice.roll(700));
-    let only_numbers = dice.roll(2) == 0;
+fn random_key(rng: &mut Rng, key: &str) -> Vec<Vec<Vec<u8>>> {
+    let name = rng.pick(&["SET", "RPUSH", "SADD", "SADD", "HSET", "ZADD", "PFADD"]);
+    let many = [1, 3, 20, 150, 700][rng.roll(5)].min(1 + rng.roll(700));
+    let only_numbers = rng.roll(2) == 0;
     let mut commands = Vec::new();
     let begin = || [name.as_bytes().to_vec(), key.as_bytes().to_vec()].to_vec();
     if name == "SET" {
-        let value = random_text(dice);
+        let value = random_text(rng);
         return vec![[begin(), vec![value]].concat()];
     }
     for _ in 0..many {
         let mut command = begin();
         if name == "ZADD" {
-            command.push(random_score(dice));
+            command.push(random_score(rng));
         }
         command.push(match name {
-            "SADD" if only_numbers => dice.roll(100_000).to_string().into_bytes(),
-            _ => random_text(dice),
+            "SADD" if only_numbers => rng.roll(100_000).to_string().into_bytes(),
+            _ => random_text(rng),
         });
         if name == "HSET" {
-            command.push(random_text(dice));
+            command.push(random_text(rng));
         }
         commands.push(command);
     }
-    if name == "RPUSH" && dice.roll(2) == 0 {
+    if name == "RPUSH" && rng.roll(2) == 0 {
         commands.push(words(&format!("LPUSH {key} first")));
         commands.push(words(&format!("LTRIM {key} 1 -1")));
         commands.push(words(&format!("RPUSH {key} last")));
@@ -143,7 +143,7 @@ fn random_key(dice: &mut Dice, key: &str) -> Vec<Vec<Vec<u8>>> {
     commands
 }
 
-fn random_settings(dice: &mut Dice, redis: &mut Redis) {
+fn random_settings(rng: &mut Rng, redis: &mut Redis) {
     let settings = [
         ("list-max-listpack-size", ["-2", "1", "5", "-1"]),
         ("list-compress-depth", ["0", "1", "2", "0"]),
@@ -155,7 +155,7 @@ fn random_settings(dice: &mut Dice, redis: &mut Redis) {
         ("zset-max-listpack-value", ["64", "10000", "1", "100"]),
     ];
     for (name, values) in settings {
-        let set = format!("CONFIG SET {name} {}", dice.pick(&values));
+        let set = format!("CONFIG SET {name} {}", rng.pick(&values));
         assert_eq!(redis.ask(&words(&set)), ok());
     }
 }
@@ -166,13 +166,13 @@ fn payloads_round_trip_through_redis() {
     let mut forms = std::collections::BTreeSet::new();
     for seed in 1..=SEEDS {
         redis.ask(&words("FLUSHALL"));
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut worlds = [World::new(1, true), World::new(1, false)];
-        worlds.iter_mut().for_each(|world| world.flight_max = dice.roll(4));
+        worlds.iter_mut().for_each(|world| world.flight_max = rng.roll(4));
         for step in 0..KEYS_PER_SEED {
-            random_settings(&mut dice, &mut redis);
+            random_settings(&mut rng, &mut redis);
             let key = format!("k{step}");
-            for command in random_key(&mut dice, &key) {
+            for command in random_key(&mut rng, &key) {
                 redis.ask(&command);
                 worlds.iter_mut().for_each(|world| drop(ours(world, &command)));
             }
@@ -211,20 +211,20 @@ fn payloads_round_trip_through_redis() {
 #[test]
 fn arguments_are_checked_as_by_redis() {
     let mut redis = Redis::start();
-    let mut dice = Dice::new(5);
+    let mut rng = Rng::new(5);
     let mut worlds = [World::new(1, true), World::new(1, false)];
-    let string = sealed(b"\0\x05value");
+    let string = with_footer(b"\0\x05value");
     let mut broken = string.clone();
     broken[3] ^= 1;
     let payloads = [
         string.clone(),
-        sealed(b"\x01\x02\x01a\x01b"),
+        with_footer(b"\x01\x02\x01a\x01b"),
         broken,
         versioned(b"\0\x05value", 99),
-        sealed(b"\0\x20value"),
-        sealed(b"\x01\0"),
-        sealed(b""),
-        sealed(b"\xC8"),
+        with_footer(b"\0\x20value"),
+        with_footer(b"\x01\0"),
+        with_footer(b""),
+        with_footer(b"\xC8"),
         string[..9].to_vec(),
         Vec::new(),
     ];
@@ -234,26 +234,26 @@ fn arguments_are_checked_as_by_redis() {
     let ttls = ["0", "0", "100000000", "-1", "x", "", "1.5", "1", "9223372036854775808"];
     let mut answers = std::collections::BTreeSet::new();
     for step in 0..6_000 {
-        let key = dice.pick(&["a", "b", "c"]);
-        let mut command = match dice.roll(8) {
+        let key = rng.pick(&["a", "b", "c"]);
+        let mut command = match rng.roll(8) {
             0 => words(&format!("DEL {key}")),
             1 => words(&format!("TYPE {key}")),
             2 => words(&format!("DUMP {key}z")),
             _ => {
-                let payload = &payloads[dice.roll(payloads.len()).min(dice.roll(16))];
-                restore(key, dice.pick(&ttls), payload, "")
+                let payload = &payloads[rng.roll(payloads.len()).min(rng.roll(16))];
+                restore(key, rng.pick(&ttls), payload, "")
             }
         };
         if command.len() > 3 {
-            (0..dice.roll(5)).for_each(|_| command.push(dice.pick(&options).into()));
+            (0..rng.roll(5)).for_each(|_| command.push(rng.pick(&options).into()));
             let absolute = command[4..].iter().any(|word| word == b"ABSTTL");
-            match (absolute, dice.roll(3)) {
+            match (absolute, rng.roll(3)) {
                 (true, 0) => command[2] = b"4102444800000".to_vec(),
                 (false, _) if command[2] == b"1" => command[2] = b"200000000".to_vec(),
                 _ => {}
             }
-            if dice.roll(40) == 0 {
-                command.truncate(dice.roll(command.len()).max(1));
+            if rng.roll(40) == 0 {
+                command.truncate(rng.roll(command.len()).max(1));
             }
         }
         let theirs = redis.ask(&command);
@@ -286,7 +286,7 @@ fn between_clusters_restore_is_an_overwrite() {
     east.at(150);
     let (_, earlier) = east.run(&[b"HSET", b"h", b"earlier", b"1"]);
     west.at(200);
-    let command = restore("h", "0", &sealed(body), "REPLACE");
+    let command = restore("h", "0", &with_footer(body), "REPLACE");
     let (reply, restored) = west.run(&command.iter().map(Vec::as_slice).collect::<Vec<_>>());
     assert_eq!(reply, Reply::Ok);
     east.at(250);
@@ -301,7 +301,7 @@ fn between_clusters_restore_is_an_overwrite() {
     // RESTORE without a TTL clears the key's expiry; with a past one it deletes the key.
     west.cmd("PEXPIREAT h 999999");
     for (ttl, left, kind) in [("0", "-1", "hash"), ("1", "-2", "none")] {
-        let command = restore("h", ttl, &sealed(body), "REPLACE ABSTTL");
+        let command = restore("h", ttl, &with_footer(body), "REPLACE ABSTTL");
         let (_, effects) = west.run(&command.iter().map(Vec::as_slice).collect::<Vec<_>>());
         assert!(!effects.is_empty());
         assert_eq!((west.cmd("PTTL h"), west.cmd("TYPE h")), (left.into(), kind.into()));

@@ -23,7 +23,7 @@ fn unhex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(byte).collect()
 }
 
-fn sealed(body: &[u8], version: u16) -> Vec<u8> {
+fn with_footer(body: &[u8], version: u16) -> Vec<u8> {
     let checked = [body, &version.to_le_bytes()].concat();
     let checksum = Crc::<u64>::new(&CRC_64_REDIS).checksum(&checked);
     [&checked[..], &checksum.to_le_bytes()].concat()
@@ -57,17 +57,17 @@ fn payloads_of_redis_8_and_valkey_9_are_restored() {
 #[test]
 fn field_expiries_are_restored_from_every_form_and_dumped_again() {
     let listpack = unhex(REDIS_8_LISTPACK);
-    let candidate_listpack = sealed(&[&[23], &body(&listpack)[9..]].concat(), 12);
+    let candidate_listpack = with_footer(&[&[23], &body(&listpack)[9..]].concat(), 12);
     let candidate_table = "160381000003a352944001016101310001620178810000\
         03a35294400501630179";
     let mut payloads = [REDIS_8_TABLE, REDIS_8_LISTPACK, VALKEY_9_TABLE].map(unhex).to_vec();
-    payloads.extend([candidate_listpack, sealed(&unhex(candidate_table), 12)]);
+    payloads.extend([candidate_listpack, with_footer(&unhex(candidate_table), 12)]);
     for (payload, synced) in payloads.iter().zip([false, true].into_iter().cycle()) {
         let mut world = World::new(1, synced);
         assert_eq!(restore(&mut world, payload), "OK", "{payload:?}");
         let Reply::Bulk(dumped) = world.ship("DUMP k").0 else { panic!("no payload") };
         let want = unhex("1801409452a303000003010161013100016201780501630179");
-        assert_eq!(dumped, sealed(&want, 12));
+        assert_eq!(dumped, with_footer(&want, 12));
         assert_eq!(restore(&mut world, &dumped), "OK");
         assert_eq!(world.cmd("HPEXPIRETIME k FIELDS 3 a b c"), EXPIRIES);
         assert_eq!(restore(world.at(4_000_000_000_001), payload), "OK");
@@ -97,15 +97,15 @@ fn damaged_payloads_with_field_expiries_change_nothing() {
     for (sample, version) in [(REDIS_8_TABLE, 14), (REDIS_8_LISTPACK, 14), (VALKEY_9_TABLE, 80)] {
         let sample = unhex(sample);
         let whole = body(&sample);
-        (1..whole.len()).for_each(|len| refused(sealed(&whole[..len], version)));
-        refused(sealed(&[whole, b"x"].concat(), version));
-        refused(sealed(whole, 94 - version)); // the version of the other server
+        (1..whole.len()).for_each(|len| refused(with_footer(&whole[..len], version)));
+        refused(with_footer(&[whole, b"x"].concat(), version));
+        refused(with_footer(whole, 94 - version)); // the version of the other server
     }
     let twice = "1801000000000000000201016101310101610131";
     let beyond = "18ffffffffffffffff010201610131";
     let unpaired = "1901000000000000000c0c00000002008161020101ff";
     for body in [twice, beyond, unpaired, "18010000000000000000"] {
-        refused(sealed(&unhex(body), 14));
+        refused(with_footer(&unhex(body), 14));
     }
 }
 
@@ -140,7 +140,7 @@ fn both_encodings_of_a_listpack_length_at_its_bound_are_read() {
         let listpack = [&len.to_le_bytes()[..], b"\x01\0", &item, b"\xFF"].concat();
         let set = [&b"\x14\x80"[..], &len.to_be_bytes(), &listpack].concat();
         assert_eq!(
-            restore(&mut World::new(1, false), &sealed(&set, 14)) == "OK",
+            restore(&mut World::new(1, false), &with_footer(&set, 14)) == "OK",
             valid,
             "{back:?}"
         );

@@ -1,6 +1,6 @@
 //! Geospatial commands: randomized comparison with a running Redis, synced and unsynced.
 
-use super::redis::{Dice, Value, replies_are_the_same};
+use super::redis::{Rng, Value, replies_are_the_same};
 use super::world::World;
 
 const KEYS: &[&str] = &["a", "b", "a", "b", "none", "string"];
@@ -53,28 +53,28 @@ const NAMES: &[&str] = &[
 
 /// Builds one random command.
 struct Words<'d> {
-    dice: &'d mut Dice,
+    rng: &'d mut Rng,
     words: Vec<String>,
 }
 
 impl Words<'_> {
     fn add(&mut self, lists: &[&[&str]]) {
         for list in lists {
-            self.words.push(self.dice.pick(list).to_owned());
+            self.words.push(self.rng.pick(list).to_owned());
         }
     }
 
     fn seldom(&mut self, list: &[&str], else_of: &[&str]) {
-        let list = if self.dice.roll(40) == 0 { list } else { else_of };
+        let list = if self.rng.roll(40) == 0 { list } else { else_of };
         self.add(&[list]);
     }
 
     /// Adds coordinates: from a small set, so that distances tie, or random, and sometimes invalid.
     fn place(&mut self) {
         for (list, max) in [(LONGITUDES, 180_000), (LATITUDES, 85_000)] {
-            match self.dice.roll(3) {
+            match self.rng.roll(3) {
                 0 => {
-                    let thousandths = self.dice.roll(2 * max) as i64 - max as i64;
+                    let thousandths = self.rng.roll(2 * max) as i64 - max as i64;
                     self.words.push(format!("{}", thousandths as f64 / 1000.0));
                 }
                 _ => self.seldom(WRONG, list),
@@ -83,9 +83,9 @@ impl Words<'_> {
     }
 
     fn size(&mut self) {
-        match self.dice.roll(3) {
+        match self.rng.roll(3) {
             0 => {
-                let size = self.dice.roll(10_000);
+                let size = self.rng.roll(10_000);
                 self.words.push(size.to_string());
             }
             _ => self.seldom(WRONG_SIZES, SIZES),
@@ -102,11 +102,11 @@ impl Words<'_> {
 
     /// Adds the centre and the shape in any order, sometimes twice or not at all.
     fn search(&mut self) {
-        let first = self.dice.roll(2);
+        let first = self.rng.roll(2);
         for part in [first, 1 - first] {
-            let many = [1, 1, 1, 1, 1, 1, 1, 1, 0, 2][self.dice.roll(10)];
+            let many = [1, 1, 1, 1, 1, 1, 1, 1, 0, 2][self.rng.roll(10)];
             for _ in 0..many {
-                match (part, self.dice.roll(2)) {
+                match (part, self.rng.roll(2)) {
                     (0, 0) => {
                         self.word("FROMMEMBER");
                         self.add(&[MEMBERS]);
@@ -133,7 +133,7 @@ impl Words<'_> {
     }
 
     fn options(&mut self) {
-        for _ in 0..self.dice.roll(4) {
+        for _ in 0..self.rng.roll(4) {
             let options = [
                 "ASC",
                 "DESC",
@@ -157,19 +157,19 @@ impl Words<'_> {
     }
 }
 
-fn random_command(dice: &mut Dice) -> Vec<String> {
-    let name = dice.pick(NAMES);
+fn random_command(rng: &mut Rng) -> Vec<String> {
+    let name = rng.pick(NAMES);
     if name == "SET" {
         return vec!["SET".to_owned(), "string".to_owned(), "v".to_owned()];
     }
-    let mut all = Words { dice, words: vec![name.to_owned()] };
+    let mut all = Words { rng, words: vec![name.to_owned()] };
     all.add(&[KEYS]);
     match name {
         "GEOADD" => {
-            if all.dice.roll(3) == 0 {
+            if all.rng.roll(3) == 0 {
                 all.add(&[&["NX", "XX", "CH", "GT", "INCR"]]);
             }
-            for _ in 0..1 + all.dice.roll(2) {
+            for _ in 0..1 + all.rng.roll(2) {
                 all.place();
                 all.add(&[MEMBERS]);
             }
@@ -177,7 +177,7 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         "GEOPOS" | "GEOHASH" | "ZREM" => all.add(&[MEMBERS, MEMBERS]),
         "GEODIST" => {
             all.add(&[MEMBERS, MEMBERS]);
-            if all.dice.roll(2) == 0 {
+            if all.rng.roll(2) == 0 {
                 all.unit();
             }
         }
@@ -201,7 +201,7 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         "ZRANGE" => all.words.extend(["0", "-1", "WITHSCORES"].map(str::to_owned)),
         _ => {}
     }
-    if all.dice.roll(60) == 0 {
+    if all.rng.roll(60) == 0 {
         all.words.pop();
     }
     all.words

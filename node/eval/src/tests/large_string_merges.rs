@@ -3,7 +3,7 @@
 //! and no chunk may be left over.
 
 use super::large_strings::{chunk_rows, filled, position, seeds, set_level, words};
-use super::redis::Dice;
+use super::redis::Rng;
 use super::world::World;
 use crate::{CleanFrom, CleanRules, Coverage, MissingBase};
 use bytes::Bytes;
@@ -43,7 +43,7 @@ struct Cluster {
 
 struct Mesh {
     seed: u64,
-    dice: Dice,
+    rng: Rng,
     clusters: Vec<Cluster>,
     now: u64,
     is_fenced: bool,
@@ -73,10 +73,10 @@ fn is_patch(effect: &Effect) -> bool {
 
 impl Mesh {
     fn new(seed: u64) -> Mesh {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let cluster = |own: usize| {
             let mut worlds = [0, 1].map(|_| World::new(id(own).0, true));
-            worlds[0].flight_max = dice.roll(3);
+            worlds[0].flight_max = rng.roll(3);
             set_level(&mut worlds[1], FormatLevel::ONE);
             let others = (0..3).filter(|other| *other != own);
             let told = others.map(|other| (id(other), Closed::new())).collect();
@@ -85,7 +85,7 @@ impl Mesh {
         let clusters = (0..3).map(cluster).collect();
         Mesh {
             seed,
-            dice,
+            rng,
             clusters,
             now: 10,
             is_fenced: false,
@@ -96,13 +96,12 @@ impl Mesh {
     }
 
     fn command(&mut self) -> [Command; 2] {
-        let dice = &mut self.dice;
-        let (key, at, end) =
-            (dice.pick(&KEYS), position(dice), self.now + 1 + dice.roll(30) as u64);
-        let value = filled(dice, at + 1);
+        let rng = &mut self.rng;
+        let (key, at, end) = (rng.pick(&KEYS), position(rng), self.now + 1 + rng.roll(30) as u64);
+        let value = filled(rng, at + 1);
         // A rejoin can diverge on expired keys, whatever their values are.
         let may_expire = !self.seed.is_multiple_of(3);
-        let line = match dice.roll(24) {
+        let line = match rng.roll(24) {
             0 | 1 => format!("SET {key} _"),
             2 => format!("SET {key} _ KEEPTTL"),
             3 => format!("DEL {key}"),
@@ -112,7 +111,7 @@ impl Mesh {
             8 if may_expire => format!("PERSIST {key}"),
             9..=11 => format!("APPEND {key} x{at}"),
             12..=15 => format!("SETRANGE {key} {at} y{}", self.now),
-            _ => format!("SETBIT {key} {} {}", at * 8 + dice.roll(8), dice.roll(2)),
+            _ => format!("SETBIT {key} {} {}", at * 8 + rng.roll(8), rng.roll(2)),
         };
         [line, format!("GET {key}")].map(|line| {
             let args = words(&line, &value).into_iter().map(Bytes::copy_from_slice);
@@ -247,12 +246,12 @@ impl Mesh {
 
     fn run(&mut self) {
         for _ in 0..150 {
-            self.now += self.dice.roll(2) as u64;
-            let from = self.dice.roll(3);
-            let to = (from + 1 + self.dice.roll(2)) % 3;
+            self.now += self.rng.roll(2) as u64;
+            let from = self.rng.roll(3);
+            let to = (from + 1 + self.rng.roll(2)) % 3;
             let linked = !self.is_fenced || (from != FENCED && to != FENCED);
-            let count = 1 + self.dice.roll(3);
-            match self.dice.roll(40) {
+            let count = 1 + self.rng.roll(3);
+            match self.rng.roll(40) {
                 0..12 => self.write(from, count),
                 12..16 => self.write(from, 0),
                 16..32 if linked => self.deliver((from, to), count),

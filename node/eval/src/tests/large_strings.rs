@@ -1,6 +1,6 @@
 //! Large strings in one cluster: random commands against a plain byte vector, and what they cost.
 
-use super::redis::Dice;
+use super::redis::Rng;
 use super::world::World;
 use bytes::Bytes;
 use flotilla_model::chunks::{self, CHUNK_BYTES, INLINE_BYTES};
@@ -18,16 +18,16 @@ pub(super) fn seeds(default: u64) -> u64 {
 }
 
 /// A position near the border of a chunk, on either side of the size from which chunks are used.
-pub(super) fn position(dice: &mut Dice) -> usize {
-    ([0, 1, 7, 8, 8, 9, 10, 12][dice.roll(8)] * CHUNK_BYTES + dice.roll(9)).saturating_sub(4)
+pub(super) fn position(rng: &mut Rng) -> usize {
+    ([0, 1, 7, 8, 8, 9, 10, 12][rng.roll(8)] * CHUNK_BYTES + rng.roll(9)).saturating_sub(4)
 }
 
 /// Bytes with runs of zeros, so that some chunks are missing and some end early.
-pub(super) fn filled(dice: &mut Dice, len: usize) -> Vec<u8> {
+pub(super) fn filled(rng: &mut Rng, len: usize) -> Vec<u8> {
     let mut value = Vec::with_capacity(len);
     while value.len() < len {
-        let byte = [0, 0, 0xFF, dice.roll(256) as u8][dice.roll(4)];
-        value.extend(vec![byte; 1 + dice.roll(2 * CHUNK_BYTES)]);
+        let byte = [0, 0, 0xFF, rng.roll(256) as u8][rng.roll(4)];
+        value.extend(vec![byte; 1 + rng.roll(2 * CHUNK_BYTES)]);
     }
     value.truncate(len);
     value
@@ -76,37 +76,37 @@ fn bulk(value: &[u8]) -> Reply {
 }
 
 /// Picks a command and applies it to the model: its line, its value and its expected reply.
-fn step(dice: &mut Dice, model: &mut BTreeMap<&str, Vec<u8>>) -> (String, Vec<u8>, Reply) {
-    let which = dice.roll(2);
+fn step(rng: &mut Rng, model: &mut BTreeMap<&str, Vec<u8>>) -> (String, Vec<u8>, Reply) {
+    let which = rng.roll(2);
     let (key, other) = (KEYS[which], KEYS[1 - which]);
-    let (at, exists) = (position(dice), model.contains_key(key));
-    let (offset, short) = (at * 8 + dice.roll(8), [1, 5, 9000][dice.roll(3)]);
+    let (at, exists) = (position(rng), model.contains_key(key));
+    let (offset, short) = (at * 8 + rng.roll(8), [1, 5, 9000][rng.roll(3)]);
     let old = model.get(key).cloned().unwrap_or_default();
     let int = |number: usize| Reply::Int(number as i64);
     let mut value = Vec::new();
-    let (line, reply) = match dice.roll(20) {
+    let (line, reply) = match rng.roll(20) {
         0 | 1 => {
-            value = filled(dice, at);
+            value = filled(rng, at);
             model.insert(key, value.clone());
-            (format!("SET {key} _{}", dice.pick(&["", " KEEPTTL", " EX 9000"])), Reply::Ok)
+            (format!("SET {key} _{}", rng.pick(&["", " KEEPTTL", " EX 9000"])), Reply::Ok)
         }
         2..=4 => {
-            let on = dice.roll(2);
+            let on = rng.roll(2);
             set_bit(model.entry(key).or_default(), offset, on == 1);
             (format!("SETBIT {key} {offset} {on}"), int(bit(&old, offset).into()))
         }
         5 | 6 => {
-            value = filled(dice, short);
+            value = filled(rng, short);
             write(model.entry(key).or_default(), at, &value);
             (format!("SETRANGE {key} {at} _"), int(model[key].len()))
         }
         7 => {
-            value = filled(dice, short);
+            value = filled(rng, short);
             model.entry(key).or_default().extend(&value);
             (format!("APPEND {key} _"), int(model[key].len()))
         }
         8 | 9 => {
-            let (number, new) = (dice.roll(1 << 30), model.entry(key).or_default());
+            let (number, new) = (rng.roll(1 << 30), model.entry(key).or_default());
             (0..40).for_each(|i| set_bit(new, offset + i, (number >> (39 - i)) & 1 == 1));
             let field = |value: &[u8], from: usize| {
                 int((from..from + 40).fold(0, |sum, at| sum * 2 + usize::from(bit(value, at))))
@@ -124,7 +124,7 @@ fn step(dice: &mut Dice, model: &mut BTreeMap<&str, Vec<u8>>) -> (String, Vec<u8
             (format!("BITCOUNT {key} {offset} {} BIT", offset + short), int(count))
         }
         12 if exists => {
-            let wanted = dice.roll(2);
+            let wanted = rng.roll(2);
             let found = (offset..old.len() * 8).find(|at| bit(&old, *at) == (wanted == 1));
             (format!("BITPOS {key} {wanted} {offset} -1 BIT"), found.map_or(Reply::Int(-1), int))
         }
@@ -153,18 +153,18 @@ fn step(dice: &mut Dice, model: &mut BTreeMap<&str, Vec<u8>>) -> (String, Vec<u8
 fn large_strings_behave_like_byte_vectors() {
     let mut with_chunks = 0;
     for seed in 1..=seeds(60) {
-        let (mut dice, mut model) = (Dice::new(seed), BTreeMap::new());
+        let (mut rng, mut model) = (Rng::new(seed), BTreeMap::new());
         let mut world = World::new(1, seed % 3 == 0);
-        world.flight_max = dice.roll(4);
+        world.flight_max = rng.roll(4);
         for number in 0..100 {
-            match dice.roll(40) {
+            match rng.roll(40) {
                 0 => set_level(&mut world, FormatLevel::ONE),
                 1..=4 => set_level(&mut world, FormatLevel::TWO),
                 5 if seed % 3 == 1 && !world.synced.is_on() => drop(world.switch_on()),
                 6..=9 => with_chunks += usize::from(chunk_rows(&mut world) > 0),
                 _ => {}
             }
-            let (line, value, expected) = step(&mut dice, &mut model);
+            let (line, value, expected) = step(&mut rng, &mut model);
             let reply = world.run(&words(&line, &value)).0;
             assert!(reply == expected, "seed {seed}, step {number}: {line}");
             for key in KEYS {

@@ -1,8 +1,8 @@
 //! Constructed RESTORE payloads: legacy encodings that Redis still reads, and corrupt payloads with
 //! a valid checksum.
 
-use super::dump::{contents, ok, ours, restore, sealed, words};
-use super::redis::{Dice, Redis, Value};
+use super::dump::{contents, ok, ours, restore, with_footer, words};
+use super::redis::{Redis, Rng, Value};
 use super::world::World;
 use std::time::{Duration, Instant};
 
@@ -83,7 +83,7 @@ fn old_forms_are_read_as_by_redis() {
     let mut redis = Redis::start();
     let mut world = World::new(1, true);
     for (place, body) in old_bodies().iter().enumerate() {
-        let command = restore("k", "0", &sealed(body), "REPLACE");
+        let command = restore("k", "0", &with_footer(body), "REPLACE");
         let theirs = redis.ask(&command);
         assert_eq!(ours(&mut world, &command), theirs, "{place}");
         let wanted = contents("k", |ask| redis.ask(ask));
@@ -91,7 +91,7 @@ fn old_forms_are_read_as_by_redis() {
     }
     // Redis 7.2 makes listpacks of sets too, which 7.0 does not know.
     let set = b"\x14\x0E\x0E\0\0\0\x03\0\x81a\x02\x01\x01\x02\x01\xFF";
-    assert_eq!(ours(&mut world, &restore("s", "0", &sealed(set), "")), ok());
+    assert_eq!(ours(&mut world, &restore("s", "0", &with_footer(set), "")), ok());
     assert_eq!(world.cmd("SMEMBERS s"), world.cmd("SUNION s"));
     assert_eq!(world.cmd("SMISMEMBER s a 1 2"), "[1 1 1]");
     for (body, why) in [
@@ -99,7 +99,7 @@ fn old_forms_are_read_as_by_redis() {
         (b"\x09\x02\0\xFF", "zipmap"),
         (b"\x16\0", "ERR Bad data format\""),
     ] {
-        let answer = format!("{:?}", ours(&mut world, &restore("x", "0", &sealed(body), "")));
+        let answer = format!("{:?}", ours(&mut world, &restore("x", "0", &with_footer(body), "")));
         assert!(answer.contains("-ERR Bad data format") && answer.contains(why), "{answer}");
     }
 }
@@ -136,24 +136,24 @@ fn samples(redis: &mut Redis, world: &mut World) -> Vec<Vec<u8>> {
     all
 }
 
-fn damaged(dice: &mut Dice, samples: &[Vec<u8>]) -> Vec<u8> {
-    let mut body = samples[dice.roll(samples.len())].clone();
-    let other = &samples[dice.roll(samples.len())];
-    for _ in 0..1 + dice.roll(3) {
+fn damaged(rng: &mut Rng, samples: &[Vec<u8>]) -> Vec<u8> {
+    let mut body = samples[rng.roll(samples.len())].clone();
+    let other = &samples[rng.roll(samples.len())];
+    for _ in 0..1 + rng.roll(3) {
         if body.is_empty() {
             break;
         }
-        let at = match dice.roll(2) {
-            0 => dice.roll(body.len()),
-            _ => dice.roll(body.len().min(16)), // where the lengths are
+        let at = match rng.roll(2) {
+            0 => rng.roll(body.len()),
+            _ => rng.roll(body.len().min(16)), // where the lengths are
         };
-        match dice.roll(8) {
+        match rng.roll(8) {
             0 => body.truncate(at),
             1 => drop(body.remove(at)),
-            2 => body.insert(at, dice.roll(256) as u8),
-            3 => body[at] = [0, 0xFF, 0x7F, 0x80, 0x81, 0xC3, 0xFE][dice.roll(7)],
-            4 => body.splice(at.., other[dice.roll(other.len())..].iter().copied()).for_each(drop),
-            _ => body[at] ^= 1 << dice.roll(8),
+            2 => body.insert(at, rng.roll(256) as u8),
+            3 => body[at] = [0, 0xFF, 0x7F, 0x80, 0x81, 0xC3, 0xFE][rng.roll(7)],
+            4 => body.splice(at.., other[rng.roll(other.len())..].iter().copied()).for_each(drop),
+            _ => body[at] ^= 1 << rng.roll(8),
         }
     }
     body
@@ -168,11 +168,11 @@ fn damaged_payloads_are_refused_or_read_as_by_redis() {
     redis.ask(&words("CONFIG SET sanitize-dump-payload yes"));
     let mut world = World::new(1, false);
     let samples = samples(&mut redis, &mut world);
-    let mut dice = Dice::new(11);
+    let mut rng = Rng::new(11);
     let (mut taken, mut newer) = (0, 0);
     for step in 0..DAMAGED {
-        let body = damaged(&mut dice, &samples);
-        let command = restore("k", "0", &sealed(&body), "REPLACE");
+        let body = damaged(&mut rng, &samples);
+        let command = restore("k", "0", &with_footer(&body), "REPLACE");
         match ours(&mut world, &command) {
             answer if answer == ok() => {}
             Value::Line(line) if line.starts_with("-ERR ") => continue,
@@ -222,7 +222,7 @@ fn oversized_lengths_and_compression_bombs_are_refused() {
     ];
     for (place, bomb) in bombs.iter().enumerate() {
         let began = Instant::now();
-        let answer = format!("{:?}", ours(&mut world, &restore("k", "0", &sealed(bomb), "")));
+        let answer = format!("{:?}", ours(&mut world, &restore("k", "0", &with_footer(bomb), "")));
         let right = answer.contains("ERR Bad data format") || answer.contains("would write more");
         assert!(right, "{place}: {answer}");
         assert!(began.elapsed() < Duration::from_secs(10), "{place}: {:?}", began.elapsed());

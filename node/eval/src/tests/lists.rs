@@ -1,7 +1,7 @@
 //! Lists: randomized comparison with a running Redis, synced and unsynced; index lookups through
 //! blocks; and merges between two clusters.
 
-use super::redis::{Dice, replies_are_the_same};
+use super::redis::{Rng, replies_are_the_same};
 use super::world::World;
 
 const COMMANDS: usize = 8_000;
@@ -48,12 +48,12 @@ const NAMES: &[&str] = &[
     "COPY",
 ];
 
-fn random_command(dice: &mut Dice) -> Vec<String> {
-    let name = dice.pick(NAMES);
+fn random_command(rng: &mut Rng) -> Vec<String> {
+    let name = rng.pick(NAMES);
     let mut words = vec![name.to_owned()];
     let mut add = |lists: &[&[&str]]| {
         for list in lists {
-            words.push(dice.pick(list).to_owned());
+            words.push(rng.pick(list).to_owned());
         }
     };
     match name {
@@ -72,22 +72,22 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         "PEXPIREAT" => add(&[KEYS, &["1", "4102444800000"]]),
         _ => add(&[KEYS]),
     }
-    if matches!(name, "LPOP" | "RPOP") && dice.roll(2) == 0 {
-        words.push(dice.pick(COUNTS).to_owned());
+    if matches!(name, "LPOP" | "RPOP") && rng.roll(2) == 0 {
+        words.push(rng.pick(COUNTS).to_owned());
     }
-    if name == "LMPOP" && dice.roll(2) == 0 {
-        words.extend(["COUNT".to_owned(), dice.pick(COUNTS).to_owned()]);
+    if name == "LMPOP" && rng.roll(2) == 0 {
+        words.extend(["COUNT".to_owned(), rng.pick(COUNTS).to_owned()]);
     }
-    if name == "COPY" && dice.roll(2) == 0 {
+    if name == "COPY" && rng.roll(2) == 0 {
         words.push("REPLACE".to_owned());
     }
     if name == "LPOS" {
-        for _ in 0..dice.roll(3) {
-            words.push(dice.pick(&["RANK", "COUNT", "maxlen", "x"]).to_owned());
-            words.push(dice.pick(COUNTS).to_owned());
+        for _ in 0..rng.roll(3) {
+            words.push(rng.pick(&["RANK", "COUNT", "maxlen", "x"]).to_owned());
+            words.push(rng.pick(COUNTS).to_owned());
         }
     }
-    match dice.roll(60) {
+    match rng.roll(60) {
         0 => words.push("extra".to_owned()),
         1 if words.len() > 1 => drop(words.pop()),
         _ => {}
@@ -104,13 +104,13 @@ fn replies_on_lists_are_those_of_redis() {
 #[test]
 fn blocks_of_a_long_list_count_its_elements() {
     for (seed, synced) in [(1, true), (2, false)] {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut world = World::new(1, synced);
         world.at(100);
         let mut model: Vec<String> = Vec::new();
         for round in 0..3_000 {
             let value = format!("v{round}");
-            match dice.roll(10) {
+            match rng.roll(10) {
                 0..3 => {
                     world.cmd(&format!("RPUSH l {value}"));
                     model.push(value);
@@ -120,13 +120,13 @@ fn blocks_of_a_long_list_count_its_elements() {
                     model.insert(0, value);
                 }
                 6 | 7 if !model.is_empty() => {
-                    let at = dice.roll(model.len());
+                    let at = rng.roll(model.len());
                     let len = world.cmd(&format!("LINSERT l BEFORE {} {value}", model[at]));
                     model.insert(at, value);
                     assert_eq!(len, model.len().to_string());
                 }
                 8 if !model.is_empty() => {
-                    let gone = model.remove(dice.roll(model.len()));
+                    let gone = model.remove(rng.roll(model.len()));
                     assert_eq!(world.cmd(&format!("LREM l 1 {gone}")), "1");
                 }
                 _ if !model.is_empty() => {
@@ -135,7 +135,7 @@ fn blocks_of_a_long_list_count_its_elements() {
                 _ => {}
             }
             if round % 10 == 0 && !model.is_empty() {
-                let (at, len) = (dice.roll(model.len()), model.len());
+                let (at, len) = (rng.roll(model.len()), model.len());
                 let want = format!("\"{}\"", model[at]);
                 assert_eq!(world.cmd(&format!("LINDEX l {at}")), want);
                 assert_eq!(world.cmd(&format!("LINDEX l -{}", len - at)), want);

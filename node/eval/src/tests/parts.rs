@@ -1,7 +1,7 @@
 //! Random substring, bitmap, HyperLogLog, COPY and RENAME commands for the comparison with Redis.
 //! Floats are also compared here, in many more forms than the other tests need.
 
-use super::redis::{Dice, FIELDS, KEYS, NUMBERS, Redis, VALUES, Value, value_of};
+use super::redis::{FIELDS, KEYS, NUMBERS, Redis, Rng, VALUES, Value, value_of};
 use super::world::World;
 
 /// Keys of sketches: their bytes differ from those of Redis, so no other command reads them.
@@ -74,18 +74,18 @@ const FLOATS: &[&str] = &[
 const PATTERNS: &[&str] = &["*", "?", "h", "[a-h]", "{a}*", "p*", "", "k\u{0}?", "\\a"];
 
 struct Words<'a> {
-    dice: &'a mut Dice,
+    rng: &'a mut Rng,
     words: Vec<String>,
 }
 
 impl Words<'_> {
     fn add(&mut self, list: &[&str]) {
-        let word = self.dice.pick(list);
+        let word = self.rng.pick(list);
         self.words.push(word.to_owned());
     }
 
     fn maybe(&mut self, list: &[&str]) -> bool {
-        let added = self.dice.roll(2) == 0;
+        let added = self.rng.roll(2) == 0;
         if added {
             self.add(list);
         }
@@ -93,16 +93,16 @@ impl Words<'_> {
     }
 
     fn some(&mut self, up_to: usize, mut add: impl FnMut(&mut Self)) {
-        for _ in 0..self.dice.roll(up_to + 1) {
+        for _ in 0..self.rng.roll(up_to + 1) {
             add(self);
         }
     }
 }
 
 /// A command of these families, and now and then one with a word too many or too few.
-pub(super) fn random_command(dice: &mut Dice) -> Vec<String> {
-    let name = dice.pick(NAMES);
-    let mut out = Words { dice, words: vec![name.to_owned()] };
+pub(super) fn random_command(rng: &mut Rng) -> Vec<String> {
+    let name = rng.pick(NAMES);
+    let mut out = Words { rng, words: vec![name.to_owned()] };
     match name {
         "BITFIELD" | "BITFIELD_RO" => bitfield(&mut out, name),
         "PFADD" | "PFCOUNT" | "PFMERGE" | "SKETCH" => sketch(&mut out, name),
@@ -111,8 +111,8 @@ pub(super) fn random_command(dice: &mut Dice) -> Vec<String> {
         "SETBIT" | "GETBIT" | "BITCOUNT" | "BITPOS" | "BITOP" => bits(&mut out, name),
         _ => strings(&mut out, name),
     }
-    let Words { dice, mut words } = out;
-    match dice.roll(60) {
+    let Words { rng, mut words } = out;
+    match rng.roll(60) {
         // An extra argument would name a sketch, or another copy destination.
         0 if name != "SKETCH" => words.push("extra".to_owned()),
         1 if words.len() > 1 && name != "SKETCH" => {
@@ -191,7 +191,7 @@ fn bitfield(out: &mut Words<'_>, name: &str) {
             return;
         }
         // Mostly valid, or commands with several operations would almost always fail.
-        let (bad_kind, bad_offset) = (out.dice.roll(4) == 0, out.dice.roll(4) == 0);
+        let (bad_kind, bad_offset) = (out.rng.roll(4) == 0, out.rng.roll(4) == 0);
         out.add(if bad_kind { KINDS } else { &KINDS[..8] });
         out.add(if bad_offset { FIELD_OFFSETS } else { &FIELD_OFFSETS[..7] });
         if matches!(&operation[..], "SET" | "incrby") {
@@ -203,10 +203,10 @@ fn bitfield(out: &mut Words<'_>, name: &str) {
 fn sketch(out: &mut Words<'_>, name: &str) {
     match name {
         "SKETCH" => {
-            let key = out.dice.pick(SKETCHES).to_owned();
+            let key = out.rng.pick(SKETCHES).to_owned();
             let lines =
                 ["SET pw x", "HSET pw f v", "DEL pw", "SET pw HYLL", "RENAME p q", "COPY q p"];
-            let line = match out.dice.roll(12) {
+            let line = match out.rng.roll(12) {
                 at if at < lines.len() => lines[at].to_owned(),
                 at => format!("{} {key}", ["DEL", "EXISTS", "TYPE", "TTL"][at % 4]),
             };
@@ -214,10 +214,10 @@ fn sketch(out: &mut Words<'_>, name: &str) {
         }
         "PFADD" => {
             out.add(SKETCHES);
-            let many = [0, 1, 3, 40][out.dice.roll(4)];
-            let range = [10, 1000, 1_000_000][out.dice.roll(3)];
+            let many = [0, 1, 3, 40][out.rng.roll(4)];
+            let range = [10, 1000, 1_000_000][out.rng.roll(3)];
             for _ in 0..many {
-                let element = out.dice.roll(range).to_string();
+                let element = out.rng.roll(range).to_string();
                 out.words.push(element);
             }
         }
@@ -297,18 +297,18 @@ pub(super) fn alike(name: &str, ours: &Value, theirs: &Value) -> Option<bool> {
 }
 
 /// A text that looks like a float: any length, point and exponent, up to the ends of the range.
-fn random_float(dice: &mut Dice) -> String {
-    let digits = |dice: &mut Dice, up_to: usize| -> String {
-        (0..dice.roll(up_to)).map(|_| char::from(b'0' + dice.roll(10) as u8)).collect()
+fn random_float(rng: &mut Rng) -> String {
+    let digits = |rng: &mut Rng, up_to: usize| -> String {
+        (0..rng.roll(up_to)).map(|_| char::from(b'0' + rng.roll(10) as u8)).collect()
     };
-    let sign = ["", "", "-", "+"][dice.roll(4)];
-    let length = [2, 5, 25, 60][dice.roll(4)];
-    let (whole, fraction) = (digits(dice, length), digits(dice, length));
-    let point = if fraction.is_empty() && dice.roll(2) == 0 { "" } else { "." };
-    match dice.roll(8) {
-        0 => format!("{sign}0x{whole}{point}{fraction}p{}", dice.roll(200) as i64 - 100),
-        1 => format!("{sign}{whole}{point}{fraction}e{}", dice.roll(10_000) as i64 - 5_000),
-        2 | 3 => format!("{sign}{whole}{point}{fraction}e{}", dice.roll(60) as i64 - 30),
+    let sign = ["", "", "-", "+"][rng.roll(4)];
+    let length = [2, 5, 25, 60][rng.roll(4)];
+    let (whole, fraction) = (digits(rng, length), digits(rng, length));
+    let point = if fraction.is_empty() && rng.roll(2) == 0 { "" } else { "." };
+    match rng.roll(8) {
+        0 => format!("{sign}0x{whole}{point}{fraction}p{}", rng.roll(200) as i64 - 100),
+        1 => format!("{sign}{whole}{point}{fraction}e{}", rng.roll(10_000) as i64 - 5_000),
+        2 | 3 => format!("{sign}{whole}{point}{fraction}e{}", rng.roll(60) as i64 - 30),
         _ => format!("{sign}{whole}{point}{fraction}"),
     }
 }
@@ -347,10 +347,10 @@ fn sketches_go_to_redis_and_back() {
 fn floats_are_those_of_redis() {
     let mut redis = Redis::start();
     let mut world = World::new(1, true);
-    let mut dice = Dice::new(5);
+    let mut rng = Rng::new(5);
     let mut sums = 0;
     for step in 0..4_000 {
-        let (old, amount) = (random_float(&mut dice), random_float(&mut dice));
+        let (old, amount) = (random_float(&mut rng), random_float(&mut rng));
         for line in [format!("SET f {old}"), format!("INCRBYFLOAT f {amount}")] {
             let words: Vec<Vec<u8>> = line.split(' ').map(|word| word.into()).collect();
             let theirs = redis.ask(&words);

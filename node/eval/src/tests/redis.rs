@@ -107,11 +107,11 @@ pub(super) fn value_of(reply: &Reply) -> Value {
 }
 
 /// A seeded RNG. A failure prints its seed.
-pub(super) struct Dice(u64);
+pub(super) struct Rng(u64);
 
-impl Dice {
-    pub(super) fn new(seed: u64) -> Dice {
-        Dice(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
+impl Rng {
+    pub(super) fn new(seed: u64) -> Rng {
+        Rng(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
     pub(super) fn roll(&mut self, sides: usize) -> usize {
@@ -217,14 +217,14 @@ const NAMES: &[&str] = &[
     "DBSIZE",
 ];
 
-fn random_command(dice: &mut Dice) -> Vec<String> {
-    if dice.roll(2) == 0 {
-        return parts::random_command(dice);
+fn random_command(rng: &mut Rng) -> Vec<String> {
+    if rng.roll(2) == 0 {
+        return parts::random_command(rng);
     }
     let mut words = Vec::new();
-    let name = dice.pick(NAMES);
+    let name = rng.pick(NAMES);
     let mut add = |words: &mut Vec<String>, list: &[&str]| {
-        let word = dice.pick(list);
+        let word = rng.pick(list);
         words.push(word.to_owned());
     };
     words.push(name.to_owned());
@@ -259,42 +259,42 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         }
         _ => {}
     }
-    extend_at_random(dice, name, &mut words);
+    extend_at_random(rng, name, &mut words);
     words
 }
 
 /// Options, further keys and fields, and now and then a wrong number of arguments.
-fn extend_at_random(dice: &mut Dice, name: &str, words: &mut Vec<String>) {
-    let more = dice.roll(3);
+fn extend_at_random(rng: &mut Rng, name: &str, words: &mut Vec<String>) {
+    let more = rng.roll(3);
     for _ in 0..more {
         match name {
             "SET" | "GETEX" => {
-                let option = dice.pick(OPTIONS);
+                let option = rng.pick(OPTIONS);
                 words.push(option.to_owned());
                 let time = match option {
-                    "EX" | "PX" => dice.pick(&["100000000", "4000000000", "0", "-1", "x"]),
-                    "EXAT" => dice.pick(ENDS),
-                    "pxat" => dice.pick(&["4102444800000", "1", "0", "9223372036854775807"]),
+                    "EX" | "PX" => rng.pick(&["100000000", "4000000000", "0", "-1", "x"]),
+                    "EXAT" => rng.pick(ENDS),
+                    "pxat" => rng.pick(&["4102444800000", "1", "0", "9223372036854775807"]),
                     _ => continue,
                 };
-                if dice.roll(10) > 0 {
+                if rng.roll(10) > 0 {
                     words.push(time.to_owned());
                 }
             }
-            "EXPIREAT" | "PEXPIREAT" => words.push(dice.pick(COMPARED).to_owned()),
-            "EXPIRE" | "PEXPIRE" => words.push(dice.pick(&["NX", "XX", "bar"]).to_owned()),
+            "EXPIREAT" | "PEXPIREAT" => words.push(rng.pick(COMPARED).to_owned()),
+            "EXPIRE" | "PEXPIRE" => words.push(rng.pick(&["NX", "XX", "bar"]).to_owned()),
             "MGET" | "DEL" | "UNLINK" | "EXISTS" | "TOUCH" => {
-                words.push(dice.pick(KEYS).to_owned());
+                words.push(rng.pick(KEYS).to_owned());
             }
-            "HMGET" | "HDEL" => words.push(dice.pick(FIELDS).to_owned()),
+            "HMGET" | "HDEL" => words.push(rng.pick(FIELDS).to_owned()),
             "HSET" | "HMSET" => {
-                words.push(dice.pick(FIELDS).to_owned());
-                words.push(dice.pick(VALUES).to_owned());
+                words.push(rng.pick(FIELDS).to_owned());
+                words.push(rng.pick(VALUES).to_owned());
             }
             _ => {}
         }
     }
-    match dice.roll(60) {
+    match rng.roll(60) {
         0 => words.push("extra".to_owned()),
         1 if words.len() > 1 => {
             words.pop();
@@ -338,18 +338,18 @@ pub(super) fn wall_ms() -> u64 {
 /// equal after `seen` has normalised them.
 pub(super) fn replies_are_the_same(
     (seeds, commands): (u64, usize),
-    random_command: impl Fn(&mut Dice) -> Vec<String>,
+    random_command: impl Fn(&mut Rng) -> Vec<String>,
     seen: impl Fn(Value) -> Value,
 ) {
     let mut redis = Redis::start();
     for seed in 1..=seeds {
         redis.ask(&[b"FLUSHALL".to_vec()]);
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut worlds = [World::new(1, true), World::new(1, false)];
-        worlds.iter_mut().for_each(|world| world.flight_max = dice.roll(4));
+        worlds.iter_mut().for_each(|world| world.flight_max = rng.roll(4));
         let mut history: Vec<String> = Vec::new();
         for step in 0..commands {
-            let command = random_command(&mut dice);
+            let command = random_command(&mut rng);
             history.push(format!("{command:?}"));
             let command: Vec<Vec<u8>> = command.into_iter().map(String::into_bytes).collect();
             let theirs = seen(redis.ask(&command));
@@ -374,13 +374,13 @@ fn replies_are_those_of_redis() {
     let mut redis = Redis::start();
     for seed in 1..=SEEDS {
         redis.ask(&[b"FLUSHALL".to_vec()]);
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut worlds = [World::new(1, true), World::new(1, false)];
-        worlds[0].flight_max = dice.roll(4);
-        worlds[1].flight_max = dice.roll(4);
+        worlds[0].flight_max = rng.roll(4);
+        worlds[1].flight_max = rng.roll(4);
         let mut history: Vec<String> = Vec::new();
         for step in 0..COMMANDS {
-            let words = random_command(&mut dice);
+            let words = random_command(&mut rng);
             history.push(format!("{words:?}"));
             let words: Vec<Vec<u8>> = words.into_iter().map(String::into_bytes).collect();
             let name = String::from_utf8_lossy(&words[0]).into_owned();

@@ -1,7 +1,7 @@
 //! Random histories of writes, expiries, merges and maintenance. After each step, random queries
 //! must equal a scan of all keys; and the index rows must equal those of a new build.
 
-use super::redis::Dice;
+use super::redis::Rng;
 use super::world::World;
 use crate::{CleanFrom, CleanRules, Coverage, FlushStep};
 use bytes::Bytes;
@@ -29,11 +29,11 @@ fn number(hash: &Hash, field: &str) -> Option<i64> {
     hash.get(field)?.parse().ok()
 }
 
-fn query(dice: &mut Dice, depth: usize) -> Query {
-    match dice.roll(if depth == 0 { 5 } else { 12 }) {
+fn query(rng: &mut Rng, depth: usize) -> Query {
+    match rng.roll(if depth == 0 { 5 } else { 12 }) {
         0..=2 => {
-            let (field, one, other) = (dice.pick(TAG_FIELDS), dice.pick(TAGS), dice.pick(TAGS));
-            let (text, other, is_prefix) = match dice.roll(4) {
+            let (field, one, other) = (rng.pick(TAG_FIELDS), rng.pick(TAGS), rng.pick(TAGS));
+            let (text, other, is_prefix) = match rng.roll(4) {
                 0 => (format!("{one}|{other}"), other, false),
                 1 => (format!("{one}*"), one, true),
                 _ => (one.to_uppercase(), one, false),
@@ -45,19 +45,19 @@ fn query(dice: &mut Dice, depth: usize) -> Query {
             Query(format!("@{field}:{{{text}}}"), Box::new(test))
         }
         3 | 4 => {
-            let (field, min) = (dice.pick(NUMBER_FIELDS), dice.roll(6) as i64 - 2);
-            let max = min + dice.roll(6) as i64;
+            let (field, min) = (rng.pick(NUMBER_FIELDS), rng.roll(6) as i64 - 2);
+            let max = min + rng.roll(6) as i64;
             let test =
                 move |hash: &Hash| number(hash, field).is_some_and(|it| min <= it && it < max);
             Query(format!("@{field}:[{min}~({max}]"), Box::new(test))
         }
         5 => Query("*".into(), Box::new(|_| true)),
         6 => {
-            let Query(text, test) = query(dice, depth - 1);
+            let Query(text, test) = query(rng, depth - 1);
             Query(format!("-{text}"), Box::new(move |hash| !test(hash)))
         }
         kind => {
-            let (one, other) = (query(dice, depth - 1), query(dice, depth - 1));
+            let (one, other) = (query(rng, depth - 1), query(rng, depth - 1));
             let text = format!("({}{}{})", one.0, if kind == 7 { "|" } else { "~" }, other.0);
             let test = move |hash: &Hash| match kind {
                 7 => one.1(hash) || other.1(hash),
@@ -84,7 +84,7 @@ fn scan(world: &mut World) -> Vec<(&'static str, Hash)> {
 }
 
 struct History {
-    dice: Dice,
+    rng: Rng,
     /// One unsynced group, or two clusters.
     worlds: Vec<World>,
     /// What each has written and the other has not merged yet.
@@ -96,14 +96,13 @@ struct History {
 
 impl History {
     fn write(&mut self) -> String {
-        let dice = &mut self.dice;
-        let (key, other, end) =
-            (dice.pick(KEYS), dice.pick(KEYS), self.now + 1 + dice.roll(9) as u64);
-        let (tagged, counted) = (dice.pick(TAG_FIELDS), dice.pick(NUMBER_FIELDS));
-        let (field, number) = (dice.pick(&["a", "b", "n", "m", "plain"]), dice.roll(6) as i64 - 1);
-        let (tag, second) = (dice.pick(TAGS), dice.pick(TAGS));
-        match dice.roll(24) {
-            0..=3 => format!("HSET {key} a {tag} b {second} n {number} m {}", dice.roll(3)),
+        let rng = &mut self.rng;
+        let (key, other, end) = (rng.pick(KEYS), rng.pick(KEYS), self.now + 1 + rng.roll(9) as u64);
+        let (tagged, counted) = (rng.pick(TAG_FIELDS), rng.pick(NUMBER_FIELDS));
+        let (field, number) = (rng.pick(&["a", "b", "n", "m", "plain"]), rng.roll(6) as i64 - 1);
+        let (tag, second) = (rng.pick(TAGS), rng.pick(TAGS));
+        match rng.roll(24) {
+            0..=3 => format!("HSET {key} a {tag} b {second} n {number} m {}", rng.roll(3)),
             4 | 5 => format!("HSET {key} {tagged} {tag},{second}"),
             6 => format!("HSET {key} {field} {tag}"),
             7 | 8 => format!("HINCRBY {key} {counted} {number}"),
@@ -116,24 +115,24 @@ impl History {
             18 => format!("HPERSIST {key} FIELDS 1 {field}"),
             19 => format!("RENAME {key} {other}"),
             20 => format!("COPY {key} {other} REPLACE"),
-            21 => format!("{} {key} x", dice.pick(&["SET", "SADD"])),
+            21 => format!("{} {key} x", rng.pick(&["SET", "SADD"])),
             // Too many tags for pairs, and too many for any list.
             22 => format!("HSET {key} a {tag},{0} b {0}", "3,4,5,6,7,8,9,10,11,12,13,y"),
             _ => {
-                format!("HSET {key} c {} {tagged} {tag}", "long".repeat(dice.roll(8) / 7 * 16_400))
+                format!("HSET {key} c {} {tagged} {tag}", "long".repeat(rng.roll(8) / 7 * 16_400))
             }
         }
     }
 
     fn step(&mut self) {
-        self.now += self.dice.roll(3) as u64 / 2;
-        let (at, line) = (self.dice.roll(self.worlds.len()), self.write());
-        let (is_synced, kind) = (self.worlds.len() == 2, self.dice.roll(40));
+        self.now += self.rng.roll(3) as u64 / 2;
+        let (at, line) = (self.rng.roll(self.worlds.len()), self.write());
+        let (is_synced, kind) = (self.worlds.len() == 2, self.rng.roll(40));
         self.steps.push(format!("{at} @{} kind {kind}: {line:.80}", self.now));
         let state = (kind == 4 && is_synced).then(|| self.worlds[1 - at].state());
         let world = self.worlds[at].at(self.now);
         match kind {
-            0 if self.dice.roll(4) == 0 => {
+            0 if self.rng.roll(4) == 0 => {
                 let flush = FlushStep::default().command();
                 self.unsent[at].extend(world.entry(|txn| crate::command(txn, &flush).unwrap()).1);
             }
@@ -168,15 +167,14 @@ impl History {
     fn compare(&mut self, at: usize) {
         let world = &mut self.worlds[at];
         let mut hashes = scan(world);
-        let sorts = self.dice.roll(3) == 0;
+        let sorts = self.rng.roll(3) == 0;
         if sorts {
             hashes.sort_by_key(|(_, hash)| std::cmp::Reverse(number(hash, "n")));
         }
         for _ in 0..3 {
-            let Query(text, test) = query(&mut self.dice, 2);
+            let Query(text, test) = query(&mut self.rng, 2);
             let keys: Vec<&str> = hashes.iter().filter(|it| test(&it.1)).map(|it| it.0).collect();
-            let (offset, order) =
-                (self.dice.roll(4) / 3, if sorts { " SORTBY n DESC" } else { "" });
+            let (offset, order) = (self.rng.roll(4) / 3, if sorts { " SORTBY n DESC" } else { "" });
             let page: String =
                 keys.iter().skip(offset).take(3).map(|key| format!(" {key}")).collect();
             let found = world.ft(&format!("FT.SEARCH i {text} NOCONTENT LIMIT {offset} 3{order}"));
@@ -234,18 +232,18 @@ fn every_query_equals_a_full_scan_after_random_writes_expiries_and_merges() {
     let seeds = std::env::var("FLOTILLA_INDEX_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
     let (seeds, mut matches) = (seeds.unwrap_or(SEEDS), 0);
     for seed in 1..=seeds {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let is_synced = seed % 3 != 0;
         let world = |cluster| {
             let mut world = World::new(cluster, is_synced);
-            world.flight_max = dice.roll(3);
+            world.flight_max = rng.roll(3);
             world.ft(CREATE);
             world
         };
         let worlds = (1..=1 + u8::from(is_synced)).map(world).collect();
         let steps = vec![format!("seed {seed}")];
         let mut history =
-            History { dice, worlds, unsent: Default::default(), now: 10, steps, matches: 0 };
+            History { rng, worlds, unsent: Default::default(), now: 10, steps, matches: 0 };
         (0..STEPS).for_each(|_| history.step());
         history.finish();
         matches += history.matches as u64;

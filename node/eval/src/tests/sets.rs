@@ -1,6 +1,6 @@
 //! Sets: randomized comparison with a running Redis, synced and unsynced, and random sampling.
 
-use super::redis::{Dice, Redis, Value, value_of, wall_ms};
+use super::redis::{Redis, Rng, Value, value_of, wall_ms};
 use super::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,10 +40,10 @@ const NAMES: &[&str] = &[
     "GET",
 ];
 
-fn random_command(dice: &mut Dice) -> Vec<String> {
-    let name = dice.pick(NAMES);
+fn random_command(rng: &mut Rng) -> Vec<String> {
+    let name = rng.pick(NAMES);
     let mut words = vec![name.to_owned()];
-    let mut add = |list: &[&str]| words.push(dice.pick(list).to_owned());
+    let mut add = |list: &[&str]| words.push(rng.pick(list).to_owned());
     if name != "SINTERCARD" {
         add(KEYS);
     }
@@ -67,14 +67,14 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         "PEXPIREAT" => add(&["1", "4102444800000"]),
         _ => {}
     }
-    for _ in 0..dice.roll(4) {
+    for _ in 0..rng.roll(4) {
         let more = match name {
-            "SADD" | "SREM" | "SMISMEMBER" => dice.pick(MEMBERS),
+            "SADD" | "SREM" | "SMISMEMBER" => rng.pick(MEMBERS),
             "SINTER" | "SUNION" | "SDIFF" | "SINTERSTORE" | "SUNIONSTORE" | "SDIFFSTORE" => {
-                dice.pick(KEYS)
+                rng.pick(KEYS)
             }
-            "SPOP" | "SRANDMEMBER" => dice.pick(COUNTS),
-            "SINTERCARD" => dice.pick(&["LIMIT", "limit", "0", "1", "-1", "x"]),
+            "SPOP" | "SRANDMEMBER" => rng.pick(COUNTS),
+            "SINTERCARD" => rng.pick(&["LIMIT", "limit", "0", "1", "-1", "x"]),
             _ => break,
         };
         words.push(more.to_owned());
@@ -82,7 +82,7 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
             break;
         }
     }
-    match dice.roll(60) {
+    match rng.roll(60) {
         0 => words.push("extra".to_owned()),
         1 if words.len() > 1 => drop(words.pop()),
         _ => {}
@@ -107,8 +107,8 @@ fn words(of: &[&str]) -> Vec<Vec<u8>> {
 /// Redis' reply to a command. Where the choice is random, Redis is made to follow `ours`.
 fn theirs(redis: &mut Redis, command: &[Vec<u8>], ours: &Value) -> Value {
     let name = String::from_utf8_lossy(&command[0]).into_owned();
-    let by_chance = command.len() <= 3 && (name == "SPOP" || name == "SRANDMEMBER");
-    if !by_chance {
+    let is_random = command.len() <= 3 && (name == "SPOP" || name == "SRANDMEMBER");
+    if !is_random {
         return redis.ask(command);
     }
     let members = match ours {
@@ -151,15 +151,15 @@ fn replies_are_those_of_redis() {
     let mut redis = Redis::start();
     for seed in 1..=SEEDS {
         redis.ask(&words(&["FLUSHALL"]));
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut worlds = [World::new(1, true), World::new(1, false)];
-        worlds[0].flight_max = dice.roll(4);
+        worlds[0].flight_max = rng.roll(4);
         let mut history: Vec<String> = Vec::new();
         for step in 0..COMMANDS {
-            let command = random_command(&mut dice);
+            let command = random_command(&mut rng);
             history.push(format!("{command:?}"));
             let command: Vec<Vec<u8>> = command.into_iter().map(String::into_bytes).collect();
-            let chance = dice.roll(1 << 20) as u64;
+            let chance = rng.roll(1 << 20) as u64;
             let ours: [Value; 2] = worlds.each_mut().map(|world| {
                 world.at(wall_ms());
                 world.chance = chance;
@@ -182,13 +182,13 @@ fn replies_are_those_of_redis() {
 /// Checks the frequency of single draws, for sequential and for random names.
 #[test]
 fn members_of_a_large_set_come_about_equally_often() {
-    let mut dice = Dice::new(7);
+    let mut rng = Rng::new(7);
     let mut world = World::new(1, true);
     world.at(100);
     for start in (0..5_000).step_by(100) {
         let numbered = (start..start + 100).map(|n| format!("m:{n:04}"));
         world.cmd(&format!("SADD numbered {}", numbered.collect::<Vec<_>>().join(" ")));
-        let random = (0..100).map(|_| format!("{:08x}", dice.roll(1 << 31)));
+        let random = (0..100).map(|_| format!("{:08x}", rng.roll(1 << 31)));
         world.cmd(&format!("SADD random {}", random.collect::<Vec<_>>().join(" ")));
     }
     for key in ["numbered", "random"] {

@@ -4,7 +4,7 @@
 //! against Redis. Some groups start unsynced and enable sync midway; they then send their full
 //! state first.
 
-use super::redis::Dice;
+use super::redis::Rng;
 use super::world::World;
 use flotilla_model::Effect;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -25,7 +25,7 @@ struct Group {
 }
 
 struct Simulation {
-    dice: Dice,
+    rng: Rng,
     clusters: Vec<Vec<Group>>,
     skew: Vec<u64>,
     now: u64,
@@ -34,10 +34,10 @@ struct Simulation {
 
 impl Simulation {
     fn new(seed: u64) -> Simulation {
-        let mut dice = Dice::new(seed);
-        let count = 2 + dice.roll(2);
-        let groups: Vec<u32> = (0..count).map(|_| 1 + dice.roll(3) as u32).collect();
-        let born_synced: Vec<bool> = (0..count).map(|_| dice.roll(3) > 0).collect();
+        let mut rng = Rng::new(seed);
+        let count = 2 + rng.roll(2);
+        let groups: Vec<u32> = (0..count).map(|_| 1 + rng.roll(3) as u32).collect();
+        let born_synced: Vec<bool> = (0..count).map(|_| rng.roll(3) > 0).collect();
         let group = |cluster: usize, index: u32, flight_max: usize| {
             let mut world = World::new(cluster as u8 + 1, born_synced[cluster]);
             world.flight_max = flight_max;
@@ -48,18 +48,18 @@ impl Simulation {
         let mut clusters = Vec::new();
         for (cluster, count) in groups.iter().enumerate() {
             let indices = 0..*count;
-            clusters.push(indices.map(|index| group(cluster, index, dice.roll(3))).collect());
+            clusters.push(indices.map(|index| group(cluster, index, rng.roll(3))).collect());
         }
-        let skew = (0..count).map(|_| dice.roll(6) as u64).collect();
-        Simulation { dice, clusters, skew, now: 10, history: Vec::new() }
+        let skew = (0..count).map(|_| rng.roll(6) as u64).collect();
+        Simulation { rng, clusters, skew, now: 10, history: Vec::new() }
     }
 
     fn command(&mut self) -> (&'static str, String) {
-        let key = KEYS[self.dice.roll(KEYS.len())];
-        let field = FIELDS[self.dice.roll(FIELDS.len())];
-        let value = self.dice.roll(40);
-        let end = self.now + 1 + self.dice.roll(12) as u64;
-        let line = match self.dice.roll(22) {
+        let key = KEYS[self.rng.roll(KEYS.len())];
+        let field = FIELDS[self.rng.roll(FIELDS.len())];
+        let value = self.rng.roll(40);
+        let end = self.now + 1 + self.rng.roll(12) as u64;
+        let line = match self.rng.roll(22) {
             0 => format!("SET {key} {value}"),
             1 => format!("SET {key} {value} PXAT {end}"),
             2 => format!("SET {key} {value} KEEPTTL"),
@@ -81,20 +81,20 @@ impl Simulation {
 
     /// One entry of one to three commands in one group.
     fn write(&mut self) {
-        let cluster = self.dice.roll(self.clusters.len());
-        let index = self.dice.roll(self.clusters[cluster].len());
+        let cluster = self.rng.roll(self.clusters.len());
+        let index = self.rng.roll(self.clusters[cluster].len());
         let ms = self.now + self.skew[cluster];
         self.clusters[cluster][index].world.at(ms).begin();
-        for _ in 0..1 + self.dice.roll(3) {
+        for _ in 0..1 + self.rng.roll(3) {
             let (key, line) = self.command();
             let group = &mut self.clusters[cluster][index];
             if !group.slots.contains(Slot::of(key.as_bytes())) {
                 continue;
             }
-            let before = look(&mut group.world, key);
+            let before = observe(&mut group.world, key);
             let reply = group.world.act_line(&line);
             let at = group.world.clock.ms();
-            let after = look(&mut group.world, key);
+            let after = observe(&mut group.world, key);
             self.history.push(format!("{cluster}.{index} @{at} {line} -> {reply} {after:?}"));
             let want = unsynced(&before, at, key, &line);
             assert_eq!((reply, after), want, "{}", self.history.join("\n"));
@@ -112,18 +112,18 @@ impl Simulation {
     fn switch_on(&mut self, (cluster, index): (usize, usize)) {
         let ms = self.now + self.skew[cluster];
         let group = &mut self.clusters[cluster][index];
-        let before: Vec<_> = KEYS.map(|key| look(group.world.at(ms), key)).to_vec();
+        let before: Vec<_> = KEYS.map(|key| observe(group.world.at(ms), key)).to_vec();
         let stamp = group.world.switch_on();
         group.log = vec![group.world.state()];
-        let after: Vec<_> = KEYS.map(|key| look(&mut group.world, key)).to_vec();
+        let after: Vec<_> = KEYS.map(|key| observe(&mut group.world, key)).to_vec();
         self.history.push(format!("{cluster}.{index} @{stamp} switched on: {after:?}"));
         assert_eq!(after, before, "{}", self.history.join("\n"));
         check_counts(&mut self.clusters[cluster][index].world);
     }
 
     fn switch_some_on(&mut self) {
-        let cluster = self.dice.roll(self.clusters.len());
-        let index = self.dice.roll(self.clusters[cluster].len());
+        let cluster = self.rng.roll(self.clusters.len());
+        let index = self.rng.roll(self.clusters[cluster].len());
         if !self.is_synced((cluster, index)) {
             self.switch_on((cluster, index));
         }
@@ -136,9 +136,9 @@ impl Simulation {
         }
         let log = &self.clusters[from.0][from.1].log;
         let cursor = self.clusters[to.0][to.1].cursors[from.0][from.1];
-        let start = cursor - self.dice.roll(cursor.min(3) + 1);
+        let start = cursor - self.rng.roll(cursor.min(3) + 1);
         let left = log.len() - cursor;
-        let end = if all { log.len() } else { cursor + self.dice.roll(left.min(4) + 1) };
+        let end = if all { log.len() } else { cursor + self.rng.roll(left.min(4) + 1) };
         let slots = self.clusters[to.0][to.1].slots;
         // Entries at or below the cursor are skipped.
         let fresh = log[start..end].iter().skip(cursor - start);
@@ -151,7 +151,7 @@ impl Simulation {
             check_counts(group.world.at(self.now));
             self.history.push(format!("{to:?} <- {from:?} up to {end}"));
         }
-        if self.dice.roll(8) == 0 {
+        if self.rng.roll(8) == 0 {
             // Even a duplicate that the cursor would have filtered changes nothing visible.
             let ms = self.now;
             let before = group.world.digest(ms);
@@ -161,11 +161,11 @@ impl Simulation {
     }
 
     fn deliver_some(&mut self) {
-        let to = self.dice.roll(self.clusters.len());
-        let from = self.dice.roll(self.clusters.len());
+        let to = self.rng.roll(self.clusters.len());
+        let from = self.rng.roll(self.clusters.len());
         if from != to {
-            let source = self.dice.roll(self.clusters[from].len());
-            let target = self.dice.roll(self.clusters[to].len());
+            let source = self.rng.roll(self.clusters[from].len());
+            let target = self.rng.roll(self.clusters[to].len());
             self.deliver((to, target), (from, source), false);
         }
     }
@@ -185,7 +185,7 @@ impl Simulation {
             pairs.extend(groups(&self.clusters).into_iter().map(|from| (to, from)));
         }
         while !pairs.is_empty() {
-            let (to, from) = pairs.swap_remove(self.dice.roll(pairs.len()));
+            let (to, from) = pairs.swap_remove(self.rng.roll(pairs.len()));
             if to.0 != from.0 {
                 self.deliver(to, from, true);
             }
@@ -199,8 +199,8 @@ impl Simulation {
 
     fn run(mut self, seed: u64) {
         for _ in 0..STEPS {
-            self.now += self.dice.roll(3) as u64 / 2;
-            match self.dice.roll(16) {
+            self.now += self.rng.roll(3) as u64 / 2;
+            match self.rng.roll(16) {
                 0..10 => self.write(),
                 10 => self.switch_some_on(),
                 _ => self.deliver_some(),
@@ -221,7 +221,7 @@ impl Simulation {
 }
 
 /// A key as clients see it: type, value or fields, number of fields, expiry.
-fn look(world: &mut World, key: &str) -> Vec<String> {
+fn observe(world: &mut World, key: &str) -> Vec<String> {
     let ty = world.read(&format!("TYPE {key}"));
     let mut seen = match ty.as_str() {
         "string" => vec![world.read(&format!("GET {key}"))],
@@ -236,7 +236,7 @@ fn look(world: &mut World, key: &str) -> Vec<String> {
 /// Checks that HLEN equals the actual number of fields.
 fn check_counts(world: &mut World) {
     for key in KEYS {
-        if let [ty, fields, count, _] = &look(world, key)[..] {
+        if let [ty, fields, count, _] = &observe(world, key)[..] {
             let fields = fields.matches('=').count();
             assert_eq!((ty.as_str(), fields.to_string()), ("hash", count.clone()), "{key}");
         }
@@ -260,7 +260,7 @@ fn unsynced(before: &[String], ms: u64, key: &str, line: &str) -> (String, Vec<S
         world.cmd(&format!("PEXPIREAT {key} {end}"));
     }
     let reply = world.at(ms).cmd(line);
-    let after = look(&mut world, key);
+    let after = observe(&mut world, key);
     (reply, after)
 }
 

@@ -1,7 +1,7 @@
 //! SORT: randomized comparison with a running Redis, synced and unsynced; rejected patterns; and
 //! merges of its results between two clusters.
 
-use super::redis::{Dice, replies_are_the_same};
+use super::redis::{Rng, replies_are_the_same};
 use super::world::World;
 
 const LISTS: &[&str] = &["{t}l", "{t}m"];
@@ -32,9 +32,9 @@ const PATTERNS: &[&str] = &[
 const CONSTANT: &[&str] = &["nosort", "#", "{t}w_1", "", "->", "#\0"];
 const LIMITS: &[&str] = &["0", "1", "2", "3", "100", "-1", "-3"];
 
-fn random_command(dice: &mut Dice) -> Vec<String> {
-    let roll = dice.roll(20);
-    let mut pick = |list: &[&str]| dice.pick(list).to_owned();
+fn random_command(rng: &mut Rng) -> Vec<String> {
+    let roll = rng.roll(20);
+    let mut pick = |list: &[&str]| rng.pick(list).to_owned();
     // Two alphabets, so that lists of numbers alone are frequent.
     let elements = if roll.is_multiple_of(2) { NUMBERS } else { ELEMENTS };
     match roll {
@@ -57,46 +57,46 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         12 => ["LTRIM", &pick(LISTS), "-4", "-1"].map(str::to_owned).to_vec(),
         13 => ["LRANGE", &pick(TARGETS), "0", "-1"].map(str::to_owned).to_vec(),
         14 => ["SET", "{t}string", "v"].map(str::to_owned).to_vec(),
-        _ => sort(dice),
+        _ => sort(rng),
     }
 }
 
-fn sort(dice: &mut Dice) -> Vec<String> {
-    let name = dice.pick(&["SORT", "SORT", "sort", "SORT_RO"]);
-    let key = dice.pick(KEYS);
+fn sort(rng: &mut Rng) -> Vec<String> {
+    let name = rng.pick(&["SORT", "SORT", "sort", "SORT_RO"]);
+    let key = rng.pick(KEYS);
     let mut words = vec![name.to_owned(), key.to_owned()];
     let mut add = |of: &[&str]| words.extend(of.iter().map(|word| (*word).to_owned()));
-    let (ordered, stores) = (LISTS.contains(&key), name != "SORT_RO" && dice.roll(3) == 0);
-    let (alpha, mut limited) = (dice.roll(2) == 0, dice.roll(2) == 0);
-    match dice.roll(4) {
+    let (ordered, stores) = (LISTS.contains(&key), name != "SORT_RO" && rng.roll(3) == 0);
+    let (alpha, mut limited) = (rng.roll(2) == 0, rng.roll(2) == 0);
+    match rng.roll(4) {
         // With equal weights, Redis orders the members of an unordered key differently, and does
         // not define which of them LIMIT selects.
         0 if ordered || !alpha => {
-            add(&["BY", dice.pick(PATTERNS)]);
+            add(&["BY", rng.pick(PATTERNS)]);
             limited &= !alpha;
         }
-        1 if ordered || key == "{t}z" || stores => add(&["by", dice.pick(CONSTANT)]),
+        1 if ordered || key == "{t}z" || stores => add(&["by", rng.pick(CONSTANT)]),
         _ => {}
     }
     if limited {
-        add(&["LIMIT", dice.pick(LIMITS), dice.pick(LIMITS)]);
+        add(&["LIMIT", rng.pick(LIMITS), rng.pick(LIMITS)]);
     }
     if alpha {
         add(&["ALPHA"]);
     }
-    for _ in 0..dice.roll(3) {
-        let get = if dice.roll(3) == 0 { CONSTANT } else { PATTERNS };
-        match dice.roll(3) {
-            0 => add(&[dice.pick(&["asc", "DESC", "DESC"])]),
-            _ => add(&["GET", dice.pick(get)]),
+    for _ in 0..rng.roll(3) {
+        let get = if rng.roll(3) == 0 { CONSTANT } else { PATTERNS };
+        match rng.roll(3) {
+            0 => add(&[rng.pick(&["asc", "DESC", "DESC"])]),
+            _ => add(&["GET", rng.pick(get)]),
         }
     }
     if stores {
-        add(&["STORE", dice.pick(TARGETS)]);
+        add(&["STORE", rng.pick(TARGETS)]);
     }
-    match dice.roll(60) {
-        0 => add(&[dice.pick(&["x", "STORE", "BY", "GET", "LIMIT", "DESC"])]),
-        1 => add(&["LIMIT", dice.pick(&["x", "0"]), dice.pick(&["y", ""])]),
+    match rng.roll(60) {
+        0 => add(&[rng.pick(&["x", "STORE", "BY", "GET", "LIMIT", "DESC"])]),
+        1 => add(&["LIMIT", rng.pick(&["x", "0"]), rng.pick(&["y", ""])]),
         _ => {}
     }
     words

@@ -1,6 +1,6 @@
 //! Streams in one cluster: differential tests against Redis, payloads, limits and costs.
 
-use super::redis::{Dice, Redis, Value, replies_are_the_same, value_of, wall_ms};
+use super::redis::{Redis, Rng, Value, replies_are_the_same, value_of, wall_ms};
 use super::world::{World, show};
 use crate::{Awaited, StreamWait};
 use bytes::Bytes;
@@ -44,31 +44,31 @@ fn command(line: &str) -> Command {
 }
 
 /// Fills a template. `[...]` is an optional part, and capital placeholders are random words.
-fn fill(dice: &mut Dice, template: &str) -> Vec<String> {
+fn fill(rng: &mut Rng, template: &str) -> Vec<String> {
     let (mut filled, mut skips) = (Vec::new(), false);
     for word in template.split(' ') {
-        skips |= word.starts_with('[') && dice.roll(2) == 0;
-        let id = format!("{}-{}", dice.roll(14), dice.roll(2));
+        skips |= word.starts_with('[') && rng.roll(2) == 0;
+        let id = format!("{}-{}", rng.roll(14), rng.roll(2));
         let word_filled = match word.trim_matches(['[', ']']) {
-            "<id>" | "<new>" | "<from>" | "<to>" if dice.roll(25) == 0 => {
+            "<id>" | "<new>" | "<from>" | "<to>" if rng.roll(25) == 0 => {
                 // `3-*` differs on purpose in a synced namespace.
-                let odd = dice.pick(ODD_IDS);
+                let odd = rng.pick(ODD_IDS);
                 if word.contains("new") && odd == "3-*" { id } else { odd.to_owned() }
             }
             "<id>" | "<new>" => id,
-            "<from>" => dice.pick(&["-", "-", "3", &id, &format!("({id}")]).to_owned(),
-            "<to>" => dice.pick(&["+", "+", "9", &id, &format!("({id}")]).to_owned(),
-            "<key>" => dice.pick(KEYS).to_owned(),
-            "<group>" => dice.pick(GROUPS).to_owned(),
-            "<consumer>" => dice.pick(CONSUMERS).to_owned(),
-            "<count>" => dice.pick(COUNTS).to_owned(),
-            "<idle>" => dice.pick(IDLE).to_owned(),
-            choices => dice.pick(&choices.split('|').collect::<Vec<_>>()).to_owned(),
+            "<from>" => rng.pick(&["-", "-", "3", &id, &format!("({id}")]).to_owned(),
+            "<to>" => rng.pick(&["+", "+", "9", &id, &format!("({id}")]).to_owned(),
+            "<key>" => rng.pick(KEYS).to_owned(),
+            "<group>" => rng.pick(GROUPS).to_owned(),
+            "<consumer>" => rng.pick(CONSUMERS).to_owned(),
+            "<count>" => rng.pick(COUNTS).to_owned(),
+            "<idle>" => rng.pick(IDLE).to_owned(),
+            choices => rng.pick(&choices.split('|').collect::<Vec<_>>()).to_owned(),
         };
         filled.extend((!skips).then_some(word_filled));
         skips &= !word.ends_with(']');
     }
-    match dice.roll(50) {
+    match rng.roll(50) {
         0 => filled.push("extra".to_owned()),
         1 => drop(filled.pop()),
         _ => {}
@@ -153,9 +153,9 @@ fn comparable(value: Value) -> Value {
 
 #[test]
 fn stream_replies_are_those_of_redis() {
-    let random = |dice: &mut Dice| {
-        let template = dice.pick(PLAIN);
-        fill(dice, template)
+    let random = |rng: &mut Rng| {
+        let template = rng.pick(PLAIN);
+        fill(rng, template)
     };
     replies_are_the_same((3, 4000), random, comparable);
 }
@@ -262,12 +262,12 @@ fn consumer_groups_and_payloads_are_those_of_redis() {
     let mut pair = Pair::new();
     pair.redis.ask(&words("CONFIG SET sanitize-dump-payload yes"));
     for seed in 1..=4 {
-        let mut dice = Dice::new(seed);
-        pair.world.flight_max = dice.roll(4);
+        let mut rng = Rng::new(seed);
+        pair.world.flight_max = rng.roll(4);
         for step in 0..4000 {
-            let templates = if dice.roll(3) == 0 { PLAIN } else { GROUPED };
-            let template = dice.pick(templates);
-            let filled = fill(&mut dice, template);
+            let templates = if rng.roll(3) == 0 { PLAIN } else { GROUPED };
+            let template = rng.pick(templates);
+            let filled = fill(&mut rng, template);
             pair.same(&filled.into_iter().map(String::into_bytes).collect::<Vec<_>>());
             if step % 50 == 0 {
                 pair.exchange("s");

@@ -47,7 +47,7 @@ fn a_rebuilt_list_reuses_its_rows() {
             world.cmd("DEL l");
         }
     }
-    assert!(world.traces.len() < 40, "{} traces", world.traces.len());
+    assert!(world.tombstones.len() < 40, "{} traces", world.tombstones.len());
 }
 
 #[test]

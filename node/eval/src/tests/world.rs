@@ -24,7 +24,7 @@ use std::ops::Range;
 /// Counts the rows that are read, and the tombstones that a scan in RocksDB would skip.
 struct Counted<'r> {
     rows: &'r BTreeMap<Bytes, Bytes>,
-    traces: &'r BTreeSet<Bytes>,
+    tombstones: &'r BTreeSet<Bytes>,
     read: Cell<usize>,
     stepped: Cell<usize>,
 }
@@ -45,7 +45,7 @@ impl Rows for Counted<'_> {
             let over =
                 if reverse { at.clone()..left.end.clone() } else { left.start.clone()..at.clone() };
             if !over.is_empty() {
-                self.stepped.set(self.stepped.get() + self.traces.range(over).count());
+                self.stepped.set(self.stepped.get() + self.tombstones.range(over).count());
             }
             *(if reverse { &mut left.end } else { &mut left.start }) = at;
             row
@@ -65,7 +65,7 @@ pub(super) struct World {
     /// How many RocksDB tombstones the last command skipped.
     pub(super) stepped: usize,
     /// Rows that were deleted, and not written again.
-    pub(super) traces: BTreeSet<Bytes>,
+    pub(super) tombstones: BTreeSet<Bytes>,
     /// How many ranges were deleted.
     pub(super) ranges_deleted: usize,
     overlay: Overlay,
@@ -94,7 +94,7 @@ impl World {
             needs_tick: false,
             rows_read: 0,
             stepped: 0,
-            traces: BTreeSet::new(),
+            tombstones: BTreeSet::new(),
             ranges_deleted: 0,
             overlay: Overlay::tracking_every_scan(),
             in_flight: VecDeque::new(),
@@ -146,7 +146,7 @@ impl World {
         let empty = self.overlay.entry_is_empty();
         let context = self.context(self.clock.ms());
         let (read, stepped) = (Cell::new(0), Cell::new(0));
-        let rows = Counted { rows: &self.rows, traces: &self.traces, read, stepped };
+        let rows = Counted { rows: &self.rows, tombstones: &self.tombstones, read, stepped };
         let mut txn =
             Txn::new(View::new(&rows, &mut self.overlay), context).with_policy(&self.policy);
         if let Some(marks) = &self.marks {
@@ -234,12 +234,12 @@ impl World {
             self.ranges_deleted += batch.range_deletes.len();
             for range in &batch.range_deletes {
                 let covered = self.rows.range(range.clone());
-                self.traces.extend(covered.map(|(row, _)| row.clone()));
+                self.tombstones.extend(covered.map(|(row, _)| row.clone()));
             }
             for row in &batch.rows {
                 match row.value {
-                    Some(_) => drop(self.traces.remove(&row.key)),
-                    None => drop(self.traces.insert(row.key.clone())),
+                    Some(_) => drop(self.tombstones.remove(&row.key)),
+                    None => drop(self.tombstones.insert(row.key.clone())),
                 }
             }
             batch.apply_to(&mut self.rows);

@@ -1,7 +1,7 @@
 //! Sorted sets: randomized comparison with a running Redis, synced and unsynced; rank lookups
 //! through blocks; and merges between two clusters.
 
-use super::redis::{Dice, Value, replies_are_the_same, value_of};
+use super::redis::{Rng, Value, replies_are_the_same, value_of};
 use super::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,44 +67,44 @@ const NAMES: &[&str] = &[
 
 /// Builds one random command.
 struct Words<'d> {
-    dice: &'d mut Dice,
+    rng: &'d mut Rng,
     words: Vec<String>,
 }
 
 impl Words<'_> {
     fn add(&mut self, list: &[&str]) -> &mut Self {
-        let word = self.dice.pick(list).to_owned();
+        let word = self.rng.pick(list).to_owned();
         self.words.push(word);
         self
     }
 
     fn sometimes(&mut self, words: &[&str]) -> &mut Self {
-        if self.dice.roll(3) == 0 {
+        if self.rng.roll(3) == 0 {
             self.words.extend(words.iter().map(|word| (*word).to_owned()));
         }
         self
     }
 
     fn limit(&mut self) {
-        if self.dice.roll(3) == 0 {
+        if self.rng.roll(3) == 0 {
             self.add(&["LIMIT"]).add(&["0", "1", "-1", "x"]).add(&["0", "1", "2", "-1"]);
         }
     }
 
     fn keys(&mut self, algebra: bool) {
         self.add(&["1", "2", "2", "2", "0", "-1", "9", "x"]).add(KEYS).add(KEYS);
-        if algebra && self.dice.roll(3) == 0 {
+        if algebra && self.rng.roll(3) == 0 {
             self.add(&["WEIGHTS"]).add(SCORES).add(&["2", "0", "-1", "inf", "x"]);
         }
-        if algebra && self.dice.roll(3) == 0 {
+        if algebra && self.rng.roll(3) == 0 {
             self.add(&["AGGREGATE", "aggregate"]).add(&["SUM", "MIN", "max", "x"]);
         }
     }
 }
 
-fn random_command(dice: &mut Dice) -> Vec<String> {
-    let name = dice.pick(NAMES);
-    let mut words = Words { dice, words: vec![name.to_owned()] };
+fn random_command(rng: &mut Rng) -> Vec<String> {
+    let name = rng.pick(NAMES);
+    let mut words = Words { rng, words: vec![name.to_owned()] };
     match name {
         "ZADD" => add_members(&mut words),
         "ZINCRBY" => drop(words.add(KEYS).add(SCORES).add(MEMBERS)),
@@ -129,7 +129,7 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         }
         "ZPOPMIN" | "ZPOPMAX" => {
             words.add(KEYS);
-            if words.dice.roll(2) == 0 {
+            if words.rng.roll(2) == 0 {
                 words.add(&["0", "1", "2", "100", "-1", "x"]);
             }
         }
@@ -162,8 +162,8 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
         "COPY" => drop(words.add(KEYS).add(KEYS).sometimes(&["REPLACE"])),
         _ => drop(words.add(KEYS)),
     }
-    let Words { dice, mut words } = words;
-    match dice.roll(60) {
+    let Words { rng, mut words } = words;
+    match rng.roll(60) {
         // Redis 7.0 has no WITHSCORE, so it reports an extra word there as a wrong arity.
         0 if !matches!(name, "ZRANK" | "ZREVRANK") => words.push("extra".to_owned()),
         1 if words.len() > 1 => drop(words.pop()),
@@ -173,21 +173,21 @@ fn random_command(dice: &mut Dice) -> Vec<String> {
 }
 
 fn add_members(words: &mut Words<'_>) {
-    if words.dice.roll(4) == 0 {
+    if words.rng.roll(4) == 0 {
         words.add(&[NAMED]).add(&["0"]).add(MEMBERS).add(&["0"]).add(MEMBERS);
         return;
     }
     words.add(KEYS);
-    for _ in 0..words.dice.roll(3) {
+    for _ in 0..words.rng.roll(3) {
         words.add(&["NX", "xx", "GT", "LT", "CH", "INCR"]);
     }
-    for _ in 0..1 + words.dice.roll(3) {
+    for _ in 0..1 + words.rng.roll(3) {
         words.add(SCORES).add(MEMBERS);
     }
 }
 
 fn range(words: &mut Words<'_>) {
-    match words.dice.roll(4) {
+    match words.rng.roll(4) {
         0 => words.add(&[NAMED]).add(NAMES_FROM).add(NAMES_FROM).add(&["BYLEX"]),
         1 => words.add(KEYS).add(BOUNDS).add(BOUNDS).add(&["BYSCORE"]),
         _ => words.add(KEYS).add(RANKS).add(RANKS),
@@ -234,14 +234,14 @@ fn replies_on_sorted_sets_are_those_of_redis() {
 #[test]
 fn blocks_of_a_large_sorted_set_count_its_members() {
     for (seed, synced) in [(1, true), (2, false), (3, true)] {
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let mut world = World::new(1, synced);
         world.at(100);
         let mut model: BTreeMap<String, i64> = BTreeMap::new();
         for round in 0..3_000 {
-            let member = format!("m{}", dice.roll(600));
-            let score = dice.roll(50) as i64;
-            match dice.roll(100) {
+            let member = format!("m{}", rng.roll(600));
+            let score = rng.roll(50) as i64;
+            match rng.roll(100) {
                 0..70 => {
                     cmd(&mut world, &format!("ZADD z {score} {member}"));
                     model.insert(member, score);
@@ -257,13 +257,13 @@ fn blocks_of_a_large_sorted_set_count_its_members() {
                 _ => {}
             }
             if round % 10 == 0 {
-                check_ranks(&mut world, &mut dice, &model);
+                check_ranks(&mut world, &mut rng, &model);
             }
         }
     }
 }
 
-fn check_ranks(world: &mut World, dice: &mut Dice, model: &BTreeMap<String, i64>) {
+fn check_ranks(world: &mut World, rng: &mut Rng, model: &BTreeMap<String, i64>) {
     let mut order: Vec<(i64, &str)> =
         model.iter().map(|(name, score)| (*score, &name[..])).collect();
     order.sort_unstable();
@@ -271,7 +271,7 @@ fn check_ranks(world: &mut World, dice: &mut Dice, model: &BTreeMap<String, i64>
     if order.is_empty() {
         return;
     }
-    let at = dice.roll(order.len());
+    let at = rng.roll(order.len());
     assert_eq!(cmd(world, &format!("ZRANK z {}", order[at].1)), at.to_string());
     let back = order.len() - 1 - at;
     assert_eq!(cmd(world, &format!("ZREVRANK z {}", order[at].1)), back.to_string());
@@ -281,13 +281,13 @@ fn check_ranks(world: &mut World, dice: &mut Dice, model: &BTreeMap<String, i64>
     let mut some = order[(at + 1).saturating_sub(5)..=at].to_vec();
     some.reverse();
     assert_eq!(cmd(world, &format!("ZREVRANGE z {back} {}", back + 4)), names(&some));
-    let (low, high) = (dice.roll(50) as i64, dice.roll(50) as i64);
+    let (low, high) = (rng.roll(50) as i64, rng.roll(50) as i64);
     let within = order.iter().filter(|(score, _)| (low..=high).contains(score)).count();
     assert_eq!(cmd(world, &format!("ZCOUNT z {low} {high}")), within.to_string());
     assert_eq!(cmd(world, &format!("ZRANGE z {} -1", order.len())), "");
     let mut within: Vec<_> =
         order.iter().filter(|(score, _)| (low..=high).contains(score)).cloned().collect();
-    let over = dice.roll(within.len() + 3);
+    let over = rng.roll(within.len() + 3);
     for command in
         [format!("ZRANGEBYSCORE z {low} {high}"), format!("ZREVRANGEBYSCORE z {high} {low}")]
     {

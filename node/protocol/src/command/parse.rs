@@ -71,12 +71,12 @@ impl CommandError {
         line.extend_from_slice(b"', with args beginning with: ");
         let start = line.len();
         for arg in args.iter().skip(1) {
-            let room = QUOTED_MAX.saturating_sub(line.len() - start);
-            if room == 0 {
+            let remaining = QUOTED_MAX.saturating_sub(line.len() - start);
+            if remaining == 0 {
                 break;
             }
             line.push(b'\'');
-            line.extend_from_slice(quoted(arg, room));
+            line.extend_from_slice(quoted(arg, remaining));
             line.extend_from_slice(b"' ");
         }
         CommandError(Bytes::from(line))

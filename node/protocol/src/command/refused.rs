@@ -67,13 +67,13 @@ mod tests {
 
     #[test]
     fn no_command_is_both_supported_and_refused() {
-        let mut there: BTreeSet<&str> = TABLE.iter().map(|spec| spec.name).collect();
-        there.extend(SUBCOMMANDS.iter().map(|sub| sub.full_name));
-        assert!(BEYOND_REDIS.iter().all(|name| there.contains(name)));
+        let mut supported: BTreeSet<&str> = TABLE.iter().map(|spec| spec.name).collect();
+        supported.extend(SUBCOMMANDS.iter().map(|sub| sub.full_name));
+        assert!(BEYOND_REDIS.iter().all(|name| supported.contains(name)));
         let mut seen = BTreeSet::new();
         for refused in REFUSED {
             for name in refused.names {
-                assert!(!there.contains(name), "{name} is supported: take it out of REFUSED");
+                assert!(!supported.contains(name), "{name} is supported: take it out of REFUSED");
                 assert!(seen.insert(name), "{name} is refused twice");
                 assert_eq!(refusal_of(name.to_ascii_uppercase().as_bytes()), Some(refused));
             }

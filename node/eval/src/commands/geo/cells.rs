@@ -8,7 +8,7 @@
 //! near the poles, where Redis picks cells that are too small and misses members; here the cells
 //! are large enough.
 
-use super::hash::{EARTH_METERS, LATITUDE_MAX, LONGITUDE_MAX, Place, STEPS, edges, part, spread};
+use super::hash::{EARTH_METERS, LATITUDE_MAX, LONGITUDE_MAX, Point, STEPS, edges, part, spread};
 use std::f64::consts::{FRAC_PI_2, PI};
 
 /// Half the equator's length in Redis' projection. From this radius on, the coarsest grid is used.
@@ -38,12 +38,12 @@ struct Bounds {
 
 impl Bounds {
     /// The box that extends `up` degrees north and south, and `aside` degrees east and west.
-    fn around(middle: Place, up: f64, aside: f64) -> Bounds {
+    fn around(centre: Point, up: f64, aside: f64) -> Bounds {
         Bounds {
-            south: middle.latitude - up,
-            north: middle.latitude + up,
-            west: middle.longitude - aside,
-            east: middle.longitude + aside,
+            south: centre.latitude - up,
+            north: centre.latitude + up,
+            west: centre.longitude - aside,
+            east: centre.longitude + aside,
         }
     }
 
@@ -58,25 +58,25 @@ impl Bounds {
 
 impl Shape {
     /// A point's distance from the centre, if it is inside the shape.
-    pub(super) fn distance(self, middle: Place, place: Place) -> Option<f64> {
+    pub(super) fn distance(self, centre: Point, point: Point) -> Option<f64> {
         let within = match self {
             Shape::Circle { radius } => {
-                return Some(middle.distance(place)).filter(|d| *d <= radius);
+                return Some(centre.distance(point)).filter(|d| *d <= radius);
             }
             Shape::Box { width, height } => {
-                let level = Place { longitude: middle.longitude, ..place };
-                middle.along_meridian(place) <= height / 2.0 && place.distance(level) <= width / 2.0
+                let level = Point { longitude: centre.longitude, ..point };
+                centre.along_meridian(point) <= height / 2.0 && point.distance(level) <= width / 2.0
             }
         };
-        within.then(|| middle.distance(place))
+        within.then(|| centre.distance(point))
     }
 
     /// Half-open score ranges that together contain all members inside the shape.
-    pub(super) fn scores(self, middle: Place) -> Vec<(f64, f64)> {
-        let bounds = self.bounds(middle);
-        let grid = |steps| Grid { steps, middle };
-        let mut steps = self.steps_of_redis(middle);
-        if steps > 1 && !grid(steps).is_enough_for_redis(self.bounds_of_redis(middle)) {
+    pub(super) fn scores(self, centre: Point) -> Vec<(f64, f64)> {
+        let bounds = self.bounds(centre);
+        let grid = |steps| Grid { steps, centre };
+        let mut steps = self.steps_of_redis(centre);
+        if steps > 1 && !grid(steps).is_enough_for_redis(self.bounds_of_redis(centre)) {
             steps -= 1;
         }
         while steps > 1 && !grid(steps).covers(bounds) {
@@ -85,8 +85,8 @@ impl Shape {
         grid(steps).ranges(bounds)
     }
 
-    fn bounds(self, middle: Place) -> Bounds {
-        let latitude = middle.latitude.abs().to_radians();
+    fn bounds(self, centre: Point) -> Bounds {
+        let latitude = centre.latitude.abs().to_radians();
         let (up, aside) = match self {
             Shape::Circle { radius } => {
                 let angle = radius / EARTH_METERS;
@@ -104,22 +104,22 @@ impl Shape {
         };
         let (up, aside) =
             (up.to_degrees() + ROUNDING_DEGREES, aside.to_degrees() + ROUNDING_DEGREES);
-        Bounds::around(middle, up, aside)
+        Bounds::around(centre, up, aside)
     }
 
-    fn bounds_of_redis(self, middle: Place) -> Bounds {
+    fn bounds_of_redis(self, centre: Point) -> Bounds {
         let (aside, up) = match self {
             Shape::Circle { radius } => (radius, radius),
             Shape::Box { width, height } => (width / 2.0, height / 2.0),
         };
         let degrees = |radians: f64| radians / (PI / 180.0);
         let up = degrees(up / EARTH_METERS);
-        let edge = if middle.latitude < 0.0 { middle.latitude - up } else { middle.latitude + up };
+        let edge = if centre.latitude < 0.0 { centre.latitude - up } else { centre.latitude + up };
         let aside = degrees(aside / EARTH_METERS / edge.to_radians().cos());
-        Bounds::around(middle, up, aside)
+        Bounds::around(centre, up, aside)
     }
 
-    fn steps_of_redis(self, middle: Place) -> u32 {
+    fn steps_of_redis(self, centre: Point) -> u32 {
         let mut meters = match self {
             Shape::Circle { radius } => radius,
             Shape::Box { width, height } => (width / 2.0).hypot(height / 2.0),
@@ -132,7 +132,7 @@ impl Shape {
             meters *= 2.0;
             doublings += 1;
         }
-        let narrower = match middle.latitude.abs() {
+        let narrower = match centre.latitude.abs() {
             ..=66.0 => 1,
             ..=80.0 => 2,
             _ => 3,
@@ -145,7 +145,7 @@ impl Shape {
 #[derive(Debug, Clone, Copy)]
 struct Grid {
     steps: u32,
-    middle: Place,
+    centre: Point,
 }
 
 impl Grid {
@@ -154,11 +154,11 @@ impl Grid {
     }
 
     fn row(self) -> u32 {
-        part(self.middle.latitude, LATITUDE_MAX, self.steps).min(self.cells() - 1)
+        part(self.centre.latitude, LATITUDE_MAX, self.steps).min(self.cells() - 1)
     }
 
     fn column(self) -> u32 {
-        part(self.middle.longitude, LONGITUDE_MAX, self.steps).min(self.cells() - 1)
+        part(self.centre.longitude, LONGITUDE_MAX, self.steps).min(self.cells() - 1)
     }
 
     fn latitudes(self, row: u32) -> (f64, f64) {
@@ -256,22 +256,22 @@ mod tests {
         .prop_map(move |number| number.clamp(-max, max))
     }
 
-    fn place() -> impl Strategy<Value = Place> {
+    fn point() -> impl Strategy<Value = Point> {
         let both = (coordinate(LONGITUDE_MAX), coordinate(LATITUDE_MAX));
-        both.prop_map(|(longitude, latitude)| Place { longitude, latitude })
+        both.prop_map(|(longitude, latitude)| Point { longitude, latitude })
     }
 
     /// A point near the given one, or anywhere. Offsets in degrees are drawn on a logarithmic
     /// scale.
-    fn beside(middle: Place) -> impl Strategy<Value = Place> {
+    fn beside(centre: Point) -> impl Strategy<Value = Point> {
         let near = (-6.0..2.3f64, 0.0..360.0f64).prop_map(move |(power, angle)| {
             let (sine, cosine) = angle.to_radians().sin_cos();
             let far = 10f64.powf(power);
-            let longitude = (middle.longitude + far * cosine + 540.0).rem_euclid(360.0) - 180.0;
-            let latitude = (middle.latitude + far * sine).clamp(-LATITUDE_MAX, LATITUDE_MAX);
-            Place { longitude, latitude }
+            let longitude = (centre.longitude + far * cosine + 540.0).rem_euclid(360.0) - 180.0;
+            let latitude = (centre.latitude + far * sine).clamp(-LATITUDE_MAX, LATITUDE_MAX);
+            Point { longitude, latitude }
         });
-        prop_oneof![near, place()]
+        prop_oneof![near, point()]
     }
 
     fn is_among(ranges: &[(f64, f64)], score: f64) -> bool {
@@ -283,22 +283,22 @@ mod tests {
 
         #[test]
         fn the_cells_have_all_members_within_a_shape(
-            (middle, member) in place().prop_flat_map(|at| (Just(at), beside(at))),
+            (centre, member) in point().prop_flat_map(|at| (Just(at), beside(at))),
             wider in 1.0..3.0f64,
             higher in 1.0..30.0f64,
         ) {
             let score = member.score();
-            let member = Place::of_score(score);
-            let radius = middle.distance(member);
+            let member = Point::of_score(score);
+            let radius = centre.distance(member);
             let circle = Shape::Circle { radius: radius * wider };
-            let across = member.distance(Place { longitude: middle.longitude, ..member });
-            let height = 2.0 * middle.along_meridian(member);
+            let across = member.distance(Point { longitude: centre.longitude, ..member });
+            let height = 2.0 * centre.along_meridian(member);
             let tight = Shape::Box { width: 2.0 * across * wider, height: height * higher };
             for shape in [Shape::Circle { radius }, circle, tight] {
-                let ranges = shape.scores(middle);
+                let ranges = shape.scores(centre);
                 prop_assert!(ranges.len() <= 16, "{ranges:?}");
-                if shape.distance(middle, member).is_some() {
-                    prop_assert!(is_among(&ranges, score), "{shape:?} {middle:?} {member:?}");
+                if shape.distance(centre, member).is_some() {
+                    prop_assert!(is_among(&ranges, score), "{shape:?} {centre:?} {member:?}");
                 }
             }
         }
@@ -306,9 +306,9 @@ mod tests {
 
     #[test]
     fn a_small_circle_has_few_and_small_cells() {
-        let middle = Place { longitude: 13.361389, latitude: 38.115556 };
+        let centre = Point { longitude: 13.361389, latitude: 38.115556 };
         for (radius, degrees) in [(100.0, 0.01), (10_000.0, 1.0), (1_000_000.0, 60.0)] {
-            let ranges = Shape::Circle { radius }.scores(middle);
+            let ranges = Shape::Circle { radius }.scores(centre);
             let all: f64 = ranges.iter().map(|(start, end)| end - start).sum();
             let part = all / (1u64 << (2 * STEPS)) as f64;
             assert!(part * 360.0 * 2.0 * LATITUDE_MAX < degrees * degrees, "{radius} {part}");

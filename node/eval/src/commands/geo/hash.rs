@@ -10,7 +10,7 @@ pub(super) const EARTH_METERS: f64 = 6_372_797.560856;
 
 /// A longitude and a latitude, in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Place {
+pub(super) struct Point {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
@@ -57,9 +57,9 @@ pub(super) fn edges(part: u32, max: f64, steps: u32) -> (f64, f64) {
     (edge(f64::from(part)), edge(f64::from(part) + 1.0))
 }
 
-fn hash_of(place: Place, latitude_max: f64) -> u64 {
-    let latitude = part(place.latitude, latitude_max, STEPS);
-    spread(latitude) | spread(part(place.longitude, LONGITUDE_MAX, STEPS)) << 1
+fn hash_of(point: Point, latitude_max: f64) -> u64 {
+    let latitude = part(point.latitude, latitude_max, STEPS);
+    spread(latitude) | spread(part(point.longitude, LONGITUDE_MAX, STEPS)) << 1
 }
 
 /// Converts a score to a geohash. An out-of-range score, such as infinity, converts as on x86-64.
@@ -72,11 +72,11 @@ fn bits_of(score: f64) -> u64 {
     }
 }
 
-impl Place {
+impl Point {
     /// `None` if the coordinates are outside the range that Redis accepts.
-    pub(super) fn new(longitude: f64, latitude: f64) -> Option<Place> {
+    pub(super) fn new(longitude: f64, latitude: f64) -> Option<Point> {
         let fits = longitude.abs() <= LONGITUDE_MAX && latitude.abs() <= LATITUDE_MAX;
-        fits.then_some(Place { longitude, latitude })
+        fits.then_some(Point { longitude, latitude })
     }
 
     /// The sorted set score that encodes this point.
@@ -85,14 +85,14 @@ impl Place {
     }
 
     /// The centre of the cell that a score encodes.
-    pub(super) fn of_score(score: f64) -> Place {
+    pub(super) fn of_score(score: f64) -> Point {
         let bits = bits_of(score);
-        let middle = |part: u32, max: f64| {
+        let centre = |part: u32, max: f64| {
             let (from, to) = edges(part, max, STEPS);
             ((from + to) / 2.0).clamp(-max, max)
         };
-        let longitude = middle(gather(bits >> 1), LONGITUDE_MAX);
-        Place { longitude, latitude: middle(gather(bits), LATITUDE_MAX) }
+        let longitude = centre(gather(bits >> 1), LONGITUDE_MAX);
+        Point { longitude, latitude: centre(gather(bits), LATITUDE_MAX) }
     }
 
     /// The standard 11-character geohash: 50 bits over the full latitude range, then a zero.
@@ -107,7 +107,7 @@ impl Place {
     }
 
     /// The great-circle distance in meters.
-    pub(super) fn distance(self, other: Place) -> f64 {
+    pub(super) fn distance(self, other: Point) -> f64 {
         let v = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
         if v == 0.0 {
             return self.along_meridian(other);
@@ -118,7 +118,7 @@ impl Place {
         2.0 * EARTH_METERS * a.sqrt().asin()
     }
 
-    pub(super) fn along_meridian(self, other: Place) -> f64 {
+    pub(super) fn along_meridian(self, other: Point) -> f64 {
         EARTH_METERS * (other.latitude.to_radians() - self.latitude.to_radians()).abs()
     }
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use flotilla_model::Type;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
-use hash::Place;
+use hash::Point;
 
 /// Executes a geo command.
 pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
@@ -49,9 +49,9 @@ fn unit(word: &[u8]) -> Result<f64, Stop> {
     }
 }
 
-fn place(longitude: &[u8], latitude: &[u8]) -> Result<Place, Stop> {
+fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Stop> {
     let (longitude, latitude) = (zsets::float(longitude)?, zsets::float(latitude)?);
-    Place::new(longitude, latitude).ok_or_else(|| {
+    Point::new(longitude, latitude).ok_or_else(|| {
         let line = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
         Stop::error(line)
     })
@@ -64,7 +64,7 @@ fn distance_text(meters: f64, unit: f64) -> Reply {
 }
 
 pub(crate) fn geoadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    zsets::add_scored(txn, args, 3, |triple| Ok(place(&triple[0], &triple[1])?.score()))
+    zsets::add_scored(txn, args, 3, |triple| Ok(point(&triple[0], &triple[1])?.score()))
 }
 
 /// Builds an array with one reply for each named member, whether or not it exists.
@@ -72,12 +72,12 @@ fn each(
     txn: &mut Txn<'_>,
     args: &[Bytes],
     absent: &Reply,
-    tell: impl Fn(Place) -> Reply,
+    render: impl Fn(Point) -> Reply,
 ) -> Outcome {
     let key = collection::load(txn, &args[1], Type::SortedSet)?;
     collection::array(args[2..].iter().map(|member| {
         let score = txn.score(&key, member)?;
-        Ok(score.map_or_else(|| absent.clone(), |score| tell(Place::of_score(score))))
+        Ok(score.map_or_else(|| absent.clone(), |score| render(Point::of_score(score))))
     }))
 }
 
@@ -85,12 +85,12 @@ pub(crate) fn geopos(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     each(txn, args, &Reply::NullArray, coordinates)
 }
 
-fn coordinates(place: Place) -> Reply {
-    Reply::Array(vec![Reply::Double(place.longitude), Reply::Double(place.latitude)])
+fn coordinates(point: Point) -> Reply {
+    Reply::Array(vec![Reply::Double(point.longitude), Reply::Double(point.latitude)])
 }
 
 pub(crate) fn geohash(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
-    each(txn, args, &Reply::Null, |place| Reply::bulk(place.text()))
+    each(txn, args, &Reply::Null, |point| Reply::bulk(point.text()))
 }
 
 pub(crate) fn geodist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
@@ -104,7 +104,7 @@ pub(crate) fn geodist(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     Ok(match from.zip(to) {
         None => Reply::Null,
         Some((from, to)) => {
-            distance_text(Place::of_score(from).distance(Place::of_score(to)), unit)
+            distance_text(Point::of_score(from).distance(Point::of_score(to)), unit)
         }
     })
 }

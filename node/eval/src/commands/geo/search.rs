@@ -4,8 +4,8 @@
 //! the same error.
 
 use super::cells::Shape;
-use super::hash::Place;
-use super::{coordinates, distance_text, place, unit};
+use super::hash::Point;
+use super::{coordinates, distance_text, point, unit};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
 use crate::commands::shared::collection::{self, Budget};
 use crate::commands::zsets;
@@ -22,11 +22,11 @@ const SPARE: usize = 1024;
 
 /// How a command specifies the centre of the search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MiddleIn {
+enum CentreIn {
     /// By an option, like the shape.
     Option,
     /// By coordinates and a radius before the options.
-    Place,
+    Point,
     /// By a member name before the options.
     Member,
 }
@@ -34,35 +34,35 @@ enum MiddleIn {
 /// The syntax of one of the search commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Form {
-    middle: MiddleIn,
+    centre: CentreIn,
     /// Whether the command can store its result.
     stores: bool,
 }
 
 impl Form {
     /// GEOSEARCH.
-    pub(crate) const SEARCH: Form = Form { middle: MiddleIn::Option, stores: false };
+    pub(crate) const SEARCH: Form = Form { centre: CentreIn::Option, stores: false };
     /// GEOSEARCHSTORE.
     pub(crate) const SEARCH_STORE: Form = Form { stores: true, ..Form::SEARCH };
     /// GEORADIUS_RO.
-    pub(crate) const AROUND_RO: Form = Form { middle: MiddleIn::Place, stores: false };
+    pub(crate) const AROUND_RO: Form = Form { centre: CentreIn::Point, stores: false };
     /// GEORADIUS.
     pub(crate) const AROUND: Form = Form { stores: true, ..Form::AROUND_RO };
     /// GEORADIUSBYMEMBER_RO.
-    pub(crate) const AROUND_MEMBER_RO: Form = Form { middle: MiddleIn::Member, stores: false };
+    pub(crate) const AROUND_MEMBER_RO: Form = Form { centre: CentreIn::Member, stores: false };
     /// GEORADIUSBYMEMBER.
     pub(crate) const AROUND_MEMBER: Form = Form { stores: true, ..Form::AROUND_MEMBER_RO };
 
     fn searches(self) -> bool {
-        self.middle == MiddleIn::Option
+        self.centre == CentreIn::Option
     }
 }
 
 /// The parsed arguments of a search.
 #[derive(Debug, Default)]
-struct Asked {
+struct Query {
     /// `None` if the centre is a member of a key that does not exist.
-    middle: Option<Place>,
+    centre: Option<Point>,
     by_place: bool,
     by_member: bool,
     shape: Option<Shape>,
@@ -113,46 +113,46 @@ fn rectangle(width: &[u8], height: &[u8], of: &[u8]) -> Result<(Shape, f64), Sto
     Ok((Shape::Box { width: width * unit, height: height * unit }, unit))
 }
 
-fn of_member(txn: &Txn<'_>, key: &Key, member: &[u8]) -> Result<Place, Stop> {
+fn of_member(txn: &Txn<'_>, key: &Key, member: &[u8]) -> Result<Point, Stop> {
     let score = txn.score(key, member)?;
     let score = score.ok_or_else(|| error("ERR could not decode requested zset member"))?;
-    Ok(Place::of_score(score))
+    Ok(Point::of_score(score))
 }
 
-impl Asked {
-    fn parse(txn: &Txn<'_>, key: &Key, args: &[Bytes], form: Form) -> Result<Asked, Stop> {
-        let mut asked = Asked { unit: 1.0, ..Asked::default() };
-        let mut options = match (form.middle, args) {
-            (MiddleIn::Place, [_, _, longitude, latitude, radius, unit, options @ ..]) => {
-                asked.middle = Some(place(longitude, latitude)?);
-                asked.is_within(circle(radius, unit)?);
+impl Query {
+    fn parse(txn: &Txn<'_>, key: &Key, args: &[Bytes], form: Form) -> Result<Query, Stop> {
+        let mut query = Query { unit: 1.0, ..Query::default() };
+        let mut options = match (form.centre, args) {
+            (CentreIn::Point, [_, _, longitude, latitude, radius, unit, options @ ..]) => {
+                query.centre = Some(point(longitude, latitude)?);
+                query.is_within(circle(radius, unit)?);
                 options
             }
-            (MiddleIn::Member, [_, _, member, radius, unit, options @ ..]) => {
+            (CentreIn::Member, [_, _, member, radius, unit, options @ ..]) => {
                 // Redis does not validate these arguments if the key does not exist.
                 if key.ty.is_some() {
-                    asked.middle = Some(of_member(txn, key, member)?);
-                    asked.is_within(circle(radius, unit)?);
+                    query.centre = Some(of_member(txn, key, member)?);
+                    query.is_within(circle(radius, unit)?);
                 }
                 options
             }
-            (MiddleIn::Option, [_, target, _, options @ ..]) if form.stores => {
-                asked.target = Some(target.clone());
+            (CentreIn::Option, [_, target, _, options @ ..]) if form.stores => {
+                query.target = Some(target.clone());
                 options
             }
-            (MiddleIn::Option, [_, _, options @ ..]) => options,
+            (CentreIn::Option, [_, _, options @ ..]) => options,
             _ => return Err(Stop::syntax()),
         };
         while let [word, rest @ ..] = options {
-            options = match asked.flag(word, form) {
+            options = match query.flag(word, form) {
                 true => rest,
-                false if form.searches() => asked.search_option(txn, key, word, rest)?,
-                false => asked.radius_option(word, rest, form)?,
+                false if form.searches() => query.search_option(txn, key, word, rest)?,
+                false => query.radius_option(word, rest, form)?,
             };
         }
         // Errors quote the command name as the client wrote it.
-        asked.check(form, &String::from_utf8_lossy(&args[0]))?;
-        Ok(asked)
+        query.check(form, &String::from_utf8_lossy(&args[0]))?;
+        Ok(query)
     }
 
     fn is_within(&mut self, (shape, unit): (Shape, f64)) {
@@ -212,13 +212,13 @@ impl Asked {
         match rest {
             [member, rest @ ..] if !self.by_place && is(word, "FROMMEMBER") => {
                 if key.ty.is_some() {
-                    self.middle = Some(of_member(txn, key, member)?);
+                    self.centre = Some(of_member(txn, key, member)?);
                 }
                 self.by_member = true;
                 Ok(rest)
             }
             [longitude, latitude, rest @ ..] if !self.by_member && is(word, "FROMLONLAT") => {
-                self.middle = Some(place(longitude, latitude)?);
+                self.centre = Some(point(longitude, latitude)?);
                 self.by_place = true;
                 Ok(rest)
             }
@@ -266,16 +266,16 @@ impl Asked {
     }
 
     fn found(&self, txn: &Txn<'_>, key: &Key, budget: Budget) -> Result<Vec<Found>, Stop> {
-        let (Some(middle), Some(shape)) = (self.middle, self.shape) else { return Ok(Vec::new()) };
+        let (Some(centre), Some(shape)) = (self.centre, self.shape) else { return Ok(Vec::new()) };
         let most = self.count.unwrap_or(usize::MAX);
         let (mut found, mut left) = (Vec::new(), budget);
-        let cells = shape.scores(middle).into_iter().flat_map(|(start, end)| {
+        let cells = shape.scores(centre).into_iter().flat_map(|(start, end)| {
             let at = |score| Bytes::copy_from_slice(&ordered_score(score));
             txn.in_order(key, &Span { start: at(start), end: Some(at(end)) }, false)
         });
         for entry in cells {
             let entry = entry?;
-            let Some(meters) = shape.distance(middle, Place::of_score(entry.score)) else {
+            let Some(meters) = shape.distance(centre, Point::of_score(entry.score)) else {
                 continue;
             };
             let next = Found { entry, meters };
@@ -304,21 +304,21 @@ impl Asked {
         found.truncate(self.count.unwrap_or(usize::MAX));
     }
 
-    fn tell(&self, found: &Found) -> Reply {
+    fn render(&self, found: &Found) -> Reply {
         let member = Reply::Bulk(found.entry.member());
         if !(self.with_distance || self.with_hash || self.with_coordinates) {
             return member;
         }
         let distance = self.with_distance.then(|| distance_text(found.meters, self.unit));
         let hash = self.with_hash.then_some(Reply::Int(found.entry.score as i64));
-        let place = self.with_coordinates.then(|| coordinates(Place::of_score(found.entry.score)));
-        Reply::Array([Some(member), distance, hash, place].into_iter().flatten().collect())
+        let point = self.with_coordinates.then(|| coordinates(Point::of_score(found.entry.score)));
+        Reply::Array([Some(member), distance, hash, point].into_iter().flatten().collect())
     }
 }
 
 impl Found {
     fn take_from(&self, budget: &mut Budget) -> Result<(), Stop> {
-        budget.take(self.entry.place.len() + 4 * size_of::<Reply>())
+        budget.take(self.entry.point.len() + 4 * size_of::<Reply>())
     }
 }
 
@@ -326,15 +326,15 @@ impl Found {
 pub(crate) fn search(txn: &mut Txn<'_>, args: &[Bytes], form: Form) -> Outcome {
     let source = if form == Form::SEARCH_STORE { &args[2] } else { &args[1] };
     let source = collection::load(txn, source, Type::SortedSet)?;
-    let asked = Asked::parse(txn, &source, args, form)?;
-    let Some(target) = &asked.target else {
-        let found = asked.found(txn, &source, Budget::reply())?;
-        return collection::array(found.iter().map(|found| Ok(asked.tell(found))));
+    let query = Query::parse(txn, &source, args, form)?;
+    let Some(target) = &query.target else {
+        let found = query.found(txn, &source, Budget::reply())?;
+        return collection::array(found.iter().map(|found| Ok(query.render(found))));
     };
     let target = txn.load(target)?;
-    let found = asked.found(txn, &source, Budget::write(&target))?;
-    let score = |found: &Found| match asked.store_distance {
-        true => found.meters / asked.unit,
+    let found = query.found(txn, &source, Budget::write(&target))?;
+    let score = |found: &Found| match query.store_distance {
+        true => found.meters / query.unit,
         false => found.entry.score,
     };
     let members = found.iter().map(|found| (found.entry.member(), score(found))).collect();

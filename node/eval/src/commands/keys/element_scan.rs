@@ -59,8 +59,8 @@ pub(crate) fn element_scan(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outco
         return Ok(step(0, Vec::new()));
     }
     let (pattern, count, no_values) = options(&args[3..], ty)?;
-    let behind = if cursor == 0 { None } else { resume(txn, &key, cursor)? };
-    let (fields, next) = read_on(txn, &key, behind, count.max(STEP_ITEMS_MIN))?;
+    let after = if cursor == 0 { None } else { resume(txn, &key, cursor)? };
+    let (fields, next) = read_on(txn, &key, after, count.max(STEP_ITEMS_MIN))?;
     let wanted = |name: &[u8]| pattern.is_none_or(|pattern| glob_matches(pattern, name, false));
     let found = fields.into_iter().filter(|(name, _)| wanted(name));
     Ok(step(
@@ -99,10 +99,10 @@ type Fields = Vec<(Bytes, Bytes)>;
 fn read_on(
     txn: &Txn<'_>,
     key: &Key,
-    behind: Option<Bytes>,
+    after: Option<Bytes>,
     count: usize,
 ) -> io::Result<(Fields, u64)> {
-    let start = behind.map_or_else(Bytes::new, |name| keys::behind(&name));
+    let start = after.map_or_else(Bytes::new, |name| keys::behind(&name));
     let (mut fields, mut bytes) = (Vec::new(), 0);
     let (mut rows, most) = (0, count.saturating_mul(ROWS_PER_ITEM));
     let mut last: Option<Bytes> = None;

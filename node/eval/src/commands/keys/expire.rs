@@ -70,7 +70,7 @@ impl Conditions {
 }
 
 /// Converts an argument to an expiry in milliseconds since 1970, which may be in the past.
-fn end_of(arg: &[u8], form: Form, now_ms: u64, name: &str) -> Result<i64, Stop> {
+fn expiry_of(arg: &[u8], form: Form, now_ms: u64, name: &str) -> Result<i64, Stop> {
     let given = integer(arg)?;
     let scale = if form.seconds { 1000 } else { 1 };
     let base = if form.absolute { 0 } else { now_ms };
@@ -81,7 +81,7 @@ fn end_of(arg: &[u8], form: Form, now_ms: u64, name: &str) -> Result<i64, Stop> 
 pub(crate) fn expire(txn: &mut Txn<'_>, args: &[Bytes], form: Form, name: &str) -> Outcome {
     let conditions = conditions(&args[3..])?;
     let now = txn.context.now_ms;
-    let end = end_of(&args[2], form, now, name)?;
+    let end = expiry_of(&args[2], form, now, name)?;
     let mut key = txn.load(&args[1])?;
     if key.ty.is_none() || !conditions.allow(key.head.deadline(now), end) {
         return Ok(Reply::Int(0));

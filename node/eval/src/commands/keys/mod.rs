@@ -20,7 +20,7 @@ pub(crate) mod sort;
 pub(crate) mod usage;
 
 use super::shared::args::{Outcome, Stop};
-use super::shared::random::Chance;
+use super::shared::random::Draws;
 use crate::commands::shared::args::no_handler;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -139,23 +139,23 @@ pub(crate) fn keys(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
 /// it favours keys after a gap, and keys in sparse slots.
 pub(crate) fn random_key(txn: &mut Txn<'_>) -> Outcome {
     let SlotRange { first, last } = txn.context.slots;
-    let chance = Chance::new(txn, b"");
+    let draws = Draws::new(txn, b"");
     let slots = u64::from(last.0 - first.0) + 1;
-    let start = Slot(first.0 + chance.below(0, slots) as u16);
-    let behind = txn.keys(SlotRange { first: start, last });
+    let start = Slot(first.0 + draws.below(0, slots) as u16);
+    let after = txn.keys(SlotRange { first: start, last });
     // A range without slots has no keys.
     let before = start.0.checked_sub(1).map(Slot).filter(|slot| *slot >= first);
     let before = before.into_iter().flat_map(|last| txn.keys(SlotRange { first, last }));
     let mut chosen = None;
     let mut seen = 0;
-    for key in behind.chain(before) {
+    for key in after.chain(before) {
         let key = key?;
         if key.ty.is_none() {
             continue;
         }
         seen += 1;
         // Reservoir sampling: each key seen so far is equally likely.
-        if chance.below(seen, seen) == 0 {
+        if draws.below(seen, seen) == 0 {
             chosen = Some(key.name);
         }
         if seen == RANDOM_KEYS_SEEN {

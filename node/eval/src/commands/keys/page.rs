@@ -58,9 +58,9 @@ impl<T: Ord> Page<T> {
         }
         self.lowest.push((position, bytes, item));
         self.bytes += bytes;
-        let room = self.count.max(PAGE_ITEMS_MIN).max(self.offered / PASSES_MAX);
+        let capacity = self.count.max(PAGE_ITEMS_MIN).max(self.offered / PASSES_MAX);
         // Items of one position stay together, even if they are more than a page.
-        while (self.lowest.len() > room || self.bytes > PAGE_BYTES_MAX) && self.is_parted() {
+        while (self.lowest.len() > capacity || self.bytes > PAGE_BYTES_MAX) && self.is_parted() {
             let top = self.lowest.peek().map_or(0, |(position, ..)| *position);
             self.cut = Some(top);
             while self.lowest.peek().is_some_and(|(position, ..)| *position >= top) {

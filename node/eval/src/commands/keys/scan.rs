@@ -157,10 +157,10 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
     let slots = txn.context.slots;
     let mut at = options.cursor.max(ScanCursor { slot: slots.first, position: 0 });
     let mut page = ScanPage { keys: Vec::new(), next: None };
-    let mut room = options.count;
+    let mut remaining = options.count;
     let mut visits = options.count.saturating_mul(VISITS_PER_KEY);
     let mut bytes = 0;
-    while slots.contains(at.slot) && room > 0 && visits > 0 {
+    while slots.contains(at.slot) && remaining > 0 && visits > 0 {
         let rest = SlotRange { first: at.slot, last: slots.last };
         let first = match txn.view.scan(keys::of_slots(keys::HEAD, rest), false).next() {
             None => break,
@@ -170,11 +170,11 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
             at = ScanCursor { slot: first, position: 0 };
         }
         let step = scan_slot(txn, at, options)?;
-        room = room.saturating_sub(step.visible);
+        remaining = remaining.saturating_sub(step.visible);
         visits = visits.saturating_sub(step.visited.max(1));
         bytes += step.keys.iter().map(|name| reply_bytes(name)).sum::<usize>();
         if bytes > STEP_BYTES_MAX {
-            room = 0;
+            remaining = 0;
         }
         page.keys.extend(step.keys);
         match step.next {
@@ -188,7 +188,7 @@ pub fn scan(txn: &Txn<'_>, options: &ScanOptions) -> io::Result<ScanPage> {
             },
         }
     }
-    let done = room > 0 && visits > 0;
+    let done = remaining > 0 && visits > 0;
     page.next =
         if done && at.slot <= slots.last { ScanCursor::after(slots.last) } else { Some(at) };
     Ok(page)

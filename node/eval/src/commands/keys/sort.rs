@@ -27,7 +27,7 @@ enum Pattern {
     /// No value: the pattern has no `*`.
     Nothing,
     /// The string or hash field under the key that results from replacing `*` by the element.
-    Key { before: Bytes, behind: Bytes, field: Option<Bytes> },
+    Key { before: Bytes, after: Bytes, field: Option<Bytes> },
 }
 
 impl Pattern {
@@ -44,7 +44,7 @@ impl Pattern {
         let arrow = arrow.map(|at| star + 1 + at).filter(|at| at + 2 < signs.len());
         Pattern::Key {
             before: text.slice(..star),
-            behind: text.slice(star + 1..arrow.unwrap_or(text.len())),
+            after: text.slice(star + 1..arrow.unwrap_or(text.len())),
             field: arrow.map(|at| text.slice(at + 2..)),
         }
     }
@@ -65,13 +65,13 @@ impl Pattern {
 
     /// Looks up the pattern's value for an element, if it exists.
     fn find(&self, txn: &Txn<'_>, element: &Bytes) -> Result<Option<Bytes>, Stop> {
-        let (before, behind, field) = match self {
+        let (before, after, field) = match self {
             Pattern::Itself => return Ok(Some(element.clone())),
             Pattern::Nothing => return Ok(None),
-            Pattern::Key { before, behind, field } => (before, behind, field),
+            Pattern::Key { before, after, field } => (before, after, field),
         };
         let key =
-            txn.load(&Bytes::from([before, element, behind].map(|part| &part[..]).concat()))?;
+            txn.load(&Bytes::from([before, element, after].map(|part| &part[..]).concat()))?;
         Ok(match field {
             None => txn.string(&key)?,
             Some(field) if key.ty == Some(Type::Hash) => txn.field(&key, field)?,
@@ -82,7 +82,7 @@ impl Pattern {
 
 /// The parsed options of SORT.
 #[derive(Debug, Default)]
-struct Asked {
+struct Query {
     descending: bool,
     /// Sort lexicographically instead of numerically.
     alpha: bool,
@@ -95,51 +95,51 @@ struct Asked {
     target: Option<Bytes>,
 }
 
-impl Asked {
+impl Query {
     fn parse(
         only_slot: Option<(Routing, Slot)>,
         mut options: &[Bytes],
         may_store: bool,
-    ) -> Result<Asked, Stop> {
-        let mut asked = Asked::default();
+    ) -> Result<Query, Stop> {
+        let mut query = Query::default();
         while let [word, rest @ ..] = options {
             options = match rest {
                 _ if is(word, "ASC") => {
-                    asked.descending = false;
+                    query.descending = false;
                     rest
                 }
                 _ if is(word, "DESC") => {
-                    asked.descending = true;
+                    query.descending = true;
                     rest
                 }
                 _ if is(word, "ALPHA") => {
-                    asked.alpha = true;
+                    query.alpha = true;
                     rest
                 }
                 [start, count, rest @ ..] if is(word, "LIMIT") => {
                     let (start, count) = (integer(start)?, integer(count)?);
-                    asked.start = usize::try_from(start).unwrap_or(0);
-                    asked.count = usize::try_from(count).ok();
+                    query.start = usize::try_from(start).unwrap_or(0);
+                    query.count = usize::try_from(count).ok();
                     rest
                 }
                 [target, rest @ ..] if may_store && is(word, "STORE") => {
-                    asked.target = Some(target.clone());
+                    query.target = Some(target.clone());
                     rest
                 }
                 [pattern, rest @ ..] if is(word, "BY") => {
                     let pattern = Pattern::parse(pattern).check("BY", only_slot)?;
-                    asked.unsorted |= !matches!(pattern, Pattern::Key { .. });
-                    asked.by = Some(pattern);
+                    query.unsorted |= !matches!(pattern, Pattern::Key { .. });
+                    query.by = Some(pattern);
                     rest
                 }
                 [pattern, rest @ ..] if is(word, "GET") => {
-                    asked.gets.push(Pattern::parse(pattern).check("GET", only_slot)?);
+                    query.gets.push(Pattern::parse(pattern).check("GET", only_slot)?);
                     rest
                 }
                 _ => return Err(Stop::syntax()),
             };
         }
-        Ok(asked)
+        Ok(query)
     }
 
     /// Adjusts the options to the key's type. Lists and sorted sets have an order even if sorting
@@ -251,22 +251,22 @@ struct Item {
 pub(crate) fn sort(txn: &mut Txn<'_>, args: &[Bytes], may_store: bool) -> Outcome {
     let routing = txn.policy.options.routing;
     let only_slot = (txn.context.slots != SlotRange::ALL).then(|| (routing, txn.slot(&args[1])));
-    let mut asked = Asked::parse(only_slot, &args[2..], may_store)?;
+    let mut query = Query::parse(only_slot, &args[2..], may_store)?;
     let key = txn.load(&args[1])?;
     let elements = match key.ty {
         None => Vec::new(),
         Some(ty @ (Type::List | Type::Set | Type::SortedSet)) => {
-            asked.settle(ty);
-            asked.elements(txn, &key, ty)?
+            query.settle(ty);
+            query.elements(txn, &key, ty)?
         }
         Some(_) => return Err(Stop::wrong_type()),
     };
-    let Some(target) = &asked.target else {
-        let values = asked.values(txn, elements, Budget::reply())?;
+    let Some(target) = &query.target else {
+        let values = query.values(txn, elements, Budget::reply())?;
         return Ok(Reply::Array(values.into_iter().map(Reply::bulk_or_null).collect()));
     };
     let target = txn.load(target)?;
-    let values = asked.values(txn, elements, Budget::write(&target))?;
+    let values = query.values(txn, elements, Budget::write(&target))?;
     let place = |index| lists::position_of_index(index, txn.own_stamp());
     let elements = (0..).zip(values).map(|(at, value)| (place(at), value.unwrap_or_default()));
     let elements = elements.collect();

@@ -42,7 +42,7 @@ pub(crate) fn linsert(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let neighbour = txn.in_order(&key, &beside, before).next().transpose()?;
     let position = match (neighbour.map(|entry| entry.place), before, txn.own_stamp()) {
         (None, true, stamp) => position::before(Some(&pivot), stamp),
-        (None, false, stamp) => position::behind(Some(&pivot), stamp),
+        (None, false, stamp) => position::after(Some(&pivot), stamp),
         (Some(left), true, stamp) => position::between(&left, &pivot, stamp)?,
         (Some(right), false, stamp) => position::between(&pivot, &right, stamp)?,
     };

@@ -3,7 +3,7 @@
 use super::{Side, edge, load, load_to_write, position};
 use crate::commands::shared::args::{Outcome, Stop};
 use crate::commands::shared::blocking::{keys_before_timeout, timeout};
-use crate::commands::shared::collection::{Budget, first_there, mpop, positive};
+use crate::commands::shared::collection::{Budget, first_existing, mpop, positive};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::Type;
@@ -20,7 +20,7 @@ fn put(txn: &mut Txn<'_>, key: &mut Key, side: Side, values: &[Bytes]) -> Result
     for value in values {
         let position = match side {
             Side::Left => position::before(last.as_deref(), txn.own_stamp()),
-            Side::Right => position::behind(last.as_deref(), txn.own_stamp()),
+            Side::Right => position::after(last.as_deref(), txn.own_stamp()),
         };
         txn.set_field(key, &position, value.clone())?;
         last = Some(position);
@@ -87,7 +87,7 @@ fn take_of_first<'n>(
     side: Side,
     count: u64,
 ) -> Result<Option<(&'n Bytes, Vec<Bytes>)>, Stop> {
-    let Some((name, mut key)) = first_there(txn, names, Type::List)? else { return Ok(None) };
+    let Some((name, mut key)) = first_existing(txn, names, Type::List)? else { return Ok(None) };
     let values = take(txn, &mut key, side, count)?;
     txn.save_or_drop(key)?;
     Ok(Some((name, values)))

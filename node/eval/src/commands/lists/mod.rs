@@ -60,7 +60,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Id::BlPop => blpop(txn, args, Side::Left),
         Id::BrPop => blpop(txn, args, Side::Right),
         Id::BlmPop => lmpop(txn, &args[2..], Some(&args[1])),
-        Id::Llen => collection::tell_size(txn, args, Type::List),
+        Id::Llen => collection::reply_size(txn, args, Type::List),
         Id::Lindex => lindex(txn, args),
         Id::Lrange => lrange(txn, args),
         Id::Lpos => lpos(txn, args),
@@ -130,11 +130,11 @@ fn elements<'t>(
                 true => span.end = Some(position),
                 false => span.start = position,
             }
-            let there = txn.in_order(key, &span, reverse).next().transpose()?;
-            let Some(there) = there.map(|entry| entry.place) else { return Ok(None) };
+            let live = txn.in_order(key, &span, reverse).next().transpose()?;
+            let Some(live) = live.map(|entry| entry.place) else { return Ok(None) };
             match reverse {
-                true => span.end = Some(keys::behind(&there)),
-                false => span.start = there,
+                true => span.end = Some(keys::behind(&live)),
+                false => span.start = live,
             }
             rows = txn.element_rows(key, span.clone(), reverse);
         }

@@ -89,7 +89,7 @@ pub(super) fn before(first: Option<&[u8]>, stamp: Stamp) -> Bytes {
 }
 
 /// A position after the last element, or the initial one of an empty list.
-pub(super) fn behind(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
+pub(super) fn after(last: Option<&[u8]>, stamp: Stamp) -> Bytes {
     match last.and_then(step) {
         Some((digit, _)) => at(digit.saturating_add(1), stamp),
         None => nth(0, stamp),
@@ -101,9 +101,9 @@ pub(super) fn between(left: &[u8], right: &[u8], stamp: Stamp) -> Result<Bytes, 
     let at = last_step(left);
     // First choice: raise the last digit of `left`, halfway to `right` or by a whole gap.
     let beside = step(&left[at..]).into_iter().flat_map(|(digit, _)| {
-        let room = right.strip_prefix(&left[..at]).and_then(step).map(|(right, _)| right);
-        let half = room.map(|right| digit.saturating_add(right.saturating_sub(digit) / 2));
-        [half, digit.checked_add(GAP).filter(|_| room.is_none())].into_iter().flatten()
+        let bound = right.strip_prefix(&left[..at]).and_then(step).map(|(right, _)| right);
+        let half = bound.map(|right| digit.saturating_add(right.saturating_sub(digit) / 2));
+        [half, digit.checked_add(GAP).filter(|_| bound.is_none())].into_iter().flatten()
     });
     // Otherwise append a step to `left`, below that of `right` if `right` extends `left`.
     let inner = right.strip_prefix(left).and_then(step);
@@ -153,7 +153,7 @@ mod tests {
                 let stamp = stamp(if synced { clock as u64 } else { 0 });
                 let made = match (at, list.len()) {
                     (0, _) => before(list.first().map(|first| &first[..]), stamp),
-                    (at, len) if at == len => behind(list.last().map(|last| &last[..]), stamp),
+                    (at, len) if at == len => after(list.last().map(|last| &last[..]), stamp),
                     (at, _) => between(&list[at - 1], &list[at], stamp).unwrap(),
                 };
                 list.insert(at, made);
@@ -174,7 +174,7 @@ mod tests {
         }
         let mut last = at(0, stamp(0));
         for clock in 1..100_000 {
-            last = behind(Some(&last), stamp(clock));
+            last = after(Some(&last), stamp(clock));
         }
         assert!(last.len() < 16, "{}", last.len());
     }

@@ -27,7 +27,7 @@ pub(crate) fn load_to_write(txn: &mut Txn<'_>, name: &Bytes, ty: Type) -> Result
 }
 
 /// Loads the first of the keys that exists, for a write.
-pub(crate) fn first_there<'n>(
+pub(crate) fn first_existing<'n>(
     txn: &mut Txn<'_>,
     names: &'n [Bytes],
     ty: Type,
@@ -63,13 +63,13 @@ pub(crate) fn remove<'n>(
 }
 
 /// HLEN, LLEN, SCARD and ZCARD.
-pub(crate) fn tell_size(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
+pub(crate) fn reply_size(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
     let key = load(txn, &args[1], ty)?;
     Ok(Reply::Int(size(txn, &key)? as i64))
 }
 
 /// HEXISTS and SISMEMBER.
-pub(crate) fn tell_whether_in(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
+pub(crate) fn reply_contains(txn: &mut Txn<'_>, args: &[Bytes], ty: Type) -> Outcome {
     let key = load(txn, &args[1], ty)?;
     Ok(Reply::Int(i64::from(txn.field(&key, &args[2])?.is_some())))
 }

@@ -86,8 +86,8 @@ fn hexadecimal(text: &str) -> Option<f64> {
             dropped = dropped.checked_add(4)?;
         }
     }
-    let behind = i32::try_from(part.len()).ok()?.checked_mul(4)?;
-    let mut power = power.checked_sub(behind)?.checked_add(dropped)?;
+    let fraction_bits = i32::try_from(part.len()).ok()?.checked_mul(4)?;
+    let mut power = power.checked_sub(fraction_bits)?.checked_add(dropped)?;
     let mut number = bits as f64;
     while power != 0 && number != 0.0 && number.is_finite() {
         let step = power.clamp(-1000, 1000);

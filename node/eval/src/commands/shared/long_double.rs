@@ -148,17 +148,17 @@ impl Written {
     /// text.
     fn read(text: &[u8], base: u32) -> Option<Written> {
         let mut rest = text;
-        let (mut digits, mut seen, mut behind) = (Vec::new(), 0usize, None);
+        let (mut digits, mut seen, mut fraction_digits) = (Vec::new(), 0usize, None);
         while let Some((&byte, after)) = rest.split_first() {
             match char::from(byte).to_digit(base) {
                 Some(digit) => {
                     seen += 1;
-                    behind = behind.map(|count: i64| count + 1);
+                    fraction_digits = fraction_digits.map(|count: i64| count + 1);
                     if digit != 0 || !digits.is_empty() {
                         digits.push(digit as u8);
                     }
                 }
-                None if byte == b'.' && behind.is_none() => behind = Some(0),
+                None if byte == b'.' && fraction_digits.is_none() => fraction_digits = Some(0),
                 None => break,
             }
             rest = after;
@@ -170,7 +170,7 @@ impl Written {
             Some(_) => return None,
         };
         let place = if base == 10 { 1 } else { 4 };
-        let exponent = written - behind.unwrap_or(0) * place;
+        let exponent = written - fraction_digits.unwrap_or(0) * place;
         (seen > 0).then_some(Written { digits, exponent })
     }
 

@@ -9,15 +9,15 @@ const SEED: u64 = 0x4472_6177;
 
 /// The draws of one command.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Chance(Mix);
+pub(crate) struct Draws(Mix);
 
-impl Chance {
+impl Draws {
     /// Seeds the draws from the command's context and the key.
-    pub(crate) fn new(txn: &Txn<'_>, key: &[u8]) -> Chance {
+    pub(crate) fn new(txn: &Txn<'_>, key: &[u8]) -> Draws {
         let mut mix = Mix::new(SEED);
         mix.number(txn.context.chance);
         mix.bytes(key);
-        Chance(mix)
+        Draws(mix)
     }
 
     /// The pseudo-random number with index `draw`.

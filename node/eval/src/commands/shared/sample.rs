@@ -11,7 +11,7 @@
 
 use super::args::Stop;
 use super::collection::Budget;
-use super::random::Chance;
+use super::random::Draws;
 use crate::txn::order::value_of;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -42,7 +42,7 @@ fn is_read_whole(known: u64, count: u64) -> bool {
 
 /// The draws of one command from one key.
 pub(crate) struct Sample {
-    chance: Chance,
+    chance: Draws,
     drawn: u64,
     /// Whether the command may still scan a step to build the key's index.
     may_scan: bool,
@@ -51,7 +51,7 @@ pub(crate) struct Sample {
 impl Sample {
     /// Starts the draws of one command.
     pub(crate) fn new(txn: &Txn<'_>, key: &Key) -> Sample {
-        Sample { chance: Chance::new(txn, &key.name), drawn: 0, may_scan: true }
+        Sample { chance: Draws::new(txn, &key.name), drawn: 0, may_scan: true }
     }
 
     /// A number below `end`, which is not 0.

@@ -31,7 +31,7 @@ pub(crate) struct Streams<'a> {
     /// The remaining members of each key, by key index.
     sets: Vec<Members<'a>>,
     /// The indexes of keys that are probed instead of scanned, because they are far larger.
-    asked: Vec<usize>,
+    probed: Vec<usize>,
     /// A min-heap of each scanned key's next member, with the key's index and the value.
     next: BinaryHeap<Reverse<(Bytes, usize, Bytes)>>,
     /// Whether a key that every result must come from is exhausted.
@@ -54,11 +54,11 @@ impl<'a> Streams<'a> {
             Algebra::Union => None,
         };
         let most = few.map_or(u64::MAX, |few| few.saturating_mul(READS_PER_LOOKUP));
-        let asked: Vec<usize> = (0..keys.len()).filter(|place| sizes[*place] > most).collect();
+        let probed: Vec<usize> = (0..keys.len()).filter(|place| sizes[*place] > most).collect();
         let members = |key: &'a Key| -> Members<'a> { Box::new(txn.fields(key)) };
         let sets = keys.iter().map(members).collect();
         let (next, found) = (BinaryHeap::new(), Vec::new());
-        let mut streams = Streams { txn, keys, algebra, sets, asked, next, is_over: false, found };
+        let mut streams = Streams { txn, keys, algebra, sets, probed, next, is_over: false, found };
         for place in (0..keys.len()).filter(|place| sizes[*place] <= most) {
             streams.read(place)?;
         }
@@ -104,12 +104,12 @@ impl<'a> Streams<'a> {
         let is_in = match self.algebra {
             Algebra::Union => true,
             Algebra::Diff => self.found.len() == 1 && self.found[0].0 == 0,
-            Algebra::Inter => self.found.len() + self.asked.len() == self.sets.len(),
+            Algebra::Inter => self.found.len() + self.probed.len() == self.sets.len(),
         };
-        if !is_in || self.asked.is_empty() {
+        if !is_in || self.probed.is_empty() {
             return Ok(is_in);
         }
-        for place in &self.asked {
+        for place in &self.probed {
             match (self.txn.field(&self.keys[*place], name)?, self.algebra) {
                 (Some(value), Algebra::Inter) => self.found.push((*place, value)),
                 (None, Algebra::Diff) => {}

@@ -2,8 +2,8 @@
 
 use super::error;
 use super::id::{NewId, StreamId};
-use super::rows::{self, Fields, Mark};
-use super::stream::{Marks, Stream};
+use super::rows::{self, CounterShare, Fields};
+use super::stream::{CounterShares, Stream};
 use super::trim::TrimOptions;
 use crate::commands::shared::args::{Outcome, Stop, integer, is, write_too_large};
 use crate::limits::VALUE_BYTES_MAX;
@@ -36,15 +36,15 @@ pub(super) fn xadd(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     if fields.bytes() > VALUE_BYTES_MAX {
         return Err(write_too_large());
     }
-    let (marks, mut stream) = match Stream::load(txn, &args[1])? {
-        Some(stream) => (stream.marks(txn)?, stream),
-        None if creates => (Marks::default(), Stream::create(txn, &args[1])?),
+    let (shares, mut stream) = match Stream::load(txn, &args[1])? {
+        Some(stream) => (stream.shares(txn)?, stream),
+        None if creates => (CounterShares::default(), Stream::create(txn, &args[1])?),
         None => return Ok(Reply::Null),
     };
-    let id = choose(txn, new_id, marks.total().last_id)?;
+    let id = choose(txn, new_id, shares.total().last_id)?;
     stream.put(txn, &rows::entry_name(id), &fields)?;
-    let entries_added = marks.own.entries_added.saturating_add(1);
-    stream.put_mark(txn, Mark { last_id: id, entries_added, ..marks.own })?;
+    let entries_added = shares.own.entries_added.saturating_add(1);
+    stream.put_share(txn, CounterShare { last_id: id, entries_added, ..shares.own })?;
     if let Some(trim) = trim {
         trim.apply(txn, &mut stream)?;
     }
@@ -122,23 +122,23 @@ pub(super) fn xsetid(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         ));
     }
-    let mut marks = stream.marks(txn)?;
-    let total = marks.total();
+    let mut shares = stream.shares(txn)?;
+    let total = shares.total();
     let max_deleted_id = set.max_deleted_id.unwrap_or(total.max_deleted_id);
     if !txn.is_synced() {
         // Counter shares of earlier incarnations have no writer, so this one can replace them.
-        let all = stream.named::<Mark>(txn, rows::MARKS).collect::<Result<Vec<_>, _>>()?;
+        let all = stream.named::<CounterShare>(txn, rows::SHARES).collect::<Result<Vec<_>, _>>()?;
         for (origin, _) in all {
-            stream.remove(txn, &rows::name(rows::MARKS, &origin))?;
+            stream.remove(txn, &rows::name(rows::SHARES, &origin))?;
         }
-        marks.others = Mark::default();
+        shares.others = CounterShare::default();
     }
-    if set.last_id < marks.others.last_id || max_deleted_id < marks.others.max_deleted_id {
+    if set.last_id < shares.others.last_id || max_deleted_id < shares.others.max_deleted_id {
         return Err(error("ERR XSETID cannot lower an ID that another cluster has recorded"));
     }
     let entries_added = set.entries_added.unwrap_or(total.entries_added);
-    let entries_added = entries_added.saturating_sub(marks.others.entries_added);
-    stream.put_mark(txn, Mark { last_id: set.last_id, max_deleted_id, entries_added })?;
+    let entries_added = entries_added.saturating_sub(shares.others.entries_added);
+    stream.put_share(txn, CounterShare { last_id: set.last_id, max_deleted_id, entries_added })?;
     stream.save(txn);
     Ok(Reply::Ok)
 }

@@ -3,7 +3,7 @@
 pub(crate) use super::group::check_name;
 use super::group::require_one_writer;
 use super::id::StreamId;
-use super::rows::{self, Consumer, Group, Mark, Owned, Pending};
+use super::rows::{self, Consumer, CounterShare, Group, Owned, Pending};
 use super::stream::{ALL, Entry, Stream};
 pub(crate) use super::trim::{BLOCK_BYTES, BLOCK_ENTRIES_MAX};
 use crate::admission::require_level_2;
@@ -17,7 +17,7 @@ use std::io;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StreamImage {
     /// The combined counters of all clusters.
-    pub(crate) mark: Mark,
+    pub(crate) totals: CounterShare,
     /// In the order of their IDs.
     pub(crate) entries: Vec<Entry>,
     pub(crate) groups: BTreeMap<Bytes, GroupImage>,
@@ -75,7 +75,8 @@ impl StreamImage {
         mut count: impl FnMut(usize) -> Result<(), Stop>,
     ) -> Result<StreamImage, Stop> {
         let stream = Stream { key: txn.load(&key.name)? };
-        let mut image = StreamImage { mark: stream.marks(txn)?.total(), ..StreamImage::default() };
+        let mut image =
+            StreamImage { totals: stream.shares(txn)?.total(), ..StreamImage::default() };
         for entry in stream.entries(txn, ALL, false) {
             let entry = entry?;
             count(entry.1.bytes() + entry.1.0.len() * size_of::<Bytes>())?;
@@ -83,7 +84,7 @@ impl StreamImage {
         }
         // An expiry that is extended in another cluster can bring back entries that no counter
         // includes.
-        image.mark.entries_added = image.mark.entries_added.max(image.entries.len() as i64);
+        image.totals.entries_added = image.totals.entries_added.max(image.entries.len() as i64);
         for group in stream.named::<Group>(txn, rows::GROUPS) {
             let (name, Group { last_delivered, entries_read, .. }) = group?;
             count(name.len())?;
@@ -114,7 +115,7 @@ impl StreamImage {
         require_level_2(txn.policy(), "a stream", true).map_err(Stop::Reply)?;
         txn.claim(&mut key, flotilla_model::Type::Stream);
         let mut stream = Stream { key };
-        stream.put_mark(txn, self.mark)?;
+        stream.put_share(txn, self.totals)?;
         for (id, fields) in &self.entries {
             stream.put(txn, &rows::entry_name(*id), fields)?;
         }

@@ -86,9 +86,9 @@ fn header(counters: &Counters) -> Vec<(&'static str, Reply)> {
         ("length", Reply::Int(counters.length)),
         ("radix-tree-keys", int(blocks)),
         ("radix-tree-nodes", int(blocks + 1)),
-        ("last-generated-id", counters.mark.last_id.reply()),
-        ("max-deleted-entry-id", counters.mark.max_deleted_id.reply()),
-        ("entries-added", Reply::Int(counters.mark.entries_added)),
+        ("last-generated-id", counters.totals.last_id.reply()),
+        ("max-deleted-entry-id", counters.totals.max_deleted_id.reply()),
+        ("entries-added", Reply::Int(counters.totals.entries_added)),
         ("recorded-first-entry-id", counters.first_id.reply()),
     ]
 }

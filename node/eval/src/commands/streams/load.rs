@@ -1,6 +1,6 @@
 //! Writes the elements of a restored stream.
 
-use super::rows::{self, Consumer, Fields, Group, Mark, Owned, Pending, Value};
+use super::rows::{self, Consumer, CounterShare, Fields, Group, Owned, Pending, Value};
 use super::stream::Stream;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
@@ -13,7 +13,7 @@ const ENTRY_NAME_BYTES: usize = 17;
 pub(crate) fn is_valid(name: &[u8], value: &Bytes) -> bool {
     let has_id = name.len() >= ENTRY_NAME_BYTES;
     match name.first().copied() {
-        Some(Mark::KIND) => Mark::decode(value).is_ok(),
+        Some(CounterShare::KIND) => CounterShare::decode(value).is_ok(),
         Some(Group::KIND) => Group::decode(value).is_ok(),
         Some(Consumer::KIND) => Consumer::decode(value).is_ok(),
         Some(Pending::KIND) => has_id && Pending::decode(value).is_ok(),
@@ -31,22 +31,22 @@ pub(crate) fn write<'e>(
     elements: impl Iterator<Item = (&'e Bytes, &'e Bytes)>,
 ) -> io::Result<Key> {
     let mut stream = Stream { key };
-    let mut mark = stream.marks(txn)?.own;
+    let mut share = stream.shares(txn)?.own;
     for (name, value) in elements {
-        if name.starts_with(rows::MARKS) {
-            mark = mark.and(Mark::decode(value).map_err(corrupt)?);
+        if name.starts_with(rows::SHARES) {
+            share = share.and(CounterShare::decode(value).map_err(corrupt)?);
             continue;
         }
         txn.set_field(&mut stream.key, name, value.clone())?;
-        // A synced stream can have entries that no counter includes: see `Stream::marks`.
+        // A synced stream can have entries that no counter includes: see `Stream::shares`.
         if name.starts_with(rows::ENTRIES) {
-            mark.last_id = mark.last_id.max(rows::id_in(name).map_err(corrupt)?);
+            share.last_id = share.last_id.max(rows::id_in(name).map_err(corrupt)?);
         }
     }
     let length = stream.length(txn)?;
     if length > 0 {
-        mark.entries_added = mark.entries_added.max(length as i64);
+        share.entries_added = share.entries_added.max(length as i64);
     }
-    stream.put_mark(txn, mark)?;
+    stream.put_share(txn, share)?;
     Ok(stream.key)
 }

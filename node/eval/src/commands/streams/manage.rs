@@ -2,7 +2,7 @@
 
 use super::group::{OpenGroup, check_name, no_such_group, require_one_writer};
 use super::id::StreamId;
-use super::rows::{self, Group, Mark};
+use super::rows::{self, CounterShare, Group};
 use super::stream::{ALL, Stream, span_under};
 use super::{error, int, subcommand_syntax};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
@@ -90,7 +90,7 @@ fn create(txn: &mut Txn<'_>, stream: Option<Stream>, args: &[Bytes], options: &O
         return Err(subcommand_syntax("XGROUP", args));
     }
     let last_delivered = match (&args[4][..], &stream) {
-        (b"$", Some(stream)) => stream.marks(txn)?.total().last_id,
+        (b"$", Some(stream)) => stream.shares(txn)?.total().last_id,
         (b"$", None) => StreamId::ZERO,
         (id, _) => StreamId::parse(id)?,
     };
@@ -99,7 +99,7 @@ fn create(txn: &mut Txn<'_>, stream: Option<Stream>, args: &[Bytes], options: &O
         Some(stream) => stream,
         None => {
             let mut stream = Stream::create(txn, &args[2])?;
-            stream.put_mark(txn, Mark::default())?;
+            stream.put_share(txn, CounterShare::default())?;
             stream
         }
     };
@@ -118,7 +118,7 @@ fn set_id(txn: &Txn<'_>, group: &mut OpenGroup, args: &[Bytes], options: &Option
         return Err(subcommand_syntax("XGROUP", args));
     }
     group.state.last_delivered = match &args[4][..] {
-        b"$" => group.stream.marks(txn)?.total().last_id,
+        b"$" => group.stream.shares(txn)?.total().last_id,
         id => StreamId::parse_bound(id, 0)?,
     };
     group.state.entries_read = options.entries_read;

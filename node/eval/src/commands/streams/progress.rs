@@ -4,7 +4,7 @@
 //! part of the stream that they describe.
 
 use super::id::StreamId;
-use super::rows::{Group, Mark};
+use super::rows::{CounterShare, Group};
 use super::stream::Stream;
 use crate::txn::Txn;
 use std::io;
@@ -12,7 +12,7 @@ use std::io;
 /// The counters of a stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Counters {
-    pub(super) mark: Mark,
+    pub(super) totals: CounterShare,
     pub(super) length: i64,
     /// Zero if the stream is empty.
     pub(super) first_id: StreamId,
@@ -21,7 +21,7 @@ pub(super) struct Counters {
 impl Counters {
     pub(super) fn of(txn: &Txn<'_>, stream: &mut Stream) -> io::Result<Counters> {
         Ok(Counters {
-            mark: stream.marks(txn)?.total(),
+            totals: stream.shares(txn)?.total(),
             length: i64::try_from(stream.length(txn)?).unwrap_or(i64::MAX),
             first_id: stream.edge(txn, false)?.unwrap_or_default(),
         })
@@ -29,13 +29,13 @@ impl Counters {
 
     /// Whether XDEL may have left a hole among the entries, at or after `id`.
     fn has_hole_from(&self, id: StreamId) -> bool {
-        let deleted = self.mark.max_deleted_id;
+        let deleted = self.totals.max_deleted_id;
         self.length > 0 && deleted != StreamId::ZERO && deleted >= self.first_id.max(id)
     }
 
     /// How many entries were ever added up to `id`. It is known only at the ends of the stream.
     fn added_up_to(&self, id: StreamId) -> Option<i64> {
-        let Mark { last_id, entries_added, .. } = self.mark;
+        let CounterShare { last_id, entries_added, .. } = self.totals;
         if entries_added == 0 || id == last_id || (self.length == 0 && id < last_id) {
             return Some(entries_added);
         }
@@ -49,7 +49,7 @@ impl Counters {
             Some(read) if !self.has_hole_from(id) => {
                 group.entries_read = Some(read.saturating_add(1));
             }
-            _ if self.mark.entries_added > 0 => group.entries_read = self.added_up_to(id),
+            _ if self.totals.entries_added > 0 => group.entries_read = self.added_up_to(id),
             _ => {}
         }
         group.last_delivered = id;
@@ -57,13 +57,13 @@ impl Counters {
 
     /// The number of entries that a group has yet to deliver.
     pub(super) fn lag(&self, group: &Group) -> Option<i64> {
-        if self.mark.entries_added == 0 {
+        if self.totals.entries_added == 0 {
             return Some(0);
         }
         let counted = group.entries_read.filter(|_| !self.has_hole_from(group.last_delivered));
         // ENTRIESREAD may claim more entries than the stream ever had.
-        let counted = counted.filter(|read| *read <= self.mark.entries_added);
+        let counted = counted.filter(|read| *read <= self.totals.entries_added);
         let read = counted.or_else(|| self.added_up_to(group.last_delivered))?;
-        Some(self.mark.entries_added.saturating_sub(read))
+        Some(self.totals.entries_added.saturating_sub(read))
     }
 }

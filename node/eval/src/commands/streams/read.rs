@@ -140,7 +140,7 @@ pub(super) fn xread(txn: &mut Txn<'_>, command: &Command) -> Outcome {
                 let stream = Stream::load(txn, key)?;
                 let last = match (read.position(id)?, &stream) {
                     (Position::After(id), _) => id,
-                    (_, Some(stream)) => stream.marks(txn)?.total().last_id,
+                    (_, Some(stream)) => stream.shares(txn)?.total().last_id,
                     (_, None) => StreamId::ZERO,
                 };
                 resolved.extend(read.resolves.then(|| last.reply()));

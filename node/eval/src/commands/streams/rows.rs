@@ -2,7 +2,7 @@
 //!
 //! | name | value, after the name's first byte |
 //! |---|---|
-//! | 1 `MARK`, cluster (1), incarnation (4) | last ID, highest deleted ID, entries added |
+//! | 1 `SHARE`, cluster (1), incarnation (4) | last ID, highest deleted ID, entries added |
 //! | 2 `GROUP`, group | last delivered ID, entries read, consumers, pending entries |
 //! | 3 `CONSUMER`, group, consumer | time last seen, time last active, pending entries |
 //! | 4 `PENDING`, group, ID | delivery time, deliveries, consumer |
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_topology::ids::Origin;
 
-const MARK: u8 = 1;
+const SHARE: u8 = 1;
 const GROUP: u8 = 2;
 const CONSUMER: u8 = 3;
 const PENDING: u8 = 4;
@@ -28,7 +28,7 @@ const OWNED: u8 = 5;
 pub(crate) const NAME_BYTES_MAX: usize = 4096;
 
 /// The prefix of all counter shares.
-pub(crate) const MARKS: &[u8] = &[MARK];
+pub(crate) const SHARES: &[u8] = &[SHARE];
 /// The prefix of all groups.
 pub(crate) const GROUPS: &[u8] = &[GROUP];
 /// The prefix of all entries.
@@ -43,8 +43,8 @@ pub(crate) fn entry_name(id: StreamId) -> Bytes {
     name(ENTRIES, &id.to_bytes())
 }
 
-pub(crate) fn mark_name(origin: Origin) -> Bytes {
-    name(&[MARK, origin.cluster.0], &origin.incarnation.0.to_be_bytes())
+pub(crate) fn share_name(origin: Origin) -> Bytes {
+    name(&[SHARE, origin.cluster.0], &origin.incarnation.0.to_be_bytes())
 }
 
 /// The prefix of a group's consumers.
@@ -123,17 +123,17 @@ fn take_id(input: &mut Decoder<'_>) -> Result<StreamId, DecodeError> {
 /// One cluster's share of a stream's counters. Each cluster writes only its own, so a later write
 /// with a lower ID cannot move the last ID back. A share also keeps an empty stream in existence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Mark {
+pub(crate) struct CounterShare {
     pub(crate) last_id: StreamId,
     pub(crate) max_deleted_id: StreamId,
     /// Negative if XSETID took back more than this cluster had added.
     pub(crate) entries_added: i64,
 }
 
-impl Mark {
+impl CounterShare {
     /// The counters of two clusters together.
-    pub(crate) fn and(self, other: Mark) -> Mark {
-        Mark {
+    pub(crate) fn and(self, other: CounterShare) -> CounterShare {
+        CounterShare {
             last_id: self.last_id.max(other.last_id),
             max_deleted_id: self.max_deleted_id.max(other.max_deleted_id),
             entries_added: self.entries_added.saturating_add(other.entries_added),
@@ -141,8 +141,8 @@ impl Mark {
     }
 }
 
-impl Value for Mark {
-    const KIND: u8 = MARK;
+impl Value for CounterShare {
+    const KIND: u8 = SHARE;
 
     fn put(&self, out: &mut Encoder) {
         put_id(out, self.last_id);
@@ -150,9 +150,9 @@ impl Value for Mark {
         out.put_signed(self.entries_added);
     }
 
-    fn take(input: &mut Decoder<'_>) -> Result<Mark, DecodeError> {
+    fn take(input: &mut Decoder<'_>) -> Result<CounterShare, DecodeError> {
         let (last_id, max_deleted_id) = (take_id(input)?, take_id(input)?);
-        Ok(Mark { last_id, max_deleted_id, entries_added: input.signed()? })
+        Ok(CounterShare { last_id, max_deleted_id, entries_added: input.signed()? })
     }
 }
 
@@ -292,8 +292,8 @@ mod tests {
     #[test]
     fn golden_values() {
         let text = Bytes::from_static;
-        let mark = Mark { last_id: ID, max_deleted_id: StreamId::ZERO, entries_added: 3 };
-        check(mark, b"\x01\xAC\x02\x02\0\0\x06");
+        let share = CounterShare { last_id: ID, max_deleted_id: StreamId::ZERO, entries_added: 3 };
+        check(share, b"\x01\xAC\x02\x02\0\0\x06");
         let group = Group { last_delivered: ID, entries_read: Some(1), consumers: 4, pending: 5 };
         check(group, b"\x02\xAC\x02\x02\x01\x02\x04\x05");
         check(Consumer { seen_ms: 7, active_ms: Some(6), pending: 2 }, b"\x03\x07\x01\x06\x02");
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn golden_names() {
         let origin = Origin { cluster: ClusterId(7), incarnation: Incarnation(2) };
-        assert_eq!(mark_name(origin), b"\x01\x07\0\0\0\x02"[..]);
+        assert_eq!(share_name(origin), b"\x01\x07\0\0\0\x02"[..]);
         assert_eq!(name(GROUPS, b"g"), b"\x02g"[..]);
         assert_eq!(consumers_of(b"g"), b"\x03\0\x01g");
         assert_eq!(pending_of(b"g"), b"\x04\0\x01g");

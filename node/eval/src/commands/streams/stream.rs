@@ -4,7 +4,7 @@
 //! concurrent writer. So a key tombstone that leaves an entry visible leaves a share visible too.
 
 use super::id::StreamId;
-use super::rows::{self, Fields, Mark, Value};
+use super::rows::{self, CounterShare, Fields, Value};
 use crate::commands::shared::args::Stop;
 use crate::commands::shared::collection;
 use crate::txn::{Key, Txn, corrupt};
@@ -28,18 +28,18 @@ pub(crate) struct Stream {
 
 /// All clusters' shares of a stream's counters.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Marks {
+pub(crate) struct CounterShares {
     /// The share that this cluster writes.
-    pub(crate) own: Mark,
+    pub(crate) own: CounterShare,
     /// The shares of other clusters and of earlier incarnations, together.
-    pub(crate) others: Mark,
+    pub(crate) others: CounterShare,
 }
 
-impl Marks {
+impl CounterShares {
     /// The counters of the stream.
-    pub(crate) fn total(self) -> Mark {
+    pub(crate) fn total(self) -> CounterShare {
         let total = self.own.and(self.others);
-        Mark { entries_added: total.entries_added.max(0), ..total }
+        CounterShare { entries_added: total.entries_added.max(0), ..total }
     }
 }
 
@@ -185,29 +185,29 @@ impl Stream {
         Ok(live)
     }
 
-    pub(crate) fn marks(&self, txn: &Txn<'_>) -> io::Result<Marks> {
-        let own_name = rows::mark_name(txn.context.origin).slice(rows::MARKS.len()..);
-        let mut marks = Marks::default();
-        for mark in self.named::<Mark>(txn, rows::MARKS) {
-            match mark? {
-                (name, mark) if name == own_name => marks.own = mark,
-                (_, mark) => marks.others = marks.others.and(mark),
+    pub(crate) fn shares(&self, txn: &Txn<'_>) -> io::Result<CounterShares> {
+        let own_name = rows::share_name(txn.context.origin).slice(rows::SHARES.len()..);
+        let mut shares = CounterShares::default();
+        for share in self.named::<CounterShare>(txn, rows::SHARES) {
+            match share? {
+                (name, share) if name == own_name => shares.own = share,
+                (_, share) => shares.others = shares.others.and(share),
             }
         }
         // An entry can be above every recorded last ID: a cluster that saw the stream expire
         // restarts its counters, and a longer expiry from another cluster then brings the old
         // entries back.
         if txn.is_synced()
-            && let Some(top) = self.edge(txn, true)?.filter(|top| *top > marks.own.last_id)
+            && let Some(top) = self.edge(txn, true)?.filter(|top| *top > shares.own.last_id)
         {
-            marks.others.last_id = marks.others.last_id.max(top);
+            shares.others.last_id = shares.others.last_id.max(top);
         }
-        Ok(marks)
+        Ok(shares)
     }
 
     /// Writes this cluster's share of the counters.
-    pub(crate) fn put_mark(&mut self, txn: &mut Txn<'_>, mark: Mark) -> io::Result<()> {
-        let name = rows::mark_name(txn.context.origin);
-        self.put(txn, &name, &mark)
+    pub(crate) fn put_share(&mut self, txn: &mut Txn<'_>, share: CounterShare) -> io::Result<()> {
+        let name = rows::share_name(txn.context.origin);
+        self.put(txn, &name, &share)
     }
 }

@@ -7,7 +7,7 @@
 //! has the lengths that clients know from Redis, and most appends remove nothing.
 
 use super::id::StreamId;
-use super::rows::{self, Mark};
+use super::rows::{self, CounterShare};
 use super::stream::{ALL, Stream};
 use super::{error, int};
 use crate::commands::shared::args::{Outcome, Stop, integer, is};
@@ -186,9 +186,9 @@ pub(super) fn xdel(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         }
     }
     if removed > 0 {
-        let marks = stream.marks(txn)?;
-        if highest > marks.total().max_deleted_id {
-            stream.put_mark(txn, Mark { max_deleted_id: highest, ..marks.own })?;
+        let shares = stream.shares(txn)?;
+        if highest > shares.total().max_deleted_id {
+            stream.put_share(txn, CounterShare { max_deleted_id: highest, ..shares.own })?;
         }
         stream.save(txn);
     }

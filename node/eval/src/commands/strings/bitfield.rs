@@ -129,8 +129,8 @@ fn operations(args: &[Bytes]) -> Result<Vec<Operation>, Stop> {
     let mut found = Vec::new();
     let mut overflow = Overflow::Wrap;
     let mut rest = args;
-    while let Some((word, behind)) = rest.split_first() {
-        rest = match behind {
+    while let Some((word, tail)) = rest.split_first() {
+        rest = match tail {
             [name, rest @ ..] if is(word, "OVERFLOW") => {
                 overflow = read_overflow(name)?;
                 rest

@@ -96,9 +96,9 @@ fn bits_between(
 ) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::from(txn.string_range(key, first / 8..last / 8 + 1)?);
     let put = |byte: &mut u8, mask: u8| *byte = if fill { *byte | mask } else { *byte & !mask };
-    let (before, behind) = (!(0xFF >> (first % 8)), 0x7F >> (last % 8));
+    let (before, after) = (!(0xFF >> (first % 8)), 0x7F >> (last % 8));
     bytes.first_mut().into_iter().for_each(|byte| put(byte, before));
-    bytes.last_mut().into_iter().for_each(|byte| put(byte, behind));
+    bytes.last_mut().into_iter().for_each(|byte| put(byte, after));
     Ok(bytes)
 }
 

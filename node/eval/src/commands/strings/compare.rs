@@ -4,7 +4,7 @@
 //! from Valkey 9, and DELEX and SET's IFEQ and IFNE from Redis 8.4. The comparison and the write
 //! are one command, evaluated once by the group's leader.
 
-use super::set::{Deadline, deadline, end_of, set_with_end};
+use super::set::{Deadline, deadline, expiry_of, set_with_expiry};
 use super::value_of;
 use crate::commands::shared::args::{Outcome, Stop, is};
 use crate::txn::Txn;
@@ -120,13 +120,13 @@ pub(crate) fn cas(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         },
         None => Deadline::Unchanged,
     };
-    let end = end_of(given, txn.context.now_ms, "cas")?;
+    let end = expiry_of(given, txn.context.now_ms, "cas")?;
     let key = txn.load(&args[1])?;
     let Some(value) = value_of(txn, &key)? else { return Ok(Reply::Int(NO_KEY)) };
     if value != args[2] {
         return Ok(Reply::Int(0));
     }
-    set_with_end(txn, key, &args[3], end);
+    set_with_expiry(txn, key, &args[3], end);
     Ok(Reply::Int(1))
 }
 

@@ -27,7 +27,7 @@ const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * REGISTER_BITS / 8;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
 /// Set in the last byte of the cached count if that count is stale.
-const VOID: u8 = 0x80;
+const STALE: u8 = 0x80;
 /// 0.5 / ln 2.
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 const SEED: u64 = 0xADC8_3B19;
@@ -71,7 +71,7 @@ impl Sketch {
     fn empty() -> Sketch {
         let mut bytes = vec![0; DENSE_BYTES];
         bytes[..MAGIC.len()].copy_from_slice(MAGIC);
-        bytes[HEADER_BYTES - 1] = VOID;
+        bytes[HEADER_BYTES - 1] = STALE;
         Sketch(bytes)
     }
 
@@ -79,7 +79,7 @@ impl Sketch {
     fn read(value: &[u8]) -> Result<Sketch, Stop> {
         if value[MAGIC.len()] == DENSE {
             let mut sketch = Sketch(value.to_vec());
-            sketch.0[HEADER_BYTES - 1] |= VOID;
+            sketch.0[HEADER_BYTES - 1] |= STALE;
             return Ok(sketch);
         }
         let mut sketch = Sketch::empty();
@@ -87,8 +87,8 @@ impl Sketch {
         let mut rest = &value[HEADER_BYTES..];
         // 00xxxxxx: a run of zeros; 01xxxxxx yyyyyyyy: a long run of zeros; 1vvvvvxx: a value,
         // repeated up to 4 times.
-        while let Some((&byte, behind)) = rest.split_first() {
-            rest = behind;
+        while let Some((&byte, tail)) = rest.split_first() {
+            rest = tail;
             let bits = usize::from(byte);
             index += match byte >> 6 {
                 0 => (bits & 0x3F) + 1,
@@ -179,7 +179,7 @@ impl Sketch {
 /// The count cached in a sketch's header, unless it is stale.
 fn cached(value: &[u8]) -> Option<i64> {
     let bytes: [u8; 8] = value[8..HEADER_BYTES].try_into().ok()?;
-    (bytes[7] & VOID == 0).then_some(i64::from_le_bytes(bytes))
+    (bytes[7] & STALE == 0).then_some(i64::from_le_bytes(bytes))
 }
 
 fn sigma(mut x: f64) -> f64 {

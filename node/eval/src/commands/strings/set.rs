@@ -103,7 +103,11 @@ pub(crate) fn deadline<'a>(
 }
 
 /// The expiry in milliseconds since 1970; `None` if the option gives no time.
-pub(crate) fn end_of(deadline: Deadline<'_>, now_ms: u64, name: &str) -> Result<Option<u64>, Stop> {
+pub(crate) fn expiry_of(
+    deadline: Deadline<'_>,
+    now_ms: u64,
+    name: &str,
+) -> Result<Option<u64>, Stop> {
     let (arg, unit, base) = match deadline {
         Deadline::After(arg, unit) => (arg, unit, now_ms),
         Deadline::At(arg, unit) => (arg, unit, 0),
@@ -120,7 +124,7 @@ pub(crate) fn end_of(deadline: Deadline<'_>, now_ms: u64, name: &str) -> Result<
 
 pub(crate) fn set(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let options = options(&args[3..], Which::Set)?;
-    let end = end_of(options.deadline, txn.context.now_ms, "set")?;
+    let end = expiry_of(options.deadline, txn.context.now_ms, "set")?;
     let mut key = txn.load(&args[1])?;
     let reads = options.get || options.compare.is_some();
     let old = if reads { value_of(txn, &key)? } else { None };
@@ -139,13 +143,13 @@ pub(crate) fn set(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         replace_keeping_expiry(txn, &mut key, &args[2]);
         txn.save(key);
     } else {
-        set_with_end(txn, key, &args[2], end);
+        set_with_expiry(txn, key, &args[2], end);
     }
     Ok(answer(true))
 }
 
 /// An expiry in the past turns the write into a delete.
-pub(crate) fn set_with_end(txn: &mut Txn<'_>, mut key: Key, value: &Bytes, end: Option<u64>) {
+pub(crate) fn set_with_expiry(txn: &mut Txn<'_>, mut key: Key, value: &Bytes, end: Option<u64>) {
     match end {
         Some(end) if end <= txn.context.now_ms => {
             if key.ty.is_some() {
@@ -178,9 +182,9 @@ fn replace_keeping_expiry(txn: &mut Txn<'_>, key: &mut Key, value: &Bytes) {
 }
 
 pub(crate) fn setex(txn: &mut Txn<'_>, args: &[Bytes], unit: Unit, name: &str) -> Outcome {
-    let end = end_of(Deadline::After(&args[2], unit), txn.context.now_ms, name)?;
+    let end = expiry_of(Deadline::After(&args[2], unit), txn.context.now_ms, name)?;
     let key = txn.load(&args[1])?;
-    set_with_end(txn, key, &args[3], end);
+    set_with_expiry(txn, key, &args[3], end);
     Ok(Reply::Ok)
 }
 
@@ -189,7 +193,7 @@ pub(crate) fn getex(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     let mut key = txn.load(&args[1])?;
     let Some(value) = value_of(txn, &key)? else { return Ok(Reply::Null) };
     let now = txn.context.now_ms;
-    let end = end_of(options.deadline, now, "getex")?;
+    let end = expiry_of(options.deadline, now, "getex")?;
     match (options.deadline, end) {
         (_, Some(end)) if end <= now => txn.delete(key),
         (_, Some(end)) => {

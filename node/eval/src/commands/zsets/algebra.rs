@@ -32,7 +32,7 @@ impl Aggregate {
 }
 
 /// The parsed keys and options.
-struct Asked {
+struct Query {
     keys: Vec<Key>,
     weights: Vec<f64>,
     aggregate: Aggregate,
@@ -49,7 +49,7 @@ enum Takes {
     Limit,
 }
 
-impl Asked {
+impl Query {
     /// Reads the number of keys, the keys and the options.
     fn parse(
         txn: &mut Txn<'_>,
@@ -57,7 +57,7 @@ impl Asked {
         algebra: Algebra,
         takes: Takes,
         name: &str,
-    ) -> Result<Asked, Stop> {
+    ) -> Result<Query, Stop> {
         let number = integer(&args[0])?;
         if number < 1 {
             let line = format!("ERR at least 1 input key is needed for '{name}' command");
@@ -67,10 +67,10 @@ impl Asked {
         let (names, options) = args[1..].split_at(number.ok_or_else(Stop::syntax)?);
         let keys = names.iter().map(|name| load_any(txn, name)).collect::<Result<Vec<_>, _>>()?;
         let weights = vec![1.0; keys.len()];
-        let mut asked =
-            Asked { keys, weights, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
-        asked.options(options, algebra, takes)?;
-        Ok(asked)
+        let mut query =
+            Query { keys, weights, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
+        query.options(options, algebra, takes)?;
+        Ok(query)
     }
 
     fn options(
@@ -145,12 +145,12 @@ fn load_any(txn: &mut Txn<'_>, name: &Bytes) -> Result<Key, Stop> {
 
 /// ZUNION, ZINTER and ZDIFF.
 pub(crate) fn combine(txn: &mut Txn<'_>, args: &[Bytes], algebra: Algebra, name: &str) -> Outcome {
-    let asked = Asked::parse(txn, &args[1..], algebra, Takes::Scores, name)?;
-    let members = asked.members(txn, algebra, Budget::reply())?;
+    let query = Query::parse(txn, &args[1..], algebra, Takes::Scores, name)?;
+    let members = query.members(txn, algebra, Budget::reply())?;
     let entry = |(name, score): (Bytes, f64)| Entry { place: place_of(score, &name), score };
     let mut entries: Vec<Entry> = members.into_iter().map(entry).collect();
     entries.sort_by(|a, b| a.place.cmp(&b.place));
-    Ok(answer(entries, asked.with_scores))
+    Ok(answer(entries, query.with_scores))
 }
 
 /// ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE: the target first.
@@ -160,17 +160,17 @@ pub(crate) fn combine_store(
     algebra: Algebra,
     name: &str,
 ) -> Outcome {
-    let asked = Asked::parse(txn, &args[2..], algebra, Takes::Nothing, name)?;
+    let query = Query::parse(txn, &args[2..], algebra, Takes::Nothing, name)?;
     let target = txn.load(&args[1])?;
-    let members = asked.members(txn, algebra, Budget::write(&target))?;
+    let members = query.members(txn, algebra, Budget::write(&target))?;
     store(txn, target, members)
 }
 
 pub(crate) fn zintercard(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> Outcome {
-    let asked = Asked::parse(txn, &args[1..], Algebra::Inter, Takes::Limit, name)?;
-    let mut streams = Streams::new(txn, &asked.keys, Algebra::Inter)?;
+    let query = Query::parse(txn, &args[1..], Algebra::Inter, Takes::Limit, name)?;
+    let mut streams = Streams::new(txn, &query.keys, Algebra::Inter)?;
     let mut found = 0;
-    while (asked.limit == 0 || found < asked.limit) && streams.step()?.is_some() {
+    while (query.limit == 0 || found < query.limit) && streams.step()?.is_some() {
         found += 1;
     }
     Ok(Reply::Int(found))

@@ -53,7 +53,7 @@ pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> Outcome {
         Id::Zadd => zadd(txn, args),
         Id::ZincrBy => zincrby(txn, args),
         Id::Zrem => collection::remove_named(txn, args, Type::SortedSet),
-        Id::Zcard => collection::tell_size(txn, args, Type::SortedSet),
+        Id::Zcard => collection::reply_size(txn, args, Type::SortedSet),
         Id::Zscore => zscore(txn, args),
         Id::Zmscore => zmscore(txn, args),
         Id::Zrank => zrank(txn, args, End::Min, name),

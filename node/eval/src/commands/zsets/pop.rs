@@ -3,7 +3,7 @@
 use super::{End, load_to_write, pair};
 use crate::commands::shared::args::{Outcome, Stop};
 use crate::commands::shared::blocking::keys_before_timeout;
-use crate::commands::shared::collection::{self, Budget, first_there, mpop, positive};
+use crate::commands::shared::collection::{self, Budget, first_existing, mpop, positive};
 use crate::txn::order::Entry;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
@@ -50,7 +50,7 @@ fn pop_of_first<'n>(
     end: End,
     count: u64,
 ) -> Result<Option<(&'n Bytes, Vec<Entry>)>, Stop> {
-    let Some((name, key)) = first_there(txn, names, Type::SortedSet)? else { return Ok(None) };
+    let Some((name, key)) = first_existing(txn, names, Type::SortedSet)? else { return Ok(None) };
     Ok(Some((name, pop(txn, key, end, count)?)))
 }
 

@@ -3,7 +3,7 @@
 
 use super::decode::Reader;
 use super::encode::put_text;
-use super::{sealed, unsealed};
+use super::{with_footer, without_footer};
 use bytes::Bytes;
 use flotilla_protocol::resp::Reply;
 
@@ -14,13 +14,13 @@ pub const LIBRARIES_MAX: usize = 1024;
 
 /// The payload for libraries with this code.
 pub fn dump_libraries(codes: &[Bytes]) -> Bytes {
-    sealed(body(codes), super::VERSION_WRITTEN)
+    with_footer(body(codes), super::VERSION_WRITTEN)
 }
 
 /// The code of the libraries in a payload. The error is the reply.
 pub fn read_libraries(payload: &Bytes) -> Result<Vec<Bytes>, Reply> {
     let wrong = || Reply::error("ERR DUMP payload version or checksum are wrong");
-    read_body(unsealed(payload).ok_or_else(wrong)?.0)
+    read_body(without_footer(payload).ok_or_else(wrong)?.0)
 }
 
 fn body(codes: &[Bytes]) -> Vec<u8> {

@@ -18,26 +18,26 @@ pub(super) fn unpacked(packed: &[u8], len: usize) -> Option<Vec<u8>> {
     }
     let mut out = Vec::with_capacity(len);
     let mut rest = packed;
-    while let Some((&first, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((&first, tail)) = rest.split_first() {
+        rest = tail;
         if first < AS_THEY_ARE_MAX {
-            let (run, behind) = rest.split_at_checked(usize::from(first) + 1)?;
+            let (run, tail) = rest.split_at_checked(usize::from(first) + 1)?;
             if run.len() > len - out.len() {
                 return None;
             }
             out.extend_from_slice(run);
-            rest = behind;
+            rest = tail;
             continue;
         }
         let mut many = usize::from(first >> 5);
         if many == MANY_MARK {
-            let (&more, behind) = rest.split_first()?;
+            let (&more, tail) = rest.split_first()?;
             many += usize::from(more);
-            rest = behind;
+            rest = tail;
         }
         many += 2;
-        let (&low, behind) = rest.split_first()?;
-        rest = behind;
+        let (&low, tail) = rest.split_first()?;
+        rest = tail;
         let back = (usize::from(first & 0x1F) << 8 | usize::from(low)) + 1;
         let from = out.len().checked_sub(back)?;
         if many > len - out.len() {

@@ -52,7 +52,7 @@ const CHECKSUM_BYTES: usize = size_of::<u64>();
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 /// Adds the footer.
-fn sealed(mut body: Vec<u8>, version: u16) -> Bytes {
+fn with_footer(mut body: Vec<u8>, version: u16) -> Bytes {
     body.extend_from_slice(&version.to_le_bytes());
     let checksum = CHECKSUM.checksum(&body);
     body.extend_from_slice(&checksum.to_le_bytes());
@@ -60,7 +60,7 @@ fn sealed(mut body: Vec<u8>, version: u16) -> Bytes {
 }
 
 /// The body and the version, if the footer is valid.
-fn unsealed(payload: &Bytes) -> Option<(Bytes, u16)> {
+fn without_footer(payload: &Bytes) -> Option<(Bytes, u16)> {
     let (checked, checksum) = payload.split_last_chunk::<CHECKSUM_BYTES>()?;
     let (body, version) = checked.split_last_chunk::<VERSION_BYTES>()?;
     let known = u16::from_le_bytes(*version) <= VERSION_READ_MAX;
@@ -79,7 +79,7 @@ pub(crate) fn dump(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
         contents::Contents::Stream(_) => VERSION_OF_STREAMS,
         _ => VERSION_WRITTEN,
     };
-    let payload = sealed(encode::body(&contents), version);
+    let payload = with_footer(encode::body(&contents), version);
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(Stop::error(format!(
             "ERR 'dump' of this key would take more than {PAYLOAD_BYTES_MAX} bytes: copy it in parts"
@@ -131,7 +131,7 @@ pub(crate) fn restore(txn: &mut Txn<'_>, args: &[Bytes]) -> Outcome {
     }
     let ttl = u64::try_from(integer(&args[2])?);
     let ttl = ttl.map_err(|_| error("ERR Invalid TTL value, must be >= 0"))?;
-    let body = unsealed(&args[3]);
+    let body = without_footer(&args[3]);
     let (body, version) =
         body.ok_or_else(|| error("ERR DUMP payload version or checksum are wrong"))?;
     let contents = expiring::contents(body, version, Budget::write(&target))?;

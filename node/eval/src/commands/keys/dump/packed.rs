@@ -30,8 +30,8 @@ fn check(right: bool) -> Result<(), Stop> {
 
 /// Checks that the input is consumed and the item count matches the header. There, `u16::MAX` means
 /// too many to count.
-fn end(input: &Input, told: u16, seen: u64) -> Result<(), Stop> {
-    check(input.left() == 0 && (told == u16::MAX || u64::from(told) == seen))
+fn end(input: &Input, declared: u16, seen: u64) -> Result<(), Stop> {
+    check(input.left() == 0 && (declared == u16::MAX || u64::from(declared) == seen))
 }
 
 /// A listpack: total bytes (4), item count (2), items, END. Each item is followed by its length.
@@ -39,13 +39,13 @@ pub(super) fn listpack(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     let bytes = blob.len();
     let mut input = Input::new(blob);
     check(u32::from_le_bytes(input.array()?) as usize == bytes)?;
-    let told = u16::from_le_bytes(input.array()?);
+    let declared = u16::from_le_bytes(input.array()?);
     let mut seen = 0;
     loop {
         let before = input.left();
         let first = input.byte()?;
         if first == END {
-            return end(&input, told, seen);
+            return end(&input, declared, seen);
         }
         let item = listpack_item(&mut input, first)?;
         let (length, used) = back_length((before - input.left()) as usize);
@@ -112,19 +112,19 @@ pub(super) fn ziplist(blob: Bytes, each: Each<'_>) -> Result<(), Stop> {
     let mut input = Input::new(blob);
     check(u32::from_le_bytes(input.array()?) as usize == bytes)?;
     let last = u32::from_le_bytes(input.array()?) as usize;
-    let told = u16::from_le_bytes(input.array()?);
+    let declared = u16::from_le_bytes(input.array()?);
     let (mut seen, mut length, mut begin) = (0, 0, ZIPLIST_HEAD_BYTES);
     loop {
         let before = input.left() as usize;
-        let told_length = match input.byte()? {
+        let declared_length = match input.byte()? {
             END => {
                 check(last == begin)?;
-                return end(&input, told, seen);
+                return end(&input, declared, seen);
             }
             LONG_BEFORE => u32::from_le_bytes(input.array()?) as usize,
             short => usize::from(short),
         };
-        check(told_length == length)?;
+        check(declared_length == length)?;
         begin = bytes - before;
         each(ziplist_item(&mut input)?)?;
         length = before - input.left() as usize;

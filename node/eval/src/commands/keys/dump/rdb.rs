@@ -5,7 +5,7 @@
 
 use super::decode::{Reader, fitting, form, type_of};
 use super::input::{Input, bad};
-use super::{VERSION_OF_STREAMS, expiring, sealed, stream, too_large};
+use super::{VERSION_OF_STREAMS, expiring, stream, too_large, with_footer};
 use crate::commands::shared::args::Stop;
 use crate::commands::shared::collection::Budget;
 use crate::commands::streams::id::StreamId;
@@ -71,7 +71,7 @@ pub type RdbPending = ((u64, u64), Bytes);
 
 /// A RESTORE payload from a value's type byte and body.
 pub fn seal_payload(form: u8, body: &[u8], version: u16) -> Bytes {
-    sealed([&[form], body].concat(), version)
+    with_footer([&[form], body].concat(), version)
 }
 
 /// Reads a range of a source. Invalid input is [`io::ErrorKind::InvalidData`], and input beyond
@@ -167,7 +167,7 @@ fn pair(id: StreamId) -> (u64, u64) {
 }
 
 fn stream_end(mut image: StreamImage) -> RdbStreamEnd {
-    let mark = std::mem::take(&mut image.mark);
+    let totals = std::mem::take(&mut image.totals);
     let group = |(name, group): (&Bytes, &GroupImage)| RdbGroup {
         name: name.clone(),
         last_delivered: pair(group.last_delivered),
@@ -176,11 +176,11 @@ fn stream_end(mut image: StreamImage) -> RdbStreamEnd {
     let mut body = Vec::new();
     stream::encode(&mut body, &image);
     RdbStreamEnd {
-        last_id: pair(mark.last_id),
-        max_deleted_id: pair(mark.max_deleted_id),
-        entries_added: mark.entries_added,
+        last_id: pair(totals.last_id),
+        max_deleted_id: pair(totals.max_deleted_id),
+        entries_added: totals.entries_added,
         groups: image.groups.iter().map(group).collect(),
-        groups_payload: sealed(body, VERSION_OF_STREAMS),
+        groups_payload: with_footer(body, VERSION_OF_STREAMS),
     }
 }
 

@@ -52,10 +52,10 @@ pub(super) fn encode(out: &mut Vec<u8>, image: &StreamImage) {
     }
     put_number(out, image.entries.len() as u64);
     let first_id = image.entries.first().map_or(StreamId::ZERO, |(id, _)| *id);
-    for id in [image.mark.last_id, first_id, image.mark.max_deleted_id] {
+    for id in [image.totals.last_id, first_id, image.totals.max_deleted_id] {
         put_id(out, id);
     }
-    put_number(out, image.mark.entries_added as u64);
+    put_number(out, image.totals.entries_added as u64);
     put_number(out, image.groups.len() as u64);
     for (name, group) in &image.groups {
         put_text(out, name);
@@ -239,15 +239,15 @@ impl StreamDecoder<'_, '_> {
     fn counters(&mut self) -> Result<(), Stop> {
         let length = self.length;
         check(self.reader.count()? == length)?;
-        self.image.mark.last_id = self.id()?;
-        self.image.mark.entries_added = length as i64;
+        self.image.totals.last_id = self.id()?;
+        self.image.totals.entries_added = length as i64;
         if self.form != form::STREAM {
             self.id()?; // the first ID, which follows from the entries
-            self.image.mark.max_deleted_id = self.id()?;
+            self.image.totals.max_deleted_id = self.id()?;
             let added = self.reader.count()?;
-            self.image.mark.entries_added = i64::try_from(added).map_err(|_| bad())?;
+            self.image.totals.entries_added = i64::try_from(added).map_err(|_| bad())?;
         }
-        check(self.image.mark.last_id >= self.last_entry)
+        check(self.image.totals.last_id >= self.last_entry)
     }
 
     fn group(&mut self) -> Result<(), Stop> {
