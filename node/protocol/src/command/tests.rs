@@ -165,6 +165,14 @@ fn additions_to_redis_are_collected_from_the_rows_and_sorted() {
     }
 }
 
+/// `COMMAND DOCS` returns these summaries. The evaluator's tests restore such payloads.
+#[test]
+fn the_summary_of_restore_names_redis_8_8_and_streams() {
+    let summary = lookup(b"RESTORE").unwrap().summary;
+    assert!(summary.contains("Redis up to 8.8"), "{summary}");
+    assert!(summary.contains("including streams"), "{summary}");
+}
+
 proptest! {
     #[test]
     fn commands_survive_the_wire(keys in prop::collection::vec("[a-z]{0,8}", 1..10)) {

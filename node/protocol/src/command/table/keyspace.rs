@@ -158,9 +158,9 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Keyspace {
         complexity: "O(N*log(N)) of N elements",
         between_clusters: "the key is overwritten: the later write wins; counters arrive as \
             numbers",
-        summary: "Creates a key from a payload of DUMP, made here or in Redis up to 7.2, with \
-            REPLACE and ABSTTL; at most 20 MiB, no streams and no modules. IDLETIME and FREQ are \
-            checked and change nothing, since nothing is evicted.",
+        summary: "Creates a key from a payload of DUMP, made here or in Redis up to 8.8, with \
+            REPLACE and ABSTTL; at most 20 MiB, including streams but no module types. IDLETIME \
+            and FREQ are checked and change nothing, since nothing is evicted.",
     }
     RestoreAsking = 51 {
         name: "restore-asking", arity: -4, flags: GROW.and(Flags::ASKING).and(Flags::LEVEL_2),

@@ -12,7 +12,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Transaction
         place: Transaction, split: No, keys: NONE,
         complexity: "that of the queued commands", between_clusters: ONE_UNIT,
         summary: "Executes the queued commands, all or nothing, if no watched key was changed. All \
-            keys must be in one group, or in one slot if the namespace is synced.",
+            keys must be in one group, and in one slot if the namespace is synced and not \
+            colocated.",
     }
     Discard = 196 {
         name: "discard", arity: 1, flags: SESSION,
