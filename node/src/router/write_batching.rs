@@ -128,8 +128,8 @@ impl<C: BatchSender> WriteBatcher<C> {
             && commands.iter().all(|command| !command.may_block())
     }
 
-    /// Adds commands that pass [`WriteBatcher::accepts`] to the next batch, and returns one outcome for
-    /// each. Nothing is retried.
+    /// Adds commands that pass [`WriteBatcher::accepts`] to the next batch, and returns one outcome
+    /// for each. Nothing is retried.
     pub async fn join(&self, group: GroupId, commands: &[Command]) -> Vec<Outcome> {
         let (reply_to, outcomes) = oneshot::channel();
         let (driven, full) = {

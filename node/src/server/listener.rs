@@ -204,8 +204,8 @@ impl Server {
     }
 
     /// Closes the ports, and closes each connection after its current batch. Waits for `grace`, and
-    /// up to `write_grace` in total while replies to writes are pending, since a popped element would be
-    /// lost with its reply. Remaining connections finish in the background.
+    /// up to `write_grace` in total while replies to writes are pending, since a popped element
+    /// would be lost with its reply. Remaining connections finish in the background.
     pub async fn shutdown(&self, grace: Duration, write_grace: Duration) {
         let began = Instant::now();
         self.stop.cancel();

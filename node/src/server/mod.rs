@@ -67,8 +67,8 @@ pub use local::cluster::{leader_address, node_id};
 pub use memory::{Budget, ReplyMemory};
 pub use push::{Demand, Hub, Progress, Space, space_of};
 
-// The names that releases 0.1.0 and 0.2.0 export.
-pub use {backend::ClientPort as Door, blocked::BlockedClient as Patience};
+// Former names, for programs written against releases 0.1.0 and 0.2.0.
+pub use self::{BatchLimits as RunLimits, BlockedClient as Patience, ClientPort as Door};
 
 /// Counts an unknown outcome, and returns the error line that reports it.
 pub(crate) fn unknown_outcome(line: &'static str) -> flotilla_protocol::resp::Reply {

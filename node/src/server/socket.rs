@@ -272,8 +272,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         self.charge.set(self.input.held() + self.other_bytes)
     }
 
-    /// As [`ClientSocket::try_charge`] for replies that were admitted already, whose charge it takes over.
-    /// `false`: the budget is exceeded, so no more should be gathered.
+    /// As [`ClientSocket::try_charge`] for replies that were admitted already, whose charge it
+    /// takes over. `false`: the budget is exceeded, so no more should be gathered.
     pub(super) fn keep(&mut self, more: usize) -> bool {
         self.other_bytes = self.output.len() + more;
         self.charge.force(self.input.held() + self.other_bytes);
