@@ -18,7 +18,7 @@ fn long(world: &mut World, words: &[&str], last: &[u8]) -> String {
 }
 
 /// Repeats a background step, one entry each, until it reports that nothing is left. No entry may
-/// exceed a few times the step limit plus one row of the given size.
+/// exceed a few times the sum of the step limit and the size of a `row`.
 fn in_steps(
     world: &mut World,
     row: usize,

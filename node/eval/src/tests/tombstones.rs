@@ -22,7 +22,7 @@ fn steps(world: &mut World, lines: &[&str]) -> usize {
 
 #[track_caller]
 fn are_few(steps: usize) {
-    assert!(steps <= ROUNDS as usize * FEW, "{} traces a round", steps / ROUNDS as usize);
+    assert!(steps <= ROUNDS as usize * FEW, "{} tombstones a round", steps / ROUNDS as usize);
 }
 
 #[test]
@@ -47,7 +47,7 @@ fn a_rebuilt_list_reuses_its_rows() {
             world.cmd("DEL l");
         }
     }
-    assert!(world.tombstones.len() < 40, "{} traces", world.tombstones.len());
+    assert!(world.tombstones.len() < 40, "{} tombstones", world.tombstones.len());
 }
 
 #[test]
@@ -97,6 +97,6 @@ fn active_expiry_does_not_rescan_old_tombstones() {
         world.at(now).cmd(&format!("SET k v PXAT {}", now + 5));
         world.cmd("DEL k");
         let due = world.entry(|txn| crate::expire_due(txn, 100).unwrap()).0;
-        assert!(due.deleted == 0 && world.stepped <= FEW, "{} traces", world.stepped);
+        assert!(due.deleted == 0 && world.stepped <= FEW, "{} tombstones", world.stepped);
     }
 }

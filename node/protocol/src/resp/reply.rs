@@ -12,7 +12,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 pub const DEPTH_MAX: usize = 16;
 
 /// The size limit of one command's reply. It fits a frame between nodes together with the replies
-/// before it (`group::exec::REPLY_BYTES_MAX`).
+/// before it (`REPLY_BYTES_MAX` in the group crate).
 pub const COMMAND_REPLY_BYTES_MAX: usize = 48 << 20;
 
 /// Version of the protocol that a connection speaks.

@@ -318,7 +318,7 @@ impl Query {
 
 impl Found {
     fn take_from(&self, budget: &mut Budget) -> Result<(), Stop> {
-        budget.take(self.entry.point.len() + 4 * size_of::<Reply>())
+        budget.take(self.entry.place.len() + 4 * size_of::<Reply>())
     }
 }
 

@@ -42,7 +42,7 @@ fn is_read_whole(known: u64, count: u64) -> bool {
 
 /// The draws of one command from one key.
 pub(crate) struct Sample {
-    chance: Draws,
+    draws: Draws,
     drawn: u64,
     /// Whether the command may still scan a step to build the key's index.
     may_scan: bool,
@@ -51,13 +51,13 @@ pub(crate) struct Sample {
 impl Sample {
     /// Starts the draws of one command.
     pub(crate) fn new(txn: &Txn<'_>, key: &Key) -> Sample {
-        Sample { chance: Draws::new(txn, &key.name), drawn: 0, may_scan: true }
+        Sample { draws: Draws::new(txn, &key.name), drawn: 0, may_scan: true }
     }
 
     /// A number below `end`, which is not 0.
     fn below(&mut self, end: u64) -> u64 {
         self.drawn += 1;
-        self.chance.below(self.drawn, end)
+        self.draws.below(self.drawn, end)
     }
 
     /// `count` distinct elements of a visible key, or all if it has fewer, in no particular order.

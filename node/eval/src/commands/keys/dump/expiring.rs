@@ -2,7 +2,7 @@
 //!
 //! | form | written by | body |
 //! |---|---|---|
-//! | 24 | Redis 7.4 and later, DUMP | earliest time (8), count, then offset, name, value per field |
+//! | 24 | Redis 7.4 and later, DUMP | earliest time (8), count; offset, name, value per field |
 //! | 25 | Redis 7.4 and later | earliest time (8), a listpack of name, value, time per field |
 //! | 22, 23 | release candidates of Redis 7.4 | as 24 and 25 without the earliest time |
 //! | 22 | Valkey 9 | count, then name, value, time (8) per field |
