@@ -15,6 +15,8 @@ pub mod stamp;
 
 pub mod api;
 
+pub mod refusal;
+
 pub mod policy;
 
 pub mod database;

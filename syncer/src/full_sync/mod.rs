@@ -22,28 +22,28 @@ pub mod pin;
 
 use crate::divergence::{Blocked, Diverged};
 use flotilla_group::messages::sync::clip;
-use flotilla_group::replica::export::LATER;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
+use flotilla_topology::refusal::RefusalKind;
 
-/// What a merge begins with.
+/// The parameters of a full sync.
 #[derive(Debug, Clone, Copy)]
 pub struct Order {
-    /// The peer has everything up to here.
+    /// The peer has every log entry up to this one.
     pub after: LogId,
-    /// The highest own stamp that it has, in milliseconds; 0 if none is known.
+    /// The latest of this cluster's timestamps that the peer has, in milliseconds; 0 if unknown.
     pub had_ms: u64,
-    /// What an operator asked for last: carried out when the merge has ended.
+    /// The operator's latest request for a full sync, which is fulfilled when this one completes.
     pub request: u64,
 }
 
-/// Why a merge has not come to its end.
+/// Why a full sync did not complete.
 #[derive(Debug, Clone)]
 pub struct Unmerged {
-    /// What that makes of the link until it is tried again.
+    /// The link's state until the next attempt.
     pub state: LinkState,
     pub reason: String,
-    /// Set if it was not started because the histories have diverged.
+    /// Set if the full sync was not started because the histories have diverged.
     pub diverged: Option<Diverged>,
 }
 
@@ -63,14 +63,14 @@ impl From<Blocked> for Unmerged {
 }
 
 impl Unmerged {
-    /// The peer did not take it, or was lost.
+    /// The peer refused the full sync, or the connection to it was lost.
     pub fn there(reason: String) -> Unmerged {
         Unmerged { state: LinkState::Refused, reason, diverged: None }
     }
 
-    /// Our own nodes do not give the state. While they have no room it just waits.
+    /// The local nodes did not provide the state. If they are only busy, the link stays `merging`.
     pub fn here(reason: String) -> Unmerged {
-        let waits = reason.ends_with(LATER);
+        let waits = RefusalKind::of(&reason) == Some(RefusalKind::Busy);
         Unmerged {
             state: if waits { LinkState::Merging } else { LinkState::NeedsMerge },
             reason,
@@ -79,7 +79,7 @@ impl Unmerged {
     }
 }
 
-/// Why a merge ends when an answer is not to the question, in one line.
+/// The one-line failure reason for a reply that does not match its request.
 fn unexpected(answer: impl std::fmt::Debug) -> String {
     clip(&format!("unexpected reply: {answer:?}")).to_owned()
 }

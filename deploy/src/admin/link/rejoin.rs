@@ -15,6 +15,7 @@ use flotilla_topology::api::{
     ClusterStatus, LinkOp, LinkReason, LinkState, LinkStatus, PdRequest, Standing,
 };
 use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::units::parse_duration;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -28,8 +29,6 @@ const LIVE_POLLS: u32 = 4;
 const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a dry run waits for the links to report a verdict.
 const DRY_RUN_WAIT: Duration = Duration::from_secs(10);
-/// How a peer refuses a namespace that it lacks or does not sync. A rejoin cannot change that.
-const LACKS: [&str; 2] = [" here: create it first", " is not synced here"];
 
 #[derive(Debug, Args)]
 pub(super) struct RejoinArgs {
@@ -380,7 +379,10 @@ fn waits(from: &ClusterStatus, to: &ClusterStatus, notes: &mut Vec<String>) -> O
     }
     for link in links_to(from, to.map.cluster) {
         let (state, detail) = (link.state.word(), &link.detail);
-        if link.state == LinkState::Refused && LACKS.iter().any(|words| detail.contains(words)) {
+        // A rejoin cannot make a peer create or sync a namespace.
+        if link.state == LinkState::Refused
+            && RefusalKind::of(detail).is_some_and(RefusalKind::is_not_replicated)
+        {
             let note = format!("not replicated from `{sender}` to `{receiver}`: {detail}");
             if !notes.contains(&note) {
                 notes.push(note);

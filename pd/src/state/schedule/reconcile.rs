@@ -15,13 +15,11 @@ use crate::state::problems::count_groups;
 use crate::state::{Refusal, State, refuse};
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, View};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::refusal::RefusalKind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The groups of a peer go by its fence some moments after its syncers tell of it.
 const SETTLE_MS: u64 = 5_000;
-
-/// How a peer's syncers refuse a group of a namespace that is not there, or not synced.
-const LACKS: [&str; 2] = [" here: create it first", " is not synced here"];
 
 /// Why a peer may have another part than we of what a fenced cluster sent last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,7 +130,7 @@ impl State {
     ) -> impl Iterator<Item = &'a LinkStatus> {
         let lacks = |link: &LinkStatus| {
             link.state == LinkState::Refused
-                && LACKS.iter().any(|words| link.detail.contains(words))
+                && RefusalKind::of(&link.detail).is_some_and(RefusalKind::is_not_replicated)
         };
         links.iter().filter(move |link| {
             link.peer == by.id && !link.has_merged(by.merge_epoch) && !lacks(link)

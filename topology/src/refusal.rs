@@ -1,0 +1,145 @@
+//! The refusals that the receiving process acts on.
+//!
+//! A refusal is sent as a line for the operator, and every release recognises its kind by a marker
+//! in that line. The markers are therefore part of the wire format. This module writes and parses
+//! these lines; other code matches on [`RefusalKind`].
+
+use crate::ids::GroupId;
+
+/// Why a request was refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RefusalKind {
+    /// PD runs a release that does not know the request.
+    PdTooOld,
+    /// A node runs a release that does not know the request.
+    NodeTooOld,
+    /// The receiving cluster has no such namespace.
+    NoNamespace,
+    /// The receiving cluster does not sync the namespace.
+    NotSynced,
+    /// The receiving cluster has fenced the sender.
+    Fenced,
+    /// The receiver cannot apply a patch to a large string, and needs a full sync.
+    MissingPatchBase,
+    /// The node is busy, and the same request can succeed later.
+    Busy,
+}
+
+use RefusalKind::{Busy, Fenced, MissingPatchBase, NoNamespace, NodeTooOld, NotSynced, PdTooOld};
+
+impl RefusalKind {
+    /// The kind of a refusal; `None` if it needs no special handling.
+    pub fn of(reason: &str) -> Option<RefusalKind> {
+        let all = [PdTooOld, NodeTooOld, NoNamespace, NotSynced, Fenced, MissingPatchBase, Busy];
+        all.into_iter().find(|kind| match kind {
+            PdTooOld => reason.starts_with(kind.marker()),
+            NodeTooOld => reason == kind.marker(),
+            Busy => reason.ends_with(kind.marker()),
+            // These cross a link, and gain context on the way.
+            NoNamespace | NotSynced | Fenced | MissingPatchBase => reason.contains(kind.marker()),
+        })
+    }
+
+    /// Whether the receiving cluster takes no part in replicating the namespace.
+    pub fn is_not_replicated(self) -> bool {
+        matches!(self, NoNamespace | NotSynced)
+    }
+
+    /// The text by which every release recognises this kind.
+    pub const fn marker(self) -> &'static str {
+        match self {
+            PdTooOld => "PD cannot read the request",
+            NodeTooOld => "the node runs an earlier release",
+            NoNamespace => " here: create it first",
+            NotSynced => " is not synced here",
+            Fenced => "this cluster has fenced yours",
+            MissingPatchBase => "lacks the value that a patch changes",
+            Busy => "ask again later",
+        }
+    }
+}
+
+/// The line for [`RefusalKind::PdTooOld`], with PD's decoding error.
+pub fn pd_too_old(error: &str) -> String {
+    format!("{}: {error}", PdTooOld.marker())
+}
+
+/// The line for [`RefusalKind::NodeTooOld`].
+pub fn node_too_old() -> String {
+    NodeTooOld.marker().to_owned()
+}
+
+/// The line for [`RefusalKind::NoNamespace`].
+pub fn no_namespace(name: &str) -> String {
+    format!("no namespace `{name}`{}", NoNamespace.marker())
+}
+
+/// A syncer's line for [`RefusalKind::NotSynced`].
+pub fn namespace_not_synced(name: &str) -> String {
+    format!(
+        "namespace `{name}`{}: run `flotilla namespace sync {name}` on the receiving cluster",
+        NotSynced.marker()
+    )
+}
+
+/// A group leader's line for [`RefusalKind::NotSynced`].
+pub fn group_not_synced(group: GroupId) -> String {
+    format!(
+        "group {group}{}: enable sync with `flotilla namespace sync`; if you already have, the \
+         group's leader will apply it shortly",
+        NotSynced.marker()
+    )
+}
+
+/// The line for [`RefusalKind::Fenced`].
+pub fn fenced() -> String {
+    format!("{}: yours must rejoin (flotilla link rejoin)", Fenced.marker())
+}
+
+/// The line for [`RefusalKind::MissingPatchBase`].
+pub fn missing_patch_base() -> String {
+    format!("the receiver {}: it needs a full sync", MissingPatchBase.marker())
+}
+
+/// The line for [`RefusalKind::Busy`] from a node that has reached its limit of sync snapshots.
+pub fn too_many_snapshots(limit: usize) -> String {
+    format!("{limit} sync snapshots are already being read here: {}", Busy.marker())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    #[test]
+    fn refusals_keep_the_markers_that_released_peers_match() {
+        for (line, kind, released) in [
+            (pd_too_old("x"), PdTooOld, "PD cannot read the request: x"),
+            (node_too_old(), NodeTooOld, "the node runs an earlier release"),
+            (no_namespace("a"), NoNamespace, "no namespace `a` here: create it first"),
+            (namespace_not_synced("a"), NotSynced, "namespace `a` is not synced here"),
+            (group_not_synced(GroupId(1)), NotSynced, " is not synced here"),
+            (fenced(), Fenced, "this cluster has fenced yours"),
+            (missing_patch_base(), MissingPatchBase, "lacks the value that a patch changes"),
+            (too_many_snapshots(16), Busy, "ask again later"),
+        ] {
+            assert!(line.contains(released), "{line}");
+            assert_eq!([RefusalKind::of(&line), RefusalKind::of(released)], [Some(kind); 2]);
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
+
+        #[test]
+        fn added_context_keeps_the_kind(name in "[a-z0-9_-]{1,20}", context in "\\PC{0,12}") {
+            prop_assert_eq!(RefusalKind::of(&context), None);
+            for line in [no_namespace(&name), namespace_not_synced(&name), fenced()] {
+                let wrapped = format!("{context}: {line} ({context})");
+                prop_assert_eq!(RefusalKind::of(&wrapped), RefusalKind::of(&line));
+            }
+        }
+    }
+}
