@@ -18,26 +18,26 @@ use flotilla_topology::ids::ClusterId;
 use flotilla_topology::refusal::RefusalKind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The groups of a peer go by its fence some moments after its syncers tell of it.
+/// A peer's groups apply a fence shortly after its syncers report it.
 const SETTLE_MS: u64 = 5_000;
 
-/// Why a peer may have another part than we of what a fenced cluster sent last.
+/// Why a peer may hold a different part of a fenced cluster's last writes than this cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Apart {
-    /// It still takes what that one sends.
+    /// The peer still accepts the fenced cluster's writes.
     Counts,
-    /// It does not know that one, and was never sent what we had.
+    /// The peer does not know the fenced cluster, and was never sent our copy.
     Stranger,
-    /// What it says of that one is not heard, and it was not sent what we had.
+    /// The peer's view of the fenced cluster is unknown, and it was not sent our copy.
     Unheard,
-    /// What we had is on its way.
+    /// Our copy is being sent.
     Sent,
-    /// Whether it was sent what we had is not known: some syncers have just begun.
+    /// Some syncers have just started, and have not reported whether our copy was sent.
     Untold,
 }
 
 impl State {
-    /// Asks for a merge to each peer that has fenced what we have fenced, once for each fence.
+    /// Requests a full sync to each peer that has fenced the same cluster, once per fence.
     pub(in crate::state) fn level_peers(&mut self) {
         let fenced = self.fenced_peers();
         if fenced.is_empty() && self.live.agree_since.is_empty() {
@@ -71,9 +71,9 @@ impl State {
         }
     }
 
-    /// Asks for a merge to each peer that has begun another life: it drops what was deleted while it was given up, and
-    /// for that it must have all that we have. Of one that is heard for the first time nobody knows which life it was in
-    /// before: a later one than the first is taken for new.
+    /// Requests a full sync to each peer with a new incarnation: it needs our whole state to drop
+    /// the rows that were deleted while it was fenced. For a peer that reports for the first time,
+    /// the previous incarnation is unknown, so any after the first counts as new.
     pub(in crate::state) fn notice_lives(&mut self) {
         let later = |record: &PeerRecord| {
             let life = self.life_of(record.peer.id);
@@ -87,7 +87,7 @@ impl State {
         }
     }
 
-    /// Who takes its fence back forgets what it was sent because of it.
+    /// A peer that lifts a fence discards its record of the reconciliation, so ours goes too.
     fn forget_levels(&mut self, fenced: &[ClusterId]) {
         let mut over = Vec::new();
         for record in self.durable.peers.values() {
@@ -96,7 +96,8 @@ impl State {
             let is_over = |of: &&ClusterId| match self.view(by, **of) {
                 Some(View::Counts | View::Overdue) => true,
                 Some(View::Fenced) => anew,
-                None => false, // not heard, or removed there, and it goes on with what it was sent
+                // The peer is unreachable or has removed the cluster, and keeps our copy.
+                None => false,
             };
             let levelled = record.levelled.iter().filter(|of| fenced.contains(of));
             over.extend(levelled.filter(is_over).map(|of| (by, *of)));
@@ -106,7 +107,7 @@ impl State {
         }
     }
 
-    /// Whether and why a peer may have another part than we of what a fenced cluster sent last.
+    /// Why peer `by` may hold a different part of the last writes of fenced cluster `of`.
     fn apart(&self, by: &PeerCluster, of: ClusterId, links: &[LinkStatus]) -> Option<Apart> {
         let levelled = self.durable.peers[&by.id].levelled.contains(&of);
         match self.view(by.id, of) {
@@ -121,8 +122,8 @@ impl State {
         }
     }
 
-    /// Links over which a peer is still to be sent what was asked for last. Of a namespace that it does not have, or
-    /// not synced, it has no part of what anybody sent: nobody waits for that.
+    /// The links to a peer whose latest requested full sync is unfinished. Namespaces that the peer
+    /// lacks or does not sync are left out: it holds none of the fenced cluster's writes to them.
     fn unmerged<'a>(
         &self,
         by: &'a PeerCluster,
@@ -137,13 +138,13 @@ impl State {
         })
     }
 
-    /// Whether all groups have merged their states into a peer since that was asked for last.
+    /// Whether all groups have completed the latest requested full sync to a peer.
     pub(in crate::state) fn has_merged(&self, peer: &PeerCluster, links: &[LinkStatus]) -> bool {
         let merged = |link: &&LinkStatus| link.peer == peer.id && link.has_merged(peer.merge_epoch);
         links.iter().filter(merged).count() >= self.synced_groups()
     }
 
-    /// Why a fenced peer must still be remembered, if it must.
+    /// Refuses while a fenced peer cannot be removed, because reconciliation is unfinished.
     pub(in crate::state) fn is_levelled(&self, id: ClusterId) -> Result<(), Refusal> {
         let links = self.links();
         for other in self.durable.counting_peers().filter(|peer| peer.id != id) {
@@ -173,7 +174,7 @@ impl State {
         Ok(())
     }
 
-    /// Which groups are not merged into a peer, and what the last of them says.
+    /// Lists the groups whose full sync to a peer is unfinished, with the last one's detail.
     fn waiting_groups(&self, by: &PeerCluster, links: &[LinkStatus]) -> String {
         let groups: Vec<_> = self.unmerged(by, links).map(|link| link.group).collect();
         let detail = self.unmerged(by, links).map(|link| link.detail.as_str()).last();
@@ -184,7 +185,7 @@ impl State {
         }
     }
 
-    /// Clusters that wait for each other: what is deleted meanwhile leaves tombstones.
+    /// Reports unfinished reconciliations, during which tombstones accumulate.
     pub(in crate::state) fn level_problems(&self, lines: &mut Vec<String>) {
         let links = self.links();
         for of in self.fenced_peers() {
