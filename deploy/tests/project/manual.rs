@@ -15,6 +15,8 @@ const FILES: &[(&str, &str, &str)] = &[
     ("clusters.json", "deploy", "StateFile"),
 ];
 
+const INDEX: &str = "docs/README.md";
+
 /// Crates with types that occur in the files of other crates.
 const SHARED: [&str; 2] = ["topology", "node/net"];
 
@@ -69,13 +71,20 @@ fn files_below(folder: &str) -> Vec<String> {
 }
 
 #[test]
-fn links_between_pages_resolve_and_the_readme_lists_every_page() {
-    let readme = sources::read("README.md");
-    let mut pages = vec!["README.md".to_owned()];
-    for page in files_below("docs") {
-        assert!(readme.contains(&format!("]({page})")), "README.md does not list {page}");
-        pages.push(page);
+fn the_index_lists_every_page() {
+    let index = sources::read(INDEX);
+    for page in files_below("docs").iter().filter(|page| *page != INDEX) {
+        let link = format!("]({})", page.strip_prefix("docs/").unwrap());
+        assert!(index.contains(&link), "{INDEX} does not list {page}");
     }
+}
+
+#[test]
+fn links_in_the_manual_and_the_readmes_resolve() {
+    let mut pages = files_below("docs");
+    pages.push("README.md".to_owned());
+    let readmes = sources::crates().into_iter().map(|folder| format!("{folder}/README.md"));
+    pages.extend(readmes.filter(|page| Path::new("..").join(page).exists()));
     for page in pages.iter().filter(|page| page.ends_with(".md")) {
         let text = sources::read(page);
         let links = text.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());
