@@ -1,6 +1,6 @@
 //! Marks and tokens: names for "every write that was acknowledged so far".
 //!
-//! A [`Mark`] names the writes of one group, and a [`Token`] holds the marks of whole namespaces.
+//! A [`Mark`] names the writes of one group, and a [`Token`] those of whole namespaces.
 //! Clients get a token as URL-safe text with a checksum. It is not a secret and grants nothing: a
 //! forged one can only make its sender wait for the wrong writes.
 

@@ -72,7 +72,7 @@ pub enum Ask {
     Watch(Vec<Bytes>),
     /// Executes a transaction.
     Transact(Transaction),
-    /// Executes a write and watches its key. Answered by [`told`] if it wrote the key, and else by
+    /// Executes a write and watches its key. Answered by [`told`] if it wrote, and else by
     /// its own reply. Needs format level 2.
     WriteAndWatch(Command),
     /// Changes the group's `notify-keyspace-events`, if a value is given. Answered by its flags.

@@ -2,7 +2,7 @@
 //! comparisons that a target is asked to make (RPC kinds 36 to 38).
 //!
 //! A sync snapshot is one RocksDB snapshot, so its rows, position, watermark and version vector are
-//! consistent. It is kept while it is being read, and dropped after [`CUT_IDLE`] without reads,
+//! consistent. It is kept while in use, and dropped after [`CUT_IDLE`] without reads,
 //! because it pins deleted data on disk. Any replica that has applied far enough can provide one,
 //! and a follower has more time to spare than the leader.
 

@@ -119,7 +119,7 @@ impl Feed {
         }
     }
 
-    /// The events after `from` up to `applied` that fit into `budget` bytes. Their size is subtracted
+    /// The events after `from` up to `applied` that fit into `budget`. Their size is subtracted
     /// from `budget`. Written keys are included only if `keys` is true.
     fn page(&self, from: u64, applied: u64, keys: bool, budget: &mut usize) -> FeedPage {
         let mut page =

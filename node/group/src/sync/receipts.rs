@@ -3,7 +3,7 @@
 //!
 //! A cursor's watermark alone proves neither:
 //! * A source group that lost entries goes on with later timestamps, so its watermark passes writes
-//!   that never arrived. The source therefore sends the id of its history (see `Mark::history`) as
+//!   that never arrived. The source therefore sends its history id (see `Mark::history`) as
 //!   its own entry of the version vector, which garbage collection never reads. When the id
 //!   changes, the group records how far it had come under the old one.
 //! * A watermark is a reading of the source's clock. The group records when it has seen that clock

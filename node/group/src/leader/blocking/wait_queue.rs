@@ -153,7 +153,7 @@ impl WaitQueue {
         self.queues.get(name).map(|queue| queue.key.clone())
     }
 
-    /// Updates the state of a key, and wakes its next client if possible. `key_type` is the key's type
+    /// Updates the state of a key, and wakes its next client if possible. `key_type` is its type
     /// if it exists. `popped` is true if a blocking command has just popped from it.
     pub fn update_key(
         &mut self,
@@ -185,7 +185,7 @@ impl WaitQueue {
         left.map(|waiter| waiter.answer).collect()
     }
 
-    /// As [`WaitQueue::update_key`], with the consumer groups that have something for their next client.
+    /// As [`WaitQueue::update_key`], with the consumer groups that can serve a client.
     pub fn update_key_with_groups(
         &mut self,
         name: &Bytes,
