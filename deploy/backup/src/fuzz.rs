@@ -1,8 +1,8 @@
-//! Fuzz targets for the files of backups, and for a standalone node's replies.
+//! Fuzz targets for the files of backups.
 
 use crate::archive::{Catalog, Part, Segment};
+use crate::file;
 use crate::manifest::{self, Manifest, Namespace, RowFile, Snapshot};
-use crate::{cluster, file};
 use bytes::Bytes;
 use flotilla_base::checked_json;
 use flotilla_base::codec::DecodeError;
@@ -12,10 +12,9 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
 use flotilla_topology::routing::{PrefixRule, Routing};
 use flotilla_topology::slot::SlotRange;
-use futures::FutureExt;
 use serde::Serialize;
 
-const REFUSED: DecodeError = DecodeError { expected: "a valid file or reply", offset: 0 };
+const REFUSED: DecodeError = DecodeError { expected: "a valid file", offset: 0 };
 
 /// All formats of this crate.
 pub fn targets() -> Vec<Target> {
@@ -24,12 +23,6 @@ pub fn targets() -> Vec<Target> {
     let segment = Segment { archive: 1, number: 300, complete_ms: 1 << 40, parts };
     let mut catalog = Catalog::new(1, &ClusterMap::new(ClusterId(1), "east"));
     catalog.start_chain(GroupId(1), "default", Position::default());
-    let reply = |bytes: &Bytes| {
-        let read = cluster::read_reply(&mut &bytes[..]).now_or_never();
-        read.and_then(|read| read.ok()?.ok()).ok_or(REFUSED)
-    };
-    let bulk =
-        |body: &Bytes| [format!("${}\r\n", body.len()).as_bytes(), body, b"\r\n"].concat().into();
     vec![
         Target::new("backup-rows", vec![rows], manifest::decode_rows, |it| {
             manifest::encode_rows(it)
@@ -38,7 +31,6 @@ pub fn targets() -> Vec<Target> {
         Target::new("backup-segment", vec![segment], Segment::decode_body, Segment::encode_body),
         json("backup-manifest", sample_manifest(), Manifest::decode),
         json("backup-catalog", catalog, file::from_json),
-        Target::new("backup-reply", vec![Bytes::from("answer")], reply, bulk),
     ]
 }
 

@@ -7,7 +7,10 @@
 //! snapshots, log entries -> copy of the rows -> records -> files in DIR/data -> DIR/view.sql
 //! ```
 //!
-//! `docs/operate/export.md` has the guarantees and the formats. The modules are listed from the bottom up.
+//! `docs/operate/export.md` has the guarantees and the formats. The modules are listed from the
+//! bottom up.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 mod record;
 

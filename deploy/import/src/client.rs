@@ -2,10 +2,10 @@
 
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result, shown};
-use crate::resp::{self, Pipeline};
 use crate::value::{DiskFile, Value};
 use bytes::Bytes;
-use flotilla_protocol::resp::Reply;
+use flotilla_client::resp::{self, Pipeline, ReplyLimits};
+use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use rustls::pki_types::ServerName;
 use std::io::{self, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -20,6 +20,14 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// One attempt to copy a large key may take longer than the whole timeout.
 const ATTEMPTS_MIN: usize = 5;
 const READ_BUFFER_BYTES: usize = 64 << 10;
+/// The memory of one reply. The target refuses to send much more.
+const REPLY_BYTES_MAX: usize = 2 * COMMAND_REPLY_BYTES_MAX;
+pub(crate) const REPLY_LIMITS: ReplyLimits = ReplyLimits {
+    line_bytes: 64 << 10,
+    bulk_bytes: REPLY_BYTES_MAX,
+    depth: 8,
+    total_bytes: REPLY_BYTES_MAX,
+};
 /// A larger DUMP payload goes to a temporary file.
 const PAYLOAD_IN_MEMORY_MAX: u64 = 128 << 10;
 /// The keys asked for in one SCAN.
@@ -90,8 +98,9 @@ impl Connection {
         let stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
         let mut connection = Connection { stream, socket, peer, selected: "0".to_owned() };
         let Some(password) = &endpoint.password else { return Ok(connection) };
-        let args = [Some(&b"AUTH"[..]), endpoint.user.as_deref(), Some(&password[..])];
-        match connection.ask(&args.into_iter().flatten().collect::<Vec<_>>())? {
+        connection.send(&Pipeline::login(endpoint.user.as_deref(), password))?;
+        match connection.reply()? {
+            Reply::Error(line) if is_transient(&line) => Err(connection.refusal("AUTH", &line)),
             // The reply may quote the password, so it is not shown.
             Reply::Error(_) => Err(Error::Failed(format!(
                 "{} refused the user name or the password",
@@ -116,19 +125,24 @@ impl Connection {
 
     pub(crate) fn send(&mut self, pipeline: &Pipeline) -> Result<()> {
         let stream = self.stream.get_mut();
-        let sent = stream.write_all(&pipeline.bytes).and_then(|()| stream.flush());
+        let sent = stream.write_all(pipeline.bytes()).and_then(|()| stream.flush());
         sent.map_err(|error| broken(&self.peer, &error))
     }
 
     pub(crate) fn reply(&mut self) -> Result<Reply> {
-        self.io(|input| resp::read_reply(input))
+        self.io(|input| resp::read_reply(input, REPLY_LIMITS))
+    }
+
+    /// Reads a line, and returns it without its line break.
+    pub(crate) fn line(&mut self) -> Result<Vec<u8>> {
+        self.io(|input| resp::read_line(input, REPLY_LIMITS))
     }
 
     /// Sends a pipeline and reads all its replies, errors included. When it returns them, no
     /// command is left that the server could start later.
     pub(crate) fn exchange(&mut self, pipeline: &Pipeline) -> Result<Vec<Reply>> {
         self.send(pipeline)?;
-        (0..pipeline.commands).map(|_| self.reply()).collect()
+        (0..pipeline.commands()).map(|_| self.reply()).collect()
     }
 
     /// One command's reply, which may be an error unless that error is transient.
@@ -169,7 +183,9 @@ impl Connection {
     pub(crate) fn select(&mut self, database: &str) -> Result<()> {
         if self.selected != database {
             let reply = self.ask(&[b"SELECT", database.as_bytes()])?;
-            self.check(reply, || format!("SELECT {}", shown(database.as_bytes())))?;
+            // `ask` has already returned any transient error.
+            self.check(reply, || format!("SELECT {}", shown(database.as_bytes())))
+                .map_err(|error| Error::SelectRefused(error.to_string()))?;
             database.clone_into(&mut self.selected);
         }
         Ok(())
@@ -177,17 +193,14 @@ impl Connection {
 
     /// Reads the reply to DUMP. A large payload goes to a nameless file in `dir`.
     pub(crate) fn dumped(&mut self, dir: &Path) -> Result<Dumped> {
-        let line = self.io(|input| resp::read_line(input))?;
+        let line = self.line()?;
         let value = match resp::bulk_length(&line).filter(|len| *len > PAYLOAD_IN_MEMORY_MAX) {
             Some(len) => {
                 let mut file = DiskFile::temporary(dir)?;
-                self.io(|input| {
-                    resp::copy_exact(input, len, &mut file.0)?;
-                    input.read_exact(&mut [0; 2])
-                })?;
+                self.io(|input| resp::copy_bulk(input, len, &mut file.0))?;
                 Value::of_payload(std::sync::Arc::new(file), len)
             }
-            None => match self.io(|input| resp::finish_reply(input, &line))? {
+            None => match self.io(|input| resp::finish_reply(input, &line, REPLY_LIMITS))? {
                 Reply::Bulk(payload) => {
                     let len = payload.len() as u64;
                     Value::of_payload(std::sync::Arc::new(payload), len)

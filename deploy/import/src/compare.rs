@@ -6,12 +6,12 @@ use crate::error::{Result, shown};
 use crate::load::next_round;
 use crate::options::{Event, Existing};
 use crate::rdb::{Position, Rdb, Summary};
-use crate::resp::Pipeline;
 use crate::state::{Comparison, DIFFERENCES_NAMED_MAX, Difference};
 use crate::target::{Import, libraries};
 use crate::value::Record;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
+use flotilla_client::resp::Pipeline;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -45,7 +45,7 @@ fn dump<'k>(
         let expires_ms = server.expiry()?;
         Ok((server.dumped(dir)?, expires_ms))
     };
-    (0..pipeline.commands / 2).map(read).collect()
+    (0..pipeline.commands() / 2).map(read).collect()
 }
 
 /// Reads keys from the source: those that it has, and the names of the others.

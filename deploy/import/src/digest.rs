@@ -2,9 +2,9 @@
 
 use crate::client::{Connection, is_transient};
 use crate::error::{Result, shown};
-use crate::resp::{items, text};
 use crate::value::Value;
 use bytes::Bytes;
+use flotilla_client::resp::{items, text};
 use flotilla_eval::{RdbGroup, RdbItem, RdbStreamEnd};
 use flotilla_protocol::resp::Reply;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,12 +1,11 @@
 //! A server's URL, with its credentials and TLS settings.
 
 use crate::error::{Error, Result};
+use flotilla_client::tls;
 use percent_encoding::percent_decode_str;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use url::{Host, Url};
 
@@ -89,34 +88,16 @@ impl fmt::Display for Endpoint {
     }
 }
 
-fn unusable(path: &Path, why: impl fmt::Display) -> Error {
-    Error::Usage(format!("cannot use {}: {why}", path.display()))
-}
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let all: Vec<_> = all.map_err(|error| unusable(path, error))?;
-    if all.is_empty() { Err(unusable(path, "it holds no certificate")) } else { Ok(all) }
-}
-
 fn tls_config(access: &Access) -> Result<Arc<ClientConfig>> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(match &access.ca {
-        Some(path) => certificates(path)?,
-        None => rustls_native_certs::load_native_certs().certs,
-    });
-    let builder =
-        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Error::Failed(format!("cannot set up TLS: {error}")))?
-            .with_root_certificates(roots);
-    let Some((cert, key)) = &access.identity else {
-        return Ok(Arc::new(builder.with_no_client_auth()));
+    let roots = match &access.ca {
+        Some(file) => tls::authorities(file).map_err(Error::Usage)?,
+        None => {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots
+        }
     };
-    let secret =
-        PrivateKeyDer::from_pem_file(key).map_err(|_| unusable(key, "no private key found"))?;
-    let config = builder.with_client_auth_cert(certificates(cert)?, secret);
-    config.map(Arc::new).map_err(|error| unusable(key, error))
+    tls::config(roots, access.identity.as_ref()).map_err(Error::Usage)
 }
 
 #[cfg(test)]

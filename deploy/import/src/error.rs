@@ -18,6 +18,9 @@ pub enum Error {
     /// The cut-over did not happen, because the source is still being written to.
     #[error("{0}")]
     StillWritten(String),
+    /// The server lacks the database or namespace, or the user may not select it.
+    #[error("{0}")]
+    SelectRefused(String),
     /// Anything else.
     #[error("{0}")]
     Failed(String),

@@ -17,7 +17,6 @@ use crate::compare::{self, DUMP_KEYS, Side, fetch};
 use crate::error::{Error, Result, shown};
 use crate::options::{Event, Existing};
 use crate::replica::Receiver;
-use crate::resp::{self, Pipeline};
 use crate::state::StreamPosition;
 use crate::target::Import;
 use crate::touched::{Change, change_of, may_be_expiry};
@@ -25,6 +24,7 @@ use crate::value::Record;
 use crate::write::{PIPELINE_BYTES, PIPELINE_COMMANDS, write};
 use bytes::{Bytes, BytesMut};
 use flotilla_base::clock::wall_ms;
+use flotilla_client::resp::{self, Pipeline};
 use flotilla_protocol::resp::{Limits, Reply, RequestReader};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::Path;
@@ -101,7 +101,7 @@ fn fetch_exact(source: &mut Connection, dir: &Path, key: &Bytes) -> Result<(Opti
         source.check(reply, || "a transaction with INFO and DUMP".to_owned())?;
     }
     source.send(&Pipeline::of(&[b"EXEC"]))?;
-    match &source.io(|input| resp::read_line(input))?[..] {
+    match &source.line()?[..] {
         b"*3" => {}
         [b'-', line @ ..] => return Err(source.refusal("EXEC", line)),
         _ => return Err(source.unexpected("EXEC")),
@@ -311,7 +311,8 @@ impl<'r> Follower<'r> {
         let (namespace, mut commands) = (import.namespace(db), commands.into_iter());
         loop {
             let (mut pipeline, mut keys) = (Pipeline::default(), Vec::new());
-            while pipeline.bytes.len() < PIPELINE_BYTES && pipeline.commands < PIPELINE_COMMANDS {
+            while pipeline.bytes().len() < PIPELINE_BYTES && pipeline.commands() < PIPELINE_COMMANDS
+            {
                 let Some((key, args)) = commands.next() else { break };
                 if self.exact.contains_key(&(db, key.clone())) {
                     pipeline.push_with(&[], &args);

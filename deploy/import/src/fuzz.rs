@@ -3,7 +3,6 @@
 use crate::digest::Digest;
 use crate::follow::stream_limits;
 use crate::rdb::{Position, Rdb, SAMPLE_BODY, file_of};
-use crate::resp::read_reply;
 use crate::touched::change_of;
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::DecodeError;
@@ -39,16 +38,12 @@ fn read_stream(bytes: &Bytes) -> Result<Bytes, DecodeError> {
     Ok(bytes.clone())
 }
 
-/// The targets for RDB files, replies and the replication stream.
+/// The targets for RDB files and the replication stream.
 pub fn targets() -> Vec<Target> {
-    let replies = vec!["*3\r\n$1\r\n0\r\n*2\r\n:-1\r\n$-1\r\n+OK\r\n".into(), "-ERR no\r\n".into()];
     let stream =
         vec!["SELECT 1\r\nCOPY a b DB 2\r\nMOVE a 1\r\nSORT a STORE b\r\nSADD s m\r\n".into()];
     vec![
         Target::of_bytes("RDB file", vec![Bytes::from_static(SAMPLE_BODY)], read_file),
-        Target::of_bytes("reply to the importer", replies, |bytes| {
-            read_reply(&mut &bytes[..]).map(|_| bytes.clone()).map_err(refused)
-        }),
         Target::of_bytes("replication stream", stream, read_stream),
     ]
 }

@@ -8,6 +8,8 @@
 //! 4. It compares both sides (`compare`).
 //!
 //! Progress is kept in a directory (`state`), and nothing of the importer's in the target.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 mod client;
 mod compare;
@@ -22,7 +24,6 @@ mod load;
 mod options;
 mod rdb;
 mod replica;
-mod resp;
 mod run;
 mod session;
 mod state;

@@ -4,7 +4,7 @@ use crate::client::{Connection, REPLY_TIMEOUT, RETRY_PAUSE};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, Result};
 use crate::journal::Journal;
-use crate::resp::{self, Pipeline};
+use flotilla_client::resp::{self, Pipeline};
 use parking_lot::Mutex;
 use std::io::{self, BufRead, Write};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,7 +26,7 @@ pub(crate) enum Start {
 /// Reads a line. The source sends empty ones while it prepares a snapshot.
 fn next_line(connection: &mut Connection) -> Result<Vec<u8>> {
     loop {
-        let line = connection.io(|input| resp::read_line(input))?;
+        let line = connection.line()?;
         if !line.is_empty() {
             return Ok(line);
         }

@@ -3,9 +3,9 @@
 use crate::client::{Client, Connection, RETRY_PAUSE, Worker};
 use crate::error::{Error, Result, shown};
 use crate::options::{Event, Existing, Observer, Options, Source};
-use crate::resp;
 use crate::state::{Dir, State};
 use bytes::Bytes;
+use flotilla_client::resp;
 use flotilla_eval::dump_libraries;
 use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
@@ -138,7 +138,7 @@ impl<'a> Import<'a> {
             _ => Err(target.unexpected("DBSIZE")),
         });
         counted.map_err(|error| match error {
-            Error::Failed(why) if why.contains("refused SELECT") => Error::Failed(format!(
+            Error::SelectRefused(why) => Error::SelectRefused(format!(
                 "{why}; create the namespace with `flotilla namespace create`, or choose \
                  databases with --db"
             )),

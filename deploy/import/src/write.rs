@@ -3,10 +3,10 @@
 
 use crate::client::{Client, Connection, RETRY_PAUSE};
 use crate::error::{Result, shown};
-use crate::resp::Pipeline;
 use crate::value::Record;
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
+use flotilla_client::resp::Pipeline;
 use flotilla_eval::RdbItem;
 use flotilla_protocol::resp::Reply;
 
@@ -61,7 +61,7 @@ pub(crate) fn write(
         let key = &record.key;
         pipeline.push(&[b"RESTORE", key, expiry.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
         keys.push(key);
-        if pipeline.bytes.len() >= PIPELINE_BYTES {
+        if pipeline.bytes().len() >= PIPELINE_BYTES {
             target.retry(namespace, |connection| execute(connection, &pipeline, &keys))?;
             (pipeline, keys) = Default::default();
         }
@@ -84,8 +84,8 @@ fn write_in_parts(connection: &mut Connection, record: &Record) -> Result<()> {
         |parts: &mut Parts<'_>| execute(connection, &std::mem::take(&mut parts.pipeline), &[key]);
     record.value.walk(key, |item| {
         parts.add(item);
-        let Pipeline { bytes, commands, .. } = &parts.pipeline;
-        let is_full = bytes.len() >= PIPELINE_BYTES || *commands >= PIPELINE_COMMANDS;
+        let (bytes, commands) = (parts.pipeline.bytes(), parts.pipeline.commands());
+        let is_full = bytes.len() >= PIPELINE_BYTES || commands >= PIPELINE_COMMANDS;
         if is_full { send(&mut parts) } else { Ok(()) }
     })?;
     parts.close();
@@ -176,9 +176,10 @@ impl<'k> Parts<'k> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::REPLY_LIMITS;
     use crate::endpoint::{Access, Endpoint};
-    use crate::resp::{items, read_reply, text};
     use crate::value::Value;
+    use flotilla_client::resp::{items, read_reply, text};
     use std::io::{BufReader, Write};
     use std::net::TcpListener;
     use std::sync::Arc;
@@ -202,7 +203,7 @@ mod tests {
             let (mut list, mut pushes, mut starts) = (Vec::new(), 0, 0);
             for socket in listener.incoming() {
                 let mut socket = BufReader::new(socket.unwrap());
-                while let Ok(command) = read_reply(&mut socket) {
+                while let Ok(command) = read_reply(&mut socket, REPLY_LIMITS) {
                     let args: Vec<Bytes> = items(&command).iter().map(text).collect();
                     let mut reply = "+OK";
                     if args[0] == "DEL" {

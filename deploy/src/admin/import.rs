@@ -263,7 +263,7 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<ExitCode> {
             Error::Usage(_) => exit::USAGE,
             Error::Unavailable(_) => exit::CANNOT_CONNECT,
             Error::StillWritten(_) => exit::MOVING,
-            Error::Failed(_) => exit::FAILED,
+            Error::SelectRefused(_) | Error::Failed(_) => exit::FAILED,
         };
         Exit::error(code, error.to_string())
     })?;

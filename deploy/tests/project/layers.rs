@@ -17,18 +17,19 @@ const ALLOWED: &[(&str, &str)] = &[
     ("node/script", "base protocol"),
     ("node/eval", "base model protocol"),
     ("node/group", "base net raft model engine protocol script eval"),
-    ("deploy/backup", "base net raft model engine protocol eval group"),
-    ("deploy/import", "base net model protocol eval"),
+    ("node/client", "base net protocol"),
+    ("deploy/backup", "base net raft model engine protocol eval group client"),
+    ("deploy/import", "base net model protocol eval client"),
     ("deploy/export", "base model eval group backup"),
-    ("node", "base net raft model engine protocol script eval group"),
-    ("syncer", "base net raft model engine protocol script eval group"),
+    ("node", "base net raft model engine protocol script eval group client"),
+    ("syncer", "base net raft model engine protocol script eval group client"),
     ("pd", "base net"),
     ("node/embedded", "base net protocol node pd"),
     ("chaos", "net"),
     (
         "deploy",
-        "base net raft model engine protocol script eval group backup import export node syncer pd \
-         chaos",
+        "base net raft model engine protocol script eval group client backup import export node \
+         syncer pd chaos",
     ),
 ];
 

@@ -3,20 +3,19 @@
 
 mod standalone;
 
-#[cfg(feature = "lab")]
-pub(crate) use standalone::read_reply;
 pub use standalone::{Login, NodeTls};
 
 use crate::error::{Error, Result};
 use bytes::Bytes;
+use flotilla_client::leader::{LeaderSearch, NodeClients, candidates};
 use flotilla_group::messages::backup::{Answer, Call, Step};
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::Tls;
-use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
+use flotilla_net::transport::{Class, RpcError, kinds};
 use flotilla_topology::api::{
     ClusterMap, GroupInfo, NamespaceInfo, NamespaceSpec, PdRequest, PdResponse,
 };
-use flotilla_topology::ids::{GroupId, Role};
+use flotilla_topology::ids::GroupId;
 use flotilla_topology::policy::NamespaceOptions;
 use parking_lot::Mutex;
 use standalone::Standalone;
@@ -39,7 +38,7 @@ const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
 
 enum Route {
-    Members { pd: PdClient, tls: Tls, clients: Mutex<BTreeMap<String, Client>> },
+    Members { pd: PdClient, nodes: NodeClients },
     Standalone(Standalone),
 }
 
@@ -47,8 +46,8 @@ enum Route {
 pub struct Cluster {
     route: Route,
     map: Mutex<Arc<ClusterMap>>,
-    /// The node that last answered for each group.
-    leaders: Mutex<BTreeMap<GroupId, String>>,
+    /// The last successful search for the leader of each group.
+    leaders: Mutex<BTreeMap<GroupId, LeaderSearch>>,
 }
 
 fn from_pd(error: PdError) -> Error {
@@ -89,7 +88,7 @@ impl Cluster {
     /// Connects through the RPC ports of a cluster's PDs, with an operator's certificate.
     pub async fn connect(pds: Vec<String>, tls: Tls) -> Result<Cluster> {
         let pd = PdClient::new(pds, tls.clone());
-        Cluster::over(Route::Members { pd, tls, clients: Mutex::default() }).await
+        Cluster::over(Route::Members { pd, nodes: NodeClients::new(tls) }).await
     }
 
     /// Connects to the plain Redis port of a standalone node.
@@ -146,20 +145,12 @@ impl Cluster {
 
     /// Sends a request to one node, once.
     pub(crate) async fn call(&self, node: &str, call: &Call) -> Result<Answer> {
-        let (tls, clients) = match &self.route {
+        let nodes = match &self.route {
             Route::Standalone(standalone) => return decode(&standalone.call(call).await?),
-            Route::Members { tls, clients, .. } => (tls, clients),
+            Route::Members { nodes, .. } => nodes,
         };
-        let map = self.map();
-        let Some(info) = map.nodes.iter().find(|info| info.name == node) else {
+        let Some(client) = nodes.get(&self.map(), node) else {
             return Err(Error::Unreachable(format!("node {node} is not in the map")));
-        };
-        let client = {
-            let mut clients = clients.lock();
-            clients.retain(|name, client| name != node || client.addr() == info.addresses.rpc);
-            let expect = Expect { cluster: map.cluster, role: Role::Node, name: Some(node.into()) };
-            let connect = || Client::new(info.addresses.rpc.clone(), tls, expect);
-            clients.entry(node.to_owned()).or_insert_with(connect).clone()
         };
         match client.call(Class::Bulk, kinds::BACKUP, call.encode(), CALL_TIMEOUT).await {
             Ok(answer) => decode(&answer),
@@ -174,9 +165,12 @@ impl Cluster {
     pub(crate) fn replicas(&self, group: GroupId) -> Vec<String> {
         let map = self.map();
         let Some(info) = map.groups.iter().find(|info| info.id == group) else { return Vec::new() };
-        let replicas = info.replicas.iter().chain(&info.former);
-        let mut nodes: Vec<String> = replicas.map(|replica| replica.node.clone()).collect();
-        nodes.sort_by_key(|node| info.leader.as_ref().is_none_or(|leader| leader.node != *node));
+        let mut nodes = candidates(info);
+        for former in &info.former {
+            if !nodes.contains(&former.node) {
+                nodes.push(former.node.clone());
+            }
+        }
         nodes
     }
 
@@ -188,27 +182,31 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<(Answer, String)> {
         let deadline = Instant::now() + timeout;
-        let mut hint = self.leaders.lock().remove(&group);
-        let (mut attempts, mut turn) = (0, 0);
+        let mut search = self.leaders.lock().remove(&group).unwrap_or_default();
+        let mut attempts = 0;
         loop {
             let replicas = self.replicas(group);
-            if replicas.is_empty() {
+            let Some(node) = search.target(&replicas).filter(|_| !replicas.is_empty()) else {
                 return Err(Error::Refused(format!("group {group} was dropped")));
-            }
-            let node = hint.take().unwrap_or_else(|| {
-                turn += 1;
-                replicas[(turn - 1) % replicas.len()].clone()
-            });
+            };
             let why = match self.call(&node, call).await {
                 Ok(Answer::Retry { leader }) => {
-                    hint = leader;
+                    match leader {
+                        Some(leader) if leader == node => search.answered(node),
+                        // These redirects carry no term.
+                        leader => search.redirected(&node, leader, 0, &replicas),
+                    }
                     "it has no leader that takes the request".to_owned()
                 }
                 Ok(answer) => {
-                    self.leaders.lock().insert(group, node.clone());
+                    search.answered(node.clone());
+                    self.leaders.lock().insert(group, search);
                     return Ok((answer, node));
                 }
-                Err(Error::Unreachable(why)) => why,
+                Err(Error::Unreachable(why)) => {
+                    search.failed(&node, &replicas);
+                    why
+                }
                 Err(error) => return Err(error),
             };
             attempts += 1;
@@ -218,7 +216,7 @@ impl Cluster {
             }
             if attempts % ATTEMPTS_PER_MAP == 0 {
                 self.refresh().await;
-            } else if attempts > 1 || hint.is_none() {
+            } else if attempts > 1 || !search.knows_leader() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }

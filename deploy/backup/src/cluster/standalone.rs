@@ -3,24 +3,24 @@
 
 use crate::error::{Error, Result};
 use bytes::Bytes;
+use flotilla_client::resp::{Pipeline, ReplyLimits, read_reply_async};
+use flotilla_client::tls;
 use flotilla_group::messages::backup::Call;
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
+use flotilla_protocol::resp::Reply;
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::pki_types::ServerName;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt};
-use tokio::io::{AsyncWrite, AsyncWriteExt, BufReader};
+use std::path::PathBuf;
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 /// A request is cut into arguments of this size, below any limit on values.
 const ARGUMENT_BYTES: usize = 64 << 10;
 /// The longest first line of a reply.
-const LINE_BYTES_MAX: u64 = 4096;
+const LINE_BYTES_MAX: usize = 4096;
+const REPLY_LIMITS: ReplyLimits = ReplyLimits::scalar(LINE_BYTES_MAX, PAYLOAD_BYTES_MAX);
 
 /// How to reach a standalone node and log in.
 #[derive(Clone)]
@@ -55,33 +55,9 @@ pub(super) struct Standalone {
     idle: Mutex<Vec<Connection>>,
 }
 
-fn unusable(file: &Path, error: impl std::fmt::Display) -> Error {
-    Error::Usage(format!("cannot use {}: {error}", file.display()))
-}
-
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>> {
-    let all = CertificateDer::pem_file_iter(file).map_err(|error| unusable(file, error))?;
-    all.map(|one| one.map_err(|error| unusable(file, error))).collect()
-}
-
 fn connector(NodeTls { ca, client }: &NodeTls) -> Result<TlsConnector> {
-    let mut roots = RootCertStore::empty();
-    if roots.add_parsable_certificates(certificates(ca)?).0 == 0 {
-        return Err(unusable(ca, "it holds no certificate"));
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| unusable(ca, error))?.with_root_certificates(roots);
-    let config = match client {
-        None => builder.with_no_client_auth(),
-        Some((cert, key)) => {
-            let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, error))?;
-            let config = builder.with_client_auth_cert(certificates(cert)?, secret);
-            config.map_err(|error| unusable(cert, error))?
-        }
-    };
-    Ok(TlsConnector::from(Arc::new(config)))
+    let config = tls::authorities(ca).and_then(|roots| tls::config(roots, client.as_ref()));
+    config.map(TlsConnector::from).map_err(Error::Usage)
 }
 
 impl Standalone {
@@ -113,8 +89,8 @@ impl Standalone {
             None => {
                 let mut connection = self.connect().await?;
                 if let Some((user, password)) = &self.login.user {
-                    let words = [&b"AUTH"[..], user.as_bytes(), password.as_bytes()];
-                    if let Err(line) = command(&mut connection, &words).await? {
+                    let login = Pipeline::login(Some(user.as_bytes()), password.as_bytes());
+                    if let Err(line) = command(&mut connection, &login).await? {
                         return Ok(Err(line));
                     }
                 }
@@ -125,7 +101,7 @@ impl Standalone {
         let name = if self.login.restores { "RESTORE" } else { "BACKUP" };
         let mut words = vec![&b"FLOTILLA"[..], name.as_bytes()];
         words.extend(payload.chunks(ARGUMENT_BYTES));
-        let replied = command(&mut connection, &words).await?;
+        let replied = command(&mut connection, &Pipeline::of(&words)).await?;
         self.idle.lock().push(connection);
         Ok(replied)
     }
@@ -145,40 +121,20 @@ impl Standalone {
 /// A string reply, or the text of an error reply.
 type Replied = std::result::Result<Bytes, String>;
 
-async fn command(connection: &mut Connection, words: &[&[u8]]) -> io::Result<Replied> {
-    let mut request = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        request.extend_from_slice(word);
-        request.extend_from_slice(b"\r\n");
-    }
-    connection.write_all(&request).await?;
+async fn command(connection: &mut Connection, request: &Pipeline) -> io::Result<Replied> {
+    connection.write_all(request.bytes()).await?;
     connection.flush().await?;
     read_reply(connection).await
 }
 
-pub(crate) async fn read_reply(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Replied> {
-    let invalid = || io::Error::other("this is no reply of a node's Redis port");
-    let mut line = Vec::new();
-    if (&mut *input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    let line = line.strip_suffix(b"\r\n").and_then(<[u8]>::split_first).ok_or_else(invalid)?;
-    match line {
-        (b'+', text) => Ok(Ok(Bytes::copy_from_slice(text))),
-        (b'-', text) => Ok(Err(String::from_utf8_lossy(text).replace(char::is_control, " "))),
-        (b'$', digits) => {
-            let length = std::str::from_utf8(digits).ok().and_then(|it| it.parse::<usize>().ok());
-            let length =
-                length.filter(|length| *length <= PAYLOAD_BYTES_MAX).ok_or_else(invalid)?;
-            let mut body = Vec::new();
-            (&mut *input).take(length as u64 + 2).read_to_end(&mut body).await?;
-            if body.get(length..) != Some(&b"\r\n"[..]) {
-                return Err(invalid());
-            }
-            Ok(Ok(Bytes::from(body).slice(..length)))
+async fn read_reply(input: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Replied> {
+    match read_reply_async(input, REPLY_LIMITS).await {
+        Ok(Reply::Simple(bytes) | Reply::Bulk(bytes)) => Ok(Ok(bytes)),
+        Ok(Reply::Error(line)) => {
+            Ok(Err(String::from_utf8_lossy(&line).replace(char::is_control, " ")))
         }
-        _ => Err(invalid()),
+        Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
+        _ => Err(io::Error::other("this is no reply of a node's Redis port")),
     }
 }
 

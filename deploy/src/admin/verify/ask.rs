@@ -3,22 +3,22 @@
 use super::scope::Scope;
 use anyhow::{Context, bail};
 use bytes::Bytes;
+use flotilla_client::leader::{LeaderSearch, NodeClients, candidates};
 use flotilla_group::inspect::digest::{
     DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, ReplicaState,
 };
 use flotilla_group::messages::sync::{Answer, Outcome};
 use flotilla_net::tls::Tls;
-use flotilla_net::transport::{Class, Client, Expect, kinds};
+use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
-use flotilla_topology::ids::{ClusterId, Role};
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
-use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A group reads all it has to answer.
+/// A group reads all of its data to compute a digest.
 const DEADLINE: Duration = Duration::from_secs(120);
-/// Nodes that are asked for one group before it is given up for this round.
+/// Calls for one group before its query fails for this round.
 const TRIES_MAX: usize = 6;
 
 /// What a cluster holds.
@@ -44,7 +44,7 @@ pub struct Part {
 }
 
 impl Content {
-    /// Of a cluster that was not asked.
+    /// The content of a cluster that was not queried.
     pub fn empty(map: &ClusterMap) -> Content {
         let namespaces = BTreeMap::new();
         Content { name: map.name.clone(), cluster: map.cluster, map: map.clone(), namespaces }
@@ -60,14 +60,13 @@ impl Content {
 
 /// Asks the nodes of one cluster, and keeps its connections.
 pub struct Asker {
-    tls: Tls,
-    clients: Mutex<BTreeMap<String, Client>>,
+    nodes: NodeClients,
 }
 
 impl Asker {
-    /// With a certificate of role client of that cluster.
+    /// `tls` must hold a client certificate of that cluster.
     pub fn new(tls: Tls) -> Asker {
-        Asker { tls, clients: Mutex::default() }
+        Asker { nodes: NodeClients::new(tls) }
     }
 
     /// Everything that is synced and in scope, at one group time.
@@ -107,14 +106,14 @@ impl Asker {
             .with_context(|| format!("cannot query group {} of {}", group.id, content.name))
     }
 
-    /// What the replica of a group on a node is.
+    /// The state of a group's replica on one node.
     pub async fn replica(
         &self,
         map: &ClusterMap,
         group: &GroupInfo,
         node: &str,
     ) -> anyhow::Result<ReplicaState> {
-        let client = self.client(map, node).context("the node is not in the map")?;
+        let client = self.nodes.get(map, node).context("the node is not in the map")?;
         let payload = DigestCall::Replica(group.id).encode();
         let bytes = client.call(Class::Bulk, kinds::DIGEST, payload, DEADLINE).await?;
         match Answer::decode(&bytes)? {
@@ -123,25 +122,22 @@ impl Asker {
         }
     }
 
-    /// Asks whoever leads: by the map's hint first, then whom the others point to.
+    /// Queries the group's leader. Makes one pass over the replicas, and follows their redirects.
     async fn leader<T: Outcome>(
         &self,
         map: &ClusterMap,
         group: &GroupInfo,
         payload: Bytes,
     ) -> anyhow::Result<T> {
-        let hint = group.leader.iter().map(|leader| leader.node.clone());
-        let mut left: Vec<String> =
-            hint.chain(group.replicas.iter().map(|replica| replica.node.clone())).collect();
-        left.dedup();
+        let (mut search, nodes) = (LeaderSearch::default(), candidates(group));
         let mut last = "the group has no replicas".to_owned();
         for _ in 0..TRIES_MAX {
-            if left.is_empty() {
+            let Some(node) = search.target(&nodes).filter(|_| !search.is_exhausted(&nodes)) else {
                 break;
-            }
-            let node = left.remove(0);
-            let Some(client) = self.client(map, &node) else {
+            };
+            let Some(client) = self.nodes.get(map, &node) else {
                 last = format!("node {node} is not in the map");
+                search.failed(&node, &nodes);
                 continue;
             };
             let bytes =
@@ -149,6 +145,7 @@ impl Asker {
                     Ok(bytes) => bytes,
                     Err(error) => {
                         last = format!("{node}: {error}");
+                        search.failed(&node, &nodes);
                         continue;
                     }
                 };
@@ -156,28 +153,12 @@ impl Asker {
                 Ok(Answer::Done(answer)) => return Ok(answer),
                 Ok(Answer::NotLeader(leader)) => {
                     last = format!("{node} is not the leader");
-                    if let Some(leader) = leader.node.filter(|leader| *leader != node) {
-                        left.retain(|other| *other != leader);
-                        left.insert(0, leader);
-                    }
+                    search.redirected(&node, leader.node, leader.term, &nodes);
                 }
                 Ok(Answer::Refused { reason }) => bail!("{node}: {reason}"),
                 Err(error) => bail!("cannot decode the response of {node}: {error}"),
             }
         }
         bail!("{last}")
-    }
-
-    fn client(&self, map: &ClusterMap, node: &str) -> Option<Client> {
-        let info = map.nodes.iter().find(|info| info.name == node)?;
-        let mut clients = self.clients.lock();
-        let address = &info.addresses.rpc;
-        if let Some(client) = clients.get(node).filter(|client| client.addr() == address) {
-            return Some(client.clone());
-        }
-        let expect = Expect { cluster: map.cluster, role: Role::Node, name: Some(node.to_owned()) };
-        let client = Client::new(address.clone(), &self.tls, expect);
-        clients.insert(node.to_owned(), client.clone());
-        Some(client)
     }
 }

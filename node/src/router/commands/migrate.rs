@@ -6,22 +6,23 @@
 use crate::router::Router;
 use crate::router::commands::transfer::{ATTEMPTS_MAX, KeyAt};
 use crate::server::SessionView;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use flotilla_base::integer::parse_integer;
+use flotilla_client::resp::{Pipeline, ReplyLimits, read_reply_async};
 use flotilla_protocol::command::Id;
-use flotilla_protocol::resp::{Protocol, Reply};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufRead, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// The timeout of a command that gives none above 0, as in Redis.
+/// Applies if the command's timeout is not positive, as in Redis.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(1);
 /// The longest timeout: a client that has left must not hold a connection to the target for ever.
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// The longest reply of the target. It sends only status and error lines.
-const LINE_BYTES_MAX: u64 = 4096;
+const LINE_BYTES_MAX: usize = 4096;
 /// The timeout applies to each write of this size, so that a large value may take longer.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -95,48 +96,39 @@ impl Target {
         let stream = stream.ok_or_else(failed)?;
         stream.set_nodelay(true).map_err(|_| failed())?;
         let mut target = Target { stream: BufReader::new(stream), timeout: migration.timeout };
-        if !migration.auth.is_empty() {
-            target.call("AUTH", migration.auth.to_vec()).await??;
+        if let [user @ .., password] = migration.auth {
+            let user = user.first().map(|user| &user[..]);
+            target.call(Pipeline::login(user, password)).await??;
         }
-        target.call("SELECT", vec![migration.database.clone()]).await??;
+        target.call(Pipeline::of(&[b"SELECT", migration.database])).await??;
         Ok(target)
     }
 
     /// Sends a command. The outer error ends the connection; the inner one is the target's refusal.
-    async fn call(
-        &mut self,
-        name: &'static str,
-        mut args: Vec<Bytes>,
-    ) -> Result<Result<(), Reply>, Reply> {
-        args.insert(0, Bytes::from(name));
-        let mut request = BytesMut::new();
-        Reply::bulks(args).encode(Protocol::Resp2, &mut request);
-        for chunk in request.chunks(CHUNK_BYTES) {
+    async fn call(&mut self, request: Pipeline) -> Result<Result<(), Reply>, Reply> {
+        for chunk in request.bytes().chunks(CHUNK_BYTES) {
             if !matches!(timeout(self.timeout, self.stream.write_all(chunk)).await, Ok(Ok(()))) {
                 return Err(Reply::error("IOERR error or timeout writing to target instance"));
             }
         }
-        let (mut line, mut limited) = (Vec::new(), (&mut self.stream).take(LINE_BYTES_MAX));
-        // A failed read leaves the line without its end.
-        let _ = timeout(self.timeout, limited.read_until(b'\n', &mut line)).await;
-        status_of(&line)
-            .ok_or_else(|| Reply::error("IOERR error or timeout reading to target instance"))
+        let status = timeout(self.timeout, read_status(&mut self.stream)).await.ok().flatten();
+        status.ok_or_else(|| Reply::error("IOERR error or timeout reading to target instance"))
     }
 }
 
-/// Whether a line of the target reports success; `None` if it is no status or error line.
-fn status_of(line: &[u8]) -> Option<Result<(), Reply>> {
-    match line.strip_suffix(b"\r\n")?.split_first()? {
-        (b'+', _) => Some(Ok(())),
-        (b'-', error) if !error.contains(&b'\r') => {
-            Some(Err(Reply::error([b"ERR Target instance replied with error: ", error].concat())))
-        }
+/// Reads whether the target reports success; `None` if it sends no status or error line.
+async fn read_status(input: &mut (impl AsyncBufRead + Unpin)) -> Option<Result<(), Reply>> {
+    match read_reply_async(input, ReplyLimits::scalar(LINE_BYTES_MAX, 0)).await.ok()? {
+        Reply::Simple(_) => Some(Ok(())),
+        Reply::Error(error) if !error.contains(&b'\r') => Some(Err(Reply::error(
+            [b"ERR Target instance replied with error: ", &error[..]].concat(),
+        ))),
         _ => None,
     }
 }
 
 impl Router {
-    /// Executes MIGRATE. A key that fails does not stop the others, and the first error is the reply.
+    /// Executes MIGRATE. A failed key does not stop the others; the first error is the reply.
     pub(super) async fn migrate(
         &self,
         session: SessionView,
@@ -170,7 +162,11 @@ async fn migrate_key(
         };
         let mut args = vec![source.key.clone(), dumped.expiry.to_string().into(), dumped.payload];
         args.extend(migration.replace.then_some(Bytes::from("REPLACE")));
-        let restored = target.call("RESTORE", args).await?;
+        let mut restore = Pipeline::default();
+        restore.push_with(&[b"RESTORE"], &args);
+        // Only the encoded copy of the value stays in memory while it is sent.
+        drop(args);
+        let restored = target.call(restore).await?;
         if restored.is_err() || migration.copy || source.delete(watches).await? {
             return Ok(restored);
         }
@@ -186,6 +182,10 @@ mod tests {
     use super::*;
     use flotilla_group::testing::words;
     use proptest::prelude::*;
+
+    fn status_of(mut line: &[u8]) -> Option<Result<(), Reply>> {
+        futures::executor::block_on(read_status(&mut line))
+    }
 
     #[test]
     fn options_are_read_up_to_the_keys() {
