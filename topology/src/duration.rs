@@ -1,8 +1,9 @@
-//! Durations as people write them in configuration: `60ms`, `1.5s`, `0`, `5min`, `1h 30m`.
+//! Durations in flags and configuration files: `60ms`, `1.5s`, `0`, `5min`, `1h 30m`.
 
 use serde::{Serialize, Serializer};
 use std::fmt;
 use std::str::FromStr;
+use std::time::Duration;
 
 /// A duration in milliseconds, finite and not negative.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd, Default)]
@@ -26,6 +27,12 @@ impl Ms {
 #[error("`{0}` is not a duration: write a number and us, ms, s or m, as in \"60ms\"")]
 pub struct DurationError(String);
 
+impl DurationError {
+    fn quoting(text: &str) -> DurationError {
+        DurationError(text.chars().take(40).collect())
+    }
+}
+
 impl FromStr for Ms {
     type Err = DurationError;
 
@@ -34,7 +41,42 @@ impl FromStr for Ms {
         let lower = text.trim().to_lowercase().replace(['µ', 'μ'], "u");
         let ms = single_term(&lower)
             .or_else(|| Some(humantime::parse_duration(&lower).ok()?.as_nanos() as f64 / 1e6));
-        ms.and_then(Ms::new).ok_or_else(|| DurationError(text.chars().take(40).collect()))
+        ms.and_then(Ms::new).ok_or_else(|| DurationError::quoting(text))
+    }
+}
+
+/// A duration of any length, such as a retention time. It has the forms of [`Ms`], except that the
+/// unit `M` means months: reading an existing `--keep 5M` as minutes would delete data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Period {
+    /// Its length.
+    pub duration: Duration,
+    /// A line for the operator, if the text has the unit `M`.
+    pub warning: Option<String>,
+}
+
+impl FromStr for Period {
+    type Err = DurationError;
+
+    fn from_str(text: &str) -> Result<Period, DurationError> {
+        let has_months = text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M");
+        let duration = match humantime::parse_duration(text) {
+            Ok(exact) => Some(exact),
+            // In a form such as `1H30M`, either meaning would be a guess.
+            Err(_) if has_months => None,
+            Err(_) => Duration::try_from_secs_f64(text.parse::<Ms>()?.ms() / 1000.0).ok(),
+        };
+        let duration = duration.ok_or_else(|| DurationError::quoting(text))?;
+        let warning = has_months.then(|| {
+            let (months, minutes) = (text.replace('M', "months"), text.replace('M', "min"));
+            let days = duration.as_secs_f64() / 86_400.0;
+            format!(
+                "`{text}` means {months} here ({days:.1} days), although M means minutes in other \
+                 flags and in files: write `{months}` or `{minutes}`"
+            )
+        });
+        Ok(Period { duration, warning })
     }
 }
 
@@ -99,7 +141,42 @@ mod tests {
         assert!(Ms::new(f64::NAN).is_none() && Ms::new(f64::INFINITY).is_none());
     }
 
+    #[test]
+    fn a_capital_m_is_months_with_a_warning_in_a_period_and_minutes_elsewhere() {
+        assert_eq!("5M".parse::<Ms>().unwrap().ms(), 300_000.0);
+        let Period { duration, warning } = "5M".parse().unwrap();
+        assert_eq!(duration, Duration::from_secs(5 * 2_630_016));
+        assert!(warning.unwrap().starts_with("`5M` means 5months here (152.2 days)"));
+        assert_eq!("5months".parse(), Ok(Period { duration, warning: None }));
+        for text in ["5m", "5min", "5 Minutes", "300000MS"] {
+            let duration = Duration::from_secs(300);
+            assert_eq!(text.parse(), Ok(Period { duration, warning: None }), "{text}");
+        }
+        for text in ["1H30M", "0.1M", ".5M", "5", "", "99999999999999999999999s"] {
+            assert!(text.parse::<Period>().is_err(), "{text}");
+        }
+    }
+
     proptest! {
+        #![proptest_config(ProptestConfig {
+            rng_seed: prop::test_runner::RngSeed::Fixed(7),
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn a_period_differs_from_other_durations_only_with_a_warning(
+            text in "([0-9]{1,4}(\\.5)? ?(ns|us|ms|MS|s|m|M|Min|h|H|d|w|months|y) ?){1,3}",
+        ) {
+            let period = text.parse::<Period>().ok();
+            if let Ok(released) = humantime::parse_duration(&text) {
+                prop_assert_eq!(period.as_ref().map(|period| period.duration), Some(released));
+            }
+            if let Some(Period { duration, warning: None }) = period {
+                let ms = text.parse::<Ms>().unwrap().ms();
+                prop_assert!((duration.as_secs_f64() * 1000.0 - ms).abs() <= 1e-6 + ms * 1e-12);
+            }
+        }
+
         #[test]
         fn what_is_written_is_read_back(ms in 0.0f64..1e9) {
             let ms = Ms::new(ms).unwrap();
@@ -109,7 +186,7 @@ mod tests {
 
         #[test]
         fn nothing_makes_it_panic(text in ".{0,20}") {
-            let _ = text.parse::<Ms>();
+            let _ = (text.parse::<Ms>(), text.parse::<Period>());
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::manifest::Manifest;
 use crate::point::Source;
 use crate::progress::{Phase, Report};
 use crate::store::Store;
-use crate::time::format_time;
+use flotilla_base::time::format_time;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 

@@ -8,12 +8,12 @@
 //! restore  base + segments -> scratch store -> visible keys -> the target's leaders
 //! ```
 //!
-//! `docs/operate/backup.md` has the guarantees, and `docs/internals/storage.md` the formats. The modules are listed
-//! from the bottom up.
+//! `docs/operate/backup.md` has the guarantees, and `docs/internals/storage.md` the formats. The
+//! modules are listed from the bottom up.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 mod error;
-
-mod time;
 
 mod progress;
 
@@ -51,5 +51,5 @@ mod testing;
 
 pub use error::{Error, Result, blocking};
 pub use file::{from_json_of, to_json};
+pub use flotilla_base::time::{format_time, parse_time};
 pub use progress::{Phase, Report};
-pub use time::{format_time, parse_time};

@@ -4,7 +4,7 @@ use crate::archive::{Base, Catalog, Chain, ChainState};
 use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Namespace};
 use crate::store::Store;
-use crate::time::format_time;
+use flotilla_base::time::format_time;
 use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

@@ -2,6 +2,7 @@
 
 pub mod access;
 
+use crate::admin::period::parse_period;
 use crate::exit::Exit;
 use crate::serve::{self, Stop};
 use access::{Bars, Common, Pace, S3Args, exit};
@@ -14,7 +15,6 @@ use flotilla_backup::point::Source;
 use flotilla_backup::store::Store;
 use flotilla_backup::{Error, base, log};
 use flotilla_topology::database::join_names;
-use humantime::parse_duration;
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -43,10 +43,10 @@ pub struct BackupArgs {
     #[command(flatten)]
     pace: Pace,
     /// How often an archive takes a new base. A restore replays the log since the last one.
-    #[arg(long, default_value = "24h", value_parser = parse_duration, requires = "follow")]
+    #[arg(long, default_value = "24h", value_parser = parse_period, requires = "follow")]
     base_every: Duration,
     /// Delete what is needed only to restore times older than this. Default: delete nothing.
-    #[arg(long, value_parser = parse_duration, requires = "follow")]
+    #[arg(long, value_parser = parse_period, requires = "follow")]
     keep: Option<Duration>,
     /// Stop retaining logs for the archive with this id, after its writer has stopped for good.
     #[arg(long, value_name = "ID", group = "what", value_parser = access::follower_id,

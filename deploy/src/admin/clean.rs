@@ -4,6 +4,7 @@
 //! so it can show progress, and the clean stops when the command does.
 
 use crate::admin::link::{self, Operator};
+use crate::admin::period::parse_period;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
@@ -13,7 +14,6 @@ use flotilla_eval::{BulkClean, CleanCursor, CleanStep};
 use flotilla_import::{Access, Endpoint, Error, Session};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
 use flotilla_topology::slot::SLOT_COUNT;
-use humantime::parse_duration;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ pub struct CleanArgs {
     #[arg(long, value_name = "TIME")]
     before: Option<String>,
     /// As --before, counted back from now: for example 12h or 30d.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "before")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_period, conflicts_with = "before")]
     older_than: Option<Duration>,
     /// The field after the prefix that starts with the time. Default: 1.
     #[arg(long, value_name = "N", requires = "times")]
@@ -156,7 +156,7 @@ fn exit_of(error: &Error, advice: &str) -> anyhow::Error {
     let code = match error {
         Error::Usage(_) => exit::USAGE,
         Error::Unavailable(_) => exit::CANNOT_CONNECT,
-        Error::StillWritten(_) | Error::Failed(_) => exit::FAILED,
+        Error::StillWritten(_) | Error::SelectRefused(_) | Error::Failed(_) => exit::FAILED,
     };
     Exit::error(code, format!("{error}{advice}"))
 }
@@ -236,6 +236,11 @@ mod tests {
             (
                 "--prefix p --older-than 1h --written",
                 "PREFIX p WRITTEN -inf 2023-11-14T21:13:20.000Z",
+            ),
+            // Five months of 30.44 days.
+            (
+                "--prefix p --older-than 5M --written",
+                "PREFIX p WRITTEN -inf 2023-06-15T17:25:20.000Z",
             ),
         ] {
             assert_eq!(selection(line).as_deref(), Some(words), "{line}");

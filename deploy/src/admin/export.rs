@@ -2,13 +2,13 @@
 
 use crate::admin::backup::access::{self, Bars, Common, Pace, exit};
 use crate::admin::link::print_plan;
+use crate::admin::period::parse_period;
 use crate::exit::Exit;
 use crate::serve::Stop;
 use clap::Args;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::log;
 use flotilla_export::{Export, Format, Options, Request, Summary};
-use humantime::parse_duration;
 use serde_json::json;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub struct ExportArgs {
     #[arg(long)]
     compact: bool,
     /// Do that whenever the last time is this long ago. Default: never.
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_period)]
     compact_every: Option<Duration>,
     /// Stop retaining logs for the export in --out, or for the one with this id. Its files stay.
     #[arg(long, value_name = "ID", num_args = 0..=1, value_parser = access::follower_id,

@@ -19,6 +19,7 @@ pub mod namespace;
 pub mod namespace_logs;
 pub mod nodes;
 pub mod operations;
+mod period;
 pub mod restore;
 pub mod safe_time;
 pub mod state;

@@ -4,8 +4,8 @@
 use crate::admin::backup::access::{self, Bars, Common, S3Args, exit};
 use crate::admin::link::print_plan;
 use clap::Args;
-use flotilla_backup::parse_time;
 use flotilla_backup::restore::{self, Action, Request, RestoredNamespace};
+use flotilla_base::time::parse_time;
 use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -26,8 +26,8 @@ pub struct RestoreArgs {
     /// Restore one namespace under this name: the one given by --namespace, or else `default`.
     #[arg(long, value_name = "NAMESPACE", value_parser = access::namespace)]
     into: Option<String>,
-    /// The time to restore from an archive, such as 2026-03-01T14:05:00Z, or in milliseconds since
-    /// 1970. Default: the latest.
+    /// The time to restore from an archive, such as 2026-03-01T14:05:00Z, or in seconds (10 digits)
+    /// or milliseconds since 1970. Default: the latest.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     at: Option<u64>,
     /// Partitions of each namespace that has to be created. Default: as in the backup.

@@ -3,7 +3,12 @@
 
 use crate::exit::{self, Exit};
 use clap::Args;
+use flotilla_base::codec::DecodeError;
+use flotilla_base::fuzz::Target;
+use flotilla_base::time::parse_time;
 use flotilla_syncer::fuzz::{self, Finding, Fuzzer, Report};
+use flotilla_topology::duration::Period;
+use flotilla_topology::refusal::{self, RefusalKind};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -37,7 +42,23 @@ fn fuzzer() -> Result<Fuzzer, Finding> {
     targets.extend(flotilla_node::api::fuzz::targets());
     targets.extend(flotilla_export::fuzz::targets());
     targets.extend(flotilla_backup::fuzz::targets());
+    targets.extend(flotilla_client::fuzz::targets());
+    targets.push(text_target());
     fuzz::fuzzer_with(targets)
+}
+
+/// The parsers of times, periods and refusals.
+fn text_target() -> Target {
+    let samples = ["2026-03-01T15:05:00.250+01:00", "1772373900.5", "5M 1.5h", &refusal::fenced()]
+        .map(|text| text.to_owned().into());
+    Target::of_bytes("time-period-refusal", samples.into(), |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+        let is_known = parse_time(&text).is_ok()
+            || text.parse::<Period>().is_ok()
+            || RefusalKind::of(&text).is_some();
+        let unknown = DecodeError { expected: "a time, a period or a refusal", offset: 0 };
+        if is_known { Ok(bytes.clone()) } else { Err(unknown) }
+    })
 }
 
 /// Runs `flotilla fuzz`.

@@ -1,6 +1,8 @@
 //! Building blocks that every Flotilla process uses: the binary codec, the wall clock, thread
-//! pools, durable file writes and configuration loading. The feature `lab` adds the fuzz runner and
-//! turns on the injected bugs of [`flaws`].
+//! pools, backoff, time parsing, durable file writes and configuration loading. The feature `lab`
+//! adds the fuzz runner and turns on the injected bugs of [`flaws`].
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 pub mod backoff;
 pub mod cgroup;
@@ -15,3 +17,4 @@ pub mod fuzz;
 pub mod integer;
 pub mod memory;
 pub mod threads;
+pub mod time;

@@ -1,7 +1,7 @@
 //! Decides what a restore does with a namespace, from the state of its groups. No I/O.
 
 use crate::error::{Error, Result};
-use crate::time::format_time;
+use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::Progress;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::SlotRange;

@@ -2,6 +2,7 @@
 //! node and a location, how they follow logs, and how they report progress and errors.
 
 use crate::admin::link::{Operator, print_plan};
+use crate::admin::period::parse_period;
 use crate::admin::state::ClientFiles;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -12,7 +13,6 @@ use flotilla_backup::store::{Access, Store};
 use flotilla_backup::{Error, Phase};
 use flotilla_net::tls::{Tls, TlsFiles};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
-use humantime::parse_duration;
 use serde_json::json;
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -97,10 +97,10 @@ impl Common {
 #[derive(Debug, Args)]
 pub struct Pace {
     /// How often new writes are stored.
-    #[arg(long, default_value = "1s", value_parser = parse_duration, requires = "follow")]
+    #[arg(long, default_value = "1s", value_parser = parse_period, requires = "follow")]
     pub interval: Duration,
     /// The lag from which `flotilla status` reports a problem.
-    #[arg(long, default_value = "2m", value_parser = parse_duration, requires = "follow")]
+    #[arg(long, default_value = "2m", value_parser = parse_period, requires = "follow")]
     pub max_lag: Duration,
 }
 

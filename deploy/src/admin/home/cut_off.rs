@@ -6,12 +6,12 @@
 
 use super::clusters::{Clusters, Snapshot};
 use super::failback::Stale;
-use super::time_text;
 use crate::progress::Progress;
 use anyhow::{Context, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
+use flotilla_base::time::format_time;
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::sync::full::compare::Wanted;
 use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
@@ -216,7 +216,7 @@ pub(super) fn records_of(
             parts.extend(element_parts(Type::String, &Bytes::new(), &head.string));
             parts.extend(head.expiry.map(|expiry| match expiry.at {
                 0 => (expiry.stamp, json!({ "op": "persist" })),
-                at => (expiry.stamp, json!({ "op": "expire", "expires": time_text(at) })),
+                at => (expiry.stamp, json!({ "op": "expire", "expires": format_time(at) })),
             }));
         }
         Effect::Element { ty, name, element, .. } => parts = element_parts(*ty, name, element),
@@ -225,7 +225,7 @@ pub(super) fn records_of(
     let complete = |(stamp, mut record): (Stamp, Value)| {
         record["namespace"] = namespace.into();
         record["key"] = text(effect.key());
-        record["time"] = time_text(stamp.hlc.ms()).into();
+        record["time"] = format_time(stamp.hlc.ms()).into();
         record["timestamp"] = stamp.to_string().into();
         record
     };
@@ -259,7 +259,7 @@ fn element_parts(ty: Type, name: &Bytes, element: &Element) -> Vec<(Stamp, Value
             record["value"] = value_of(ty, value);
         }
         if register.expires_ms != 0 {
-            record["expires"] = time_text(register.expires_ms).into();
+            record["expires"] = format_time(register.expires_ms).into();
         }
         parts.push((register.stamp, record));
     }

@@ -5,9 +5,10 @@
 
 use super::clusters::{Clusters, POLL_INTERVAL, Snapshot, counts, groups_of, link_fault, name_at};
 use super::switchover::{Move, check_target};
-use super::{Common, Moved, Report, time_text};
+use super::{Common, Moved, Report};
 use crate::{exit, serve};
 use clap::Args;
+use flotilla_base::time::format_time;
 use flotilla_topology::api::{ClusterStatus, Home, HomeState, LinkOp, PdRequest};
 use flotilla_topology::ids::ClusterId;
 use std::collections::BTreeSet;
@@ -163,7 +164,7 @@ pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, repo
         let id = own.map.namespaces.iter().find(|it| it.spec.name == *namespace).map(|it| it.id);
         let (time, old) = (own.received_from(old, id), name_at(own, old));
         times.push(time);
-        report.say(match time.map(time_text) {
+        report.say(match time.map(format_time) {
             Some(time) => format!(
                 "safe time of `{namespace}`: {time}; `{to}` has every write that `{old}` \
                  acknowledged before that, and may lack later ones"
@@ -175,7 +176,7 @@ pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, repo
     }
     // `None` sorts first, so one unknown time makes the whole unknown.
     report.safe_time_ms = times.into_iter().min().flatten();
-    report.safe_time = report.safe_time_ms.map(time_text);
+    report.safe_time = report.safe_time_ms.map(format_time);
     report.fenced = plan.lost.iter().map(|id| name_at(own, *id)).collect();
     for name in report.fenced.clone() {
         report.say(format!(

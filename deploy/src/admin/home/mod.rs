@@ -99,15 +99,6 @@ impl Report {
     }
 }
 
-/// A time in milliseconds since 1970, as RFC 3339 in UTC.
-fn time_text(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().and_then(chrono::DateTime::from_timestamp_millis);
-    time.map_or_else(
-        || ms.to_string(),
-        |it| it.to_rfc3339_opts(chrono::SecondsFormat::Millis, true),
-    )
-}
-
 /// The lines of `flotilla status` on homes.
 pub fn status_lines(status: &ClusterStatus) -> Vec<String> {
     let line = |home: &flotilla_topology::api::HomeStatus| {

@@ -8,7 +8,6 @@
 pub(crate) mod options;
 #[cfg(test)]
 mod tests;
-mod time;
 mod walk;
 
 use crate::commands::shared::args::{Outcome, Stop};

@@ -1,8 +1,8 @@
 //! The arguments of `FLOTILLA CLEAN`, and its cursor.
 
-use super::time::{self, Nanos};
 use crate::commands::shared::args::is;
 use bytes::Bytes;
+use flotilla_base::time::{self, Nanos};
 use flotilla_topology::slot::{SLOT_COUNT, Slot};
 use std::ops::Range;
 

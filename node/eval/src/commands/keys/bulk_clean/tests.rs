@@ -1,8 +1,8 @@
 //! Times, arguments and cursors.
 
 use super::options::{BulkClean, CleanCursor};
-use super::time::{Nanos, bound, leading_time};
 use bytes::Bytes;
+use flotilla_base::time::{Nanos, bound, leading_time};
 use flotilla_topology::slot::Slot;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -4,11 +4,11 @@
 //! seeks from one range to the next, and so skips empty slots and most keys outside the ranges.
 
 use super::options::{BulkClean, CleanCursor};
-use super::time::{NANOS_PER_MS, Nanos};
 use crate::commands::keys::flush::FLUSH_STEP_KEYS;
 use crate::limits::STEP_BYTES_MAX;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
+use flotilla_base::time::{NANOS_PER_MS, Nanos};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use std::io;
