@@ -4,9 +4,9 @@
 //! reads it. It is replaced atomically, so a reader sees either the old or the new version.
 
 use crate::exit::Exit;
+use flotilla_base::files;
 use flotilla_topology::ids::ClusterId;
 use serde::{Deserialize, Serialize};
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// The variable that names the file for commands that are not given one.
@@ -153,16 +153,10 @@ impl StateFile {
         given.cloned().or_else(|| named().map(PathBuf::from))
     }
 
-    /// Replaces it in one step.
+    /// Replaces the file atomically.
     pub fn save(&self, path: &Path) -> std::io::Result<()> {
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(format!(".{}", std::process::id()));
-        let beside = PathBuf::from(beside);
-        let mut file = std::fs::File::create(&beside)?;
-        file.write_all(serde_json::to_string_pretty(self)?.as_bytes())?;
-        file.write_all(b"\n")?;
-        drop(file);
-        std::fs::rename(&beside, path)
+        let json = serde_json::to_string_pretty(self)? + "\n";
+        files::replace_with_mode(path, json.as_bytes(), 0o666)
     }
 }
 

@@ -5,11 +5,12 @@
 
 use crate::exit::Exit;
 use anyhow::Context;
+use flotilla_base::files::replace_with_mode;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 const MANIFEST: &str = "rendered.json";
@@ -169,16 +170,9 @@ impl Site {
     fn write(&self, name: &str, bytes: &[u8]) -> anyhow::Result<()> {
         let path = self.dir.join(name);
         let parent = path.parent().unwrap_or(&self.dir);
-        let partial = parent.join(".partial");
         let write = || {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-            let _ = fs::remove_file(&partial);
-            let mode = if is_private(name) { 0o600 } else { 0o644 };
-            let mut file =
-                File::options().write(true).create_new(true).mode(mode).open(&partial)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&partial, &path)
+            replace_with_mode(&path, bytes, if is_private(name) { 0o600 } else { 0o644 })
         };
         write().with_context(|| format!("cannot write {}", path.display()))
     }
