@@ -1,0 +1,306 @@
+//! The metrics of a node.
+
+use super::{Metric, Table, counter, gauge, histogram, summary};
+
+pub(super) const TABLES: &[Table] = &[
+    ("Clients and commands", CLIENTS_AND_COMMANDS),
+    ("Raft groups", RAFT_GROUPS),
+    ("Archives and restores", ARCHIVES_AND_RESTORES),
+    ("Log and storage", LOG_AND_STORAGE),
+    ("Replication between clusters", REPLICATION_BETWEEN_CLUSTERS),
+];
+
+const CLIENTS_AND_COMMANDS: &[Metric] = &[
+    gauge("flotilla_clients", "`door`: `plain`, `cluster`", "Open client connections, by port."),
+    gauge("flotilla_clients_waiting", "", "Clients blocked in a command such as `BLPOP`."),
+    counter("flotilla_clients_accepted_total", "", "Connections accepted."),
+    counter(
+        "flotilla_clients_rejected_total",
+        "",
+        "Connections refused at `limits.connections_max`, or at the [lower \
+         limit](../operate/sizing.md#memory-and-open-files) that open files allow.",
+    ),
+    counter(
+        "flotilla_clients_closed_total",
+        "`reason`: `protocol`, `output_limit`, `output_stall`, `idle`, `stranger`, `memory`, \
+         `killed`, `message_gap`, `shutdown`",
+        "Connections that the node closed. `output_limit` and `message_gap` are [subscribers that \
+         fell behind](limits.md#pubsub). `output_stall` is a client that stopped reading, and \
+         `stranger` one that did not authenticate in time. `memory` is one whose request did not \
+         fit `limits.clients_memory_max`, or that stopped reading while another reply needed its \
+         memory.",
+    ),
+    counter(
+        "flotilla_client_tls_failures_total",
+        "",
+        "Clients whose TLS handshake failed or timed out, or that did not use TLS. The log has \
+         the cause.",
+    ),
+    counter(
+        "flotilla_acl_denied_total",
+        "`reason`: `auth`, `command`, `key`, `channel`, `namespace`",
+        "Failed logins, and commands that a [user](../operate/security.md#users) lacked a right \
+         for.",
+    ),
+    gauge(
+        "flotilla_api_connections",
+        "",
+        "Open connections to the [HTTP API](http-api.md). Those that are served also count as \
+         clients of the plain port.",
+    ),
+    counter(
+        "flotilla_api_requests_total",
+        "`path`, `status`",
+        "Responses of the HTTP API. An unknown path counts as `other`.",
+    ),
+    counter("flotilla_client_bytes_total", "`way`: `in`, `out`", "Bytes from and to clients."),
+    counter("flotilla_commands_total", "`command`; `status`: `ok`, `error`", "Commands answered."),
+    histogram(
+        "flotilla_command_seconds",
+        "`class`: `read`, `write`, `transaction`, `connection`",
+        "Time from reading a batch of requests to having a command's reply, without time spent \
+         blocked.",
+    ),
+    counter(
+        "flotilla_transactions_total",
+        "`outcome`: `done`, `changed`, `refused`",
+        "Transactions that this node evaluated as leader. `changed` means that a watched key had \
+         changed.",
+    ),
+    counter(
+        "flotilla_scripts_stopped_total",
+        "",
+        "Scripts that this node, as leader, stopped at a \
+         [limit](../develop/scripting.md#errors-and-limits).",
+    ),
+    counter("flotilla_forwarded_total", "", "Requests forwarded to a leader on another node."),
+    counter("flotilla_unknown_outcomes_total", "", "Writes answered with `-UNKNOWN`."),
+    counter("flotilla_leased_reads_total", "", "Reads served under a follower read lease."),
+    counter(
+        "flotilla_read_lease_waits_total",
+        "",
+        "Times that a leader waited for a read lease to expire.",
+    ),
+    counter(
+        "flotilla_expired_keys_total",
+        "",
+        "Expired keys deleted, or left to compactions, in namespaces that are not synced. Only \
+         leaders count them.",
+    ),
+];
+
+const RAFT_GROUPS: &[Metric] = &[
+    gauge("flotilla_group_leads", "`group`", "1 if this node leads the group, else 0."),
+    gauge(
+        "flotilla_group_applied_index",
+        "`group`",
+        "Last log index that this replica has applied.",
+    ),
+    gauge("flotilla_groups_parked", "`as`: `leader`, `follower`", "Quiesced groups on this node."),
+    gauge("flotilla_node_ready", "", "1 if `/ready` returns 200, else 0."),
+    gauge(
+        "flotilla_groups_without_leader",
+        "",
+        "Local replicas that are not in contact with a leader that has a majority.",
+    ),
+    gauge("flotilla_nodes_unreachable", "", "Other nodes that do not answer this node's probes."),
+    counter(
+        "flotilla_raft_leader_changes_total",
+        "",
+        "Elections and leader transfers that this node's replicas have seen, sampled once a \
+         second.",
+    ),
+    gauge(
+        "flotilla_clock_ahead_ms",
+        "`group`",
+        "Deprecated: `flotilla_clock_ahead_seconds` in milliseconds.",
+    ),
+    gauge(
+        "flotilla_clock_ahead_seconds",
+        "`group`",
+        "How far the leader's wall clock is ahead of the median of the voters' clocks. The leader \
+         caps its timestamps at 500 ms ahead.",
+    ),
+    summary("flotilla_entry_bytes", "", "Size of proposed log entries."),
+    counter(
+        "flotilla_entries_fenced_total",
+        "",
+        "Log entries that the sequence guard rejected, so that they had no effect. This is \
+         unrelated to fencing a cluster.",
+    ),
+    counter(
+        "flotilla_raft_catch_up_sent_bytes_total",
+        "",
+        "Bytes of old log entries sent to lagging replicas.",
+    ),
+    gauge(
+        "flotilla_raft_catch_up_share",
+        "",
+        "Fraction of `raft.catch_up_bytes_per_second` currently allowed, from 1/32 to 1. It falls \
+         while the node is busy.",
+    ),
+    counter("flotilla_raft_snapshot_sent_bytes_total", "", "Bytes of Raft snapshots sent."),
+    counter("flotilla_raft_snapshot_received_bytes_total", "", "Bytes of Raft snapshots received."),
+];
+
+const ARCHIVES_AND_RESTORES: &[Metric] = &[
+    gauge(
+        "flotilla_archives",
+        "",
+        "Continuous archives that follow the groups which this node leads.",
+    ),
+    gauge(
+        "flotilla_archive_lag_seconds",
+        "",
+        "Age of the oldest write that an archive may lack. Archives report every 10 s, so the \
+         true lag is up to that much lower.",
+    ),
+    gauge("flotilla_archive_gaps", "", "Gaps that the archives have recorded."),
+    gauge(
+        "flotilla_archives_without_base",
+        "",
+        "Archives that are taking their first base, or a new one after a gap.",
+    ),
+    gauge("flotilla_exports", "", "Exports that follow the groups which this node leads."),
+    gauge(
+        "flotilla_export_lag_seconds",
+        "",
+        "Age of the oldest write that an export may lack. Exports report every 10 s, so the true \
+         lag is up to that much lower.",
+    ),
+    gauge("flotilla_export_gaps", "", "Gaps that the exports have counted."),
+    gauge(
+        "flotilla_groups_restoring",
+        "",
+        "Groups that refuse clients because a restore has not finished.",
+    ),
+];
+
+const LOG_AND_STORAGE: &[Metric] = &[
+    counter("flotilla_log_bytes_total", "", "Bytes written to the Raft log."),
+    counter("flotilla_log_syncs_total", "", "Synced writes to the Raft log."),
+    histogram("flotilla_log_sync_seconds", "", "Duration of a synced write."),
+    summary("flotilla_log_batch_entries", "", "Entries per synced write."),
+    gauge("flotilla_log_disk_bytes", "", "Size of the Raft log on disk."),
+    gauge("flotilla_log_tail_bytes", "", "Size of the recent entries held in memory."),
+    counter(
+        "flotilla_log_disk_reads_total",
+        "",
+        "Log reads that went to disk because the entries were no longer in memory.",
+    ),
+    gauge("flotilla_disk_free_bytes", "", "Free space on the file system of the data directory."),
+    gauge(
+        "flotilla_disk_reserve_bytes",
+        "",
+        "Free space below which the node refuses writes: `limits.disk_reserve`.",
+    ),
+    gauge(
+        "flotilla_namespace_bytes",
+        "`namespace`",
+        "Estimated size of this node's replicas of the namespace on disk, updated every 10 s. It \
+         excludes the Raft log and rows that are not flushed yet.",
+    ),
+    gauge(
+        "flotilla_storage_pressure",
+        "",
+        "Write throttle, from 0 (off) to 1 (strongest). It rises as flushes and compactions fall \
+         behind.",
+    ),
+    counter(
+        "flotilla_storage_shed_requests_total",
+        "",
+        "Write requests that the throttle shed before evaluation. The server retries them for up \
+         to 5 s.",
+    ),
+    gauge(
+        "flotilla_storage_pending_compaction_bytes",
+        "",
+        "RocksDB's estimate of pending compaction work.",
+    ),
+    gauge(
+        "flotilla_storage_garbage_bytes",
+        "",
+        "Estimated bytes of deleted, shrunken or expired data that the node has not \
+         [reclaimed](../internals/storage.md#reclaiming-space) yet. It may stay above 0 while the \
+         garbage is a small part of the data.",
+    ),
+    counter(
+        "flotilla_storage_reclaim_compactions_total",
+        "",
+        "Range compactions that the node ran to drop deleted data.",
+    ),
+    gauge(
+        "flotilla_storage_damaged",
+        "",
+        "1 from when the node finds its stores damaged or rolled back until its replicas are \
+         rebuilt or repaired.",
+    ),
+    gauge(
+        "flotilla_storage_rows_estimate",
+        "",
+        "RocksDB's estimate of the number of rows. One key can have many rows.",
+    ),
+    gauge("flotilla_storage_block_cache_bytes", "", "Memory used by the block cache."),
+    gauge("flotilla_storage_row_cache_bytes", "", "Memory used by the row cache."),
+    counter("flotilla_storage_row_cache_hits_total", "", "Row cache hits."),
+    counter("flotilla_storage_row_cache_misses_total", "", "Row cache misses."),
+];
+
+const REPLICATION_BETWEEN_CLUSTERS: &[Metric] = &[
+    gauge(
+        "flotilla_backlog_bytes",
+        "`group`",
+        "Log bytes after the lowest position that peers have acknowledged.",
+    ),
+    gauge(
+        "flotilla_backlog_budget_bytes",
+        "",
+        "Backlog of one group beyond which a peer needs a full sync: PD's `backlog_budget_bytes`.",
+    ),
+    gauge(
+        "flotilla_node_link_lag_seconds",
+        "`peer`",
+        "Age of the oldest client write that the peer has not acknowledged, in the groups that \
+         this node leads. It needs neither a syncer nor PD, and can be up to 2 s too high. NaN if \
+         unknown.",
+    ),
+    counter(
+        "flotilla_shipped_messages_dropped_total",
+        "",
+        "Pub/sub messages from other clusters that were dropped because they were older than 60 \
+         s.",
+    ),
+    counter(
+        "flotilla_home_refused_writes_total",
+        "",
+        "Writes that this node refused as leader with `READONLY`, because another cluster is the \
+         home of their namespace.",
+    ),
+    counter(
+        "flotilla_merged_effects_total",
+        "",
+        "Effects from other clusters that this node merged as leader.",
+    ),
+    counter(
+        "flotilla_merge_losers_total",
+        "`kind`: `register`, `expiry`, `type`, `floor`, `replaced`",
+        "Writes that lost a conflict. [Merge rules](../concepts/merge-rules.md#conflicts) \
+         explains the kinds.",
+    ),
+    counter(
+        "flotilla_collected_total",
+        "",
+        "Tombstones, expiries and key metadata rows that were garbage-collected.",
+    ),
+    gauge(
+        "flotilla_collect_waiting",
+        "`group`",
+        "Garbage that the collector examined in its latest step and could not remove yet. \
+         `flotilla census` gives the total.",
+    ),
+    counter(
+        "flotilla_syncer_snapshots_total",
+        "",
+        "Times that a leader notified a syncer that the syncer is behind the retained log.",
+    ),
+];

@@ -1,0 +1,52 @@
+//! The metrics of PD.
+
+use super::{Metric, Table, counter, gauge, histogram};
+
+pub(super) const TABLES: &[Table] = &[("Placement driver", PLACEMENT_DRIVER)];
+
+const PLACEMENT_DRIVER: &[Metric] = &[
+    gauge("flotilla_pd_leads", "", "1 if this PD is the leader."),
+    gauge("flotilla_pd_problems", "", "Number of problems that `flotilla status` lists."),
+    gauge("flotilla_pd_map_epoch", "", "Epoch of the cluster map."),
+    gauge(
+        "flotilla_pd_nodes",
+        "`state`: `alive`, `silent`",
+        "Registered nodes. A node counts as `silent` after 3 s without a heartbeat.",
+    ),
+    gauge(
+        "flotilla_pd_syncers",
+        "`state`: `alive`, `silent`",
+        "Registered syncers. A syncer counts as `silent` after 1 s without a heartbeat.",
+    ),
+    gauge("flotilla_pd_groups", "", "Raft groups in the cluster."),
+    gauge("flotilla_pd_groups_leaderless", "", "Groups without a leader that has a majority."),
+    gauge(
+        "flotilla_pd_groups_under_replicated",
+        "",
+        "Groups with a replica that is down, not running, or more than 5 s behind.",
+    ),
+    gauge(
+        "flotilla_pd_link_lag_seconds",
+        "`peer`",
+        "The [replication lag](../operate/monitoring.md#replication-lag) that `flotilla lag` \
+         shows. NaN if unknown.",
+    ),
+    gauge(
+        "flotilla_pd_safe_timestamp_seconds",
+        "`peer`, `namespace`, `direction`",
+        "The [safe time](../develop/regions.md#safe-time) in seconds since 1970: up to when this \
+         cluster has the peer's writes (`received`), or the peer has this cluster's \
+         (`delivered`). NaN if unknown.",
+    ),
+    counter(
+        "flotilla_pd_requests_total",
+        "`method`, such as `node_heartbeat`",
+        "RPC requests received.",
+    ),
+    counter(
+        "flotilla_pd_refused_total",
+        "`method`",
+        "RPC requests refused as unauthorised or invalid.",
+    ),
+    histogram("flotilla_pd_commit_seconds", "", "Time to write a change to PD's store."),
+];
