@@ -180,30 +180,35 @@ impl Solo {
 
     /// Merges what another cluster has shipped.
     pub fn merge(&mut self, from: u64, effects: &[Effect]) {
-        let origin = Origin { cluster: ClusterId(2), ..HOME };
-        let last = effects.iter().map(Effect::max_stamp).max().unwrap();
-        let effects = effects.iter().map(|effect| RemoteEffect {
-            index: from + 1,
-            slot: None,
-            body: encode_effect(effect),
-        });
-        let batch = RemoteBatch {
-            target: GROUP,
-            origin,
-            source_group: GROUP,
-            source_slots: SlotRange::ALL,
-            from: LogId { term: u64::from(from > 0), index: from },
-            to: LogId { term: 1, index: from + 1 },
-            closed: last,
-            fence: Fence { term: 1, next_seq: from + 2 },
-            vector: vec![],
-            effects: effects.collect(),
-        };
+        let batch = remote_batch(from, effects);
         let (answer, mut result) = oneshot::channel();
         self.submit(Work::Remote { batch, answer });
         self.land();
         let result = format!("{:?}", result.try_recv().unwrap());
         assert!(result.contains("Accepted"), "{result}");
+    }
+}
+
+/// The batch in which another cluster ships the effects of its entry `from + 1`.
+pub(crate) fn remote_batch(from: u64, effects: &[Effect]) -> RemoteBatch {
+    let origin = Origin { cluster: ClusterId(2), ..HOME };
+    let last = effects.iter().map(Effect::max_stamp).max().unwrap();
+    let effects = effects.iter().map(|effect| RemoteEffect {
+        index: from + 1,
+        slot: None,
+        body: encode_effect(effect),
+    });
+    RemoteBatch {
+        target: GROUP,
+        origin,
+        source_group: GROUP,
+        source_slots: SlotRange::ALL,
+        from: LogId { term: u64::from(from > 0), index: from },
+        to: LogId { term: 1, index: from + 1 },
+        closed: last,
+        fence: Fence { term: 1, next_seq: from + 2 },
+        vector: vec![],
+        effects: effects.collect(),
     }
 }
 

@@ -244,18 +244,18 @@ impl Leader {
             Work::Wait { wait, answer } => self.wait(rows, clock, wait, answer),
             Work::Remote { batch, answer } => {
                 self.close(); // an entry has one origin
-                let evaluated = self.remote(rows, clock, &batch, answer);
+                self.remote(rows, clock, &batch, answer)?;
                 self.close();
                 if batch.effects.iter().any(|effect| Statement::is_one(&effect.body)) {
-                    return evaluated.and_then(|()| self.reload_home(rows, clock));
+                    self.reload_home(rows, clock)?;
                 }
-                evaluated
+                Ok(())
             }
             Work::State { request, answer } => {
                 self.close();
-                let evaluated = self.state(rows, clock, &request, answer);
+                self.state(rows, clock, &request, answer)?;
                 self.close();
-                evaluated.and_then(|()| self.reload_home(rows, clock))
+                self.reload_home(rows, clock)
             }
             Work::Home { order } => self.follow_home(rows, clock, &order),
             Work::LinkFloor { floor, answer } => self.entry(clock, answer, |proposer, _| {
@@ -285,11 +285,11 @@ impl Leader {
             Work::SwitchOn { answer } => {
                 self.close(); // earlier writes have no timestamps
                 let context = Arc::clone(&self.context);
-                let switched = self.entry(clock, answer, |proposer, stamp| {
+                self.entry(clock, answer, |proposer, stamp| {
                     enable::switch_on(&context, proposer, rows, *stamp)
-                });
+                })?;
                 self.close();
-                switched.and_then(|()| self.follow_history(rows, clock))
+                self.follow_history(rows, clock)
             }
             Work::Announce { answer } => self.announce(rows, clock, answer),
             Work::Tick { at_ms, answer } => {
@@ -482,8 +482,8 @@ impl Leader {
         self.run.overlay.watches.mute(true);
         let done = self.maintenance.step(&self.context, &mut self.run, rows, clock);
         self.run.overlay.watches.mute(false);
-        self.close();
         done?;
+        self.close();
         self.maintain_indexes(rows, clock)?;
         self.wake(rows, clock, false)
     }
@@ -506,6 +506,8 @@ impl Leader {
     }
 }
 
+#[cfg(test)]
+mod read_error_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 #[cfg(test)]

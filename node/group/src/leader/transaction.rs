@@ -140,7 +140,7 @@ impl Leader {
         let job = self.run.begin_job(Box::new(ExecJob::new(1, answer)), clock.now);
         let evaluated = self.evaluate_ask(rows, clock, ask, job);
         self.run.end_job(job);
-        if self.run.is_entry_full() {
+        if evaluated.is_ok() && self.run.is_entry_full() {
             self.close();
         }
         evaluated
