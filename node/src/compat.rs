@@ -123,6 +123,7 @@ pub mod fuzz {
 
 pub mod group {
     pub use flotilla_group::context::GroupContext;
+    pub use flotilla_group::leader::Work;
     pub use flotilla_group::replica::{
         AppliedState, Group, Machine, QueueFull, ReadError, WORK_QUEUE_MAX,
     };
@@ -147,6 +148,7 @@ pub mod group {
     }
 
     pub mod digest {
+        pub use flotilla_group::inspect::digest::look::{Look, LookRequest};
         pub use flotilla_group::inspect::digest::{
             DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, PAGE_KEYS_MAX,
             ReplicaState,
