@@ -84,7 +84,7 @@ pub struct Config {
     #[serde(default)]
     pub bootstrap: BootstrapConfig,
     /// When and how fast replicas are moved.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "schedule::table")]
     pub schedule: ScheduleConfig,
     /// Bytes of log that a group keeps for each peer that lags. Beyond, the peer needs a merge; the
     /// time until then is the runway of its link.

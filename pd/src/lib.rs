@@ -2,7 +2,7 @@
 //! publishes both in one versioned cluster map. The data path never waits for it.
 //!
 //! Modules are listed in the order in which a request passes through them; see
-//! `docs/internals/architecture.md`.
+//! `docs/internals/placement-driver.md`.
 
 pub mod config;
 

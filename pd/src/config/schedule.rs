@@ -22,10 +22,16 @@ pub struct ScheduleConfig {
     pub moves_max: Option<usize>,
 }
 
+/// Reads the table. An empty one spells out the defaults, so that it differs from a missing one.
+pub(super) fn table<'de, D: serde::Deserializer<'de>>(from: D) -> Result<ScheduleConfig, D::Error> {
+    let table = ScheduleConfig::deserialize(from)?;
+    Ok(if table == ScheduleConfig::default() { table.effective() } else { table })
+}
+
 impl ScheduleConfig {
     /// The values in effect, with defaults for those that are missing or invalid.
     pub fn effective(&self) -> ScheduleConfig {
-        let ScheduleSettings { rebalance, replace_after_ms, moves_max } =
+        let ScheduleSettings { rebalance, replace_after_ms, moves_max, .. } =
             self.settings().unwrap_or_default();
         let after = replace_after_ms.and_then(|ms| Ms::new(ms as f64));
         let replace_after = Some(after.map_or("never".to_owned(), |after| after.to_string()));
@@ -34,6 +40,7 @@ impl ScheduleConfig {
 
     pub(super) fn settings(&self) -> Result<ScheduleSettings, Vec<String>> {
         let (mut settings, mut problems) = (ScheduleSettings::default(), Vec::new());
+        settings.configured = *self != ScheduleConfig::default();
         settings.rebalance = self.rebalance.unwrap_or(settings.rebalance);
         settings.moves_max = self.moves_max.unwrap_or(settings.moves_max);
         if !(1..=MOVES_MAX).contains(&settings.moves_max) {
@@ -57,6 +64,14 @@ impl ScheduleConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_table_has_the_defaults_and_counts_as_configured() {
+        let missing = ScheduleConfig::default().settings().unwrap();
+        assert!(!missing.configured);
+        let empty = table(toml::Table::new()).unwrap().settings().unwrap();
+        assert_eq!(empty, ScheduleSettings { configured: true, ..missing });
+    }
 
     #[test]
     fn replacement_takes_a_duration_or_never_and_bad_values_are_named() {

@@ -113,6 +113,11 @@ impl State {
 
     pub(super) fn raise_level(&mut self) {
         if self.durable.level() < FormatLevel::CURRENT && self.members_below_current().is_empty() {
+            // Release 0.1.0 never moved a replica by itself, so a spare node stayed empty.
+            if self.durable.level() == FormatLevel::ONE && !self.settings.schedule.configured {
+                let schedule = &mut self.durable_mut().schedule;
+                (schedule.rules.paused, schedule.paused_by_upgrade) = (true, true);
+            }
             self.durable_mut().meta.format = FORMAT;
             self.live.levels.clear();
         }

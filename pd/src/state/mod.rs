@@ -249,12 +249,16 @@ impl State {
         };
         durable.peers = links::merged(&stored.peers, &settings.peers, records.is_empty())?;
         levels::assume_old_peers(&mut durable);
+        if settings.schedule.configured && std::mem::take(&mut durable.schedule.paused_by_upgrade) {
+            durable.schedule.rules.paused = false;
+        }
         durable.counters.mesh = links::mesh_version(&stored, &durable);
         durable.counters.life += 1;
         let same_peers = stored.present_peers().eq(durable.present_peers())
             && stored.peer_levels() == durable.peer_levels();
         let same_mesh = stored.counters.mesh == durable.counters.mesh;
-        if stored.meta != durable.meta || !same_peers || !same_mesh {
+        let same_rules = stored.schedule.rules == durable.schedule.rules;
+        if stored.meta != durable.meta || !same_peers || !same_mesh || !same_rules {
             durable.counters.epoch.0 += 1;
         }
         let revision = durable.counters.life * REVISIONS_PER_LIFE;

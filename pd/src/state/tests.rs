@@ -66,7 +66,12 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
             expiration: Default::default(),
         },
         // Tests that are not about moves keep their spare nodes empty.
-        schedule: ScheduleSettings { rebalance: false, replace_after_ms: None, moves_max: 4 },
+        schedule: ScheduleSettings {
+            rebalance: false,
+            replace_after_ms: None,
+            moves_max: 4,
+            configured: true,
+        },
         backlog_budget_bytes: 1 << 30,
         backlog_budget_seconds: 86_400,
         fence_after_seconds: None,

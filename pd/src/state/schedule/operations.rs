@@ -40,11 +40,18 @@ pub struct ScheduleSettings {
     pub replace_after_ms: Option<u64>,
     /// Replica moves in flight. Replacements of dead nodes have as many again.
     pub moves_max: usize,
+    /// The configuration has the table `schedule`, so its operator expects automatic moves.
+    pub configured: bool,
 }
 
 impl Default for ScheduleSettings {
     fn default() -> ScheduleSettings {
-        ScheduleSettings { rebalance: true, replace_after_ms: Some(600_000), moves_max: 4 }
+        ScheduleSettings {
+            rebalance: true,
+            replace_after_ms: Some(600_000),
+            moves_max: 4,
+            configured: false,
+        }
     }
 }
 
@@ -67,6 +74,9 @@ pub struct Schedule {
     /// The epoch of the last rollback. A leader with an older map may still promote the replica
     /// that was taken back, so its list of voters proves nothing.
     pub rollback_epoch: Epoch,
+    /// The upgrade from format level 1 has paused automatic moves, and no operator has.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub paused_by_upgrade: bool,
 }
 
 impl Schedule {
@@ -314,9 +324,11 @@ impl State {
             ));
         }
         if self.schedule().rules.paused {
-            let line = "automatic moves are paused, so no dead node is replaced: resume them with \
-                        `flotilla operations resume`";
-            lines.push(line.to_owned());
+            let since = if self.schedule().paused_by_upgrade { " since the upgrade" } else { "" };
+            lines.push(format!(
+                "automatic moves are paused{since}, so no dead node is replaced: resume them with \
+                 `flotilla operations resume`"
+            ));
         }
     }
 }

@@ -327,6 +327,8 @@ impl State {
     }
 
     fn set_paused(&mut self, paused: bool) -> SchedulePlan {
+        // From now on the operator's choice holds, whatever the configuration says.
+        self.schedule_mut().paused_by_upgrade = false;
         if self.schedule().rules.paused == paused {
             let state = if paused { "already paused" } else { "not paused" };
             return unchanged(None, format!("automatic moves are {state}"));

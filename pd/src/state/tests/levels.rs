@@ -153,3 +153,40 @@ fn a_recovered_store_keeps_the_levels_of_the_map() {
         assert!(error.contains("use a newer flotilla"), "{error}");
     }
 }
+
+/// Raises a store of the first release to level 2, without a table `schedule`.
+fn upgraded_without_a_schedule() -> World {
+    let mut world = World::upgraded();
+    world.settings.schedule.configured = false;
+    world.restart();
+    assert!(!world.records.contains_key("schedule"), "release 0.1.0 refuses that record");
+    world.pass(30_000, &NODES, &["s1"]);
+    assert_eq!(world.levels(), (NEW, 2));
+    world
+}
+
+#[test]
+fn an_upgrade_from_level_1_pauses_automatic_moves_until_they_are_configured() {
+    let mut world = upgraded_without_a_schedule();
+    assert!(world.level_notices().contains("paused since the upgrade"));
+    world.restart();
+    let before = world.state.map().clone();
+    assert!(before.placement.paused);
+    world.settings.schedule.configured = true;
+    world.restart();
+    assert!(!world.state.map().placement.paused && world.state.map().epoch > before.epoch);
+}
+
+#[test]
+fn after_an_upgrade_the_operators_pause_or_resume_outlasts_any_configuration() {
+    for paused in [true, false] {
+        let mut world = upgraded_without_a_schedule();
+        let request = flotilla_topology::api::ScheduleRequest::SetPaused { paused };
+        world.ask(PdRequest::Schedule { request, dry_run: false });
+        for configured in [false, true] {
+            world.settings.schedule.configured = configured;
+            world.restart();
+            assert_eq!(world.state.map().placement.paused, paused);
+        }
+    }
+}
