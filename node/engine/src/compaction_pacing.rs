@@ -14,16 +14,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// A compaction works for so long between two rests.
+/// How long a compaction works between two pauses.
 const STINT: Duration = Duration::from_millis(1);
 const NAME: &CStr = c"flotilla-rests";
 
-/// How long compactions rest, in stints; not at all until they are told.
+/// The length of each compaction pause, in work intervals; initially 0.
 #[derive(Clone, Default)]
 pub(crate) struct Rests(Arc<AtomicU32>);
 
 impl Rests {
-    /// Also for those that are under way.
+    /// Sets the pause length, also for running compactions.
     pub(crate) fn set(&self, stints: u32) {
         self.0.store(stints, Ordering::Relaxed);
     }
@@ -68,7 +68,7 @@ mod tests {
     use crate::tuning::rest_stints;
 
     #[test]
-    fn a_compaction_rests_behind_a_stint_and_keeps_the_row() {
+    fn compaction_pauses_after_a_work_interval_and_keeps_the_row() {
         let (rests, began) = (Rests::default(), Instant::now());
         let mut resting = Resting { rests: rests.clone(), rested: began - STINT };
         rests.set(20);
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn rests_end_before_writes_are_throttled() {
+    fn pacing_stops_before_writes_are_throttled() {
         let of_level0 = [0, 8, 12, 16, 20, 24, 500].map(|files| rest_stints(files, 0, false));
         assert_eq!(of_level0, [15, 15, 7, 3, 1, 0, 0]);
         assert_eq!([rest_stints(0, 65, false), rest_stints(0, 0, true)], [0, 0]);

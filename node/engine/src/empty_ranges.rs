@@ -151,19 +151,19 @@ impl State {
 #[derive(Debug, Default)]
 pub struct Emptied {
     state: Mutex<State>,
-    /// All writes below this number have ended.
+    /// The watermark: all writes numbered below it have finished.
     ended: AtomicU64,
-    /// Whether any range is known: most of the time none is.
+    /// Whether any range is tracked. Usually none is.
     any: AtomicBool,
 }
 
 impl Emptied {
-    /// To be called before a snapshot is taken.
+    /// The current watermark. Read it before taking a snapshot.
     pub fn note(&self) -> u64 {
         self.ended.load(Ordering::SeqCst)
     }
 
-    /// Rows are about to be written; the number of the write, for [`Emptied::end`].
+    /// Registers a write before it starts. Returns its number, for [`Emptied::end`].
     pub fn begin(&self, changes: &[Change]) -> u64 {
         let puts = changes.iter().filter(|(_, value)| value.is_some());
         self.begin_puts(puts.map(|(row, _)| &row[..]))
@@ -183,7 +183,7 @@ impl Emptied {
         number
     }
 
-    /// The same for any number of rows: nothing is known afterwards.
+    /// As [`Emptied::begin`], for a write whose rows are unknown. Clears the cache.
     pub fn begin_ranges(&self) -> u64 {
         let mut state = self.state.lock();
         state.ranges = Default::default();
@@ -191,7 +191,7 @@ impl Emptied {
         state.begin()
     }
 
-    /// The write of this number has ended.
+    /// Records that the write with this number has finished.
     pub fn end(&self, number: u64) {
         let mut state = self.state.lock();
         state.under_way.remove(&number);
@@ -274,12 +274,12 @@ mod tests {
     type Write = (u8, bool, u64, bool);
 
     proptest! {
-        /// Whatever is written while snapshots are taken and read, in whatever order, none lacks a row.
+        /// No gap hides a row from any snapshot, however writes, snapshots and scans interleave.
         #[test]
         fn no_snapshot_lacks_a_row(
             steps in proptest::collection::vec((0..9_u8, 0..24_u8, 0..24_u8), 1..200)
         ) {
-            // Some are too long to be kept.
+            // Some keys are too long to be cached.
             let row = |key: u8| match key % 8 {
                 5 => [&row(key)[..], &[0; ROW_BYTES_MAX]].concat().into(),
                 _ => row(key),
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn who_polls_a_queue_steps_over_few_traces() {
+    fn polling_a_queue_crosses_few_tombstones() {
         let emptied = Emptied::default();
         let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
         let write = |key, put: bool| {
@@ -366,13 +366,13 @@ mod tests {
     }
 
     #[test]
-    fn long_rows_are_not_kept_and_do_not_end_what_is_learned() {
+    fn long_keys_are_truncated_and_gaps_are_still_recorded() {
         let emptied = Emptied::default();
         let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);
         let learn = |note| emptied.learn(note, all.clone(), all.start.clone()..row(15));
         let note = emptied.note();
         emptied.end(emptied.begin(&[]));
-        learn(note); // nothing yet: something was written meanwhile
+        learn(note); // ignored because of the concurrent write
         for key in [100, 3, 200] {
             let long = [&row(key)[..], &[0; 1 << 20]].concat();
             emptied.end(emptied.begin(&[(long.clone(), Some(Bytes::new()))]));
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_that_is_polled_is_known_however_many_others_are() {
+    fn polled_queue_is_never_evicted() {
         let emptied = Emptied::default();
         let range = |number: u16| {
             let [start, end] =

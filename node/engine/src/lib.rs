@@ -4,6 +4,8 @@
 //! write-behind buffer, and hot rows are served from a row cache. This crate also owns Raft
 //! snapshots, write backpressure, compaction pacing and freeing the space of deleted data. Row
 //! keys, and the view through which evaluation and reads access rows, belong to the model crate.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 pub mod tablet;
 

@@ -23,22 +23,22 @@ const NAME_BYTES_MAX: usize = 256;
 pub struct GroupMeta {
     /// The tablet that holds the group's rows.
     pub tablet: TabletId,
-    /// Which replica this node carries.
+    /// The replica that this node hosts.
     pub replica: ReplicaId,
     /// Last applied position; index 0 before the first.
     pub applied: LogId,
     /// Last applied membership.
     pub membership: Membership,
-    /// What the next entry must carry to take effect.
+    /// The sequence guard, which the next entry must match to take effect.
     pub fence: Fence,
-    /// The group's clock: the highest stamp that its log has issued or seen.
+    /// The group's clock: the highest timestamp that its log has issued or seen.
     pub clock: Hlc,
-    /// Highest stamp of this cluster's own effects in the state; ticks do not count.
+    /// The highest timestamp of this cluster's own applied writes; clock ticks do not count.
     pub own: Stamp,
 }
 
 impl GroupMeta {
-    /// Becomes a copy of a later one. The members are copied only if they differ, which is rare.
+    /// Copies `later` into `self`. The membership is cloned only if it differs, which is rare.
     pub fn follow(&mut self, later: &GroupMeta) {
         let membership = match self.membership == later.membership {
             true => std::mem::take(&mut self.membership),
@@ -117,11 +117,11 @@ fn take_membership(input: &mut Decoder<'_>) -> Result<Membership, DecodeError> {
 }
 
 impl GroupMeta {
-    /// Takes the next committed entry of a group of `home`: whether it takes effect, and what it
-    /// then does to rows.
+    /// Advances over the next committed entry; `home` is the local cluster. Returns whether the
+    /// entry takes effect, and the row operations to apply.
     ///
     /// # Panics
-    /// If it is not the next one.
+    /// If the entry does not directly follow the applied position.
     pub fn take(
         &mut self,
         home: Origin,
@@ -147,7 +147,7 @@ impl GroupMeta {
             return Ok((Outcome::Fenced, Vec::new()));
         }
         self.clock = self.clock.max(entry.header.clock);
-        // The switch stamps all rows that have no stamp.
+        // Enabling sync counts as a write: it gives its timestamp to all existing rows.
         let effects = entry.header.slots.is_some() || synced::switched_by(&entry.ops)?.is_some();
         if entry.header.origin.cluster == home.cluster && effects {
             self.own = self.own.max(entry.header.last);
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn meta_survives_its_row() {
+    fn group_meta_round_trips() {
         let members = BTreeMap::from([
             (ReplicaId(4), Member::node("n1")),
             (ReplicaId(5), Member::node("n2")),

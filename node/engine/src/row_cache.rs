@@ -16,23 +16,23 @@ use quick_cache::DefaultHashBuilder;
 use quick_cache::sync::Cache;
 use std::hash::BuildHasher;
 
-/// Locks between fills and writes. A write holds up fills of so many parts of all rows.
+/// Lock stripes that order cache fills and writes. A write prevents fills only in its own stripe.
 const STRIPES: usize = 256;
-/// Larger values are not kept: copying them costs what the store does.
+/// Larger values are not cached: copying them costs as much as reading them from the store.
 const VALUE_BYTES_MAX: usize = 16 << 10;
-/// What a row takes beside its key and its value, about.
+/// The approximate memory of a row, besides its key and value.
 const OVERHEAD_BYTES: usize = 128;
-/// A row of the size that the number of rows is estimated by.
+/// The typical row size, for estimating how many rows the cache holds.
 const ROW_BYTES: usize = 256;
 
-/// A row as it is kept: in one piece, since reading it is waiting for memory that the processor's caches do not
-/// have, four times so and six times with parts of their own (140 ns each where it was measured).
+/// A cached row, in a single allocation. CPU cache misses dominate a lookup (measured at 140 ns
+/// each): this layout has four, and separate allocations would have six.
 #[derive(Clone)]
 struct Row {
-    /// Its full key, and its value behind that.
+    /// The full key, followed by the value.
     all: Bytes,
     key_len: usize,
-    /// Whether there is such a row.
+    /// False if the row is cached as absent.
     there: bool,
 }
 
@@ -42,7 +42,7 @@ impl Row {
         Row { all, key_len: key.len(), there: value.is_some() }
     }
 
-    /// What is known of the row with this key; none if it is another one.
+    /// The cached result for `key`; `None` after a hash collision with another key.
     fn known_as(mut self, key: &[u8]) -> Option<Option<Bytes>> {
         if self.all[..self.key_len] != *key {
             return None;
@@ -52,7 +52,7 @@ impl Row {
     }
 }
 
-/// With the count of those who hold it in front, if it is short.
+/// Concatenates key and value. A short row shares its allocation with the reference count.
 fn in_one_piece(key: &[u8], value: &[u8]) -> Bytes {
     fn piece<const SIZE: usize>(key: &[u8], value: &[u8]) -> Bytes {
         let (mut piece, len) = ([0; SIZE], key.len() + value.len());
@@ -83,27 +83,27 @@ impl quick_cache::Weighter<u64, Row> for Weight {
 
 #[derive(Default)]
 struct Stripe {
-    /// Writes that have begun.
+    /// The number of writes started.
     begun: u64,
-    /// Of these, how many have not ended.
+    /// The number of writes in flight.
     under_way: u32,
 }
 
-/// What was being written when a row was looked for in the store.
+/// A stripe's write count before a read from the store; `None` if a write was in flight.
 pub struct Note(Option<u64>);
 
 /// A cache of hot rows in front of the store.
 pub struct RowCache {
-    /// Where reads found nothing: what is written comes by here.
+    /// The cache of empty ranges. It lives here because every write passes through the row cache.
     pub emptied: Emptied,
-    /// By the hash of their keys: of two with the same one is kept.
+    /// Rows by the hash of their key. Of two colliding rows, only one is cached.
     rows: Cache<u64, Row, Weight>,
     stripes: Box<[Mutex<Stripe>]>,
     hasher: DefaultHashBuilder,
 }
 
 impl RowCache {
-    /// An empty one that takes up to so many bytes.
+    /// An empty cache with a capacity of `bytes`.
     pub fn new(bytes: usize) -> RowCache {
         let rows = Cache::with_weighter(bytes / ROW_BYTES, bytes as u64, Weight);
         let stripes = (0..STRIPES).map(|_| Mutex::default()).collect();
@@ -111,18 +111,18 @@ impl RowCache {
         RowCache { emptied, rows, stripes, hasher }
     }
 
-    /// A row, if it is known whether there is one.
+    /// Looks up a row: `None` for a miss, and `Some(None)` for a row that is cached as absent.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.rows.get(&self.hash(key))?.known_as(key)
     }
 
-    /// To be called before a row is read from the store.
+    /// Returns the token for [`RowCache::fill`]. Call it before reading the row from the store.
     pub fn note(&self, key: &[u8]) -> Note {
         let stripe = self.stripe(self.hash(key)).lock();
         Note((stripe.under_way == 0).then_some(stripe.begun))
     }
 
-    /// Keeps what the store said, unless something may have changed since `note`.
+    /// Caches a row that was read from the store, unless it may have changed since `note`.
     pub fn fill(&self, key: &[u8], value: Option<&Bytes>, note: Note) {
         if value.is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
             return;
@@ -134,10 +134,10 @@ impl RowCache {
         }
     }
 
-    /// Changes rows by `write`, in the store, in this order. Rows that were known are known afterwards.
+    /// Runs `write`, which applies `changes` to the store in order, and updates the cached rows.
     pub fn write<T>(&self, changes: &[Change], write: impl FnOnce() -> T) -> T {
         let hashes: Vec<u64> = changes.iter().map(|(key, _)| self.hash(key)).collect();
-        // From the end: of several writes of a row the last one finds it, and brings it back.
+        // In reverse, so that the last of several writes to a row evicts it and then reinserts it.
         let known: Vec<bool> = hashes.iter().rev().map(|hash| self.begin(*hash)).collect();
         let number = self.emptied.begin(changes);
         let written = write();
@@ -153,7 +153,7 @@ impl RowCache {
         written
     }
 
-    /// Changes any number of rows by `write`: nothing is known afterwards.
+    /// Runs `write`, which may change any row, and clears the cache.
     pub fn write_ranges<T>(&self, write: impl FnOnce() -> T) -> T {
         self.clear_around(|| self.emptied.begin_ranges(), write)
     }
@@ -181,7 +181,7 @@ impl RowCache {
         written
     }
 
-    /// Bytes that it takes.
+    /// The cache's size in bytes.
     pub fn bytes(&self) -> u64 {
         self.rows.weight()
     }
@@ -191,7 +191,7 @@ impl RowCache {
         (self.rows.hits(), self.rows.misses())
     }
 
-    /// A row is about to be written; whether it was known.
+    /// Evicts a row that is about to be written. Returns whether it was cached.
     fn begin(&self, hash: u64) -> bool {
         let mut stripe = self.stripe(hash).lock();
         stripe.begun += 1;
@@ -221,17 +221,17 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_was_read_is_known_until_it_changes_and_then_as_it_is_now() {
+    fn reads_fill_the_cache_and_writes_update_it() {
         let cache = RowCache::new(1 << 20);
         written(&cache, "a", value("1"), || {});
         assert_eq!(cache.get(b"a"), None, "nobody has read it");
         let note = cache.note(b"a");
         cache.fill(b"a", value("1").as_ref(), note);
         assert_eq!(cache.get(b"a"), Some(value("1")));
-        written(&cache, "a", value("2"), || assert_eq!(cache.get(b"a"), None, "on its way"));
+        written(&cache, "a", value("2"), || assert_eq!(cache.get(b"a"), None, "in flight"));
         assert_eq!(cache.get(b"a"), Some(value("2")));
         written(&cache, "a", None, || {});
-        assert_eq!(cache.get(b"a"), Some(None), "known to be gone");
+        assert_eq!(cache.get(b"a"), Some(None), "cached as absent");
         let large = Some(Bytes::from(vec![0; VALUE_BYTES_MAX + 1]));
         for (last, known) in [(value("4"), Some(value("4"))), (large, None)] {
             cache.write(&[(b"a".to_vec(), value("3")), (b"a".to_vec(), last)], || {});
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_before_or_during_a_write_is_not_kept() {
+    fn read_that_races_with_a_write_is_not_cached() {
         let cache = RowCache::new(1 << 20);
         let early = cache.note(b"a");
         let mut during = None;
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_leave_nothing_and_large_values_are_not_kept() {
+    fn range_writes_clear_the_cache_and_large_values_are_not_cached() {
         let cache = RowCache::new(1 << 20);
         let keep = |key: &[u8], value: &Bytes| cache.fill(key, Some(value), cache.note(key));
         keep(b"a", &Bytes::from_static(b"1"));
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn it_takes_no_more_than_it_may() {
+    fn cache_stays_within_its_capacity() {
         let cache = RowCache::new(64 << 10);
         for number in 0..10_000u32 {
             let key = number.to_be_bytes();

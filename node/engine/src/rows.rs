@@ -75,8 +75,8 @@ impl Rows for TabletRows {
 
 /// Reads rows of a tablet as of one moment during the call. `read` may be called twice.
 ///
-/// It is tried optimistically first, through the row cache and the stage. Only if it scans, or the tablet is written
-/// meanwhile, it is given a snapshot, for which the stage must be written into RocksDB.
+/// The first attempt is optimistic, through the row cache and the write-behind buffer. Only if it
+/// scans or races with a write is it repeated on a snapshot, which requires draining the buffer.
 pub fn read_consistently<T>(
     engine: &Arc<Engine>,
     tablet: TabletId,
@@ -90,7 +90,8 @@ pub fn read_consistently<T>(
     }
 }
 
-/// Single rows of one moment. Anything else is an error, so its reader never sees rows that do not belong together.
+/// Point reads as of one moment. A scan or a concurrent write causes an error, so the reader never
+/// sees inconsistent rows.
 struct OptimisticRows {
     live: TabletRows,
     version: Version,
@@ -115,11 +116,11 @@ impl Rows for OptimisticRows {
     }
 }
 
-/// Rows as they were when it was made: reads of several rows are consistent.
+/// A tablet's rows in a RocksDB snapshot, so that reads of several rows are consistent.
 pub struct FrozenRows {
     snapshot: OwnedSnapshot,
     live: TabletRows,
-    /// Which writes it shows, see [`Emptied`](crate::empty_ranges::Emptied).
+    /// The snapshot's watermark; see [`Emptied`](crate::empty_ranges::Emptied).
     note: u64,
 }
 
@@ -219,7 +220,7 @@ mod tests {
         engine.write_ranges(tablet, batch).unwrap();
     }
 
-    /// Their value. They are never seen to differ, not even by a try that does not count.
+    /// Reads the value of rows 1 and 2, which must be equal even in a discarded attempt.
     fn read_both(engine: &Arc<Engine>, tablet: TabletId, between: impl Fn()) -> Option<Bytes> {
         let read = |rows: &dyn Rows| {
             let first = rows.get(&row(1))?;
@@ -235,7 +236,7 @@ mod tests {
         let (_dir, engine, tablet) = open();
         write_both(&engine, tablet, Some(row(0)));
         assert_eq!(read_both(&engine, tablet, || ()), Some(row(0)));
-        assert!(engine.groups().unwrap().is_empty(), "all is still in the stage");
+        assert!(engine.groups().unwrap().is_empty(), "the rows are still buffered");
         let count = |rows: &dyn Rows| rows.scan(row(0)..row(9), false).flatten().count();
         assert_eq!(read_consistently(&engine, tablet, count).unwrap(), 2);
         for value in [Some(row(5)), None, Some(row(6))] {
@@ -319,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_of_a_queue_hides_nothing_from_older_and_later_reads() {
+    fn cached_queue_gaps_hide_no_row_from_older_or_newer_snapshots() {
         let (_dir, engine, tablet) = open();
         let write = |key, put: bool| {
             let change = (tablet.key(&row(key)), put.then(Bytes::new));

@@ -39,13 +39,13 @@ self_cell::self_cell!(
 );
 
 impl OwnedSnapshot {
-    /// What RocksDB holds now: whoever wants all that is applied has it settled first ([`Engine::settle`]).
+    /// Takes a RocksDB snapshot. Call [`Engine::settle`] first to include all applied rows.
     pub fn take(engine: &Arc<Engine>) -> OwnedSnapshot {
         OwnedSnapshot::new(engine.clone(), |engine| engine.db().snapshot())
     }
 }
 
-/// Reads the rows of one group out of a cut.
+/// Streams the rows of one group from a RocksDB snapshot.
 pub struct RowStream {
     snapshot: OwnedSnapshot,
     tablet: TabletId,
@@ -56,7 +56,7 @@ pub struct RowStream {
 }
 
 impl RowStream {
-    /// A cut of a group, and its meta row as of that cut. `None` if the group has no state.
+    /// Takes a snapshot of a group and its meta row. `None` if the group has no state.
     pub fn cut(engine: &Arc<Engine>, group: GroupId) -> io::Result<Option<(GroupMeta, RowStream)>> {
         engine.settle_group(group)?;
         let snapshot = OwnedSnapshot::take(engine);
@@ -104,7 +104,7 @@ impl SnapshotSource for RowStream {
         if self.pending.is_empty() {
             return Ok(None);
         }
-        // One row may be larger than a chunk: the stream is cut anywhere.
+        // A row may be larger than a chunk, so chunks can end within a row.
         let mut bytes = std::mem::take(&mut self.pending).into_vec();
         let rest = bytes.split_off(bytes.len().min(CHUNK_BYTES_MAX));
         self.pending = Encoder::from(rest);
@@ -123,7 +123,7 @@ pub struct TabletSink {
 }
 
 impl TabletSink {
-    /// A new tablet for a snapshot of `group`, carried here as `replica`.
+    /// Allocates a tablet for a snapshot of `group`, which this node hosts as `replica`.
     pub fn open(
         engine: &Arc<Engine>,
         group: GroupId,
@@ -139,7 +139,7 @@ impl TabletSink {
         })
     }
 
-    /// Takes whole records out of the buffer; what is cut off at its end stays for the next chunk.
+    /// Writes the complete records in the buffer. A partial one stays for the next chunk.
     fn drain(&mut self) -> io::Result<()> {
         let tablet = self.tablet.expect("a sink has its tablet until it is finished");
         let all = self.buffer.split().freeze();
@@ -153,7 +153,7 @@ impl TabletSink {
             };
             match read() {
                 Ok(header) => self.header = Some(header),
-                // The header is a few bytes: with that much here, it is not cut off but wrong.
+                // A header is shorter than this, so it is invalid and not merely incomplete.
                 Err(error) if all.len() >= 64 => return Err(io::Error::other(error)),
                 Err(_) => {
                     self.buffer.extend_from_slice(&all);
@@ -223,7 +223,7 @@ impl Drop for TabletSink {
                 tracing::warn!(%error, "an aborted snapshot's rows remain until the next start");
             }
         };
-        // This may be Raft's thread, and the store may hold writes back.
+        // This may be Raft's thread, which must not block on a write stall.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(drop_rows)),
             Err(_) => drop_rows(),

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use std::ops::Range;
 
-/// Where a group's rows stand in `data`; given out by this node, never reused.
+/// The key prefix of a group's rows in `data`. Allocated by this node and never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TabletId(pub u32);
 
 impl TabletId {
-    /// Its bytes in front of each row key.
+    /// The length of the prefix.
     pub const BYTES: usize = 4;
 
     /// The key of a row in `data`.
@@ -24,7 +24,7 @@ impl TabletId {
         self.key(&rows.start).into()..self.key(&rows.end).into()
     }
 
-    /// All rows: from the first key to the one behind the last.
+    /// The inclusive lower and exclusive upper bound of the tablet's keys.
     pub(crate) fn bounds(self) -> (Vec<u8>, Vec<u8>) {
         (self.0.to_be_bytes().to_vec(), (self.0 + 1).to_be_bytes().to_vec())
     }
@@ -36,5 +36,5 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some([&prefix[..last], &[prefix[last] + 1]].concat())
 }
 
-/// A row's full key, and its value; none if there is no such row.
+/// A row's full key and its new value; `None` deletes the row.
 pub type Change = (Vec<u8>, Option<Bytes>);

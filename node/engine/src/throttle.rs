@@ -9,22 +9,23 @@
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// Write buffers a second when pressure begins...
+/// The rate limit when pressure begins, in write buffers per second.
 const RATE_FIRST: f64 = 8.0;
-/// ...and just before a stall. In between the rate falls by equal factors, so that a steady flood needs minutes to fill
-/// level 0 even if no compaction ends.
+/// The rate limit just before a stall. In between the rate falls geometrically, so that a steady
+/// flood needs minutes to fill level 0 even if no compaction finishes.
 const RATE_LAST: f64 = 1.0 / 16.0;
-/// A node follows more groups than it leads. Its followers are not to lag while their leaders slow down as it does.
+/// Followers get this multiple of the rate. A node follows more groups than it leads, and its
+/// followers should not lag behind leaders that are throttled equally.
 const FOLLOWED_TIMES: f64 = 3.0;
-/// What the rate gives in this time need not be waited for.
+/// Writes may run this far ahead of the rate without waiting.
 const BURST: Duration = Duration::from_millis(20);
 
-/// Whose writes. Each has a rate of its own: a follower's backlog keeps no client waiting.
+/// The source of writes. Each has its own rate, so a follower's backlog delays no client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writes {
     /// Entries that this node's leaders propose.
     Led,
-    /// Entries that its followers apply. Those wait in the log.
+    /// Entries that this node's followers apply. While throttled, they wait in the log.
     Followed,
 }
 
@@ -32,7 +33,7 @@ pub enum Writes {
 #[derive(Debug)]
 pub struct Throttle {
     write_buffer_bytes: usize,
-    /// By [`Writes`], while there is pressure.
+    /// Indexed by [`Writes`]; `None` without pressure.
     buckets: Mutex<Option<[Bucket; 2]>>,
 }
 
@@ -40,7 +41,7 @@ pub struct Throttle {
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     bytes_per_second: f64,
-    /// Bytes that were written ahead of that, as of `at`.
+    /// The bytes written in excess of the rate, as of `at`.
     ahead: f64,
     at: Instant,
 }
@@ -58,7 +59,7 @@ impl Throttle {
         Throttle { write_buffer_bytes, buckets: Mutex::default() }
     }
 
-    /// Goes by this [pressure](crate::rocks::Engine::pressure) from now on.
+    /// Sets the rates for this [pressure](crate::rocks::Engine::pressure).
     pub fn set(&self, pressure: f64, now: Instant) {
         let mut buckets = self.buckets.lock();
         if pressure <= 0.0 {
@@ -75,7 +76,7 @@ impl Throttle {
         }
     }
 
-    /// Counts bytes that are written; how long the next ones are to wait. None without pressure.
+    /// Accounts for written bytes. Returns the next write's delay, or `None` without pressure.
     pub fn charge(&self, whose: Writes, bytes: usize, now: Instant) -> Option<Duration> {
         let mut buckets = self.buckets.lock();
         let bucket = &mut buckets.as_mut()?[whose as usize];
@@ -84,7 +85,7 @@ impl Throttle {
         Some(Duration::from_secs_f64(bucket.ahead / bucket.bytes_per_second).saturating_sub(BURST))
     }
 
-    /// How long the next write is to wait. None without pressure.
+    /// The next write's delay, or `None` without pressure.
     pub fn wait(&self, whose: Writes, now: Instant) -> Option<Duration> {
         self.charge(whose, 0, now)
     }
@@ -97,7 +98,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn what_is_written_ahead_is_waited_for_at_the_present_rate() {
+    fn excess_bytes_delay_writes_at_the_current_rate() {
         let (throttle, start) = (Throttle::new(16_000), Instant::now());
         assert_eq!(throttle.charge(Writes::Led, 1 << 30, start), None);
         throttle.set(1.0, start);
@@ -110,8 +111,8 @@ mod tests {
         throttle.set(0.0, now);
         assert_eq!(throttle.wait(Writes::Led, now), None);
         throttle.set(1.0, now);
-        assert_eq!(throttle.wait(Writes::Led, now), Some(Duration::ZERO), "it begins anew");
+        assert_eq!(throttle.wait(Writes::Led, now), Some(Duration::ZERO), "the bucket is reset");
         let later = now + 100 * SECOND;
-        assert_eq!(throttle.charge(Writes::Led, 1000, later), Some(SECOND - BURST), "none saved");
+        assert_eq!(throttle.charge(Writes::Led, 1000, later), Some(SECOND - BURST), "no credit");
     }
 }

@@ -7,44 +7,44 @@ use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, 
 /// Levels: level 0 is compacted at this many files, each about one write buffer, so that level 0
 /// and the base level have one size and a compaction between them is balanced.
 const LEVEL0_TRIGGER: i32 = 8;
-/// Files are small, and who catches up writes more of them than compactions keep up with.
+/// Limits on level 0 files. They are high because files are small, and a replica that catches up
+/// writes them faster than they are compacted.
 const LEVEL0: Pile = Pile { easy: 32, hard: 88, stall: 96 };
-/// On a disk that has little room: a compaction of level 0 takes all of it, and writes as much
-/// before it deletes anything.
+/// The limits while disk space is low. A level 0 compaction rewrites the whole level before it
+/// deletes anything.
 const LEVEL0_SCARCE: Pile = Pile { easy: LEVEL0_TRIGGER, hard: 12, stall: 12 };
-/// Write buffers of the rows that wait to be flushed.
+/// Limits on memtables that wait to be flushed.
 const WRITE_BUFFERS: Pile = Pile { easy: 3, hard: 8, stall: 8 };
-/// One partition of a filter or an index: what a point read that misses the cache reads of it.
+/// The size of a filter or index partition, which a point read loads on a cache miss.
 const PARTITION_BYTES: usize = 4096;
-/// Bytes that flushes and compactions write a second at most, unless the configuration says otherwise.
-/// What counts is a twentieth of it. RocksDB goes faster only while nine of ten parts are used up, which a nice thread
-/// does not manage on busy processors: 13 MiB a second were too little for a bulk load.
+/// The default rate limit for flushes and compactions. The effective limit is often a twentieth of
+/// it: RocksDB's auto-tuning raises the rate only while 90% of the refills are used up, which a
+/// low-priority thread does not achieve on busy CPUs. 13 MiB/s is too little for a bulk load.
 const BACKGROUND_BYTES_PER_SECOND: u64 = 640 << 20;
-/// What may be written in a second is given out in parts, one each so many microseconds: a sync of the
-/// log that comes in between waits for one part at most.
+/// The rate limiter's refill period. An fsync of the Raft log waits for at most one refill's bytes.
 const RATE_PERIOD_US: i64 = 10_000;
-/// Flushes and compactions write in pieces of this size, much less than a part: they compute for a moment in each
-/// period, not for a mebibyte at once.
+/// The write size of flushes and compactions. It is far below one refill, so they use the CPU
+/// briefly in each period, and not for a mebibyte at a time.
 const FILE_BUFFER_BYTES: u64 = 64 << 10;
-/// And they are handed to the disk in pieces of this size: a sync of the log may have to wait for one.
+/// The writeback size of SST files. An fsync of the Raft log may have to wait for one such piece.
 const WRITEBACK_BYTES: u64 = 256 << 10;
-/// One time in so many a compaction goes before a flush.
+/// The rate limiter serves a compaction before a flush once in this many times.
 const RATE_FAIRNESS: i32 = 10;
-/// How nice a compaction is: of a processor that others want, too, it gets a tenth of what a thread that
-/// serves gets, so that those who wait for an answer hardly notice it. It must not be starved: writes wait
-/// for it in the end.
+/// The nice value of compaction threads. On a contended CPU they get a tenth of a serving thread's
+/// share, so clients hardly notice them. They must not starve, or writes eventually stall.
 pub(crate) const COMPACTION_NICE: i32 = 10;
-/// A compaction that has just become due works one part in so many of the time...
+/// A compaction that has just become due works for one in this many intervals.
 const REST_PARTS: u32 = 16;
-/// ...and twice as much for each so many files more in level 0: all the time from 24 on, before there is pressure.
+/// That share doubles with each this many further level 0 files. From 24 files on, before writes
+/// are throttled, compactions no longer pause.
 const REST_HALVED_BY_FILES: u64 = 4;
-/// It does not rest either while more than so many write buffers' worth of bytes wait in all levels.
+/// Compactions do not pause while the backlog of all levels exceeds this many write buffers.
 const REST_BACKLOG_MAX: u64 = 64;
 /// Threads for compactions. One is used: see `max_background_jobs`.
 const COMPACTION_THREADS: i32 = 2;
-/// Files of a level are twice as large as those of the level above, from one write buffer on. Each is compacted
-/// with those that it overlaps below, some ten of its size: small ones take little room and time at once,
-/// and a large store has not too many.
+/// The file size starts at one write buffer and doubles with each level. A file is compacted with
+/// about ten times its size from the next level, so small files limit the space and time of one
+/// compaction. Doubling limits the number of files in a large store.
 const FILE_SIZE_MULTIPLIER: i32 = 2;
 /// A memtable is flushed at this many range tombstones: after each new one, the next read sorts all
 /// of them again.
@@ -53,17 +53,17 @@ const MEMTABLE_RANGE_DELETES_MAX: u32 = 512;
 /// little, or too well hidden, for `Engine::reclaim`. It may rewrite the whole store.
 const FILE_AGE_MAX_SECONDS: u64 = 7 * 24 * 3600;
 
-/// By so much of its size, at most, a node's write buffer is smaller by chance.
+/// The largest fraction by which a node randomly shrinks its write buffer.
 const OUT_OF_STEP: f64 = 0.25;
 
-/// Limits of something that piles up while writes come faster than the store digests them.
+/// Thresholds for a backlog that grows while writes arrive faster than the store absorbs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Pile {
-    /// Above this writes are throttled...
+    /// Above this, writes are throttled.
     easy: i32,
-    /// ...from this on as hard as they can be...
+    /// From this on, throttling is at its maximum.
     hard: i32,
-    /// ...and at this RocksDB stalls them.
+    /// At this, RocksDB stalls writes.
     stall: i32,
 }
 
@@ -78,12 +78,12 @@ impl Pile {
 pub struct EngineConfig {
     /// Block cache.
     pub block_cache_bytes: usize,
-    /// Rows that are read often.
+    /// The cache of hot rows.
     pub row_cache_bytes: usize,
     /// One write buffer. Small ones insert faster: the skiplist stays in the CPU's cache.
     pub write_buffer_bytes: usize,
-    /// Bytes that flushes and compactions write a second at most. RocksDB goes slower by itself, down to
-    /// a twentieth, as long as they keep up.
+    /// The rate limit for flushes and compactions. While they keep up, RocksDB lowers it to as
+    /// little as a twentieth.
     pub background_bytes_per_second: u64,
     /// Data files that RocksDB keeps open.
     pub open_files_max: usize,
@@ -103,17 +103,17 @@ impl EngineConfig {
         }
     }
 
-    /// With a write buffer that is somewhat smaller, by chance. Replicas write the same rows: with buffers of one
-    /// size they would all be compacting at the same moment, and no majority would be free of it.
+    /// Shrinks the write buffer by a random amount. Replicas write the same rows, so with equal
+    /// buffers they would all compact at once, and every quorum would be slowed.
     pub(crate) fn out_of_step(mut self) -> EngineConfig {
         let part = 1.0 - OUT_OF_STEP * rand::random::<f64>();
         self.write_buffer_bytes = (self.write_buffer_bytes as f64 * part) as usize;
         self
     }
 
-    /// What a large compaction of level 0 writes before it deletes anything, while the disk is not scarce:
-    /// that level, with what is flushed while writes wait, and the one below. Reckoned with that one at its
-    /// target size: while compactions lag it is larger, and then `disk_reserve` has to do.
+    /// The temporary space for a large level 0 compaction, unless disk space is low: level 0, the
+    /// memtables flushed during a stall, and the base level at its target size. While compactions
+    /// lag the base level is larger, and `disk_reserve` must absorb the difference.
     pub fn compaction_bytes(&self) -> u64 {
         let buffers = LEVEL0.stall + WRITE_BUFFERS.stall + LEVEL0_TRIGGER;
         u64::from(buffers.unsigned_abs()) * self.write_buffer_bytes as u64
@@ -137,11 +137,11 @@ impl EngineConfig {
         options
     }
 
-    /// Options of a family of rows.
+    /// Options of a column family.
     ///
-    /// Filters and indexes are in partitions: that of a whole file takes a mebibyte and more, and a
-    /// cache that cannot hold those of all files would read and check one for each missing row
-    /// (57 % of a node's CPU with 128 MiB of memory and a gibibyte of rows).
+    /// Filters and indexes are partitioned. Those of a whole file take a mebibyte or more, and a
+    /// cache too small for all of them would load and verify one for each missing row (57 % of a
+    /// node's CPU with 128 MiB of memory and a gibibyte of rows).
     pub(crate) fn family_options(&self, cache: &Cache, filters: &Filters) -> Options {
         let mut table = BlockBasedOptions::default();
         table.set_block_cache(cache);
@@ -178,13 +178,13 @@ fn level0(scarce: bool) -> Pile {
     if scarce { LEVEL0_SCARCE } else { LEVEL0 }
 }
 
-/// From 0 to 1, with so many files in level 0 and so many write buffers that wait to be flushed.
+/// The write pressure, from 0 to 1, for these numbers of level 0 files and unflushed memtables.
 pub(crate) fn pressure(level0_files: u64, unflushed: u64, scarce: bool) -> f64 {
     level0(scarce).pressure(level0_files).max(WRITE_BUFFERS.pressure(unflushed))
 }
 
-/// How many times as long as it has worked a compaction rests, with so many files in level 0 and a `backlog` of
-/// so many write buffers. In a `hurry` to free space it does not rest.
+/// The length of a compaction's pauses, in work intervals. `backlog` is in write buffers. There are
+/// no pauses in a `hurry` to free space.
 pub(crate) fn rest_stints(level0_files: u64, backlog: u64, hurry: bool) -> u32 {
     if hurry || backlog > REST_BACKLOG_MAX {
         return 0;
@@ -194,15 +194,16 @@ pub(crate) fn rest_stints(level0_files: u64, backlog: u64, hurry: bool) -> u32 {
     (REST_PARTS >> halved) - 1
 }
 
-/// When writes stall for compactions of level 0, as RocksDB's options. It does not slow them down before: that begins
-/// at a rate which nobody reaches, and meanwhile it refuses flushes, which purging logs waits for.
+/// RocksDB's options for level 0 write stalls. Its slowdown phase is disabled: that starts at a
+/// rate that no workload reaches, and refuses the flushes that log purging waits for.
 pub(crate) fn level0_stall(scarce: bool) -> [(&'static str, String); 2] {
     ["level0_slowdown_writes_trigger", "level0_stop_writes_trigger"]
         .map(|name| (name, level0(scarce).stall.to_string()))
 }
 
-/// A thread is as nice as the one that starts it, and RocksDB starts those for compactions when it is told
-/// their number, if that is more than one. Once in a process; if it fails they are not nice.
+/// Starts RocksDB's compaction threads at low priority. Threads inherit their creator's nice value,
+/// and RocksDB creates them when their number is set above one. This takes effect once per process.
+/// If it fails, compactions run at normal priority.
 pub(crate) fn start_compaction_threads() {
     let tell = |mut env: Env| env.set_low_priority_background_threads(COMPACTION_THREADS);
     let start = move || set_nice(COMPACTION_NICE) && Env::new().map(tell).is_ok();

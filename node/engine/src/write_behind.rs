@@ -22,10 +22,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-/// What a row takes beside its key and its value, about.
+/// The approximate memory of a row, besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 48;
 
-/// Kinds of rows, by the first byte of their keys. It may name more than there are.
+/// A set of row kinds, which are the first bytes of row keys. It may have false positives.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Kinds(u64);
 
@@ -33,35 +33,35 @@ impl Kinds {
     /// Every kind.
     pub const ALL: Kinds = Kinds(u64::MAX);
 
-    /// Those that a range of row keys may hold.
+    /// The kinds that a range of row keys may contain.
     pub fn within(range: &Range<Bytes>) -> Kinds {
         let first = range.start.first().copied().unwrap_or(0);
         let kinds = (first..=u8::MAX).take_while(|kind| [*kind][..] < range.end[..]);
         Kinds(kinds.fold(0, |kinds, kind| kinds | Kinds::bit(kind)))
     }
 
-    /// The lowest bit is for none of them: it stands for the group's own row.
+    /// A kind's bit. The lowest bit is reserved for the group's meta row.
     fn bit(kind: u8) -> u64 {
         2 << (kind % 63)
     }
 }
 
-/// Where a row stands in [`Layer::bytes`].
+/// A row's position in [`Layer::bytes`].
 struct Span {
     key: Range<usize>,
-    /// Of its value, which follows; none for a row that is deleted.
+    /// The end of the value, which follows the key; `None` for a delete.
     end: Option<usize>,
 }
 
-/// What some entries of a group wrote.
+/// The buffered writes of consecutive entries of one group.
 pub(crate) struct Layer {
     pub(crate) group: GroupId,
-    /// Where it stands behind them.
+    /// The group's applied state after those entries.
     pub(crate) meta: GroupMeta,
     bytes: Vec<u8>,
-    /// In the order in which they were written.
+    /// The rows, in write order.
     spans: Vec<Span>,
-    /// By the hash of a key, the last row that has this hash.
+    /// Maps a key's hash to the last row with that hash.
     last: HashMap<u64, usize, DefaultHashBuilder>,
     kinds: Kinds,
 }
@@ -92,14 +92,14 @@ impl Layer {
 
     fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let last = *self.last.get(&self.last.hasher().hash_one(key))?;
-        // It is the first that is looked at, unless two keys have one hash.
+        // The first candidate matches, unless hashes collide.
         let mut rows = self.spans[..=last].iter().rev().map(|span| self.row(span));
         rows.find(|row| row.0 == key).map(|(_, value)| value.map(Bytes::copy_from_slice))
     }
 
-    /// The last write of each row, by full key, in their order.
+    /// The last write of each row, sorted by full key.
     pub(crate) fn sorted(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        // Tablet, kind and slot tell most rows apart, without a look at their keys.
+        // Tablet, kind and slot decide most comparisons, without reading the whole keys.
         let begins =
             |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| *key.get(at).unwrap_or(&0)));
         let rows = self.spans.iter().rev().map(|span| self.row(span));
@@ -113,7 +113,7 @@ impl Layer {
 #[derive(Default)]
 struct Layers {
     open: Option<Layer>,
-    /// Older; it is being written, or that has failed.
+    /// The older layer, which is being written to RocksDB or whose write has failed.
     closed: Option<Arc<Layer>>,
     /// See [`Stage::seal`].
     sealed: bool,
@@ -128,17 +128,18 @@ impl Layers {
 #[derive(Default)]
 struct Tablet {
     layers: RwLock<Layers>,
-    /// Held by who writes them.
+    /// Held while layers are written to RocksDB.
     writer: Mutex<()>,
-    /// A sequence lock: it has changed before a write can be read, and is odd while one goes past the stage.
+    /// A sequence lock. It changes before a write becomes readable, and is odd while a write
+    /// bypasses the buffer.
     version: AtomicU64,
 }
 
-/// The rows of a tablet as they were at one moment, for as long as they stay so.
+/// A reading of a tablet's sequence lock, which validates optimistic reads.
 pub(crate) struct Version(Arc<Tablet>, u64);
 
 impl Version {
-    /// Whether all that was read of the tablet since that moment is of that moment.
+    /// Whether the tablet is unchanged, so that all reads since this version are consistent.
     pub(crate) fn is_current(&self) -> bool {
         self.1.is_multiple_of(2) && self.0.version.load(Ordering::SeqCst) == self.1
     }
@@ -152,7 +153,7 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// Bytes that it holds, about.
+    /// The approximate size of all buffers.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -172,7 +173,7 @@ impl Stage {
         Version(tablet, number)
     }
 
-    /// Changes rows of a tablet by `write`, in RocksDB itself.
+    /// Runs `write`, which changes the tablet's rows directly in RocksDB.
     pub(crate) fn bypass<T>(&self, id: TabletId, write: impl FnOnce() -> T) -> T {
         let tablet = self.tablet_or_new(id);
         tablet.version.fetch_add(1, Ordering::SeqCst);
@@ -181,14 +182,14 @@ impl Stage {
         written
     }
 
-    /// Takes what a group has applied; how many bytes its tablet has gathered by that.
+    /// Buffers a group's applied changes. Returns the size of the tablet's open layer.
     pub(crate) fn add(&self, group: GroupId, meta: &GroupMeta, changes: &[Change]) -> usize {
         let tablet = self.tablet_or_new(meta.tablet);
         let mut layers = tablet.layers.write();
         if layers.sealed {
             return 0;
         }
-        // Who sees this number waits for the lock, and so finds all of these rows.
+        // A reader that sees the new version waits for the lock, and so finds all of these rows.
         tablet.version.fetch_add(2, Ordering::SeqCst);
         let layer = layers.open.get_or_insert_with(|| Layer::new(group, meta.clone()));
         layer.meta.follow(meta);
@@ -198,13 +199,13 @@ impl Stage {
         layer.size()
     }
 
-    /// A row by its full key, if it was written or deleted here. Otherwise RocksDB knows, from now on.
+    /// The buffered put or delete for a full key. After `None`, RocksDB has the row's latest state.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let tablet = self.tablet(TabletId(u32::from_be_bytes(*key.first_chunk()?)))?;
         tablet.layers.read().newest_first().find_map(|layer| layer.get(key))
     }
 
-    /// Tablets that hold so many bytes at least.
+    /// The tablets that have a layer of at least `bytes`.
     pub(crate) fn holding(&self, bytes: usize) -> Vec<TabletId> {
         let holds = |tablet: &Tablet| {
             tablet.layers.read().newest_first().any(|layer| layer.size() >= bytes)
@@ -212,7 +213,8 @@ impl Stage {
         self.tablets.read().iter().filter(|(_, tablet)| holds(tablet)).map(|(id, _)| *id).collect()
     }
 
-    /// Has all that a tablet holds now written, if any of it is of these kinds. What fails stays.
+    /// Drains a tablet's buffer through `write`, if it has rows of these kinds. A layer whose write
+    /// fails stays buffered.
     pub(crate) fn settle<E>(
         &self,
         id: TabletId,
@@ -239,8 +241,8 @@ impl Stage {
         write_closed()
     }
 
-    /// Takes no more rows of a tablet that is given up. A group that has stopped may still be applying a last chunk,
-    /// which would bring it back.
+    /// Discards all further writes to a tablet that is being dropped. A stopped group may still be
+    /// applying its last entries, which would recreate it.
     pub(crate) fn seal(&self, id: TabletId) {
         let tablet = self.tablet_or_new(id);
         tablet.layers.write().sealed = true;

@@ -19,7 +19,7 @@ use flotilla_topology::stamp::Stamp;
 /// The portable part of a row that was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// On a key's head.
+    /// A change to a key's metadata row.
     Head {
         slot: Slot,
         key: Bytes,
@@ -44,8 +44,8 @@ const KIND_ELEMENT: u8 = 2;
 // Kind 3 is a `ShippedMessage`, and kind 4 a home statement (`sync::home` in the group crate).
 const KIND_CHUNK: u8 = 5;
 
-/// The effect of a row write in an entry of `origin`, or none if it was local upkeep. Parts or
-/// row kinds that this release cannot ship are an error: skipping them would lose the write.
+/// The effect of a row write in an entry of `origin`, or `None` for local maintenance. Parts or row
+/// kinds that this release cannot ship are an error: skipping them would lose the write.
 pub fn effect_of(
     origin: Origin,
     row_key: &[u8],
@@ -99,7 +99,8 @@ fn cut_head(head: Head, origin: Origin, parts: Parts) -> Head {
     }
 }
 
-/// Resets made by other commands than the register's travel with their own effects.
+/// Reduces an element to the written `parts`. Only the resets made by the register's own command
+/// are kept: the others are shipped with the effects of their commands.
 fn cut_element(element: Element, origin: Origin, parts: Parts) -> Element {
     let Element { register, mut resets, mut sums } = element;
     let register = register.filter(|_| parts.contains(Parts::REGISTER));
@@ -116,7 +117,7 @@ impl Effect {
         }
     }
 
-    /// The key it is about.
+    /// The key that the effect changes.
     pub fn key(&self) -> &Bytes {
         match self {
             Effect::Head { key, .. } | Effect::Element { key, .. } => key,
@@ -146,7 +147,7 @@ impl Effect {
         if is_new { FormatLevel::TWO } else { FormatLevel::ONE }
     }
 
-    /// The highest stamp in it: a clock that has seen it must not go back behind it.
+    /// The highest timestamp in the effect. The receiver's clock must advance at least this far.
     pub fn max_stamp(&self) -> Stamp {
         match self {
             Effect::Head { head, .. } => head.max_stamp(),
@@ -154,8 +155,8 @@ impl Effect {
         }
     }
 
-    /// Appends the form between clusters: kind, slot, key, an element's type and name or a chunk's
-    /// name, and the row value.
+    /// Appends the wire format: kind, slot, key, an element's type and name or a chunk's name, and
+    /// the row value.
     pub fn to_wire(&self, out: &mut Encoder) {
         if let Some((origin, index, chunk)) = self.chunk() {
             out.put_u8(KIND_CHUNK);

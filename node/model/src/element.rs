@@ -19,7 +19,7 @@ use std::cmp::Ordering;
 pub struct Register {
     /// When and where it was written.
     pub stamp: Stamp,
-    /// The value; none when it was removed.
+    /// The value, or `None` for an element tombstone.
     pub value: Option<Bytes>,
     /// When the value expires, in milliseconds since 1970; 0 for never. Only hash fields have an
     /// expiry. The tombstone of an expired value keeps it.
@@ -62,39 +62,39 @@ impl PartialOrd for Register {
     }
 }
 
-/// What one cluster, in one of its lives, has added to a counter since `start`. The sum is
-/// cumulative: the latest state says all, so states that were lost in between are not missed.
+/// A counter total: the increments that one incarnation of a cluster has made since `start`. It is
+/// cumulative, so the latest state makes up for any that were not delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sum {
     /// The cluster and incarnation that this total belongs to.
     pub slot: Origin,
-    /// First command of this sum. A floor kills a sum by its start: its later stamps carry
-    /// increments from before the delete.
+    /// The timestamp of the first increment. A key tombstone that hides it hides the whole total,
+    /// because later states still include increments from before the delete.
     pub start: Stamp,
-    /// Last command of this sum.
+    /// The timestamp of the last increment.
     pub stamp: Stamp,
-    /// What they added. Wider than any value, so that it never wraps.
+    /// The sum of the increments. Wider than any value, so that it never wraps.
     pub sum: i128,
 }
 
-/// A register's memory of a sum that it has absorbed.
+/// A counter total as an overwrite or removal saw it. Only later increments still count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reset {
-    /// The cluster and incarnation of the absorbed total.
+    /// The cluster and incarnation of the overwritten total.
     pub slot: Origin,
-    /// The sum's stamp when it was absorbed.
+    /// The total's timestamp when it was overwritten.
     pub stamp: Stamp,
-    /// The sum's amount when it was absorbed.
+    /// The total's amount when it was overwritten.
     pub sum: i128,
-    /// The command that absorbed it.
+    /// The timestamp of the overwriting command.
     pub by: Stamp,
 }
 
-/// Nobody's sum: a reset of it is a removal for good, see [`Element::remove_for_good`].
+/// An origin that no cluster has. Its reset marks a [permanent removal](Element::remove_for_good).
 const NOBODY: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(0) };
 
 impl Sum {
-    /// The stamp by which a floor judges it.
+    /// The timestamp that is compared with a key tombstone.
     fn mark(&self) -> Stamp {
         if flaws::has(Flaw::SumByLast) { self.stamp } else { self.start }
     }
@@ -110,15 +110,16 @@ impl Reset {
     }
 }
 
-/// A register, what it absorbed, and sums. `resets` and `sums` are sorted by slot, one per slot.
+/// A last-writer-wins register with counter totals on top. `resets` and `sums` are sorted by
+/// origin, and have at most one item per origin.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Element {
     /// The last value or removal.
     pub register: Option<Register>,
-    /// Absorbed sums. Joined on their own, whichever register wins: a later register may come
-    /// from a cluster that never saw the sum which an earlier one absorbed.
+    /// The overwritten totals. They are joined independently of the register, because the winning
+    /// register may come from a cluster that never saw a total that the losing one overwrote.
     pub resets: Vec<Reset>,
-    /// Counter sums per cluster.
+    /// The counter total of each cluster incarnation.
     pub sums: Vec<Sum>,
 }
 
@@ -134,7 +135,7 @@ impl Element {
         self.register.is_none() && self.resets.is_empty() && self.sums.is_empty()
     }
 
-    /// The two states as one.
+    /// The CRDT join.
     pub fn join(self, other: Element) -> Element {
         let resets = match flaws::has(Flaw::ResetWithRegister) {
             false => join_by_slot(self.resets, other.resets, |r| r.slot, |r| r.rank()),
@@ -154,22 +155,23 @@ impl Element {
         register.filter(|register| !floor.hides(register.stamp))
     }
 
-    /// Removes it so that no later write brings it back, whatever its stamp: only for elements whose
-    /// names are never used again. A list's element is such; another cluster may set it without having
-    /// seen that it was popped. No floor hides the removal, so it counts wherever it comes first or last.
+    /// Removes the element permanently: the removal wins against every write, even a later one. Use
+    /// it only where names are never reused, as in lists, where another cluster may LSET an element
+    /// before it sees the pop. No key tombstone hides the removal, so arrival order does not
+    /// matter.
     pub fn remove_for_good(&mut self, stamp: Stamp) {
         let gone = Reset { slot: NOBODY, stamp, sum: 0, by: stamp };
         self.resets.retain(|reset| reset.slot != NOBODY);
-        self.resets.insert(0, gone); // the least of all slots
+        self.resets.insert(0, gone); // sorts before every real origin
         self.register = Some(Register::new(stamp, None));
     }
 
-    /// When it was removed for good.
+    /// The timestamp of the permanent removal, if any.
     fn gone_for_good(&self) -> Option<Stamp> {
         self.resets.first().filter(|reset| reset.slot == NOBODY).map(|reset| reset.by)
     }
 
-    /// What a sum adds on top of the register: none if it is hidden or wholly absorbed.
+    /// The amount that a total adds to the register; `None` if it is hidden or fully overwritten.
     fn contribution(&self, sum: &Sum, floor: Floor) -> Option<i128> {
         if floor.hides(sum.mark()) {
             return None;
@@ -185,14 +187,14 @@ impl Element {
         self.resets.iter().find(|reset| reset.slot == slot)
     }
 
-    /// All that contributes, or none if no sum does.
+    /// The sum of all contributions; `None` if no total contributes.
     fn contributions(&self, floor: Floor) -> Option<i128> {
         let each = self.sums.iter().filter_map(|sum| self.contribution(sum, floor));
         each.reduce(i128::saturating_add)
     }
 
-    /// The value under `floor`. Sums do not count on a value that is no integer; past the range
-    /// of an integer the value stays at the end of the range.
+    /// The value that is visible under the key tombstone `floor`. Counter totals are ignored if the
+    /// register is not an integer, and the result saturates at the limits of `i64`.
     pub fn value(&self, floor: Floor) -> Option<Bytes> {
         let value = self.counted(floor).and_then(|register| register.value.as_ref());
         let added = self.contributions(floor);
@@ -209,8 +211,8 @@ impl Element {
         }
     }
 
-    /// What the value under `floor` comes from: of each part the stamp by which a floor judges it, and
-    /// its latest one.
+    /// For each part of the visible value: the timestamp that is compared with a key tombstone, and
+    /// the timestamp of its last change.
     fn visible(&self, floor: Floor) -> impl Iterator<Item = (Stamp, Stamp)> {
         let register = self.counted(floor).filter(|register| register.value.is_some());
         let sums = self.sums.iter().filter(move |sum| self.contribution(sum, floor).is_some());
@@ -218,28 +220,28 @@ impl Element {
         register.into_iter().chain(sums.map(|sum| (sum.mark(), sum.stamp)))
     }
 
-    /// The register's value and its stamp, hidden or not, if it was not removed.
+    /// The register's timestamp and value, hidden or not, unless the element was removed.
     pub fn last_value(&self) -> Option<(Stamp, &Bytes)> {
         let register = self.counted(Floor::NONE)?;
         Some((register.stamp, register.value.as_ref()?))
     }
 
-    /// Whether it has a value under `floor`.
+    /// Whether the element has a value under the key tombstone `floor`.
     pub fn exists(&self, floor: Floor) -> bool {
         self.visible(floor).next().is_some()
     }
 
-    /// The latest stamp that the value under `floor` comes from.
+    /// The latest timestamp among the parts of the visible value.
     pub fn visible_stamp(&self, floor: Floor) -> Option<Stamp> {
         self.visible(floor).map(|(_, last)| last).max()
     }
 
-    /// The earliest stamp that a floor would have to hide to change the value under `floor`.
+    /// The earliest timestamp that a key tombstone would have to hide to change the visible value.
     pub fn earliest_visible(&self, floor: Floor) -> Option<Stamp> {
         self.visible(floor).map(|(judged_by, _)| judged_by).min()
     }
 
-    /// Writes `value` (or its removal) at `stamp`, over all sums now seen.
+    /// Writes `value`, or a tombstone for `None`, and overwrites all current counter totals.
     pub fn write(&mut self, stamp: Stamp, value: Option<Bytes>) {
         let seen = self.sums.iter().map(|sum| Reset {
             slot: sum.slot,
@@ -294,8 +296,8 @@ impl Element {
         if expires_ms > ms && self.counted(floor).is_some() { expires_ms } else { 0 }
     }
 
-    /// Adds to the own sum of `slot` at `stamp`. A sum that is hidden or absorbed starts anew,
-    /// so that it carries nothing from before.
+    /// Adds to the counter total of the origin `slot`. A hidden or overwritten total restarts from
+    /// zero, so that it carries no earlier increments.
     pub fn add(&mut self, slot: Origin, stamp: Stamp, amount: i64, floor: Floor) {
         let amount = i128::from(amount);
         let at = self.sums.binary_search_by_key(&slot, |sum| sum.slot);
@@ -311,12 +313,16 @@ impl Element {
         }
     }
 
-    /// What is left of it in a cluster that comes back from a fence, next to the state of a cluster
-    /// that went on: a value or a sum that they `had` once and do not have any more was deleted and
-    /// forgotten there. An older state that they have is no sign of it: another cluster may have
-    /// brought that back with it, and then it is what is left here too. Removals and resets stay. A
-    /// sum that they do not have at all is judged by its start: going on with one that they have
-    /// deleted would bring back what was deleted.
+    /// The element that a rejoining cluster keeps, given a surviving cluster's state `theirs`.
+    /// `had` says whether the survivor ever received the write with a timestamp.
+    ///
+    /// * A value or total that the survivor received and no longer has was deleted and
+    ///   garbage-collected there, so it is dropped.
+    /// * An older state at the survivor does not change that: another rejoining cluster may have
+    ///   brought it back. The result then takes that state too.
+    /// * A total that the survivor lacks entirely is tested by its start, because continuing a
+    ///   deleted total would resurrect deleted increments.
+    /// * Element tombstones and resets are always kept.
     pub fn next_to(&self, theirs: &Element, had: impl Fn(Stamp) -> bool) -> Element {
         let newest = theirs.register.as_ref().map_or(Stamp::ZERO, |register| register.stamp);
         let register = self.register.as_ref().filter(|register| {
@@ -337,8 +343,9 @@ impl Element {
         if kept == *self { kept } else { kept.join(theirs.clone()) }
     }
 
-    /// Forgets what a real floor hides for ever. A reset goes with the sums that it can concern:
-    /// a sum that starts above it counts in full.
+    /// Drops the parts that the key tombstone `floor`, which must be final, hides. A hidden reset
+    /// is dropped too: the totals that it affects are hidden, and one that starts later counts in
+    /// full.
     pub fn trim(&mut self, floor: Floor) {
         if self.register.as_ref().is_some_and(|register| floor.hides(register.stamp)) {
             self.register = None;
@@ -347,8 +354,8 @@ impl Element {
         self.sums.retain(|sum| !floor.hides(sum.mark()));
     }
 
-    /// Whether a reset says nothing about the sum that is here: none is, it is wholly absorbed, or
-    /// it began anew behind the reset.
+    /// Whether no stored total needs the reset subtracted from it: the total is absent, is fully
+    /// overwritten, or restarted after the reset.
     fn is_spent(&self, reset: &Reset) -> bool {
         let sum = self.sums.iter().find(|sum| sum.slot == reset.slot);
         sum.is_none_or(|sum| sum.stamp <= reset.stamp || sum.start > reset.stamp)
@@ -358,22 +365,22 @@ impl Element {
         self.reset_of(sum.slot).is_some_and(|reset| sum.stamp <= reset.stamp)
     }
 
-    /// The removal that the register is, if no sum has begun on top of it.
+    /// The timestamp of the element tombstone, unless increments still count on top of it.
     fn removal(&self) -> Option<Stamp> {
         let gone = self.register.as_ref().filter(|register| register.value.is_none())?;
         self.sums.iter().all(|sum| self.is_absorbed(sum)).then_some(gone.stamp)
     }
 
-    /// The latest stamp of what in it waits to be collected: a removal, and what a register has
-    /// absorbed. None if nothing does.
+    /// The latest timestamp of the element's pending garbage, if any: its tombstone or overwritten
+    /// counter totals.
     pub fn garbage(&self) -> Option<Stamp> {
         let spent = self.resets.iter().filter(|reset| self.is_spent(reset));
         self.removal().into_iter().chain(spent.map(|reset| reset.by)).max()
     }
 
-    /// Forgets what no cluster can need any more; `stable` says of a stamp whether all live
-    /// clusters have said that they have it. A removal goes with everything that it hides; a value
-    /// only loses the sums that it has absorbed, and its memory of them.
+    /// Garbage-collects the parts that no cluster can still need. `stable` says whether all live
+    /// clusters have confirmed a timestamp. A tombstone is dropped with everything that it hides. A
+    /// value loses only the totals that it has overwritten, and their resets.
     pub fn collect(&mut self, stable: impl Fn(Stamp) -> bool) {
         if self.gone_for_good().is_some_and(&stable) {
             *self = Element::default();
@@ -416,7 +423,7 @@ fn saturate(value: i128) -> i64 {
     value.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64
 }
 
-/// Of two lists sorted by slot, the greater rank per slot.
+/// Merges two lists that are sorted by origin, keeping the higher-ranked item of each origin.
 fn join_by_slot<T: Copy, R: Ord>(
     a: Vec<T>,
     b: Vec<T>,

@@ -5,9 +5,9 @@
 //! only once.
 //!
 //! Invariants:
-//! * `fence` is the sequence guard: the (term, seq) of the evaluation. Code that applies or ships
-//!   the entry checks it against the entry's log id and the preceding state, and treats a mismatch
-//!   as a no-op.
+//! * `evaluation` is the (term, seq) at which the entry was evaluated. Code that applies or ships
+//!   the entry checks it with the sequence guard, against the entry's log id and the preceding
+//!   state, and treats a mismatch as a no-op.
 //! * An entry has one origin: a batch from another cluster never shares an entry with local
 //!   commands.
 //! * Row keys carry no tablet number, which is local to each replica.
@@ -38,7 +38,8 @@ pub struct Evaluation {
     pub seq: u64,
 }
 
-/// What the next entry must carry to take effect. Part of applied state and of snapshots.
+/// The sequence guard: the (term, seq) that the next entry must carry to take effect. Part of
+/// applied state and of snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Fence {
     /// Term of the last blank entry.
@@ -48,13 +49,13 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// The blank entry of a new term opens it.
+    /// Restarts the sequence at the blank entry of a new term.
     pub fn blank(&mut self, term: u64) {
         *self = Fence { term, next_seq: 1 };
     }
 
-    /// Whether an entry with this evaluation, standing in the log at `log_term`, takes effect; if
-    /// so the fence moves on. Replicas and syncers share this one rule.
+    /// Whether an entry with this evaluation, appended in `log_term`, takes effect. If so, the
+    /// guard advances. Replicas and syncers both use this rule.
     pub fn admit(&mut self, log_term: u64, evaluation: Evaluation) -> bool {
         let prefix = evaluation.seq == self.next_seq || flaws::has(Flaw::FenceByTerm);
         let admitted = evaluation.term == log_term && log_term == self.term && prefix;
@@ -77,17 +78,18 @@ impl Fence {
 /// Everything about an entry that can be known without its operations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
-    /// On which prefix it was evaluated.
+    /// The log prefix that the entry was evaluated on.
     pub evaluation: Evaluation,
-    /// Where its effects were born.
+    /// The cluster incarnation in which the effects originated.
     pub origin: Origin,
-    /// Lowest stamp of its effects, or the tick.
+    /// The lowest timestamp of the effects, or the time of a clock tick.
     pub first: Stamp,
-    /// Highest stamp of its effects, or the tick. Of a remote entry: the stamps of its origin.
+    /// The highest timestamp of the effects, or the time of a clock tick. An entry with remote
+    /// effects has the timestamps of their origin.
     pub last: Stamp,
-    /// The group's clock once it is applied.
+    /// The group's clock after the entry is applied.
     pub clock: Hlc,
-    /// Slots that it touches, if any.
+    /// The slots that the entry touches, if any.
     pub slots: Option<SlotRange>,
 }
 
@@ -100,7 +102,7 @@ pub enum RowOp {
         key: Bytes,
         /// Row value.
         value: Bytes,
-        /// Which parts of the row this entry wrote anew: what the syncer ships. 0: none.
+        /// The `Parts` mask of what this entry changed, which the syncer ships; 0 for nothing.
         parts: u16,
     },
     /// Deletes the row.
@@ -108,11 +110,11 @@ pub enum RowOp {
         /// Row key without tablet.
         key: Bytes,
     },
-    /// All rows from `from` (included) to `to` (excluded) go.
+    /// Deletes all rows from `from` (included) to `to` (excluded).
     DeleteRange {
         /// First row key.
         from: Bytes,
-        /// Row key behind the last.
+        /// The exclusive upper bound.
         to: Bytes,
     },
     /// Delivers a message to subscribers and changes no row. Needs format level 2.
@@ -122,7 +124,6 @@ pub enum RowOp {
 /// A whole entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Its header.
     pub header: Header,
     /// Its operations: range deletes first, then rows in key order, then messages as published.
     pub ops: Vec<RowOp>,
@@ -208,7 +209,7 @@ impl RowOp {
 }
 
 impl Entry {
-    /// Whether an encoded entry deletes ranges, by a look at its first operation.
+    /// Whether an encoded entry deletes ranges. Only the first operation needs to be read.
     pub fn deletes_ranges(entry: &[u8]) -> bool {
         let mut input = Decoder::new(entry);
         let header = input.version(ENTRY_VERSION).and_then(|_| Header::decode(&mut input));
@@ -222,7 +223,7 @@ impl Entry {
         entry.first().map_or(FormatLevel::ONE, |version| FormatLevel(*version))
     }
 
-    /// Its bytes at format level 1.
+    /// Encodes the entry at format level 1.
     pub fn encode(&self) -> Bytes {
         self.encode_at(FormatLevel::ONE)
     }
@@ -241,8 +242,8 @@ impl Entry {
         out.into_bytes()
     }
 
-    /// Reads an entry; rows share the given bytes. An unknown version or operation is an error, so
-    /// that whoever applies or ships it stops with a reason instead of skipping it.
+    /// Decodes an entry; its rows share the input buffer. An unknown version or operation is an
+    /// error, so that a replica or syncer stops with a reason instead of skipping the entry.
     pub fn decode(sealed: &Bytes) -> Result<Entry, DecodeError> {
         let body = unseal_bytes(sealed)?;
         let mut input = Decoder::shared(&body);
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fence_admits_an_unbroken_run_of_one_term_only() {
+    fn sequence_guard_admits_only_consecutive_entries_of_its_term() {
         let mut fence = Fence::default();
         fence.blank(4);
         assert!(fence.admit(4, Evaluation { term: 4, seq: 1 }));

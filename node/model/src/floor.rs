@@ -3,14 +3,14 @@
 
 use flotilla_topology::stamp::Stamp;
 
-/// Hides what is stamped below it. A delete hides stamps strictly below its own, so that an
-/// overwrite may put floor and value under one stamp; the floor that a lost type claim leaves
-/// hides that claim's stamp too.
+/// A key tombstone. That of a delete hides only strictly older timestamps, so an overwrite can use
+/// one timestamp for both tombstone and value. That of a type conflict is inclusive: it also hides
+/// the last write of the losing type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Floor {
     /// Writes with an older timestamp are hidden.
     pub stamp: Stamp,
-    /// Whether it hides that very stamp as well.
+    /// Whether a write at exactly `stamp` is hidden too.
     pub inclusive: bool,
 }
 
@@ -28,7 +28,7 @@ impl Floor {
         Floor { stamp, inclusive: true }
     }
 
-    /// Whether what carries `stamp` is hidden.
+    /// Whether a write with this timestamp is hidden.
     pub fn hides(self, stamp: Stamp) -> bool {
         stamp < self.stamp || (self.inclusive && stamp == self.stamp)
     }

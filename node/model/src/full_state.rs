@@ -22,15 +22,14 @@ use std::ops::Range;
 pub struct Unit {
     /// The key's slot.
     pub slot: Slot,
-    /// The key.
     pub key: Bytes,
-    /// The row.
+    /// The whole row, as an effect.
     pub effect: Effect,
-    /// Where reading goes on behind it.
+    /// The position after this row.
     pub next: Resume,
 }
 
-/// A place between two rows of a group.
+/// A position between two rows of a group, at which reading can resume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Resume {
     heads: Bytes,
@@ -38,18 +37,18 @@ pub struct Resume {
 }
 
 impl Resume {
-    /// Before the first row of some slots.
+    /// The position before the first row of `slots`.
     pub fn at(slots: SlotRange) -> Resume {
         let start = |kind| keys::of_slots(kind, slots).start;
         Resume { heads: start(keys::HEAD), elements: start(keys::ELEMENT) }
     }
 
-    /// Behind a head row and an element row.
+    /// A position given by the row keys at which the metadata and element scans resume.
     pub fn new(heads: Bytes, elements: Bytes) -> Resume {
         Resume { heads, elements }
     }
 
-    /// Behind the last row of some slots.
+    /// The position after the last row of `slots`.
     pub fn behind(slots: SlotRange) -> Resume {
         let end = |kind| keys::of_slots(kind, slots).end;
         Resume { heads: end(keys::HEAD), elements: end(keys::ELEMENT) }
@@ -65,14 +64,13 @@ impl Resume {
     }
 }
 
-/// The rows of one slot, or those between two places of it.
+/// A range of rows within one slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stretch {
-    /// The slot.
     pub slot: Slot,
-    /// From here on; from the slot's first row if none.
+    /// The inclusive start; `None` for the start of the slot.
     pub from: Option<Resume>,
-    /// Up to here, excluded; up to the slot's end if none.
+    /// The exclusive end; `None` for the end of the slot.
     pub to: Option<Resume>,
 }
 
@@ -86,27 +84,27 @@ impl Stretch {
         SlotRange { first: self.slot, last: self.slot }
     }
 
-    /// Where it begins.
+    /// The start position.
     pub fn begin(&self) -> Resume {
         self.from.clone().unwrap_or_else(|| Resume::at(self.slots()))
     }
 
-    /// Where it ends.
+    /// The end position.
     pub fn end(&self) -> Resume {
         self.to.clone().unwrap_or_else(|| Resume::behind(self.slots()))
     }
 
-    /// Its head rows.
+    /// The key metadata rows in the range.
     pub fn heads(&self) -> Range<Bytes> {
         self.begin().heads..self.end().heads
     }
 
-    /// Its element rows.
+    /// The element rows in the range.
     pub fn elements(&self) -> Range<Bytes> {
         self.begin().elements..self.end().elements
     }
 
-    /// Whether its places are of its slot, and in order: what is told may be anything.
+    /// Whether the bounds are ordered and lie within the slot. A received range must be checked.
     pub fn is_sound(&self) -> bool {
         let within = |of: fn(&Resume) -> &Bytes| {
             let (first, end) = (Resume::at(self.slots()), Resume::behind(self.slots()));
@@ -116,7 +114,7 @@ impl Stretch {
         within(|place| &place.heads) && within(|place| &place.elements)
     }
 
-    /// Bytes that it takes at least: what [`Decoder::count`] needs to know.
+    /// The minimum encoded size, for [`Decoder::count`].
     pub const BYTES_MIN: usize = 4;
 
     pub fn put(&self, out: &mut Encoder) {
@@ -134,12 +132,12 @@ impl Stretch {
     }
 }
 
-/// All rows of a stretch as effects, or of those keys of it that are asked for.
+/// The rows of a range as effects: all of them, or those of the requested keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StretchRows {
     /// The row range.
     pub stretch: Stretch,
-    /// Encoded effects, of each key the head first.
+    /// Encoded effects, with each key's metadata before its elements.
     pub effects: Vec<Bytes>,
 }
 
@@ -148,10 +146,10 @@ pub struct Units<'a> {
     rows: &'a dyn Rows,
     heads: Peekable<RowIter<'a>>,
     elements: Peekable<RowIter<'a>>,
-    /// What lapsed before is left out; only a flaw does that.
+    /// Omits values that have expired by this time. Only an injected bug sets it.
     lapsed_at: Option<u64>,
     head: Option<Head>,
-    /// What rows without stamps are stamped by, or why that could not be read.
+    /// The timestamp of rows that were stored without one, or the error from reading it.
     unstamped: io::Result<Stamp>,
 }
 
@@ -165,7 +163,7 @@ impl<'a> Units<'a> {
         Units::between(rows, from, Resume::behind(slots), now_ms)
     }
 
-    /// The rows of a stretch. `now_ms` is the group's clock.
+    /// The rows of a range. `now_ms` is the group's clock.
     pub fn of(rows: &'a dyn Rows, stretch: &Stretch, now_ms: u64) -> Units<'a> {
         Units::between(rows, &stretch.begin(), stretch.end(), now_ms)
     }
@@ -179,7 +177,7 @@ impl<'a> Units<'a> {
         Units { rows, heads, elements, lapsed_at, head: None, unstamped }
     }
 
-    /// The key part of a row behind its kind, for the order of rows of two kinds.
+    /// The slot and escaped key in a row key, by which metadata and element rows are interleaved.
     fn place(row: Option<&io::Result<Row>>) -> Option<Bytes> {
         let (key, _) = row?.as_ref().ok()?;
         let len = match keys::decode(key) {
@@ -226,7 +224,7 @@ impl<'a> Units<'a> {
     }
 }
 
-/// The place behind a row of a key: before all rows of later keys, whoever has such.
+/// The position right after a row. It precedes all later keys, even those of another cluster.
 fn resume(slot: Slot, key: &Bytes, was_head: bool, row: &Bytes) -> Resume {
     match was_head {
         true => Resume { heads: keys::behind(row), elements: keys::elements(slot, key).start },
@@ -244,7 +242,7 @@ impl Iterator for Units<'_> {
     }
 }
 
-/// An effect as it travels.
+/// Encodes an effect in its wire format.
 pub fn encode_effect(effect: &Effect) -> Bytes {
     let mut out = Encoder::with_capacity(64);
     effect.to_wire(&mut out);
@@ -266,7 +264,7 @@ mod tests {
         Element::of(stamp, Bytes::from_static(text.as_bytes()))
     }
 
-    /// Heads a, c, d; elements of b (an orphan) and c.
+    /// Metadata rows for a, c, d and e; elements for b (an orphan) and c.
     fn rows() -> BTreeMap<Bytes, Bytes> {
         let mut rows = BTreeMap::new();
         for key in [b"a", b"c", b"d"] {
@@ -294,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_comes_whole_head_first_and_reading_goes_on_anywhere() {
+    fn metadata_precedes_elements_and_reading_resumes_after_any_row() {
         let rows = rows();
         let all = ["a", "b.x", "c", "c.y", "c.z", "d", "e"];
         let start = Resume::at(SlotRange::ALL);
@@ -303,7 +301,7 @@ mod tests {
         for (index, unit) in units.enumerate() {
             let next = unit.unwrap().next;
             let rest = names(Units::new(&rows, SlotRange::ALL, &next, 0));
-            assert_eq!(rest, all[index + 1..], "behind {}", all[index]);
+            assert_eq!(rest, all[index + 1..], "after {}", all[index]);
         }
     }
 }

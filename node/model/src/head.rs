@@ -7,36 +7,36 @@ use crate::{Type, expiry_stamp};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::stamp::Stamp;
 
-/// The highest stamp of a value write, and the type it wrote. Ordered by stamp.
+/// A last-writer-wins register for a key's type. Every value write updates it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
-    /// Of the latest value write.
+    /// The timestamp of the latest value write.
     pub stamp: Stamp,
     /// The type that this write gave the key.
     pub ty: Type,
 }
 
-/// When a key ends: a register of its own. Fields are in the order that decides between equal
-/// stamps.
+/// A last-writer-wins register for a key's expiry. The field order breaks ties between equal
+/// timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
-    /// When and where it was set.
+    /// The timestamp of the command that set or removed the expiry.
     pub stamp: Stamp,
-    /// The type of the key it was set on; it is void for another.
+    /// The key's type when the expiry was set. The expiry does not apply to another type.
     pub ty: Type,
-    /// The end in milliseconds since 1970; 0 is never.
+    /// The expiry time in milliseconds since 1970; 0 for never.
     pub at: u64,
-    /// The passed end that this register replaced, or that one's own; else 0. What had ended then
-    /// stays hidden, though the register that hid it is gone.
+    /// The latest earlier expiry time that had already passed when this register was written; 0 if
+    /// none. Writes before that time stay hidden, although the register that hid them is gone.
     pub low: u64,
 }
 
-/// How many elements are visible: each cluster's own upkeep, never joined or shipped.
+/// The cached number of visible elements. Local to each cluster: never merged or shipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Count {
     /// Visible elements, including hash fields that have expired and are still stored.
     pub live: u64,
-    /// The floor under which they were counted; under any other the number means nothing.
+    /// The effective key tombstone ([`Head::floor_at`]) for which the count is valid.
     pub under: Floor,
 }
 
@@ -57,19 +57,19 @@ impl ExpiringFields {
     }
 }
 
-/// All of a key that is not an element row.
+/// A key's metadata: all of its state except the element rows.
 ///
-/// What was written before an end that has passed is collected, and then the expiry itself, once every
-/// live cluster has seen it. Others may be slower: they still hold those rows, hidden by the expiry,
-/// which any later one replaces. So a later one must go on hiding what this cluster does not have
-/// any more, and `forgotten` remembers up to when that may be.
+/// Once every live cluster has seen a key expire, the garbage collector removes the expired rows
+/// and then the expiry. A slower cluster may still store those rows, hidden only by that expiry,
+/// which any later one replaces. A later expiry must therefore keep hiding the rows that this
+/// cluster has collected. The GC horizon, `forgotten`, records up to which time.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Head {
-    /// What type the key has.
+    /// The type register.
     pub claim: Option<Claim>,
-    /// The delete floor.
+    /// The stored key tombstone.
     pub floor: Floor,
-    /// When the key ends.
+    /// The expiry register.
     pub expiry: Option<Expiry>,
     /// The value, if the type is string. Of a large string it holds only a summary: read values
     /// with [`read_string`](crate::chunks::read_string).
@@ -80,14 +80,15 @@ pub struct Head {
     pub count: Option<Count>,
     /// The hash fields that have an expiry.
     pub expiring: ExpiringFields,
-    /// Milliseconds since 1970: whatever of this key was stamped before and is not here any more was
-    /// hidden by an end, and must stay hidden elsewhere too. 0 if nothing was forgotten that the
-    /// floor does not hide. Each cluster's own memory: full states carry it, logs do not.
+    /// The key's GC horizon, in milliseconds since 1970. Older writes that are no longer stored
+    /// here had expired, and must stay hidden in other clusters too. 0 if the key tombstone hides
+    /// all that was collected. Each cluster keeps its own: full syncs carry it, shipped logs do
+    /// not.
     pub forgotten: u64,
 }
 
 impl Head {
-    /// Whether there is nothing in it.
+    /// Whether every field has its default value.
     pub fn is_empty(&self) -> bool {
         *self == Head::default()
     }
@@ -98,7 +99,7 @@ impl Head {
         self.versions.iter().find(|version| version.is_in(&self.string))
     }
 
-    /// The same, unless `floor` hides it.
+    /// As [`Head::chunked`], but `None` if the key tombstone `floor` hides the version.
     #[inline]
     pub fn chunked_under(&self, floor: Floor) -> Option<&Version> {
         self.chunked().filter(|version| !floor.hides(version.stamp))
@@ -120,7 +121,7 @@ impl Head {
         self.expiry.as_ref().filter(|e| e.ty == ty && !self.floor.hides(e.stamp))
     }
 
-    /// The floor at time `ms`: the stored one, or a passed expiry above it.
+    /// The effective key tombstone at time `ms`: the later of the stored one and a passed expiry.
     pub fn floor_at(&self, ms: u64) -> Floor {
         let Some(expiry) = self.standing_expiry() else { return self.floor };
         let passed = if expiry.at != 0 && expiry.at <= ms { expiry.at } else { 0 };
@@ -131,21 +132,21 @@ impl Head {
         self.floor.max(derived)
     }
 
-    /// When the key will end, seen at time `ms`. An expiry that has passed hides itself too: what
-    /// was written after it has none.
+    /// When the key will expire, as of time `ms`. A passed expiry also hides its own register, so
+    /// values written after it have no expiry.
     pub fn deadline(&self, ms: u64) -> Option<u64> {
         let floor = self.floor_at(ms);
         let expiry = self.standing_expiry().filter(|e| !floor.hides(e.stamp))?;
         (expiry.at > ms).then_some(expiry.at)
     }
 
-    /// Whether the key ends between `applied_ms` (excluded) and `ms`: readers at `ms` see an end
-    /// that the log does not know yet.
+    /// Whether the key expires after `applied_ms` and by `ms`. A read at `ms` then observes an
+    /// expiry that the log's clock has not reached yet.
     pub fn due(&self, applied_ms: u64, ms: u64) -> bool {
         self.standing_expiry().is_some_and(|e| e.at > applied_ms && e.at <= ms)
     }
 
-    /// The end that a new expiry register at time `ms` must go on hiding.
+    /// The [`Expiry::low`] for an expiry register that is written at time `ms`.
     pub fn low(&self, ms: u64) -> u64 {
         let forgotten = if flaws::has(Flaw::LowForgotten) { 0 } else { self.unhidden_forgotten() };
         let Some(expiry) = self.standing_expiry() else { return forgotten };
@@ -156,22 +157,25 @@ impl Head {
         passed.max(expiry.low).max(forgotten)
     }
 
-    /// What was forgotten, unless the floor hides it: that one is nowhere taken back.
+    /// The GC horizon, or 0 if the key tombstone hides as much. Unlike an expiry, a tombstone
+    /// cannot be revoked.
     fn unhidden_forgotten(&self) -> u64 {
         let covered = Floor::below(expiry_stamp(self.forgotten)) <= self.floor;
         if covered { 0 } else { self.forgotten }
     }
 
-    /// A value that stands for all to see was stamped so. No end that was collected can have hidden it,
-    /// and no later one may: a cluster that comes back from a fence brings what it wrote while the
-    /// others did not wait for it, to keys of which they know no more than that some end has passed.
+    /// Lowers the GC horizon to the timestamp of a visible value, so that later expiry registers,
+    /// which inherit the horizon, do not hide that value. No collected expiry can have hidden it.
+    ///
+    /// A cluster that rejoins after a fence brings such old values: the other clusters collected
+    /// garbage without waiting for its writes, and know only that some expiry has passed.
     pub fn forgot_nothing_since(&mut self, stamp: Stamp) {
         self.forgotten = self.forgotten.min(stamp.hlc.ms());
     }
 
-    /// An end is collected, and what it hid.
-    pub fn forget(&mut self, end: u64) {
-        self.forgotten = self.forgotten.max(end);
+    /// Raises the GC horizon after the expiry at `expiry_ms` and the rows it hid were collected.
+    pub fn forget(&mut self, expiry_ms: u64) {
+        self.forgotten = self.forgotten.max(expiry_ms);
     }
 
     /// The number of elements at time `ms`, if it is known without counting. See [`Count::live`].
@@ -179,15 +183,15 @@ impl Head {
         let floor = self.floor_at(ms);
         match (self.claim, self.count) {
             (None, _) => Some(0),
-            // No value write is later than the claim, so everything is hidden.
+            // No value write is later than the type register, so every element is hidden.
             (Some(claim), _) if floor.hides(claim.stamp) => Some(0),
             (_, Some(count)) if count.under == floor => Some(count.live),
             _ => None,
         }
     }
 
-    /// The floor rose from `before` to `after`: if not above what was `forgotten` here till then, it hides
-    /// nothing that shows, so the count goes on under it.
+    /// Keeps the cached count valid when the effective key tombstone rises from `before` to
+    /// `after`. Up to the previous GC horizon, `forgotten`, the rise hides no visible element.
     pub fn keep_count(&mut self, (before, after): (Floor, Floor), forgotten: u64) {
         let hides_nothing = before <= after && after <= Floor::below(expiry_stamp(forgotten));
         if let Some(count) = self.count.as_mut().filter(|count| count.under == before)
@@ -197,7 +201,7 @@ impl Head {
         }
     }
 
-    /// The two states as one. The count, the expiring fields and the versions stay this side's.
+    /// The CRDT join. The count, the expiring fields and the versions are taken from `self`.
     pub fn join(mut self, other: Head) -> Head {
         self.floor = self.floor.max(other.floor);
         if let Some(claim) = other.claim {
@@ -209,8 +213,9 @@ impl Head {
         self
     }
 
-    /// The later claim decides the type. What the losing type wrote up to its claim is deleted,
-    /// or rows that nobody sees could neither be reclaimed nor stay hidden for good.
+    /// Joins a type register: the later one decides the type. The key tombstone is raised to hide
+    /// all writes of the losing type, whose rows could otherwise be neither collected nor kept
+    /// hidden permanently.
     pub fn join_claim(&mut self, claim: Claim) {
         let Some(mine) = self.claim else {
             self.claim = Some(claim);
@@ -222,8 +227,8 @@ impl Head {
         self.claim = Some(mine.max(claim));
     }
 
-    /// Forgets what the stored floor hides for ever: it is in the same row, so this costs nothing.
-    /// Never by a passed expiry, which may yet be replaced.
+    /// Drops the parts of this row that the stored key tombstone hides, which needs no extra I/O.
+    /// Parts hidden only by a passed expiry stay, because that expiry may still be replaced.
     pub fn trim(&mut self) {
         let floor = self.floor;
         if floor.is_none() {
@@ -234,10 +239,10 @@ impl Head {
         self.string.trim(floor);
     }
 
-    /// The latest stamp of what in it waits to be collected, or makes rows wait: a floor, an expiry
-    /// that was taken back, what the string has absorbed, the claim of a string that is not there. None
-    /// if nothing does. The floor that every overwrite of a string leaves under the string's own stamp
-    /// costs nothing and stays.
+    /// The latest timestamp of the key's pending garbage, if any: a key tombstone, a removed
+    /// expiry, overwritten counter totals, a losing version, or the type register of a string
+    /// without a value. The tombstone that a string overwrite leaves at the value's own timestamp
+    /// takes no space, so it is not garbage.
     pub fn garbage(&self) -> Option<Stamp> {
         let claim = self.claim.map_or(Stamp::ZERO, |claim| claim.stamp);
         let string = self.ty() == Some(Type::String);
@@ -255,7 +260,8 @@ impl Head {
         floor.max(void).max(self.string.garbage()).max(lost)
     }
 
-    /// Whether nothing is left but the claim, and what the group remembers too.
+    /// Whether nothing is left except the type register and the GC horizon, which the group records
+    /// too.
     pub fn is_bare(&self) -> bool {
         self.floor.is_none()
             && self.expiry.is_none()
@@ -263,7 +269,7 @@ impl Head {
             && self.versions.is_empty()
     }
 
-    /// The highest stamp in it.
+    /// The highest timestamp in the row.
     pub fn max_stamp(&self) -> Stamp {
         let claim = self.claim.map_or(Stamp::ZERO, |claim| claim.stamp);
         let expiry = self.expiry.map_or(Stamp::ZERO, |expiry| expiry.stamp);

@@ -19,6 +19,8 @@
 //! `Synced`.
 //!
 //! This code reads no clock and does no I/O. `eval` evaluates writes, and `engine` stores rows.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 pub mod chunks;
 mod effect;
@@ -55,7 +57,7 @@ use flotilla_topology::stamp::Stamp;
 use std::fmt;
 use std::ops::{BitOr, BitOrAssign};
 
-/// What a key holds.
+/// The Redis type of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Type {
@@ -63,12 +65,12 @@ pub enum Type {
     String = 1,
     /// Fields, an element each.
     Hash = 2,
-    /// Elements at positions, which are their names; one that is removed is [removed for
-    /// good](Element::remove_for_good).
+    /// Elements that are named by their positions. A removal is
+    /// [permanent](Element::remove_for_good).
     List = 3,
     /// Members, an element each, with an empty value.
     Set = 4,
-    /// Members with scores, an element each: its value is the score's eight bytes, IEEE 754, big-endian.
+    /// Members, an element each, whose value is the score as a big-endian IEEE 754 double.
     SortedSet = 5,
     /// Entries, counters and consumer groups, an element each. Needs format level 2.
     Stream = 6,
@@ -88,22 +90,22 @@ impl Type {
         }
     }
 
-    /// Whether its values stand in rows of their own.
+    /// Whether values are stored in element rows.
     pub fn has_elements(self) -> bool {
         self != Type::String
     }
 
-    /// Whether its elements stand in an order of their own, which the order index has.
+    /// Whether elements are listed in the order index.
     pub fn has_order(self) -> bool {
         matches!(self, Type::List | Type::SortedSet | Type::Stream)
     }
 
-    /// Its number in rows.
+    /// The type's number in rows.
     pub fn number(self) -> u8 {
         self as u8
     }
 
-    /// What TYPE answers.
+    /// The reply to TYPE.
     pub fn name(self) -> &'static str {
         match self {
             Type::String => "string",
@@ -116,23 +118,23 @@ impl Type {
     }
 }
 
-/// Which parts of a row an entry wrote anew. The syncer ships just these; none means that the
-/// write was local upkeep, which every cluster does for itself.
+/// A mask of the parts of a row that an entry changed. The syncer ships only these. An empty mask
+/// marks local maintenance, which every cluster does for itself.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Parts(pub u16);
 
 impl Parts {
     /// Nothing that other clusters need.
     pub const NONE: Parts = Parts(0);
-    /// The head's type claim.
+    /// The key's type register.
     pub const CLAIM: Parts = Parts(1);
-    /// The head's delete floor.
+    /// The key tombstone.
     pub const FLOOR: Parts = Parts(2);
-    /// The head's expiry.
+    /// The key's expiry register.
     pub const EXPIRY: Parts = Parts(4);
     /// An element's register, with the resets made by that write.
     pub const REGISTER: Parts = Parts(8);
-    /// The sum of the entry's own origin.
+    /// The counter total of the entry's origin.
     pub const SUM: Parts = Parts(16);
     /// The entry has all chunks of a large string, rather than a patch.
     pub const WHOLE: Parts = Parts(32);
@@ -172,10 +174,11 @@ impl fmt::Debug for Parts {
     }
 }
 
-/// The largest millisecond that a stamp can hold.
+/// The largest millisecond that an HLC timestamp can hold.
 const STAMP_MS_MAX: u64 = (1 << 48) - 1;
 
-/// The stamp below which a passed expiry at `ms` hides; `ms` may come from another cluster.
+/// The timestamp below which a passed expiry at `ms` hides writes. `ms` is clamped, because it may
+/// come from another cluster.
 pub fn expiry_stamp(ms: u64) -> Stamp {
     Stamp::floor_at_ms(ms.min(STAMP_MS_MAX))
 }

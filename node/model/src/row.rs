@@ -39,31 +39,31 @@ use flotilla_topology::stamp::Stamp;
 /// The format that is written.
 const VERSION: u8 = 1;
 
-/// Stands in the type byte of a head row: what was forgotten follows.
+/// Set in the type byte of a metadata row: the GC horizon follows.
 const FORGOTTEN: u8 = 128;
 /// Set in the type byte of a metadata row: the summary of expiring fields follows.
 const EXPIRING: u8 = 64;
 /// Set in the type byte of a metadata row: the versions of a large string follow.
 const VERSIONS: u8 = 32;
 
-/// Most sums or resets that one element may have: one per life of a cluster.
+/// The limit on an element's counter totals, and on its resets: one per cluster incarnation.
 const SLOTS_MAX: usize = 4096;
 
-/// Flags of a head row.
+/// Flags of a metadata row.
 mod head_flag {
-    /// The claim's stamp is not zero and follows.
+    /// The type register's timestamp is not zero and follows.
     pub const STAMPED: u8 = 1;
-    /// There is a floor.
+    /// There is a key tombstone.
     pub const FLOOR: u8 = 2;
-    /// The floor hides its own stamp too.
+    /// The key tombstone also hides its own timestamp.
     pub const FLOOR_INCLUSIVE: u8 = 4;
-    /// The floor's stamp is the base.
+    /// The key tombstone's timestamp is the base.
     pub const FLOOR_AT_BASE: u8 = 8;
     /// There is an expiry.
     pub const EXPIRY: u8 = 16;
-    /// The expiry's stamp is the base.
+    /// The expiry's timestamp is the base.
     pub const EXPIRY_AT_BASE: u8 = 32;
-    /// The expiry names another type than the head.
+    /// The expiry's type differs from the key's, and follows.
     pub const EXPIRY_TYPE: u8 = 64;
     /// There is a count.
     pub const COUNT: u8 = 128;
@@ -73,13 +73,13 @@ mod head_flag {
 mod element_flag {
     /// There is a register.
     pub const REGISTER: u8 = 1;
-    /// The register is a removal.
+    /// The register is an element tombstone.
     pub const GONE: u8 = 2;
-    /// The register's stamp is the base.
+    /// The register's timestamp is the base.
     pub const AT_BASE: u8 = 4;
-    /// There are sums.
+    /// There are counter totals.
     pub const SUMS: u8 = 8;
-    /// There are resets.
+    /// There are overwritten totals.
     pub const RESETS: u8 = 16;
     /// The register has an expiry.
     pub const EXPIRES: u8 = 32;
@@ -87,19 +87,19 @@ mod element_flag {
     pub const ALL: u8 = 63;
 }
 
-/// How the floor of a count is given.
+/// Encodings of the key tombstone for which the element count is valid.
 mod count_floor {
-    /// It hides nothing.
+    /// No tombstone.
     pub const NONE: u8 = 0;
-    /// It is the head's.
+    /// The key's stored tombstone.
     pub const HEAD: u8 = 1;
-    /// Its stamp follows.
+    /// An exclusive tombstone, whose timestamp follows.
     pub const BELOW: u8 = 2;
-    /// Its stamp follows, and is hidden too.
+    /// An inclusive tombstone, whose timestamp follows.
     pub const THROUGH: u8 = 3;
 }
 
-/// The row value of a head.
+/// Encodes a metadata row.
 pub fn encode_head(head: &Head) -> Bytes {
     let value = head.string.register.as_ref().and_then(|r| r.value.as_ref()).map_or(0, Bytes::len);
     let mut out = Encoder::with_capacity(64 + value);
@@ -173,12 +173,12 @@ fn put_count(out: &mut Encoder, count: &Count, floor: Floor) {
     }
 }
 
-/// Reads a head row.
+/// Decodes a metadata row.
 pub fn decode_head(row: &Bytes) -> Result<Head, DecodeError> {
     decode_head_since(row, Stamp::ZERO)
 }
 
-/// Reads a head row of a group in which rows without stamps count as written at `since`.
+/// Decodes a metadata row. A row without timestamps counts as written at `since`.
 pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError> {
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
@@ -276,8 +276,8 @@ pub fn decode_element(row: &Bytes) -> Result<Element, DecodeError> {
     decode_element_since(row, Stamp::ZERO)
 }
 
-/// Reads an element row of a group in which rows without stamps count as written at `since`. Only a
-/// register without a stamp was written with base zero.
+/// Decodes an element row. A row without timestamps counts as written at `since`. That can serve as
+/// the base, because only a register without a timestamp refers to an element row's base.
 pub fn decode_element_since(row: &Bytes, since: Stamp) -> Result<Element, DecodeError> {
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
@@ -358,7 +358,7 @@ fn take_element(input: &mut Decoder<'_>, base: Stamp) -> Result<Element, DecodeE
     Ok(Element { register, resets, sums })
 }
 
-/// Bytes of the shortest sum: origin, two stamps, amount.
+/// The minimum size of an encoded counter total: origin, two timestamps and amount.
 const SUM_BYTES_MIN: usize = 2 + 9 + 9 + 1;
 
 fn take_sums(input: &mut Decoder<'_>) -> Result<Vec<Sum>, DecodeError> {

@@ -12,7 +12,7 @@ use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::BTreeMap;
 
-/// Closed stamps by cluster; one that is missing has never been heard of.
+/// A version vector: the watermark of each cluster. Nothing was received from a missing cluster.
 pub type Closed = BTreeMap<ClusterId, Stamp>;
 
 /// What one group knows of all live clusters, for its own slots.
@@ -20,9 +20,9 @@ pub type Closed = BTreeMap<ClusterId, Stamp>;
 pub struct Stability {
     /// This cluster.
     pub own: ClusterId,
-    /// Everything of each cluster up to this stamp is here.
+    /// This group's version vector: it has all writes of each cluster up to that watermark.
     pub heard: Closed,
-    /// What each other live cluster has said of what it has heard.
+    /// The version vector that each other live cluster has reported.
     pub told: BTreeMap<ClusterId, Closed>,
 }
 
@@ -31,7 +31,7 @@ fn of(closed: &Closed, cluster: ClusterId) -> Stamp {
 }
 
 impl Stability {
-    /// Whether every live cluster has everything of the stamp's cluster up to it.
+    /// Whether every live cluster has all writes of `stamp`'s cluster up to `stamp`.
     pub fn stable(&self, stamp: Stamp) -> bool {
         let origin = stamp.cluster;
         if flaws::has(Flaw::GcClosed) {
@@ -42,8 +42,8 @@ impl Stability {
         here && others.into_iter().all(|(_, closed)| of(closed, origin) >= stamp)
     }
 
-    /// Whether every live cluster has everything that was stamped before `ms` anywhere: so nothing of
-    /// it can come any more, and nobody writes an expiry who does not know what an end at `ms` hides.
+    /// Whether every live cluster has all writes from before `ms`. No such write can still arrive,
+    /// and any cluster that sets an expiry knows the writes that an expiry at `ms` hides.
     pub fn passed(&self, ms: u64) -> bool {
         let end = crate::expiry_stamp(ms);
         if flaws::has(Flaw::ExpiryUnpassed) {
@@ -53,8 +53,8 @@ impl Stability {
         here && (flaws::has(Flaw::ExpiryUntold) || self.horizon(end.hlc) >= end.hlc)
     }
 
-    /// Every stamp of a live cluster up to this reading is stable; `now` if there is no other
-    /// cluster. Where a cleaner need not look any further.
+    /// The time up to which the timestamps of all live clusters are stable; `now` if there is no
+    /// other cluster. The garbage collector need not scan beyond it.
     pub fn horizon(&self, now: Hlc) -> Hlc {
         let origins = || self.told.keys().copied().chain([self.own]);
         let here = self.told.keys().map(|live| of(&self.heard, *live).hlc);
@@ -80,21 +80,21 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_is_stable_when_every_live_cluster_has_said_so_itself() {
+    fn timestamp_is_stable_once_every_live_cluster_has_confirmed_it() {
         let told = BTreeMap::from([
             (ClusterId(2), closed(&[(50, 1), (30, 3)])),
             (ClusterId(3), closed(&[(40, 1), (60, 2)])),
         ]);
         let know = Stability { own: OWN, heard: closed(&[(70, 2), (35, 3)]), told };
-        assert!(know.stable(stamp(40, 1)) && !know.stable(stamp(41, 1)), "ours: the slower one");
+        assert!(know.stable(stamp(40, 1)) && !know.stable(stamp(41, 1)), "3 has 40 of 1");
         assert!(know.stable(stamp(60, 2)) && !know.stable(stamp(61, 2)), "3 has 60 of 2");
         assert!(know.stable(stamp(30, 3)) && !know.stable(stamp(31, 3)), "2 has 30 of 3");
         assert_eq!(know.horizon(Hlc(99)), Hlc(30));
-        assert!(!know.stable(stamp(1, 9)), "of a cluster that nobody has heard");
+        assert!(!know.stable(stamp(1, 9)), "an unknown cluster");
         let ms = Hlc::from_ms(5).0;
         let heard = closed(&[(ms, 2), (ms + 1, 3)]);
         let later = Stability { heard, ..know };
-        assert!(!later.passed(5), "it is all here, and not everywhere");
+        assert!(!later.passed(5), "the peers still lack writes");
         let all = [(ms, 1), (ms, 2), (ms, 3)];
         let told = BTreeMap::from([(ClusterId(2), closed(&all)), (ClusterId(3), closed(&all))]);
         let later = Stability { told, ..later };
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn alone_everything_of_ours_is_stable() {
+    fn own_writes_are_stable_without_peers() {
         let alone = Stability { own: OWN, heard: Closed::new(), told: BTreeMap::new() };
         assert!(alone.stable(stamp(9, 1)) && alone.passed(9));
         assert_eq!(alone.horizon(Hlc(7)), Hlc(7));

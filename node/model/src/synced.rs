@@ -11,11 +11,11 @@ use std::io;
 /// Whether a group is synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Synced {
-    /// It is not: rows have no stamps, and deletes are physical.
+    /// Unsynced: rows have no timestamps, and deletes are physical.
     No,
-    /// It was born so: every row has its stamps.
+    /// Synced since its creation: every row has timestamps.
     Always,
-    /// Since the entry with this stamp. A row without stamps was written before, and counts as
+    /// Synced since the entry with this timestamp. Older rows have no timestamps, and count as
     /// written by that entry.
     Since(Stamp),
 }
@@ -26,7 +26,7 @@ impl Synced {
         self != Synced::No
     }
 
-    /// What a row without stamps is stamped by.
+    /// The timestamp of rows that were stored without one.
     pub fn unstamped(self) -> Stamp {
         match self {
             Synced::No | Synced::Always => Stamp::ZERO,
@@ -37,7 +37,7 @@ impl Synced {
 
 const SINCE_VERSION: u8 = 1;
 
-/// The value of the row: since which stamp the group is synced.
+/// Encodes the `SYNCED` row: the timestamp at which sync was enabled.
 pub fn encode(since: &Stamp) -> Bytes {
     let mut out = Encoder::with_capacity(16);
     out.put_u8(SINCE_VERSION);
@@ -54,17 +54,17 @@ pub fn decode(value: &[u8]) -> Result<Stamp, DecodeError> {
     Ok(since)
 }
 
-/// What the value of the row says, if there is one.
+/// Decodes the `SYNCED` row, if there is one.
 pub fn read(row: Option<Bytes>) -> io::Result<Option<Stamp>> {
     row.map(|value| decode(&value)).transpose().map_err(io::Error::other)
 }
 
-/// What these rows are stamped by where they have no stamps; zero if that means nothing.
+/// The timestamp of rows that were stored without one; zero unless sync was enabled later.
 pub fn unstamped(rows: &dyn Rows) -> io::Result<Stamp> {
     Ok(read(rows.get(&keys::single(keys::SYNCED))?)?.unwrap_or(Stamp::ZERO))
 }
 
-/// The stamp that these operations switch sync on with, if they do.
+/// The timestamp at which these operations enable sync, if they do.
 pub fn switched_by(ops: &[RowOp]) -> io::Result<Option<Stamp>> {
     let switch = ops.iter().find_map(|op| match op {
         RowOp::Put { key, value, .. } if key[..] == [keys::SYNCED] => Some(value.clone()),

@@ -13,7 +13,7 @@ use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use proptest::prelude::*;
 
-/// Few distinct stamps, so that equal ones meet often.
+/// Few distinct timestamps, so that ties are frequent.
 pub(crate) fn stamps() -> impl Strategy<Value = Stamp> {
     (1u64..8, 1u8..4).prop_map(|(ms, cluster)| stamp(ms, cluster))
 }
@@ -116,13 +116,13 @@ proptest! {
     }
 
     #[test]
-    fn element_join_repeats_without_effect(a in elements(), b in elements()) {
+    fn element_join_is_idempotent(a in elements(), b in elements()) {
         prop_assert_eq!(a.clone().join(a.clone()), a.clone());
         let joined = a.join(b.clone());
         prop_assert_eq!(joined.clone().join(b), joined);
     }
 
-    /// So clusters may replace an expired value by its tombstone at different times.
+    /// Clusters may therefore replace an expired value by its tombstone at different times.
     #[test]
     fn expiring_before_a_join_gives_the_same_state(
         a in elements(), b in elements(), early in 0u64..10, ms in 0u64..10
@@ -162,13 +162,13 @@ proptest! {
     }
 
     #[test]
-    fn head_join_repeats_without_effect(a in heads(), b in heads()) {
+    fn head_join_is_idempotent(a in heads(), b in heads()) {
         prop_assert_eq!(a.clone().join(a.clone()), a.clone());
         let joined = a.join(b.clone());
         prop_assert_eq!(joined.clone().join(b), joined);
     }
 
-    /// What trimming forgets was hidden, and stays hidden.
+    /// Trimming drops only parts that are permanently hidden.
     #[test]
     fn trimming_changes_nothing_that_can_be_seen(head in heads(), ms in 0u64..10) {
         let mut trimmed = head.clone();
@@ -182,14 +182,14 @@ proptest! {
     }
 
     #[test]
-    fn a_value_is_there_iff_it_has_a_stamp(element in elements(), floor in floors()) {
+    fn value_exists_iff_it_has_a_visible_timestamp(element in elements(), floor in floors()) {
         let value = element.value(floor);
         prop_assert_eq!(value.is_some(), element.exists(floor));
         prop_assert_eq!(value.is_some(), element.visible_stamp(floor).is_some());
     }
 
     #[test]
-    fn rows_keep_what_they_are_given(mut head in heads(), live in 0u64..300, under in floors()) {
+    fn row_values_round_trip(mut head in heads(), live in 0u64..300, under in floors()) {
         prop_assert_eq!(decode_head(&encode_head(&head)).unwrap(), head.clone());
         head.count = Some(Count { live, under });
         head.expiring = ExpiringFields { count: live, earliest_ms: 1000 * live };
@@ -221,12 +221,12 @@ proptest! {
                 let effect = effect_of(slot, &key, &encode_head(&head), part).unwrap();
                 let Some(effect) = effect else { continue };
                 prop_assert_eq!(through_wire(&effect), effect.clone());
-                let Effect::Head { head: part, .. } = effect else { panic!("not of a head") };
+                let Effect::Head { head: part, .. } = effect else { panic!("not key metadata") };
                 all = all.join(part);
             }
         }
         let string = Element { resets, ..head.string.clone() };
-        // What was forgotten is each cluster's own.
+        // The GC horizon is not shipped with the log.
         prop_assert_eq!(all, Head { string, forgotten: 0, ..head });
         let key = keys::element(Slot(1), b"k", Type::Hash, b"f");
         let parts = Parts::REGISTER | Parts::SUM;
@@ -299,9 +299,8 @@ fn golden_rows() {
     assert_eq!(&encode_element(&element)[..], want);
 }
 
-/// A counter under values: adds, absorbs, restarts.
 #[test]
-fn a_counter_absorbs_and_restarts() {
+fn overwrite_resets_only_the_increments_that_it_saw() {
     let (a, b) = (origin(1, 1), origin(2, 1));
     let shown = |element: &Element| element.value(Floor::NONE).map(|v| v.to_vec());
     let mut element = Element::default();
@@ -314,12 +313,11 @@ fn a_counter_absorbs_and_restarts() {
     assert_eq!(shown(&element), Some(b"100".to_vec()));
     element.add(a, stamp(4, 1), 1, Floor::NONE);
     let own = element.sums.iter().find(|sum| sum.slot == a).unwrap();
-    assert_eq!((own.start, own.sum), (stamp(4, 1), 1), "an absorbed sum starts anew");
+    assert_eq!((own.start, own.sum), (stamp(4, 1), 1), "an overwritten total restarts");
     let joined = element.join(ahead);
     assert_eq!(shown(&joined), Some(b"111".to_vec()), "only what the value had not seen is added");
 }
 
-/// The end of an integer's range holds: reading saturates.
 #[test]
 fn a_counter_saturates_when_read() {
     let mut element = Element::of(stamp(1, 1), Bytes::from(i64::MAX.to_string()));

@@ -13,17 +13,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 
-/// A tablet is settled in the background when it holds this part of a write buffer. A scan may have to wait for one
-/// such part: some milliseconds.
+/// A tablet's buffer is drained in the background when it reaches the memtable size divided by
+/// this. A scan may have to wait for one such batch, which takes a few milliseconds.
 const TABLET_PART: usize = 4;
-/// All tablets are, when they hold so many write buffers together...
+/// All buffers are drained when together they reach this many memtables.
 const STAGED_BUFFERS: usize = 2;
-/// ...and with so many, who applies waits for that.
+/// At this many memtables, applying entries waits until the buffers are drained.
 const STAGED_BUFFERS_MAX: usize = 3;
 
 impl Engine {
-    /// Changes rows of a group, by their full keys and in this order, and notes where it stands behind them. Never
-    /// waits: see [`Engine::is_full`].
+    /// Applies changes in order, by their full keys, and records the group's position after them.
+    /// Never waits: see [`Engine::is_full`].
     pub fn write_rows(self: &Arc<Engine>, group: GroupId, meta: &GroupMeta, changes: &[Change]) {
         let gathered = self.rows.write(changes, || self.stage.add(group, meta, changes));
         self.note_buffered(changes);
@@ -38,13 +38,13 @@ impl Engine {
             let engine = self.clone();
             runtime.spawn_blocking(move || match engine.settle_from(due) {
                 Ok(()) => engine.settling.store(false, Ordering::Release),
-                // Not tried here again: who applies meets the error when the stage is full, and stops.
+                // No retry here: once the buffer is full, the apply task gets the error and stops.
                 Err(error) => tracing::error!(%error, "cannot write applied rows to RocksDB"),
             });
         }
     }
 
-    /// Writes a batch that deletes ranges of a tablet's rows, behind all that was written there.
+    /// Writes a batch with range deletes, after all earlier writes to the tablet.
     pub fn write_ranges(&self, tablet: TabletId, batch: WriteBatch) -> Result<(), EngineError> {
         self.settle(tablet, Kinds::ALL)?;
         self.stage.bypass(tablet, || self.rows.write_ranges(|| self.write(batch)))
@@ -90,23 +90,24 @@ impl Engine {
         self.stage.bypass(tablet, || self.rows.write_ranges_with(puts, || self.write(batch)))
     }
 
-    /// What tells later whether a tablet was written since now.
+    /// A token that shows later whether the tablet was written in the meantime.
     pub(crate) fn version(&self, tablet: TabletId) -> Version {
         self.stage.version(tablet)
     }
 
-    /// Whether [`Engine::make_room`] must come before further rows: RocksDB takes them slower than they are applied.
+    /// Whether the write-behind buffer is full because RocksDB cannot keep up. If so, call
+    /// [`Engine::make_room`] before writing more rows.
     pub fn is_full(&self) -> bool {
         self.stage.bytes() >= STAGED_BUFFERS_MAX * self.write_buffer_bytes
     }
 
-    /// Waits for RocksDB if the stage is full.
+    /// Drains the write-behind buffer into RocksDB if it is full.
     pub fn make_room(&self) -> Result<(), EngineError> {
         if self.is_full() { self.settle_from(0) } else { Ok(()) }
     }
 
-    /// Returns when RocksDB has all rows of these kinds that were written to a tablet before: for iterators and
-    /// snapshots.
+    /// Blocks until RocksDB has the tablet's buffered rows of these kinds. Iterators and snapshots
+    /// need this, because they do not see the write-behind buffer.
     pub fn settle(&self, tablet: TabletId, kinds: Kinds) -> Result<(), EngineError> {
         self.stage.settle(tablet, kinds, |layer| {
             let (mut batch, data) = (WriteBatch::with_capacity_bytes(layer.size()), self.data());
@@ -123,19 +124,19 @@ impl Engine {
         })
     }
 
-    /// The same of all rows of a group, and of where it stands.
+    /// As [`Engine::settle`], for all rows of a group and its applied position.
     pub fn settle_group(&self, group: GroupId) -> Result<(), EngineError> {
         let meta = self.group_as_settled(group)?;
         meta.map_or(Ok(()), |meta| self.settle(meta.tablet, Kinds::ALL))
     }
 
-    /// The same for the last time: nothing that is applied to the tablet reaches RocksDB afterwards.
+    /// Drains a tablet's buffer for the last time. Later writes to the tablet are discarded.
     pub(super) fn seal(&self, tablet: TabletId) -> Result<(), EngineError> {
         self.stage.seal(tablet);
         self.settle(tablet, Kinds::ALL)
     }
 
-    /// The same of all tablets that have gathered so many bytes.
+    /// Drains the buffer of every tablet that holds at least `bytes`.
     pub(super) fn settle_from(&self, bytes: usize) -> Result<(), EngineError> {
         self.stage.holding(bytes).into_iter().try_for_each(|tablet| self.settle(tablet, Kinds::ALL))
     }

@@ -6,7 +6,7 @@
 use super::{Engine, EngineError};
 use rocksdb::{ReadOptions, WriteBatch};
 
-/// Each row counts as so many more bytes in a scrub, for the CPU that it takes.
+/// Extra bytes that a scrub charges per row, for its CPU cost.
 const ROW_COST_BYTES: usize = 64;
 
 /// How RocksDB's messages name the operations that write.

@@ -56,7 +56,7 @@ pub enum EngineError {
     /// Two processes cannot share a directory.
     #[error("another process uses {0}: stop it first, or give this one a directory of its own")]
     InUse(String),
-    /// A row of `meta` is not what was written.
+    /// A row of `meta` cannot be decoded.
     #[error("data store: group {group}: {source}")]
     Meta {
         /// The group that the row belongs to.
@@ -85,11 +85,12 @@ pub struct Engine {
     damage: std::sync::OnceLock<String>,
     rests: Rests,
     horizons: Horizons,
-    /// What the stage may hold goes by it.
+    /// The memtable size, from which the limits of the write-behind buffer are derived.
     write_buffer_bytes: usize,
-    /// A thread writes what the stage has gathered.
+    /// Whether a background thread is draining the write-behind buffer.
     settling: AtomicBool,
-    /// The number of the next tablet. Held while it is written down, so that numbers are written in order.
+    /// The next tablet number. The lock is held while it is stored, so the stored number only
+    /// rises.
     next_tablet: Mutex<u32>,
     disk_scarce: AtomicBool,
     reclaimer: Reclaimer,
@@ -107,7 +108,7 @@ impl Engine {
             .map(|name| ColumnFamilyDescriptor::new(name, config.family_options(&cache, &filters)));
         let db =
             DB::open_cf_descriptors(&config.store_options(), dir, families).map_err(|error| {
-                // RocksDB has no kind for it, and names the lock's file in other errors, too.
+                // RocksDB has no error kind for this, and other errors name the lock file too.
                 let held = ["While lock file", "lock hold by current process"];
                 match held.iter().any(|text| error.as_ref().contains(text)) {
                     true => EngineError::InUse(dir.display().to_string()),
@@ -138,8 +139,8 @@ impl Engine {
         Ok(engine)
     }
 
-    /// What was written down, or what is above all that is there: former versions wrote numbers down out of
-    /// order.
+    /// The stored next tablet number, or the first above all existing tablets if that is higher.
+    /// Earlier versions could store the numbers out of order.
     fn first_free_tablet(&self, owned: &BTreeSet<u32>) -> Result<u32, EngineError> {
         let noted = self.db.get_cf(self.meta(), NEXT_TABLET)?;
         let noted = noted.and_then(|bytes| Some(u32::from_be_bytes(bytes.try_into().ok()?)));
@@ -187,7 +188,7 @@ impl Engine {
         Ok(())
     }
 
-    /// What is known of a group, or `None` if this node never carried it.
+    /// A group's applied state, or `None` if this node does not host it.
     pub fn group(&self, group: GroupId) -> Result<Option<GroupMeta>, EngineError> {
         self.settle_group(group)?;
         self.group_as_settled(group)
@@ -198,7 +199,7 @@ impl Engine {
         bytes.map(|bytes| decode_meta(group, &bytes)).transpose()
     }
 
-    /// What of a group survives when the process or the machine stops now: what was flushed.
+    /// A group's flushed state, which would survive a crash of the process or machine.
     pub fn group_on_disk(&self, group: GroupId) -> Result<Option<GroupMeta>, EngineError> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
@@ -206,7 +207,7 @@ impl Engine {
         bytes.map(|bytes| decode_meta(group, &bytes)).transpose()
     }
 
-    /// All groups that this node carries, each as it stood when its tablet was last settled.
+    /// All groups on this node. Their states exclude entries still in the write-behind buffer.
     pub fn groups(&self) -> Result<Vec<(GroupId, GroupMeta)>, EngineError> {
         let mut groups = Vec::new();
         for row in self.db.iterator_cf(self.meta(), IteratorMode::Start) {
@@ -227,7 +228,7 @@ impl Engine {
         batch.put_cf(self.meta(), group.0.to_be_bytes(), out.as_slice());
     }
 
-    /// Forgets a group and drops its rows.
+    /// Deletes a group's metadata and rows.
     pub fn drop_group(&self, group: GroupId, tablet: TabletId) -> Result<(), EngineError> {
         self.seal(tablet)?;
         let mut batch = WriteBatch::default();
@@ -237,10 +238,9 @@ impl Engine {
         self.drop_tablet(tablet)
     }
 
-    /// Writes a batch of rows that nobody reads at the time: of `meta`, of a tablet that is new, or of
-    /// one that is given up. A small one is written on the spot, unless the store holds writes back just
-    /// then: such a one, and a large one, are written while the runtime's thread is given to others
-    /// (`threads::may_block`).
+    /// Writes a batch directly to RocksDB, for rows without concurrent readers: those of `meta`, or
+    /// of a new or dropped tablet. A small batch is written inline. A large one, or one that meets
+    /// a write stall, lets the runtime's other tasks run meanwhile (`threads::may_block`).
     pub fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
@@ -268,13 +268,14 @@ impl Engine {
         Ok(())
     }
 
-    /// Gives up the compactions that are under way, and blocks until they have ended: the end of the process would wait
-    /// for them, however long they rest. For good: no [flush](Engine::flush) succeeds afterwards.
+    /// Cancels running compactions and waits until they stop. Process exit would otherwise wait for
+    /// them, however slowly they are paced. This is final: no later [flush](Engine::flush)
+    /// succeeds.
     pub fn finish(&self) {
         self.stop_reclaiming(|| self.db.cancel_all_background_work(true));
     }
 
-    /// The family of rows.
+    /// The column family that holds the rows.
     pub fn data(&self) -> &ColumnFamily {
         family(&self.db, DATA)
     }
@@ -315,7 +316,7 @@ impl Engine {
         Ok(row)
     }
 
-    /// What is known of rows without reading them.
+    /// The cache of hot rows and empty ranges.
     pub fn row_cache(&self) -> &RowCache {
         &self.rows
     }
@@ -419,7 +420,7 @@ mod tests {
     use flotilla_topology::ids::{LogId, ReplicaId};
 
     #[test]
-    fn on_disk_is_what_was_flushed() {
+    fn group_on_disk_returns_the_flushed_state() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
         let group = GroupId(7);
@@ -443,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_in_use_is_said_to_be() {
+    fn locked_directory_is_reported_as_in_use() {
         let dir = tempfile::tempdir().unwrap();
         let config = EngineConfig::for_memory(64 << 20);
         let _engine = Engine::open(dir.path(), &config).unwrap();
@@ -462,7 +463,7 @@ mod tests {
         });
         let all: BTreeSet<TabletId> = all.into_iter().flatten().collect();
         assert_eq!(all.len(), 800);
-        // As a former version may have left it: a tablet above the number that was written down.
+        // Earlier versions could leave a tablet above the stored next number.
         let last = TabletId(900);
         let mut batch = WriteBatch::default();
         batch.put_cf(engine.data(), last.key(b"row"), b"value");
@@ -492,6 +493,6 @@ mod tests {
         assert_eq!(nice["rocksdb:low"], COMPACTION_NICE);
         let own = std::fs::read_to_string("/proc/self/stat").unwrap();
         let own: i32 = stat_field(&own, 19).parse().unwrap();
-        assert_eq!(nice["rocksdb:high"], own, "as whoever started us");
+        assert_eq!(nice["rocksdb:high"], own, "flush threads inherit the process's priority");
     }
 }

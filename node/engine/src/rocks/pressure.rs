@@ -13,7 +13,7 @@ impl Engine {
         pressure(level0, unflushed, self.disk_scarce.load(Ordering::Relaxed))
     }
 
-    /// Has compactions go as slowly as what waits for them now allows. Takes RocksDB's lock.
+    /// Slows compactions as much as their current backlog allows. Takes RocksDB's lock.
     pub fn pace_compactions(&self) {
         let level0 = self.property("rocksdb.num-files-at-level0");
         let backlog = self.property("rocksdb.estimate-pending-compaction-bytes");
@@ -22,19 +22,19 @@ impl Engine {
         self.rests.set(rest_stints(level0, backlog, hurry));
     }
 
-    /// What keeps writes from stalling it.
+    /// The write throttle, which prevents RocksDB write stalls.
     pub fn throttle(&self) -> &Throttle {
         &self.throttle
     }
 
-    /// The disk has little room, or enough again. While it has little, writes wait sooner for compactions, so
-    /// that those stay small: each writes before it deletes.
+    /// Sets whether disk space is low. If so, writes wait for compactions sooner, which keeps
+    /// compactions small: each writes its output before it deletes its input.
     pub fn set_disk_scarce(&self, scarce: bool) -> Result<(), EngineError> {
         if self.disk_scarce.load(Ordering::Relaxed) != scarce {
             let waits = level0_stall(scarce);
             let options = waits.each_ref().map(|(name, value)| (*name, value.as_str()));
             self.db.set_options_cf(self.data(), &options)?;
-            self.disk_scarce.store(scarce, Ordering::Relaxed); // behind it: what failed is tried again
+            self.disk_scarce.store(scarce, Ordering::Relaxed); // last, so a failure is retried
         }
         Ok(())
     }
@@ -50,7 +50,7 @@ mod tests {
     fn writes_wait_sooner_while_the_disk_is_scarce() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
-        // RocksDB writes down what it goes by, each time in a new file.
+        // RocksDB writes a new OPTIONS file after each change.
         let stop = || {
             let files = std::fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
             let is_options =
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_does_not_wait_for_a_compaction_that_rests() {
+    fn shutdown_cancels_a_paced_compaction() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(256 << 20)).unwrap();
         engine.rests.set(200);
@@ -82,7 +82,7 @@ mod tests {
         }
         let before = files();
         engine.finish();
-        assert_eq!((running(), files()), (0, before), "given up, not completed");
+        assert_eq!((running(), files()), (0, before), "cancelled, not completed");
     }
 
     #[test]

@@ -32,7 +32,7 @@ const INLINE_PROBES_MAX: usize = 2;
 const RANGE_PROBES_MAX: usize = 64;
 /// Deletes in one slot and batch from which the slot is tracked by itself.
 const SLOT_TOMBSTONES_MIN: u64 = 64;
-/// Between two plans.
+/// The minimum time between two plans.
 const PLAN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a steady stream of puts may stay in the write-behind buffer, unaccounted.
 const BUFFERED_MAX: Duration = Duration::from_secs(60);

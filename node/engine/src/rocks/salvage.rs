@@ -1,6 +1,6 @@
 //! Reads what is left of a damaged store, without changing it.
 //!
-//! Rows are given up by whole slots. An unreadable block may hold the newest version of any row in
+//! Rows are discarded by whole slots. An unreadable block may hold the newest version of any row in
 //! its key range, and the rows of one key are spread over several kinds, so keeping a part of a
 //! slot could yield a wrong value.
 

@@ -101,7 +101,7 @@ fn rows_are_read_while_they_are_written_and_stay_in_order_when_that_fails() {
 }
 
 #[tokio::test]
-async fn rows_go_on_by_themselves_and_rocksdb_always_holds_a_prefix() {
+async fn buffer_drains_in_the_background_and_rocksdb_always_holds_a_prefix() {
     let (_dir, engine, mut meta) = open();
     let (key, mut prefixes) = (meta.tablet.key(b"row"), std::collections::BTreeSet::new());
     let value = |index: u64| (index > 0).then(|| index.to_be_bytes().repeat(500));
@@ -128,7 +128,7 @@ async fn rows_go_on_by_themselves_and_rocksdb_always_holds_a_prefix() {
 }
 
 #[test]
-fn a_full_stage_is_emptied_and_a_dropped_group_does_not_come_back() {
+fn full_buffer_is_drained_and_a_dropped_group_does_not_come_back() {
     let (_dir, engine, meta) = open();
     let change = [(meta.tablet.key(b"row"), Some(Bytes::from(vec![7; 1 << 20])))];
     let fills = |_| {

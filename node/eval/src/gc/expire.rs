@@ -36,7 +36,7 @@ pub fn expire_due(txn: &mut Txn<'_>, limit: usize) -> io::Result<DueOutcome> {
             txn.update_indexes()?;
             deleted += 1;
         } else {
-            // No head says so; an index row alone must not stay in front of the others for ever.
+            // A row that no key refers to must not block the index.
             txn.drop_row(row);
         }
     }

@@ -34,39 +34,39 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 use std::ops::Range;
 
-/// Where the next step goes on; forgotten when leadership moves, which costs one round.
+/// Where the next GC step resumes. A leader change loses it, which costs one pass over the indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CleanFrom {
     garbage: Option<Bytes>,
     lapsed: Option<Bytes>,
-    /// The index row of a key that has more elements than a step walks over.
+    /// The index row of a key whose element scan is unfinished.
     walking: Option<Bytes>,
 }
 
-/// What a step may rely on.
+/// The inputs of a GC step.
 pub struct CleanRules<'a> {
-    /// What all live clusters have.
+    /// The writes that all live clusters are known to have.
     pub stability: &'a Stability,
-    /// How many full states were merged into this group so far.
+    /// The number of full syncs merged into this group so far.
     pub merges: u64,
-    /// Rows that the step may look at in each index, about.
+    /// The approximate number of rows that the step may read for each index.
     pub budget: usize,
 }
 
-/// What a step did.
+/// The result of a GC step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Cleaned {
-    /// Elements, floors, expiries and heads that are gone.
+    /// The number of elements, key tombstones, expiries and metadata rows removed.
     pub collected: u64,
-    /// Index rows that were looked at and must wait.
+    /// The number of visited index rows whose garbage cannot be collected yet.
     pub waiting: u64,
     /// Whether there is more to do at once.
     pub more: bool,
-    /// The latest end that was collected, in milliseconds since 1970; 0 for none.
+    /// The latest expiry time that was collected, in milliseconds since 1970; 0 for none.
     pub forgotten_ms: u64,
 }
 
-/// How far the walk over a key's elements has come, in the value of its index row.
+/// The progress of a scan over a key's elements, stored as the value of the key's index row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Walk {
     floor: Floor,
@@ -89,7 +89,7 @@ impl Walk {
         out.into_bytes()
     }
 
-    /// None if there is none, or one that this release cannot read: then it begins anew.
+    /// `None` if no progress is stored or this release cannot read it. The scan then restarts.
     fn decode(value: &Bytes) -> Option<Walk> {
         let mut input = Decoder::shared(value);
         input.version(WALK_VERSION).ok()?;
@@ -102,10 +102,10 @@ impl Walk {
     }
 }
 
-/// One step over both indexes.
+/// Runs one GC step over the garbage index and the expiry index.
 ///
 /// # Panics
-/// In a namespace that is not synced: nothing waits there.
+/// In an unsynced namespace, which has no garbage.
 pub fn clean(
     txn: &mut Txn<'_>,
     from: &mut CleanFrom,
@@ -122,7 +122,7 @@ pub fn clean(
     let now = cleaner.txn.context.now_ms;
     let horizon = rules.stability.horizon(Hlc::from_ms(now));
     from.garbage = cleaner.round(keys::garbage_until(horizon), from.garbage.take())?;
-    // What waits in the one index may be much, and must not keep the other one from its turn.
+    // Each index has its own budget, so that a backlog in one cannot starve the other.
     cleaner.next_round();
     from.lapsed = cleaner.round(keys::expiries_until(now), from.lapsed.take())?;
     from.walking = cleaner.walking.take();
@@ -130,7 +130,7 @@ pub fn clean(
     Ok(cleaner.done)
 }
 
-/// Whether anything waits to be collected at time `now_ms`, now or later.
+/// Whether the group has garbage at the transaction's time, collectable yet or not.
 pub fn garbage_waits(txn: &Txn<'_>) -> io::Result<bool> {
     let now = txn.context.now_ms;
     for (kind, range) in
@@ -144,12 +144,12 @@ pub fn garbage_waits(txn: &Txn<'_>) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Up to when an expiry has hidden what stands before it.
+/// The time before which a passed or removed expiry hides writes.
 fn end_of(expiry: &Expiry) -> u64 {
     expiry.at.max(expiry.low)
 }
 
-/// Whether an expiry speaks of rows of a type.
+/// Whether an expiry applies to rows of this type.
 fn lapses(expiry: &Expiry, ty: Type) -> bool {
     expiry.ty == ty || flaws::has(Flaw::ExpiryAnyType)
 }
@@ -158,7 +158,7 @@ struct Cleaner<'c, 't> {
     txn: &'c mut Txn<'t>,
     rules: &'c CleanRules<'c>,
     left: usize,
-    /// What the entry may have come to where a round ends.
+    /// The entry size at which the current round stops.
     bytes_max: usize,
     done: Cleaned,
     /// See [`CleanFrom`].
@@ -171,8 +171,8 @@ impl Cleaner<'_, '_> {
         self.bytes_max += STEP_BYTES_MAX;
     }
 
-    /// Goes through an index from where the last step ended; where the next one shall begin: behind what was looked
-    /// at, also where that must stay, until the end was reached.
+    /// Processes an index, starting at `from`. Returns where the next step resumes, or `None` at
+    /// the end of the range. Rows that must wait are passed over until the next pass.
     fn round(&mut self, range: Range<Bytes>, from: Option<Bytes>) -> io::Result<Option<Bytes>> {
         let start = from.clone().filter(|from| range.contains(from)).unwrap_or(range.start);
         let all = keys::of_kind(range.end[0]);
@@ -208,7 +208,7 @@ impl Cleaner<'_, '_> {
         self.rules.stability.stable(stamp)
     }
 
-    /// One element; whether its index row must stay.
+    /// Collects one element's garbage. Returns whether its index row must stay.
     fn element(
         &mut self,
         at: Hlc,
@@ -234,7 +234,7 @@ impl Cleaner<'_, '_> {
         Ok(waits)
     }
 
-    /// What is left of an element. An expiry speaks of the rows of its own type only.
+    /// The element without its collectable parts. An expiry applies only to rows of its own type.
     fn collected(&self, key: &Key, ty: Type, element: &Element, lapse: Option<&Expiry>) -> Element {
         let mut left = element.clone();
         left.trim(key.head.floor);
@@ -260,13 +260,14 @@ impl Cleaner<'_, '_> {
         }
         self.done.collected += u64::from(after.is_empty());
         if after.garbage() > before.garbage() {
-            // A sum that stood on a removal went: the removal waits from now on.
+            // A counter total on top of a tombstone was dropped, so the tombstone is garbage now.
             self.txn.queue_element(key, ty, name, before, &after);
         }
         self.txn.store(key, (ty, name), before, &after, Parts::NONE)
     }
 
-    /// A key as a whole; whether its index row must stay. `at` is none in the expiry index.
+    /// Collects a key's garbage. Returns whether its index row must stay. `at` is `None` for a row
+    /// of the expiry index.
     fn key(
         &mut self,
         at: Option<Hlc>,
@@ -279,7 +280,7 @@ impl Cleaner<'_, '_> {
         let loaded = key.head.clone();
         let lapse = self.lapse(&key);
         if at.is_none() && lapse.is_none() {
-            // The end was changed, or not all clusters have passed it.
+            // The expiry was changed, or not all clusters have passed it.
             return Ok(key.head.expiry.is_some_and(|e| e.at <= self.txn.context.now_ms));
         }
         let end = lapse.as_ref().map_or(0, end_of);
@@ -306,7 +307,7 @@ impl Cleaner<'_, '_> {
                 key.head.string.trim(Floor::below(Stamp::floor_at_ms(end)));
             }
             if key.head.ty() == Some(lapse.ty) {
-                // Rows of another type are hidden by the floor of their own claim.
+                // Rows of a former type need no horizon: the type change left a key tombstone.
                 key.head.forget(end);
             }
             self.done.forgotten_ms = self.done.forgotten_ms.max(end);
@@ -323,7 +324,7 @@ impl Cleaner<'_, '_> {
         }
         let floor_after = key.head.floor_at(self.txn.context.now_ms);
         if let Some(count) = key.head.count.as_mut().filter(|count| count.under == floor_before) {
-            // Nothing is left that the one hides and the other does not.
+            // The rows that only the old tombstone hid are gone, so the count is still right.
             count.under = floor_after;
         }
         let waits = key.head.garbage().zip(at).is_some_and(|(stamp, at)| stamp.hlc <= at);
@@ -332,7 +333,7 @@ impl Cleaner<'_, '_> {
         Ok(waits || (at.is_some() && bare))
     }
 
-    /// The expiry, if it can go: nothing stamped before its end can come any more.
+    /// The key's expiry, if it can be collected: no write that it hides can still arrive.
     fn lapse(&self, key: &Key) -> Option<Expiry> {
         let expiry = key.head.expiry?;
         let passed = expiry.at == 0 || expiry.at <= self.txn.context.now_ms;
@@ -342,8 +343,8 @@ impl Cleaner<'_, '_> {
         (passed && seen && !void).then_some(expiry)
     }
 
-    /// Walks over the elements of a key and removes what `whole` hides; how far it came if the
-    /// budget was too small.
+    /// Scans a key's elements and removes what the tombstone and expiry in `whole` hide. Returns
+    /// the row to resume at if the budget ran out.
     fn walk(
         &mut self,
         key: &mut Key,
@@ -371,9 +372,9 @@ impl Cleaner<'_, '_> {
         Ok(next)
     }
 
-    /// Saves a head, or drops it when nothing of the key is left and everybody knows its claim.
-    /// Whether it waits for that. One that is still as it was `loaded` is left alone: what waits is
-    /// looked at every second.
+    /// Saves a key's metadata, or deletes it if the key is empty and its type register is stable.
+    /// Returns whether an empty key still waits for that. Metadata that equals `loaded` is not
+    /// rewritten, because waiting keys are visited every second.
     fn finish(&mut self, key: Key, loaded: &Head) -> io::Result<bool> {
         let shows = key.head.known_count(self.txn.context.now_ms).is_some_and(|count| count > 0);
         let mut bare = key.head.is_bare() && !shows;

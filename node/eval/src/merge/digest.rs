@@ -19,7 +19,7 @@ use std::io;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotDigest {
     pub slot: Slot,
-    /// Sum of the hashes of what is visible in it.
+    /// The sum of the hashes of the slot's visible data.
     pub sum: u128,
     /// How many keys are visible in it.
     pub keys: u64,
@@ -29,14 +29,14 @@ pub struct SlotDigest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyDigest {
     pub key: Bytes,
-    /// Sum of the hashes of what is visible of it.
+    /// The sum of the hashes of the key's visible elements and expiry.
     pub sum: u128,
 }
 
 /// Seeds of the two halves of a hash.
 const SEEDS: [u64; 2] = [0x466C_6F74, 0x696C_6C61];
 
-/// What a hashed item is.
+/// Tags that separate the hashes of elements from those of expiries.
 const ELEMENT: u64 = 1;
 const EXPIRY: u64 = 2;
 
@@ -64,7 +64,7 @@ pub fn visible_keys<'t>(
     visible(txn, txn.keys(slots))
 }
 
-/// Of these keys the visible ones, with their slots.
+/// The slots and digests of the visible keys among `keys`.
 fn visible<'t>(
     txn: &'t Txn<'_>,
     keys: impl Iterator<Item = io::Result<Key>> + 't,
@@ -78,8 +78,8 @@ fn visible<'t>(
     })
 }
 
-/// Digests of the keys of a slot that are visible at the transaction's time, in the order of the
-/// keys, from behind `after` on.
+/// Digests of a slot's keys that are visible at the transaction's time, in key order, starting
+/// after the key `after`.
 pub fn key_digests<'t>(
     txn: &'t Txn<'_>,
     slot: Slot,

@@ -32,35 +32,34 @@ use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
 
-/// A value that is replaced by one of another cluster, stamped no more than this later, may have
-/// been written without either side seeing the other: about what a healthy link and its retries
-/// take.
+/// A value that another cluster replaces within this time counts as a conflict, since the writes
+/// may have been concurrent. It is about the delay of a healthy link, including retries.
 pub const CONFLICT_WINDOW_MS: u64 = 5_000;
 
-/// Most losers that one call describes; all are counted.
+/// The most conflicts that one call reports in detail. All are counted.
 const LOSERS_TOLD_MAX: usize = 64;
 
 /// The element rows that are examined for losses when a renewed expiry is overruled.
 const EXPIRED_ROWS_MAX: usize = 1024;
 
-/// How much of a losing value is told.
+/// The reported prefix of a losing value.
 const VALUE_TOLD_BYTES: usize = 32;
 
-/// How much of a key's and an element's name is told: the log of losers must stay small.
+/// The reported prefix of a key or element name, which keeps the conflict log small.
 pub(crate) const NAME_TOLD_BYTES: usize = 1024;
 
 /// Why a write lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum LoserKind {
-    /// It arrived, and a later write, or removal, of the same element is here.
+    /// An incoming write lost to a later write or removal of the same element.
     Register,
-    /// It arrived, and a later change of the key's expiry is here.
+    /// An incoming expiry lost to a later change of the key's expiry.
     Expiry,
-    /// It arrived, and a later write made the key another type.
+    /// An incoming write lost to a later write of another type.
     Type,
-    /// It arrived, and a later delete or overwrite of the whole key is here.
+    /// An incoming write lost to a later delete or overwrite of the whole key.
     Floor,
-    /// It was here, and what arrived from another cluster replaced it.
+    /// A stored write was replaced by an incoming one.
     Replaced,
 }
 
@@ -91,34 +90,34 @@ impl LoserKind {
     }
 }
 
-/// One write that lost.
+/// A write that lost a conflict.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loser {
-    /// Why, and which side lost: what was here if it was replaced, what arrived otherwise.
+    /// Why the write lost, and whether it was the stored or the incoming one.
     pub kind: LoserKind,
     /// The first bytes of the key.
     pub key: Bytes,
     /// The first bytes of the element's name; empty for a string or for the key as a whole.
     pub element: Bytes,
-    /// The stamp that lost; it names the origin.
+    /// The timestamp of the losing write, which includes its origin cluster.
     pub lost: Stamp,
-    /// The stamp that won.
+    /// The timestamp of the winning write.
     pub won: Stamp,
     /// The first bytes of the value that lost, if there was one.
     pub value: Bytes,
 }
 
-/// All that lost in one call.
+/// The conflicts found by one merge call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Losers {
-    /// How many, by kind, in the order of [`LoserKind::ALL`].
+    /// The number of conflicts of each kind, in the order of [`LoserKind::ALL`].
     pub counts: [u64; LoserKind::ALL.len()],
     /// Details of the first few losing writes.
     pub told: Vec<Loser>,
 }
 
 impl Losers {
-    /// How many lost in all.
+    /// The number of conflicts of all kinds.
     pub fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
@@ -133,8 +132,8 @@ pub(crate) fn told_bytes(bytes: &[u8], max: usize) -> &[u8] {
     &bytes[..bytes.len().min(max)]
 }
 
-/// Joins effects of another cluster's log, in order. The transaction's time must not lie before any
-/// of their stamps: evaluating an effect raises the group's clock.
+/// Merges effects from another cluster's log, in order. The transaction's time must not precede any
+/// of their timestamps: evaluating an effect raises the group's clock.
 ///
 /// # Panics
 /// In a namespace that is not synced.
@@ -145,8 +144,8 @@ pub fn remote<'e>(
     remote_state(txn, effects, &Closed::new())
 }
 
-/// The same with effects that may be here already: what is stamped up to `seen` and does not win
-/// has lost long ago, and to somebody who knew it.
+/// As [`remote`], for effects that the group may already have. A losing write at or below the
+/// version vector `seen` is no conflict: it was overwritten earlier, by a writer that had seen it.
 pub fn remote_state<'e>(
     txn: &mut Txn<'_>,
     effects: impl IntoIterator<Item = &'e Effect>,
@@ -192,7 +191,7 @@ fn join_each(
                 join_head(txn, key, head, chunks.remove(&at).unwrap_or_default(), &mut judge)?;
             }
             Effect::Element { .. } if effect.chunk().is_some() => {}
-            // A string's element is in its head; no release ships it as a row.
+            // A string's element is in its metadata row; no release ships it separately.
             Effect::Element { ty: Type::String, .. } => {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
@@ -235,7 +234,8 @@ fn join_head(
     }
     large::convert(txn, &mut key);
     if judge.is_state() && key.head.is_bare() {
-        // Of a full state it may be all that is left of the key: the cleaner will see.
+        // A full sync may bring metadata without elements, so the garbage collector must check the
+        // key.
         txn.queue_bare(&key)?;
     }
     txn.save(key);
@@ -260,17 +260,17 @@ fn join_element(
     Ok(())
 }
 
-/// Which write lost, and which one won.
+/// The timestamps of the losing and the winning write.
 type Stamps = (Stamp, Stamp);
 
-/// Tells losers from those who only came late.
+/// Records conflicts, and distinguishes them from ordinary overwrites and repeated deliveries.
 struct Judge<'s> {
     seen: &'s Closed,
     losers: Losers,
 }
 
 impl Judge<'_> {
-    /// Whether effects are rows of a full state.
+    /// Whether the effects come from a full sync.
     fn is_state(&self) -> bool {
         !self.seen.is_empty()
     }
@@ -314,7 +314,7 @@ impl Judge<'_> {
         }
     }
 
-    /// What of an arriving head did not make it into the key's.
+    /// Reports the parts of incoming key metadata that lost the join.
     fn head_arrived(&mut self, key: &Key, theirs: &Head) {
         let head = &key.head;
         if let (Some(claim), Some(won)) = (theirs.claim, head.claim)
@@ -330,7 +330,7 @@ impl Judge<'_> {
         self.element_arrived(key, b"", &theirs.string, &head.string);
     }
 
-    /// What of an arriving element did not make it into `joined`, or is hidden there for good.
+    /// Reports the parts of an incoming element that lost the join or that the key tombstone hides.
     fn element_arrived(&mut self, key: &Key, name: &[u8], theirs: &Element, joined: &Element) {
         let floor = key.head.floor;
         if let Some(register) = &theirs.register {
@@ -349,7 +349,7 @@ impl Judge<'_> {
         }
     }
 
-    /// What of the head that was here is gone now.
+    /// Reports the parts of the stored key metadata that the join replaced.
     fn head_replaced(&mut self, key: &Key, before: &Head) {
         let floor = key.head.floor;
         let is_lost = |sum: &&Sum| {
@@ -408,7 +408,7 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// The value or removal of an element that was here, if another one is there now.
+    /// Reports a stored value or element tombstone that the join replaced.
     fn element_replaced(&mut self, key: &Key, name: &[u8], ours: &Element, joined: &Element) {
         if let (Some(old), Some(new)) = (&ours.register, &joined.register)
             && old.value != new.value
@@ -424,7 +424,7 @@ fn total_of(sum: &Sum) -> Bytes {
     sum.sum.to_string().into()
 }
 
-/// The last value write of a key that was here and is gone after a join, and what took its place.
+/// If the join replaced a key's last value write: the losing and winning timestamps, and the value.
 fn replaced_value(before: &Head, after: &Head) -> Option<(Stamps, Option<Bytes>)> {
     let claim = before.claim.filter(|claim| !before.floor.hides(claim.stamp))?;
     let value = before.string.value(before.floor);
@@ -433,7 +433,7 @@ fn replaced_value(before: &Head, after: &Head) -> Option<(Stamps, Option<Bytes>)
         return Some(((claim.stamp, now.stamp), value));
     }
     if value.is_some() && value == after.string.value(after.floor) {
-        return None; // both sides wrote the same: nobody misses anything
+        return None; // both sides wrote the same value, so nothing is lost
     }
     if after.floor.hides(claim.stamp) {
         return Some(((claim.stamp, after.floor.stamp), value));

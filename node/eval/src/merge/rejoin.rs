@@ -20,23 +20,23 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
-/// A stretch of another cluster's state, and what that had.
+/// A row range of a surviving cluster's sync snapshot, and the writes that it had received.
 pub struct Coverage<'c> {
-    /// Head rows that it speaks of.
+    /// The range of key metadata rows.
     pub heads: Range<Bytes>,
-    /// Element rows that it speaks of.
+    /// The range of element rows.
     pub elements: Range<Bytes>,
     /// All rows that the other cluster has in these ranges.
     pub effects: &'c [Effect],
-    /// Whether it had what was stamped so, in that slot.
+    /// Whether the survivor had received the write with this slot and timestamp.
     pub had: &'c dyn Fn(Slot, Stamp) -> bool,
 }
 
-/// Where the next step over a stretch goes on: head row and element row.
+/// The metadata row and the element row at which the next step resumes.
 pub type CoverFrom = (Bytes, Bytes);
 
-/// Drops what was deleted in the meantime, looking at no more rows than the budget has, which it draws
-/// on; where to go on if that was too small.
+/// Drops the local writes that the survivor has deleted. Each row read is subtracted from `budget`.
+/// Returns where to resume if the range was not finished.
 ///
 /// # Panics
 /// In a namespace that is not synced.
@@ -71,7 +71,7 @@ pub fn cover(
         return Ok(Some((next, coverage.elements.start.clone())));
     }
     let (elements, left) = rows(txn, &coverage.elements, budget)?;
-    // The key of the row before, if that did not change it.
+    // The previous row's key, which is reused if it was not modified.
     let mut last: Option<Key> = None;
     for (row, value) in elements {
         let RowKey::Element { slot, key, ty, name } = keys::decode(&row).map_err(corrupt)? else {
@@ -86,7 +86,7 @@ pub fn cover(
         if after != before {
             after.trim(key.head.floor);
         }
-        // What stays may be older than what the other has forgotten, which came with the head.
+        // A kept value may predate the survivor's GC horizon, which came with the key's metadata.
         let forgotten = key.head.forgotten;
         key.shows_since(ty, after.earliest_visible(key.floor));
         if after == before && key.head.forgotten == forgotten {
@@ -102,7 +102,8 @@ pub fn cover(
     Ok(left.map(|next| (coverage.heads.end.clone(), next)))
 }
 
-/// Whether an end would go that only this side has, if ends were covered.
+/// Whether the rejoin rule would drop the key's expiry if it applied to expiries. Only an injected
+/// bug uses this.
 fn drops_end(coverage: &Coverage<'_>, key: &Key, had: impl Fn(Stamp) -> bool) -> bool {
     let has_end = |effect: &Effect| match effect {
         Effect::Head { key: name, head, .. } => *name == key.name && head.expiry.is_some(),
@@ -112,7 +113,7 @@ fn drops_end(coverage: &Coverage<'_>, key: &Key, had: impl Fn(Stamp) -> bool) ->
     end.is_some_and(|end| had(end.stamp)) && !coverage.effects.iter().any(has_end)
 }
 
-/// Writes what is left of an element, with what derives from it.
+/// Stores the remainder of an element, and updates the count and the indexes.
 fn change(
     txn: &mut Txn<'_>,
     key: &mut Key,
@@ -128,7 +129,7 @@ fn change(
     txn.queue_bare(key)
 }
 
-/// The row that an effect speaks of, and the element in it.
+/// An effect's row key and element.
 fn place(effect: &Effect) -> (Bytes, &Element) {
     match effect {
         Effect::Head { slot, key, head } => (keys::head(*slot, key), &head.string),
@@ -143,7 +144,7 @@ fn of<'e>(theirs: &BTreeMap<Bytes, &'e Element>, row: &Bytes) -> &'e Element {
     theirs.get(row).copied().unwrap_or(&NONE)
 }
 
-/// The rows of a range, and the first one beyond the budget, or beyond what a step reads.
+/// Reads a range within the budget and the size limit of a step. Also returns the first unread row.
 fn rows(
     txn: &Txn<'_>,
     range: &Range<Bytes>,

@@ -8,8 +8,9 @@ use std::io;
 
 /// The last row kind that is reserved for indexes over keys.
 const LAST_INDEX_KIND: u8 = 0x3F;
-/// A kind with so few rows is deleted row by row. A range tombstone would clear the row cache of
-/// the whole node, slow its reads until a compaction, and abort watches of keys that do not exist.
+/// A kind with at most this many rows is deleted row by row. A range tombstone would clear the row
+/// cache of the whole node, slow its reads until a compaction, and abort watches of keys that do
+/// not exist.
 const FEW_ROWS: usize = 2048;
 
 impl Txn<'_> {

@@ -11,7 +11,7 @@ use flotilla_topology::stamp::Stamp;
 use std::io;
 use std::ops::Range;
 
-/// Most element rows that a command counts to repair a count; beyond it the count stays open.
+/// The most element rows that a command reads to repair a count. A larger key's stays unknown.
 const RECOUNT_ROWS_MAX: usize = 1024;
 
 /// See [`HiddenRows::is_hidden`].
@@ -52,7 +52,7 @@ impl Txn<'_> {
         ty.into_iter().flat_map(|ty| self.elements_of(key, ty))
     }
 
-    /// All elements of a type that the floor does not hide, with their values, in order.
+    /// All visible elements of a type, with their values, in order.
     pub(crate) fn elements_of(
         &self,
         key: &Key,
@@ -61,7 +61,7 @@ impl Txn<'_> {
         self.visible(key, ty, keys::elements_of_type(key.slot, &key.name, ty), false)
     }
 
-    /// Those of them in a range of rows of the type.
+    /// The visible elements in a range of rows of the type.
     fn visible(
         &self,
         key: &Key,
@@ -132,7 +132,7 @@ impl Txn<'_> {
         self.fields_in(key, Span { start, end: None }).next().transpose()
     }
 
-    /// The first or the last visible element whose name begins so.
+    /// The first or last visible element whose name starts with `prefix`.
     pub(crate) fn edge_under(
         &self,
         key: &Key,
@@ -155,20 +155,21 @@ impl Txn<'_> {
         }
     }
 
-    /// The same, and stores the count. Not for hashes, whose stored count includes expired fields.
+    /// As [`Txn::count`], and caches the result. Not for hashes, whose cached count includes
+    /// expired fields.
     pub(crate) fn count_to_keep(&self, key: &mut Key) -> io::Result<u64> {
         let live = self.count(key)?;
         key.head.count = Some(Count { live, under: key.floor });
         Ok(live)
     }
 
-    /// Counts a key whose count is open, if it is small: then the next look is quick again.
+    /// Recounts a small key whose count is unknown, so that later commands need no scan.
     pub(crate) fn settle_count(&self, key: &mut Key) -> io::Result<()> {
         let ty = key.ty.filter(|ty| ty.has_elements());
         ty.map_or(Ok(()), |ty| self.settle_count_of(key, ty))
     }
 
-    /// The same by the type, for who does not ask whether the key is visible.
+    /// As [`Txn::settle_count`], for a key that was loaded without a visibility check.
     pub(crate) fn settle_count_of(&self, key: &mut Key, ty: Type) -> io::Result<()> {
         if key.head.known_count(self.context.now_ms).is_some() {
             return Ok(());
@@ -230,7 +231,7 @@ impl Txn<'_> {
         }
     }
 
-    /// Keeps the invariant: what can be collected of an element some day is in the garbage index.
+    /// Maintains the invariant that all of an element's garbage is in the garbage index.
     pub(crate) fn queue_element(
         &mut self,
         key: &Key,
@@ -246,8 +247,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Keeps the count right for the floor that it was made under, which may come back: a passed
-    /// expiry can yet be replaced by a longer one that is still on its way.
+    /// Updates the cached count under the key tombstone for which it was made. That one may become
+    /// effective again: a renewal in flight can still replace a passed expiry.
     pub(crate) fn recount(key: &mut Key, before: &Element, after: &Element) {
         if super::stream::is_uncounted(key, before, after) {
             return;
@@ -258,12 +259,13 @@ impl Txn<'_> {
         }
     }
 
-    /// The type of a key that was claimed, or found visible, before.
+    /// The type of a collection that is visible or was passed to [`Txn::claim`].
     fn type_of(key: &Key) -> Type {
         key.ty.filter(|ty| ty.has_elements()).expect("the key has a collection type")
     }
 
-    /// Sets a field without an expiry, or adds a member; whether it is new. Claim the key before.
+    /// Sets a field without an expiry, or adds a member. Returns whether it is new. Call
+    /// [`Txn::claim`] first.
     pub(crate) fn set_field(
         &mut self,
         key: &mut Key,
@@ -273,7 +275,7 @@ impl Txn<'_> {
         self.set_field_with(key, name, value, FieldExpiry::Never)
     }
 
-    /// The same, for a hash field that may expire.
+    /// As [`Txn::set_field`], for a hash field that may expire.
     pub(crate) fn set_field_with(
         &mut self,
         key: &mut Key,
@@ -295,7 +297,7 @@ impl Txn<'_> {
         Ok(!self.is_visible(key, &before))
     }
 
-    /// Adds to a field's counter, which then shows `shown`. Claim the key before. A field with an
+    /// Increments a field, whose value becomes `shown`. Call [`Txn::claim`] first. A field with an
     /// expiry is written as a value, because a per-cluster total would outlive the expiry.
     pub(crate) fn add_to_field(
         &mut self,
@@ -318,7 +320,7 @@ impl Txn<'_> {
         self.put_element(key, (ty, name), &before, element, Parts::SUM)
     }
 
-    /// Removes a field or a member of a visible key; whether it was there.
+    /// Removes a field or member of a visible key. Returns whether it existed.
     pub(crate) fn remove_field(&mut self, key: &mut Key, name: &Bytes) -> io::Result<bool> {
         let ty = Self::type_of(key);
         let before = self.element(key, ty, name)?;
@@ -339,20 +341,20 @@ impl Txn<'_> {
         Ok(true)
     }
 
-    /// Saves a key after elements were removed; where nothing is synced an empty one goes.
+    /// Saves a key after elements were removed. In an unsynced namespace, an empty key is deleted.
     pub(crate) fn save_or_drop(&mut self, mut key: Key) -> io::Result<()> {
         if !self.is_synced() && !self.has_elements(&key)? {
             if key.head.expiring.count != 0 {
                 self.erase(&mut key); // only expired fields are left
             }
-            self.drop_head(&key); // each element took its rows along
+            self.drop_head(&key); // the other rows were deleted with their elements
         } else {
             self.save(key);
         }
         Ok(())
     }
 
-    /// Joins a state of an element that came from another cluster; its state before and after.
+    /// Joins an element from another cluster. Returns the local state before and after.
     pub(crate) fn join_element(
         &mut self,
         key: &mut Key,

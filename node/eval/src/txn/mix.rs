@@ -8,7 +8,7 @@
 const A: u64 = 0x9E37_79B9_7F4A_7C15;
 const B: u64 = 0xD6E8_FEB8_6659_FD93;
 
-/// Collects parts; each enters with its length, so that their borders count.
+/// The hash state. Byte strings are prefixed with their length, so their boundaries matter.
 #[derive(Debug, Clone, Copy)]
 pub struct Mix(u64);
 

@@ -44,30 +44,30 @@ use std::cell::Cell;
 use std::io;
 use std::ops::Range;
 
-/// Keys of so few elements are deleted row by row...
+/// A key with at most this many elements is deleted row by row...
 const FEW_ELEMENTS: u64 = 64;
-/// ...as long as their rows take so many bytes at most, and the entry is not large.
+/// ...provided that its rows take at most this many bytes and the entry is not large.
 const ERASED_BYTES_MAX: usize = 64 << 10;
 
 /// When, where and how a command is evaluated.
 #[derive(Debug, Clone, Copy)]
 pub struct EvalContext {
-    /// This cluster in its present life: whose sums its increments go to.
+    /// This cluster's current incarnation, whose counter totals receive the command's increments.
     pub origin: Origin,
     /// The slots of the group.
     pub slots: SlotRange,
     /// Whether the group is synced, and since when.
     pub synced: Synced,
-    /// The command's stamp, above every stamp in the group. Ignored where nothing is synced.
+    /// The command's timestamp, above all others in the group. Ignored in an unsynced namespace.
     pub stamp: Stamp,
-    /// The group's clock. While a synced namespace is written it is the stamp's.
+    /// The group's clock. For a write in a synced namespace it is the time of `stamp`.
     pub now_ms: u64,
-    /// The group's clock as applied: keys that ended up to here have ended for good.
+    /// The group's applied clock. No leader change can undo an expiry up to this time.
     pub applied_clock_ms: u64,
-    /// Up to when ends may have been collected in the group, and their keys with them. Of a key that is
-    /// not here now, everything stamped before has come and is gone.
+    /// The group's GC horizon: keys that expired up to this time may have been collected. For an
+    /// absent key, all older writes have arrived and been removed.
     pub forgotten_ms: u64,
-    /// What a command leaves to chance begins with this number; it is another for each.
+    /// The seed for the command's random choices; different for each command.
     pub chance: u64,
 }
 
@@ -75,7 +75,7 @@ pub struct EvalContext {
 pub struct Txn<'a> {
     pub(crate) view: View<'a>,
     pub(crate) context: EvalContext,
-    /// Where scans of this replica stand, if it remembers.
+    /// This replica's cache of scan positions, if it has one.
     pub(crate) marks: Option<&'a ScanMarks>,
     pub(crate) policy: &'a Policy,
     needs_tick: Cell<bool>,
@@ -93,15 +93,15 @@ pub(crate) struct Key {
     pub(crate) head: Head,
     /// Its type, if it is visible.
     pub(crate) ty: Option<Type>,
-    /// What hides its rows now.
+    /// The effective key tombstone at the command's time.
     pub(crate) floor: Floor,
-    /// Parts of the head that this command has written.
+    /// The parts of the metadata that this command has written.
     parts: Parts,
-    /// Whether there is a head row.
+    /// Whether a metadata row is stored.
     stored: bool,
-    /// Whether that row is the head of a hash.
+    /// Whether the stored row is that of a hash.
     was_hash: bool,
-    /// The end that the expiry index has for it.
+    /// The time of the key's row in the expiry index; 0 if it has none.
     indexed: u64,
     /// Whether that is the index of strings that expire locally.
     indexed_locally: bool,
@@ -109,15 +109,15 @@ pub(crate) struct Key {
     fields_indexed: u64,
     /// The field with the earliest expiry was changed, so the next one must be looked up.
     earliest_is_stale: bool,
-    /// What the garbage index has for the head.
+    /// The time of the key's row in the garbage index.
     waits: Option<Hlc>,
-    /// Elements of another type were hidden for good and must be swept.
+    /// A new key tombstone hides element rows, which the garbage collector must remove.
     sweep: bool,
 }
 
 impl Key {
-    /// What its element of this type shows goes back to `earliest`: nothing that was forgotten of the
-    /// key can have hidden that, and no later end may.
+    /// Lowers the key's GC horizon to `earliest`, the oldest timestamp in a visible element of type
+    /// `ty`. No collected expiry can have hidden that element, and no later one may.
     pub(crate) fn shows_since(&mut self, ty: Type, earliest: Option<Stamp>) {
         if let Some(stamp) = earliest.filter(|_| self.head.ty() == Some(ty)) {
             self.head.forgot_nothing_since(stamp);
@@ -125,7 +125,7 @@ impl Key {
     }
 }
 
-/// Rows that cannot be decoded are a broken disk or a newer release, never the client's fault.
+/// A row that cannot be decoded means a damaged disk or a newer release, never a client error.
 pub(crate) fn corrupt(error: DecodeError) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
@@ -146,8 +146,8 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// The same under a group's policy, instead of [`Policy::UNRESTRICTED`]. Loading a key by its
-    /// name needs this, because the policy has the namespace's routing.
+    /// Uses a group's policy instead of [`Policy::UNRESTRICTED`]. Loading a key by its name needs
+    /// this, because the policy has the namespace's routing.
     pub fn with_policy(self, policy: &'a Policy) -> Txn<'a> {
         Txn { policy, ..self }
     }
@@ -157,14 +157,14 @@ impl<'a> Txn<'a> {
         self.policy
     }
 
-    /// The same with a memory of where scans stand: without it each step looks for its place.
+    /// Uses a cache of scan positions. Without one, each scan step must search for its position.
     pub fn with_marks(self, marks: &'a ScanMarks) -> Txn<'a> {
         Txn { marks: Some(marks), ..self }
     }
 
-    /// Whether a key was found ended that applied state does not know to have ended: before the
-    /// answer leaves, a tick at this time must be in the log, or a later leader could revive it.
-    /// An entry with this command's stamp is such a tick.
+    /// Whether the command observed an expiry that the applied clock has not reached. A clock tick
+    /// at this time must then be in the log before the reply is sent, or a later leader could
+    /// revive the key. Any entry with this command's timestamp serves as that tick.
     pub fn needs_tick(&self) -> bool {
         self.needs_tick.get()
     }
@@ -174,7 +174,7 @@ impl<'a> Txn<'a> {
         &self.view
     }
 
-    /// Takes back all that was written since [`View::begin_command`].
+    /// Rolls back all writes since [`View::begin_command`].
     pub(crate) fn undo(&mut self) {
         self.view.undo_command();
         self.wrote = false;
@@ -186,29 +186,30 @@ impl<'a> Txn<'a> {
         self.wrote
     }
 
-    /// Whether what is written now must be joined elsewhere.
+    /// Whether writes are replicated to other clusters.
     pub(crate) fn is_synced(&self) -> bool {
         self.context.synced.is_on()
     }
 
-    /// Takes a head row apart: the only way for whoever evaluates.
+    /// Decodes a metadata row. Evaluation must always use this, which fills in missing timestamps.
     pub(crate) fn read_head(&self, row: &Bytes) -> io::Result<Head> {
         decode_head_since(row, self.context.synced.unstamped()).map_err(corrupt)
     }
 
-    /// Takes an element row apart.
+    /// Decodes an element row, and fills in a missing timestamp.
     pub(crate) fn read_element(&self, row: &Bytes) -> io::Result<Element> {
         decode_element_since(row, self.context.synced.unstamped()).map_err(corrupt)
     }
 
-    /// The stamp of what this command writes.
+    /// The timestamp of this command's writes; zero in an unsynced namespace.
     pub(crate) fn stamp(&self) -> Stamp {
         if self.is_synced() { self.context.stamp } else { Stamp::ZERO }
     }
 
-    /// What a name is made of that no other cluster gives, also where the key was made before its namespace is synced.
-    /// In a synced one no other command has it either: what was removed may still be on its way. Else names, and so
-    /// rows, are used again, as each that is new would leave another trace in the store.
+    /// A timestamp for generated element names that no other cluster uses, even if sync is enabled
+    /// only later. In a synced namespace it is also unique per command, because a removal of an
+    /// earlier element may still be in flight. An unsynced one reuses names, and so rows, since
+    /// each new row would leave another RocksDB tombstone.
     pub(crate) fn own_stamp(&self) -> Stamp {
         let hlc = if self.is_synced() { self.context.stamp.hlc } else { Hlc::ZERO };
         Stamp { hlc, cluster: self.context.origin.cluster }
@@ -232,7 +233,7 @@ impl<'a> Txn<'a> {
         Ok(key)
     }
 
-    /// A key whose head row is known.
+    /// As [`Txn::load`], for a key whose metadata has already been read.
     pub(crate) fn open(&self, name: Bytes, slot: Slot, head: Option<Head>) -> io::Result<Key> {
         let mut key = self.open_unseen(name, slot, head);
         if self.has_elements(&key)? {
@@ -241,7 +242,7 @@ impl<'a> Txn<'a> {
         Ok(key)
     }
 
-    /// Reads a key without finding out whether it is visible: joins do not ask.
+    /// Reads a key without checking whether it is visible, which merges do not need to know.
     pub(crate) fn load_unseen(&self, slot: Slot, name: &Bytes) -> io::Result<Key> {
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
@@ -307,7 +308,7 @@ impl<'a> Txn<'a> {
         self.keys_in(keys::of_slots(keys::HEAD, slots))
     }
 
-    /// The same, by a range of head rows.
+    /// All keys in a range of metadata rows, visible or not, in order.
     pub(crate) fn keys_in(&self, range: Range<Bytes>) -> impl Iterator<Item = io::Result<Key>> {
         self.view.scan(range, false).map(move |row| {
             let (row, value) = row?;
@@ -338,7 +339,7 @@ impl<'a> Txn<'a> {
         self.wrote = true;
     }
 
-    /// Writes the head and its index row. Call it once, after the last change of the key.
+    /// Writes the key's metadata and index rows. Call it once, after the last change of the key.
     pub(crate) fn save(&mut self, mut key: Key) {
         key.head.trim();
         if key.may_have_chunks() {
@@ -357,7 +358,7 @@ impl<'a> Txn<'a> {
         self.put_row(row, encode_head(&key.head), key.parts);
     }
 
-    /// Takes a head away of which nothing is left.
+    /// Deletes the metadata row of an empty key, and its expiry index rows.
     pub(crate) fn drop_head(&mut self, key: &Key) {
         self.reindex(key, 0);
         self.move_due_row(key, 0);
@@ -367,8 +368,8 @@ impl<'a> Txn<'a> {
         self.drop_row(keys::head(key.slot, &key.name));
     }
 
-    /// Keeps the invariant: what can be collected of a head some day is in the garbage index, at
-    /// the clock of its latest stamp.
+    /// Maintains the invariant that all garbage in a key's metadata is in the garbage index, under
+    /// its latest timestamp.
     fn queue(&mut self, key: &Key) {
         if !self.is_synced() {
             return;
@@ -382,8 +383,8 @@ impl<'a> Txn<'a> {
         self.put_row(keys::garbage(at, key.slot, &key.name, None), Bytes::new(), Parts::NONE);
     }
 
-    /// Lets the cleaner look at a key of which something went without a trace. What it looks at
-    /// already is not written again.
+    /// Queues a key for the garbage collector because it may have become empty without a tombstone.
+    /// An existing index row is not rewritten.
     pub(crate) fn queue_bare(&mut self, key: &Key) -> io::Result<()> {
         let at = key.head.claim.map_or(Hlc::ZERO, |claim| claim.stamp.hlc);
         let row = keys::garbage(at, key.slot, &key.name, None);
@@ -413,7 +414,7 @@ impl<'a> Txn<'a> {
         key.ty = None;
     }
 
-    /// Physically: only where nothing is synced.
+    /// Deletes a key's contents physically. Only for unsynced namespaces.
     fn erase(&mut self, key: &mut Key) {
         debug_assert!(!self.is_synced(), "a synced key is deleted by a key tombstone");
         if let Some(ty) = key.head.ty().filter(|ty| ty.has_elements()) {
@@ -489,12 +490,13 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Claims a key for a value write of type `ty`; the key is of that type or does not exist.
+    /// Prepares a value write by setting the type register. The key has type `ty` or does not
+    /// exist.
     pub(crate) fn claim(&mut self, key: &mut Key, ty: Type) {
         debug_assert!(key.ty.is_none_or(|is| is == ty), "a type is checked before it is set");
         let creates = key.ty.is_none();
         if creates && !self.is_synced() && key.stored {
-            self.erase(key); // it has lapsed
+            self.erase(key); // the key has expired
         } else if creates {
             self.void_inherited_expiry(key, ty);
         }
@@ -507,13 +509,14 @@ impl<'a> Txn<'a> {
         key.head.join_claim(Claim { stamp: self.stamp(), ty });
         key.parts |= Parts::CLAIM;
         if key.head.floor != floor {
-            // The claim that lost may be of this very entry, and then nobody else learns of it.
+            // The losing type may have been written in this same entry. Other clusters then never
+            // see it and cannot derive the tombstone, so it is shipped.
             key.parts |= Parts::FLOOR;
         }
         key.floor = key.head.floor_at(self.context.now_ms);
         key.ty = Some(ty);
         if creates && !keeps_count {
-            // Nothing of it was visible, so nothing but what follows is.
+            // No element was visible, so the count starts at zero.
             key.head.count = Self::none_of(key, ty);
         }
     }
@@ -528,7 +531,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Lets a visible key end at `at`, or never if 0.
+    /// Sets the expiry of a visible key to `at`, or removes it if that is 0.
     pub(crate) fn set_expiry(&mut self, key: &mut Key, at: u64) {
         let Some(ty) = key.head.ty() else { return };
         let low = key.head.low(self.context.now_ms);
@@ -542,13 +545,14 @@ impl<'a> Txn<'a> {
         key.head.keep_count((before, key.floor), forgotten);
     }
 
-    /// Milliseconds since 1970 before which nothing that shows of a key was stamped. While a full state is
-    /// merged its heads, which come before elements, speak of more than the group has forgotten yet.
+    /// A time, in milliseconds since 1970, that no visible write of the key precedes. The key's own
+    /// GC horizon is not enough: a full sync delivers metadata before elements, so that horizon can
+    /// be ahead of what this group has collected.
     fn forgotten_of(&self, key: &Key) -> u64 {
         key.head.forgotten.min(self.context.forgotten_ms)
     }
 
-    /// Writes a string's value over what the key has seen. Claim the key before.
+    /// Overwrites a string's value and its counter totals. Call [`Txn::claim`] first.
     pub(crate) fn write_string(&mut self, key: &mut Key, value: Bytes) {
         if !key.head.versions.is_empty() {
             // Without timestamps, a value that equals the old summary would pass for the old version.
@@ -559,7 +563,7 @@ impl<'a> Txn<'a> {
         key.parts |= Parts::REGISTER;
     }
 
-    /// Adds to a string's counter, which then shows `shown`. Claim the key before.
+    /// Increments a string, whose value becomes `shown`. Call [`Txn::claim`] first.
     pub(crate) fn add_to_string(&mut self, key: &mut Key, amount: i64, shown: Bytes) {
         if self.is_synced() {
             let (origin, stamp) = (self.context.origin, self.stamp());
@@ -570,7 +574,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Joins a state of the head that came from another cluster, and makes the local parts anew.
+    /// Joins key metadata from another cluster, and updates the cluster-local fields.
     pub(crate) fn join_head(&mut self, key: &mut Key, theirs: Head) -> io::Result<()> {
         let (claim_before, type_before) = (key.head.claim, key.head.ty());
         let known_before = key.head.known_count(self.context.now_ms).is_some();
@@ -578,7 +582,7 @@ impl<'a> Txn<'a> {
         let head = std::mem::take(&mut key.head);
         let floor_before = head.floor;
         key.head = head.join(theirs);
-        // Elements that the new floor hides are swept, whatever the type is now.
+        // Elements that the new key tombstone hides must be collected, whatever the type is now.
         key.sweep |= type_before.is_some_and(Type::has_elements) && key.head.floor != floor_before;
         key.floor = key.head.floor_at(self.context.now_ms);
         key.shows_since(Type::String, key.head.string.earliest_visible(key.floor));
@@ -586,19 +590,19 @@ impl<'a> Txn<'a> {
         let is_open = key.head.known_count(self.context.now_ms).is_none();
         let hidden = claim_before.is_some_and(|claim| key.floor.hides(claim.stamp));
         if key.head.ty() != type_before || (is_open && hidden) {
-            // The claim from before was above every element that is known here: a head comes before what
-            // it claims. If it lost, the floor rose to it. So nothing is visible yet.
+            // Metadata arrives before its elements, so no stored element is later than the old type
+            // register. The key tombstone now hides that register, so no element is visible yet.
             key.head.count = key.head.ty().and_then(|ty| Self::none_of(key, ty));
             return Ok(());
         }
         match key.head.ty().filter(|ty| ty.has_elements()) {
-            // It is open now: whoever only reads here would find it so for good.
+            // Recount now: in a cluster that only reads the key, the count would stay unknown.
             Some(ty) if known_before => self.settle_count_of(key, ty),
             _ => Ok(()),
         }
     }
 
-    /// The count of a key of which nothing is visible.
+    /// The count of a key without visible elements.
     fn none_of(key: &Key, ty: Type) -> Option<Count> {
         ty.has_elements().then_some(Count { live: 0, under: key.floor })
     }

@@ -14,19 +14,19 @@ use flotilla_model::{Element, Floor, Parts, Type};
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
-/// A score as the value of an element; there is one zero, as in small sorted sets of Redis.
+/// Encodes a score as an element's value. -0.0 becomes 0.0, as in Redis' small sorted sets.
 pub(crate) fn value_of(score: f64) -> Bytes {
     let score = if score == 0.0 { 0.0 } else { score };
     Bytes::copy_from_slice(&score.to_bits().to_be_bytes())
 }
 
-/// The score in the value of an element; none if it is none, which no release writes.
+/// Decodes a score from an element's value; `None` for an invalid one, which no release writes.
 pub(crate) fn score_of(value: &[u8]) -> Option<f64> {
     let score = f64::from_bits(u64::from_be_bytes(value.try_into().ok()?));
     (!score.is_nan()).then_some(score)
 }
 
-/// An element in its order.
+/// An entry of the order index.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Entry {
     /// Its sort key in the order index.
@@ -42,7 +42,7 @@ impl Entry {
     }
 }
 
-/// The place of a member.
+/// The sort key of a sorted set member.
 pub(crate) fn place_of(score: f64, member: &[u8]) -> Bytes {
     [&ordered_score(score)[..], member].concat().into()
 }
@@ -52,7 +52,7 @@ pub(crate) fn order_of(key: &Key, ty: Type) -> OrderOf<'_> {
     OrderOf { slot: key.slot, key: &key.name, ty }
 }
 
-/// What the index says of an element: its place, the stamp of its value, and a member's score.
+/// An element's index entry: its sort key, the timestamp of its value, and a member's score.
 fn indexed(ty: Type, name: &[u8], element: &Element) -> Option<(Bytes, Stamp, f64)> {
     let (stamp, value) = element.last_value()?;
     if ty == Type::Stream && !is_entry(name) {
@@ -89,7 +89,7 @@ fn is_hidden(value: &Bytes, floor: Floor, unstamped: Stamp) -> bool {
 }
 
 impl<'a> Txn<'a> {
-    /// Keeps the index as an element is now.
+    /// Updates the order index after an element has changed.
     pub(crate) fn reorder(
         &mut self,
         key: &Key,

@@ -22,15 +22,15 @@ use std::io;
 
 /// Levels of blocks.
 pub(super) const LEVELS: u8 = 2;
-/// A block begins where so many bits of the hash are zero, for each level; fewer in tests, which have
-/// no millions of entries.
+/// The zero bits of the hash, per level, with which an entry starts a block. Fewer in tests, whose
+/// collections are small.
 const LEVEL_BITS: u32 = if cfg!(test) { 2 } else { 9 };
-/// So few entries are walked over.
+/// Up to this many entries are scanned linearly.
 const FEW: u64 = if cfg!(test) { 4 } else { 512 };
-/// Seed of the hash; with another one all blocks would be elsewhere.
+/// The seed of the hash. Stored block boundaries depend on it.
 const SEED: u64 = 0x5241_4E4B;
 
-/// The highest level on which a block begins with this place; 0 if none does.
+/// The highest level on which this sort key starts a block; 0 if it starts none.
 fn depth(place: &[u8]) -> u8 {
     let mut mix = Mix::new(SEED);
     mix.bytes(place);
@@ -44,7 +44,7 @@ fn decode(value: &[u8]) -> Result<u64, DecodeError> {
     Ok(entries)
 }
 
-/// A block: where it begins, and how many entries it has.
+/// A block's first sort key and its number of entries.
 type Block = (Bytes, u64);
 
 impl Txn<'_> {
@@ -69,7 +69,7 @@ impl Txn<'_> {
         self.put_row(order.at(level, place), value.into_bytes(), Parts::NONE);
     }
 
-    /// Counts an entry that came to the index.
+    /// Updates the block counts after an entry was inserted.
     pub(crate) fn enter(&mut self, order: OrderOf<'_>, place: &Bytes) -> io::Result<()> {
         let depth = depth(place);
         for level in 1..=LEVELS {
@@ -87,7 +87,7 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Discounts an entry that has left the index.
+    /// Updates the block counts after an entry was removed.
     pub(crate) fn leave(&mut self, order: OrderOf<'_>, place: &Bytes) -> io::Result<()> {
         let depth = depth(place);
         for level in 1..=LEVELS {
@@ -104,8 +104,8 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Gives the last block that begins before a place some entries and takes others from it; false if
-    /// there is none, and then none on a higher level either.
+    /// Adds `given` to and subtracts `taken` from the count of the last block that starts before
+    /// `place`. Returns false if there is no such block; higher levels then have none either.
     fn resize_before(
         &mut self,
         order: OrderOf<'_>,
@@ -150,7 +150,7 @@ impl Txn<'_> {
         Ok(self.entries(order, level - 1, &head)? + whole + tail)
     }
 
-    /// Where to walk on, and over how many entries, to come to the one with so many before it.
+    /// Locates a rank: returns the sort key to scan from, and the number of entries to skip.
     fn walk_to(&self, order: OrderOf<'_>, rank: u64) -> io::Result<(Bytes, u64)> {
         let (mut span, mut left) = (Span::ALL, rank);
         for level in (1..=LEVELS).rev() {
@@ -175,8 +175,8 @@ impl Txn<'_> {
         Ok((span.start, left))
     }
 
-    /// How many elements are visible, if all rows of the index are, so that blocks count what is visible;
-    /// none also where walking is as quick.
+    /// The number of visible elements, if the block counts are usable. `None` if the index has
+    /// hidden rows, or is so small that a linear scan is as fast.
     fn counted(&self, key: &Key, order: OrderOf<'_>) -> io::Result<Option<u64>> {
         let visible = self.count(key)?;
         let all = visible > FEW && self.entries(order, LEVELS, &Span::ALL)? == visible;
@@ -193,8 +193,8 @@ impl Txn<'_> {
         self.in_order(key, span, false).try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
-    /// The visible elements of a visible key from the one on that has so many before it, from the front
-    /// or, in `reverse`, from the back.
+    /// The visible elements of a visible key, starting at `rank`. With `reverse`, ranks count from
+    /// the end.
     pub(crate) fn in_order_from(
         &self,
         key: &Key,
@@ -223,7 +223,7 @@ impl Txn<'_> {
         Ok(self.in_order(key, &span, reverse).skip(over))
     }
 
-    /// The visible elements of a visible key that are in a span, but the first `over` of them.
+    /// The visible elements of a visible key in a span, skipping the first `over`.
     pub(crate) fn in_span_from<'t>(
         &'t self,
         key: &'t Key,

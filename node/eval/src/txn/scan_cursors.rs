@@ -15,16 +15,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// Names that are remembered in each of two generations, at most.
+/// The most names cached in each of the two generations.
 const MARKS_MAX: usize = 512;
-/// A name of more bytes is not remembered.
+/// Longer names are not cached.
 const MARK_BYTES_MAX: usize = 1024;
-/// Seed of the hash: it never changes, cursors live in clients.
+/// The seed of the hash. It must never change, because clients hold cursors.
 const SEED: u64 = 0x4355_5253_4F52;
 /// A cursor has 48 bits: some clients keep it in a floating-point number.
 const CURSOR_SHIFT: u32 = 16;
 
-/// The cursor of a scan through `key` that has come to `name`; never 0, which begins and ends one.
+/// The cursor of a scan of `key` that has reached `name`. Never 0, which starts and ends a scan.
 pub(crate) fn cursor_at(key: &[u8], name: &[u8]) -> u64 {
     let mut mix = Mix::new(SEED);
     mix.bytes(key);
@@ -44,7 +44,7 @@ struct Generations {
 }
 
 impl ScanMarks {
-    /// The name that `key`'s scan has come to with this cursor, if it is remembered.
+    /// The name that a scan of `key` has reached at this cursor, if it is cached.
     pub(crate) fn name(&self, key: &[u8], cursor: u64) -> Option<Bytes> {
         let marks = self.0.lock();
         let name = marks.young.get(&cursor).or_else(|| marks.old.get(&cursor))?;
@@ -66,7 +66,7 @@ impl ScanMarks {
         if marks.young.len() >= MARKS_MAX {
             marks.old = std::mem::take(&mut marks.young);
         }
-        // A copy: what it was cut from may be a whole block of rows.
+        // Copy the name: a slice could keep a whole block of rows alive.
         marks.young.insert(cursor, Bytes::copy_from_slice(name));
     }
 }
@@ -86,7 +86,7 @@ mod tests {
         let cursor = cursor_at(b"k", &latest);
         assert_eq!(marks.name(b"k", cursor).as_deref(), Some(&latest[..]));
         assert_eq!(marks.name(b"another", cursor), None);
-        assert_eq!(marks.name(b"k", cursor_at(b"k", &name(0))), None, "long ago");
+        assert_eq!(marks.name(b"k", cursor_at(b"k", &name(0))), None, "evicted");
         let long = vec![b'x'; MARK_BYTES_MAX + 1];
         marks.put(cursor_at(b"k", &long), &long);
         assert_eq!(marks.name(b"k", cursor_at(b"k", &long)), None);

@@ -147,7 +147,7 @@ impl Definition {
         pairs
     }
 
-    /// The form between nodes.
+    /// Encodes the definition for other nodes.
     pub fn to_wire(&self) -> Bytes {
         let mut out = Encoder::new();
         out.put_u8(VERSION);
@@ -182,7 +182,7 @@ impl Definition {
 }
 
 impl Catalog {
-    /// Its row: a definition (0x71), of the third sort.
+    /// The catalog's row key: kind 0x71 (definitions), subkind 3.
     pub const ROW: Bytes = Bytes::from_static(&[0x71, 3]);
 
     /// The index with this name.

@@ -94,19 +94,19 @@ pub fn all_deferred() -> Range<Bytes> {
 pub struct State {
     /// The key metadata row at which the build continues; `None` once it has ended.
     pub building: Option<Bytes>,
-    /// Its documents.
+    /// The number of documents.
     pub documents: u64,
-    /// Those of them that are volatile.
+    /// The number of volatile documents.
     pub volatile: u64,
-    /// Its entries.
+    /// The number of entries.
     pub entries: u64,
 }
 
 impl State {
-    /// Of an index that has no state row.
+    /// The state of an index that has no state row.
     pub const NEW: State =
         State { building: Some(Bytes::new()), documents: 0, volatile: 0, entries: 0 };
-    /// Of a complete index of no hashes.
+    /// The state of a fully built index without documents.
     pub const EMPTY: State = State { building: None, documents: 0, volatile: 0, entries: 0 };
 
     /// The row of an index's state.

@@ -47,17 +47,17 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Hlc;
 use std::ops::Range;
 
-/// Head rows: one per key.
+/// Key metadata rows: one per key.
 pub const HEAD: u8 = 0x10;
 /// Element rows.
 pub const ELEMENT: u8 = 0x20;
-/// Expiry index rows, local upkeep.
+/// The expiry index; local to each cluster.
 pub const EXPIRY: u8 = 0x30;
-/// Garbage index rows, local upkeep.
+/// The garbage index; local to each cluster.
 pub const GARBAGE: u8 = 0x31;
-/// Order index rows, local upkeep.
+/// The order index; local to each cluster.
 pub const ORDER: u8 = 0x32;
-/// Rows of blocks of the order index, local upkeep.
+/// The block counts of the order index; local to each cluster.
 pub const BLOCK: u8 = 0x33;
 /// The expiring fields of each hash, by time; local to each cluster.
 pub const FIELD_EXPIRY: u8 = 0x34;
@@ -69,27 +69,27 @@ pub const INDEX_ENTRY: u8 = 0x36;
 pub const INDEX_DOCUMENT: u8 = 0x37;
 /// The chunks of large strings.
 pub const CHUNK: u8 = 0x38;
-/// Cursor rows.
+/// The position up to which each source group's log has been received.
 pub const CURSOR: u8 = 0x60;
-/// Link floor rows.
+/// The log position that each peer cluster has acknowledged.
 pub const LINK_FLOOR: u8 = 0x61;
-/// Range floor rows.
+/// Reserved for tombstones of key ranges.
 pub const RANGE_FLOOR: u8 = 0x62;
-/// The live set, one row.
+/// The set of live clusters, one row.
 pub const LIVE: u8 = 0x63;
-/// Open merge rows.
+/// The full syncs in progress.
 pub const MERGE: u8 = 0x64;
-/// The number of merged states, one row.
+/// The number of full syncs merged, one row.
 pub const MERGES: u8 = 0x65;
-/// Up to when ends may have been collected, one row.
+/// The group's GC horizon, one row: expiries up to this time may have been collected.
 pub const FORGOTTEN: u8 = 0x66;
-/// What other clusters had of a group of a fenced one.
+/// How much the surviving clusters had received from each group of a fenced cluster.
 pub const LEVELLED: u8 = 0x67;
-/// The life that the group is in, one row.
+/// The group's cluster incarnation, one row.
 pub const LIFE: u8 = 0x68;
-/// Whose states were merged since a cluster is fenced, one row.
+/// The sources whose snapshots were merged since a cluster was fenced, one row.
 pub const LEVELS: u8 = 0x69;
-/// Since when the group is synced, one row; none if it was born so or is not.
+/// When sync was enabled, one row; absent if the group is unsynced or was created synced.
 pub const SYNCED: u8 = 0x6A;
 /// The group's cold starts, one row.
 pub const HISTORY: u8 = 0x6B;
@@ -99,17 +99,17 @@ pub const HOME: u8 = 0x6D;
 pub const HOME_STATEMENT: u8 = 0x6E;
 /// What a group has seen of other clusters' histories and clocks, one row.
 pub const RECEIPTS: u8 = 0x6F;
-/// Rows of the log of losers, local upkeep.
+/// The conflict log; local to each cluster.
 pub const LOSER: u8 = 0x70;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xFF;
 const TERMINATOR: u8 = 0x01;
 
-/// A row key taken apart.
+/// A decoded row key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RowKey {
-    /// The head of a key.
+    /// A key's metadata row.
     Head { slot: Slot, key: Bytes },
     /// An element of a key.
     Element {
@@ -119,44 +119,44 @@ pub enum RowKey {
         ty: Type,
         name: Bytes,
     },
-    /// When a key ends.
+    /// A row of the expiry index.
     Expiry {
-        /// The end, in milliseconds since 1970.
+        /// The expiry time, in milliseconds since 1970.
         at: u64,
         slot: Slot,
         key: Bytes,
     },
-    /// Something waits to be collected.
+    /// A row of the garbage index.
     Garbage {
-        /// The clock of the stamp from which on it can be.
+        /// The HLC time that must be stable before the garbage can be collected.
         at: Hlc,
         slot: Slot,
         key: Bytes,
         /// The element, or none for the key as a whole.
         element: Option<(Type, Bytes)>,
     },
-    /// The full state that is being merged from a source group.
+    /// The full sync in progress from a source group.
     Merge {
-        /// Where its entries were born.
+        /// The source cluster and its incarnation.
         origin: Origin,
         /// The source group in that cluster.
         group: GroupId,
     },
     /// How far another cluster's group has been received.
     Cursor {
-        /// Where its entries were born.
+        /// The source cluster and its incarnation.
         origin: Origin,
         /// The source group in that cluster.
         group: GroupId,
     },
     /// How far a peer has acknowledged this group.
     LinkFloor { peer: ClusterId },
-    /// A write that lost.
+    /// A row of the conflict log.
     Loser {
-        /// Counts the group's losers.
+        /// The conflict's sequence number in the group.
         number: u64,
     },
-    /// A row of a kind whose insides are not known here.
+    /// A row of a kind that [`decode`] does not parse.
     Other {
         /// Its first byte.
         kind: u8,
@@ -187,13 +187,13 @@ pub fn escaped_len(key: &[u8]) -> usize {
     key.len() + key.iter().filter(|byte| **byte == 0).count()
 }
 
-/// What stands right behind a row, or behind any bytes.
+/// The smallest byte string that sorts after `row`.
 #[inline]
 pub fn behind(row: &[u8]) -> Bytes {
     [row, &[0]].concat().into()
 }
 
-/// The head row of a key.
+/// The metadata row of a key.
 #[inline]
 pub fn head(slot: Slot, key: &[u8]) -> Bytes {
     start(HEAD, slot, key, 0).into()
@@ -208,7 +208,7 @@ pub fn element(slot: Slot, key: &[u8], ty: Type, name: &[u8]) -> Bytes {
     row.into()
 }
 
-/// The index row that says when a key ends.
+/// The expiry index row of a key that expires at `at`.
 pub fn expiry(at: u64, slot: Slot, key: &[u8]) -> Bytes {
     let mut row = Encoder::with_capacity(11 + key.len());
     row.put_u8(EXPIRY);
@@ -218,7 +218,7 @@ pub fn expiry(at: u64, slot: Slot, key: &[u8]) -> Bytes {
     row.into_bytes()
 }
 
-/// The index row of something that can be collected from the stamp's clock `at` on.
+/// The index row for garbage that can be collected once the time `at` is stable.
 pub fn garbage(at: Hlc, slot: Slot, key: &[u8], element: Option<(Type, &[u8])>) -> Bytes {
     let name = element.map_or(0, |(_, name)| 1 + name.len());
     let mut row = Vec::with_capacity(13 + key.len() + name);
@@ -232,19 +232,19 @@ pub fn garbage(at: Hlc, slot: Slot, key: &[u8], element: Option<(Type, &[u8])>) 
     row.into()
 }
 
-/// The garbage index up to a reading of the clock, included.
+/// The garbage index up to and including `at`.
 pub fn garbage_until(at: Hlc) -> Range<Bytes> {
     let mut to = vec![GARBAGE];
     to.extend_from_slice(&at.0.saturating_add(1).to_be_bytes());
     Bytes::from_static(&[GARBAGE])..to.into()
 }
 
-/// The row of the full state that is being merged from a source group.
+/// The row of the full sync in progress from a source group.
 pub fn merge(origin: Origin, group: GroupId) -> Bytes {
     of_source(MERGE, origin, group)
 }
 
-/// The row of what other clusters had of a group of a fenced one.
+/// The row that records how much the survivors had received from a fenced cluster's group.
 pub fn levelled(origin: Origin, group: GroupId) -> Bytes {
     of_source(LEVELLED, origin, group)
 }
@@ -274,12 +274,12 @@ fn of_source(kind: u8, origin: Origin, group: GroupId) -> Bytes {
     row.into_bytes()
 }
 
-/// The row with what a peer has acknowledged.
+/// The row with a peer's acknowledged position.
 pub fn link_floor(peer: ClusterId) -> Bytes {
     Bytes::copy_from_slice(&[LINK_FLOOR, peer.0])
 }
 
-/// The row of a loser, by number.
+/// The conflict log row with this sequence number.
 pub fn loser(number: u64) -> Bytes {
     let mut row = Encoder::with_capacity(9);
     row.put_u8(LOSER);
@@ -287,7 +287,7 @@ pub fn loser(number: u64) -> Bytes {
     row.into_bytes()
 }
 
-/// Takes a row key apart.
+/// Decodes a row key.
 pub fn decode(row: &[u8]) -> Result<RowKey, DecodeError> {
     let mut input = Decoder::new(row);
     Ok(match input.u8()? {
@@ -360,12 +360,12 @@ pub(crate) fn unescape(input: &mut Decoder<'_>) -> Result<Bytes, DecodeError> {
     }
 }
 
-/// What the head and element rows of a key have in common behind their kind: slot and escaped key.
+/// The slot and escaped key, which a key's metadata and element rows share after their kind byte.
 /// `None` for rows of other kinds.
 pub fn owner(row: &[u8]) -> Option<&[u8]> {
     let (kind, rest) = row.split_first()?;
     match *kind {
-        // Not the beginning of a range of slots.
+        // The bound of a slot range has this kind too, but names no key.
         HEAD => (rest.len() >= 4 && rest.ends_with(&[ESCAPE, TERMINATOR])).then_some(rest),
         ELEMENT => {
             let mut end = 2;
@@ -390,11 +390,11 @@ pub fn elements_of_type(slot: Slot, key: &[u8], ty: Type) -> Range<Bytes> {
     from.into()..to.into()
 }
 
-/// The element rows of one type of a key whose names begin so.
+/// The element rows of one type of a key whose names start with `prefix`.
 pub fn elements_under(slot: Slot, key: &[u8], ty: Type, prefix: &[u8]) -> Range<Bytes> {
     let all = elements_of_type(slot, key, ty);
     let from = element(slot, key, ty, prefix);
-    // The next name that does not begin so: the last byte that can grow does, what follows goes.
+    // The prefix's successor: increment the last byte below 0xFF and drop the rest.
     let grows = prefix.iter().rposition(|byte| *byte != u8::MAX);
     let end = grows.map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
     from..end.map_or(all.end, |end| element(slot, key, ty, &end))
@@ -449,7 +449,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_stand_in_the_order_of_their_keys(a in keys(), b in keys(), s in 0u16..16_384) {
+        fn rows_sort_in_key_order(a in keys(), b in keys(), s in 0u16..16_384) {
             let slot = Slot(s);
             prop_assert_eq!(head(slot, &a).cmp(&head(slot, &b)), a.cmp(&b));
             let field = |key: &[u8], name: &[u8]| element(slot, key, Type::Hash, name);
@@ -457,7 +457,7 @@ mod tests {
         }
 
         #[test]
-        fn row_keys_survive_being_taken_apart(a in keys(), b in keys(), s in 0u16..16_384) {
+        fn row_keys_round_trip(a in keys(), b in keys(), s in 0u16..16_384) {
             let (slot, key, name) = (Slot(s), Bytes::from(a), Bytes::from(b));
             let row = head(slot, &key);
             prop_assert_eq!(decode(&row).unwrap(), RowKey::Head { slot, key: key.clone() });
@@ -500,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_and_ends_bound_their_rows() {
+    fn slot_and_expiry_ranges_bound_their_rows() {
         let all = of_slots(HEAD, SlotRange::ALL);
         assert!(holds(&all, &head(Slot(0), b"")) && holds(&all, &head(Slot(16_383), b"\xFF")));
         let some = of_slots(HEAD, SlotRange { first: Slot(3), last: Slot(4) });

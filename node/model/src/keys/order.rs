@@ -16,12 +16,12 @@ use bytes::Bytes;
 use flotilla_topology::slot::Slot;
 use std::ops::Range;
 
-/// Places from one on, up to another one or to the end.
+/// A range of sort keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Span {
-    /// The first that is in it.
+    /// The inclusive lower bound.
     pub start: Bytes,
-    /// The first that is not.
+    /// The exclusive upper bound; `None` for unbounded.
     pub end: Option<Bytes>,
 }
 
@@ -29,13 +29,13 @@ impl Span {
     /// The unbounded span.
     pub const ALL: Span = Span { start: Bytes::new(), end: None };
 
-    /// All that stands before a place.
+    /// All sort keys below `place`.
     pub fn before(place: Bytes) -> Span {
         Span { start: Bytes::new(), end: Some(place) }
     }
 }
 
-/// A score as bytes that stand in the order of scores; both zeros are one.
+/// Encodes a score so that byte order equals numeric order. 0.0 and -0.0 encode alike.
 pub fn ordered_score(score: f64) -> [u8; 8] {
     let bits = if score == 0.0 { 0 } else { score.to_bits() };
     let ordered = if bits >> 63 == 1 { !bits } else { bits | 1 << 63 };
@@ -47,7 +47,7 @@ pub fn ordered_score(score: f64) -> [u8; 8] {
 pub struct OrderOf<'k> {
     pub slot: Slot,
     pub key: &'k [u8],
-    /// The type that its elements are of.
+    /// The type of the indexed elements.
     pub ty: Type,
 }
 
@@ -61,23 +61,23 @@ impl OrderOf<'_> {
         row
     }
 
-    /// The row of an entry, which is on level 0, or of the block of a level that begins at a place.
+    /// The row of the entry (level 0) with the sort key `place`, or of the block that starts there.
     pub fn at(self, level: u8, place: &[u8]) -> Bytes {
         self.row(level, place).into()
     }
 
-    /// How many bytes stand before the place in a row of a level.
+    /// The number of bytes before the sort key in the row keys of a level.
     pub fn prefix(self, level: u8) -> usize {
         self.row(level, b"").len()
     }
 
-    /// Rows of a level.
+    /// The rows of a level within `span`.
     pub fn rows(self, level: u8, span: &Span) -> Range<Bytes> {
         let end = match &span.end {
             Some(end) => self.row(level, end),
             None => {
                 let mut end = self.row(level, b"");
-                // A type or a level, which can grow by one.
+                // The last byte is a type or a level, so it cannot overflow.
                 *end.last_mut().expect("a row has a kind") += 1;
                 end
             }
@@ -105,7 +105,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn scores_stand_in_their_order(a in any::<f64>(), b in any::<f64>()) {
+        fn encoded_scores_sort_numerically(a in any::<f64>(), b in any::<f64>()) {
             prop_assume!(!a.is_nan() && !b.is_nan());
             prop_assert_eq!(a.partial_cmp(&b).unwrap(), ordered_score(a).cmp(&ordered_score(b)));
         }

@@ -4,16 +4,16 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
 
-/// A range that was there before another one took its place: its start, its end and its entry.
+/// A range that a later one overlapped: its start, its end and its entry's sequence number.
 pub(super) type Replaced = (Bytes, Bytes, u64);
 
-/// Ranges, each with the entry that deleted it last. No two overlap, so one look tells of a row whether
-/// it is in one, however many there are.
+/// Deleted ranges, each with the last entry that deleted it. They are disjoint, so testing a row
+/// takes one lookup however many there are.
 #[derive(Debug, Default)]
 pub(super) struct Deleted {
-    /// By start: the end, and the entry.
+    /// Maps a range's start to its end and its entry.
     ranges: BTreeMap<Bytes, (Bytes, u64)>,
-    /// The entry and the start of each.
+    /// The starts of the ranges, ordered by entry.
     entries: BTreeSet<(u64, Bytes)>,
 }
 
@@ -29,10 +29,10 @@ impl Deleted {
         last.is_some_and(|(_, (end, _))| key < &end[..])
     }
 
-    /// Adds a range, which is not empty, of an entry that is not before any other here. Tells what it replaced.
+    /// Adds a non-empty range, and returns those that it replaced. `entry` must not decrease.
     pub(super) fn add(&mut self, range: Range<Bytes>, entry: u64) -> Vec<Replaced> {
         let mut replaced = Vec::new();
-        // Of what overlaps, the parts outside of the range stay with their own entries.
+        // The parts of an overlapped range outside the new one keep their entry.
         while let Some((start, (end, _))) = self.ranges.range(..range.end.clone()).next_back()
             && *end > range.start
         {
@@ -50,7 +50,7 @@ impl Deleted {
         replaced
     }
 
-    /// Takes the range back that was added last, by what it replaced.
+    /// Undoes the last [`Deleted::add`], given its result.
     pub(super) fn take_back(&mut self, range: &Range<Bytes>, replaced: Vec<Replaced>) {
         self.remove(&range.start);
         for (start, end, entry) in replaced {
@@ -61,7 +61,7 @@ impl Deleted {
         }
     }
 
-    /// Drops what entries up to this one deleted.
+    /// Drops the ranges of all entries up to `entry`.
     pub(super) fn retire(&mut self, entry: u64) {
         while self.entries.first().is_some_and(|(first, _)| *first <= entry) {
             let Some((_, start)) = self.entries.pop_first() else { break };
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_over_others_leaves_them_what_is_theirs() {
+    fn overlapped_ranges_keep_their_remainders() {
         let mut deleted = Deleted::default();
         deleted.add(row(1)..row(4), 1);
         deleted.add(row(5)..row(7), 2);

@@ -46,7 +46,7 @@ impl Ends {
         }
     }
 
-    /// A scan that took so long has found nothing in a stretch of `all`.
+    /// Records that a scan, which lasted `took`, found the sub-range `empty` of `all` empty.
     fn learn(&self, all: &Range<Bytes>, empty: &Range<Bytes>, took: Duration) {
         if !is_worth_it(empty) {
             return;
@@ -61,8 +61,7 @@ impl Ends {
 }
 
 impl View<'_> {
-    /// The rows of a part of a range, as [`View::scan`] gives them. Where `all` of it begins and ends is
-    /// remembered from one time to the next.
+    /// As [`View::scan`] of `part`, but caches the empty sub-ranges at both ends of `all`.
     pub fn scan_part(&self, all: Range<Bytes>, part: Range<Bytes>, reverse: bool) -> RowIter<'_> {
         let Overlay { ends, .. } = &*self.overlay;
         let left = ends.narrow(&all, part.clone());
@@ -97,9 +96,9 @@ mod tests {
     }
 
     proptest! {
-        /// What is remembered of a range hides none of its rows, whatever is written and taken where.
+        /// The cache never hides a row, whatever is put or deleted.
         #[test]
-        fn a_part_has_all_its_rows(
+        fn cached_gaps_hide_no_row(
             steps in proptest::collection::vec((0..5_u8, 0..30_u8, 0..30_u8), 1..80)
         ) {
             let (mut rows, mut overlay) = (BTreeMap::new(), Overlay::new());
@@ -136,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_from_an_end_steps_over_nothing() {
+    fn popping_from_an_end_skips_deleted_rows() {
         let (rows, mut overlay) = (BTreeMap::new(), Overlay::new());
         overlay.begin(1);
         let all = Bytes::from_static(&[7])..Bytes::from_static(&[8]);

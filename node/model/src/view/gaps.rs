@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 use std::time::Duration;
 
-/// What begins or ends with a longer row is not remembered: names of elements may have megabytes.
+/// Ranges with longer bounds are not cached: element names can be megabytes long.
 pub const ROW_BYTES_MAX: usize = 512;
 
 /// A scan that takes this long to find its first row has skipped many tombstones or waited for the
@@ -15,16 +15,16 @@ pub const ROW_BYTES_MAX: usize = 512;
 pub(crate) const SLOW: Duration =
     if cfg!(test) { Duration::ZERO } else { Duration::from_micros(50) };
 
-/// Whether a stretch is remembered.
+/// Whether a range is non-empty and its bounds are short enough to cache.
 pub fn is_worth_it(empty: &Range<Bytes>) -> bool {
     !empty.is_empty() && empty.start.len().max(empty.end.len()) <= ROW_BYTES_MAX
 }
 
-/// What is remembered of ranges, by their starts; no two overlap. What nobody has read while `MOST` others were, and up to
-/// as many again, is forgotten, which costs scans.
+/// A two-generation cache with a value for each of some disjoint ranges, keyed by their starts. A
+/// range is evicted after `MOST` to twice as many others were read. Eviction only slows scans.
 #[derive(Debug)]
 pub struct Ranges<T, const MOST: usize> {
-    /// Those that were read lately, and others; each with its end.
+    /// The recently read ranges, then the older ones; each with its end.
     pub generations: [BTreeMap<Bytes, (Bytes, T)>; 2],
 }
 
@@ -35,7 +35,7 @@ impl<T, const MOST: usize> Default for Ranges<T, MOST> {
 }
 
 impl<T, const MOST: usize> Ranges<T, MOST> {
-    /// What is known of a range that is read.
+    /// Looks up a range, and marks it as recently read.
     pub fn get(&mut self, start: &Bytes) -> Option<&mut T> {
         if let Some((start, known)) = self.generations[1].remove_entry(start) {
             self.keep(start, known);
@@ -55,7 +55,7 @@ impl<T, const MOST: usize> Ranges<T, MOST> {
         lately.insert(start, known);
     }
 
-    /// What is known of the range in which a row stands, with the range's end.
+    /// The end and value of the cached range that contains `row`.
     pub fn around(&mut self, row: &[u8]) -> impl Iterator<Item = (&Bytes, &mut T)> {
         self.generations.iter_mut().filter_map(move |ranges| {
             let up_to = (Bound::Unbounded, Bound::Included(row));
@@ -65,7 +65,7 @@ impl<T, const MOST: usize> Ranges<T, MOST> {
     }
 }
 
-/// Two stretches without rows: the first and the last that were found in a range.
+/// The first and the last known empty sub-range of a range.
 #[derive(Debug, Clone)]
 pub struct Gaps {
     first: Range<Bytes>,
@@ -90,7 +90,7 @@ impl Gaps {
         }
     }
 
-    /// Another stretch has no rows.
+    /// Records another empty sub-range.
     pub fn learn(&mut self, empty: &Range<Bytes>) {
         let joined = |gap: &Range<Bytes>| {
             let touch = empty.start <= gap.end && gap.start <= empty.end;
@@ -112,7 +112,7 @@ impl Gaps {
         }
     }
 
-    /// What of a part is worth a look.
+    /// Removes the known gaps from both ends of `part`.
     pub fn narrow(&self, mut part: Range<Bytes>) -> Range<Bytes> {
         for gap in [&self.first, &self.last] {
             if gap.contains(&part.start) {

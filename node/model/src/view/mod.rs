@@ -40,9 +40,9 @@ use undo::Undo;
 /// before it evaluates more.
 pub const OVERLAY_BYTES_MAX: usize = 256 << 20;
 
-/// What a row costs in the overlay besides its bytes, about.
+/// The approximate memory of an overlay row, besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 128;
-/// What a row costs in an entry besides its bytes, about.
+/// The approximate size of a row in an entry, besides its key and value.
 const OP_OVERHEAD_BYTES: usize = 12;
 
 /// A row key and its value.
@@ -51,7 +51,7 @@ pub type Row = (Bytes, Bytes);
 /// Rows in order, or the error that ended them.
 pub type RowIter<'a> = Box<dyn Iterator<Item = io::Result<Row>> + 'a>;
 
-/// Stored rows of one group, at one moment. Keys are row keys, without anything local in front.
+/// The stored rows of one group at one moment. Keys are row keys, without the tablet prefix.
 pub trait Rows {
     /// The value of a row.
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>>;
@@ -109,14 +109,14 @@ pub struct RowWrite {
     pub key: Bytes,
     /// The new value, or none to delete the row.
     pub value: Option<Bytes>,
-    /// What in it other clusters need.
+    /// The parts of the row that are shipped to other clusters.
     pub parts: Parts,
 }
 
 /// What one entry writes: first the range deletes, then the rows, which are sorted by key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Batch {
-    /// Ranges whose stored rows all go.
+    /// Ranges whose stored rows are deleted.
     pub range_deletes: Vec<Range<Bytes>>,
     /// Rows to put or delete.
     pub rows: Vec<RowWrite>,
@@ -130,7 +130,7 @@ impl Batch {
         self.range_deletes.is_empty() && self.rows.is_empty() && self.messages.is_empty()
     }
 
-    /// Bytes that it takes in an entry, about.
+    /// The approximate size in a log entry.
     pub fn bytes(&self) -> usize {
         let rows = self.rows.iter();
         let rows = rows.map(|row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len));
@@ -140,7 +140,7 @@ impl Batch {
         rows.chain(ranges).chain(messages).sum::<usize>() + count * OP_OVERHEAD_BYTES
     }
 
-    /// Writes it all into the current entry of `view`.
+    /// Writes the batch into the current entry of `view`.
     pub fn write_to(self, view: &mut View<'_>) {
         for range in self.range_deletes {
             view.delete_range(range);
@@ -156,7 +156,7 @@ impl Batch {
         }
     }
 
-    /// Writes it all into `rows`: what applying an entry does, for tests and tools.
+    /// Applies the batch to `rows` as a replica would. For tests and tools.
     pub fn apply_to(&self, rows: &mut BTreeMap<Bytes, Bytes>) {
         for range in &self.range_deletes {
             rows.retain(|key, _| !range.contains(key));
@@ -196,9 +196,9 @@ pub struct Overlay {
     ends: Ends,
     undo: Undo,
     catalog: OnceCell<Arc<Catalog>>,
-    /// Which keys somebody wants to know the changes of: all that is written comes by here.
+    /// The keys under WATCH. They are tracked here because every write passes through the overlay.
     pub watches: Watches,
-    /// Which keys somebody waits for.
+    /// The keys that blocked clients wait for.
     pub waited: Waited,
     /// Counts subscribers for the replies to PUBLISH.
     pub audience: Option<Arc<dyn Audience>>,
@@ -228,7 +228,7 @@ impl Overlay {
         self.seq = seq;
     }
 
-    /// What was written since [`Overlay::begin`]. It stays visible until it is retired.
+    /// Returns the writes since [`Overlay::begin`]. They stay visible until they are retired.
     pub fn finish(&mut self) -> Batch {
         let entry = std::mem::take(&mut self.entry);
         let mut rows = Vec::with_capacity(entry.rows.len());
@@ -256,7 +256,7 @@ impl Overlay {
         self.range_deletes.retire(seq);
     }
 
-    /// Bytes that the entry being built holds so far, about.
+    /// The approximate memory of the entry being built.
     pub fn entry_bytes(&self) -> usize {
         self.entry.bytes
     }
@@ -267,7 +267,7 @@ impl Overlay {
         rows.is_empty() && range_deletes.is_empty() && messages.is_empty()
     }
 
-    /// Bytes that it holds, about.
+    /// The approximate memory of all pending rows.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -339,7 +339,7 @@ pub struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// What is stored, as changed by what is under way.
+    /// A view of `rows` with the in-flight writes of `overlay` applied.
     pub fn new(rows: &'a dyn Rows, overlay: &'a mut Overlay) -> View<'a> {
         View { rows, overlay }
     }
@@ -391,7 +391,7 @@ impl<'a> View<'a> {
         self.overlay.write(key, Some(value), parts);
     }
 
-    /// Deletes a row in the current entry: local upkeep, which no other cluster learns of.
+    /// Deletes a row in the current entry. Physical deletes are never shipped to other clusters.
     pub fn delete(&mut self, key: Bytes) {
         self.overlay.write(key, None, Parts::NONE);
     }
@@ -411,7 +411,7 @@ impl<'a> View<'a> {
     }
 }
 
-/// What a view shows can lie below another overlay: one whose writes may yet be dropped.
+/// Lets a view be the base of a *draft*: a second overlay, whose writes may still be discarded.
 impl Rows for View<'_> {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         View::get(self, key)

@@ -8,7 +8,7 @@ enum Step {
     Put(u8, u8),
     Delete(u8),
     DeleteRange(u8, u8),
-    /// Writes and deletes all this, and takes it back.
+    /// A command that makes these writes and is rolled back.
     Undone(Vec<(u8, u8, u8)>),
     NextEntry,
     Apply(u8),
@@ -52,7 +52,7 @@ fn check(rows: &BTreeMap<Bytes, Bytes>, overlay: &mut Overlay, all: &BTreeMap<By
 }
 
 proptest! {
-    /// Whatever is applied and retired when, the view shows what all writes together gave.
+    /// The view shows the result of all writes, whenever entries are applied and retired.
     #[test]
     fn a_view_shows_every_write(steps in steps()) {
         let mut all = BTreeMap::new();
@@ -124,10 +124,10 @@ fn writes_to_one_row_within_an_entry_become_one() {
     assert_eq!(batch.rows, [RowWrite { key: row(1), value: Some(row(11)), parts }]);
 }
 
-/// Each looks at one row and deletes three ranges, as a DEL of a sorted set does. While every look
-/// compared its row with all ranges this took two minutes.
+/// Each iteration reads one row and deletes three ranges, like DEL of a sorted set. If every read
+/// searched all pending ranges linearly, this would take minutes.
 #[test]
-fn many_deletes_under_way_do_not_slow_each_other() {
+fn pending_range_deletes_do_not_slow_each_other() {
     let (rows, mut overlay) = (BTreeMap::new(), Overlay::new());
     overlay.begin(1);
     let start = Instant::now();

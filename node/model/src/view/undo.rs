@@ -8,12 +8,12 @@ use crate::Parts;
 use bytes::Bytes;
 use std::ops::Range;
 
-/// Room for so many changes is kept from one command to the next.
+/// The capacity of the undo log that is kept between commands.
 const ROOM_MAX: usize = 1024;
 
 #[derive(Debug)]
 enum Change {
-    /// A row, and what the overlay and the open entry had of it.
+    /// A written row, with its previous state in the overlay and in the open entry.
     Row { key: Bytes, pending: Option<Pending>, of_entry: Option<Parts> },
     /// A deleted range, and which ones it replaced.
     Range { range: Range<Bytes>, replaced: Vec<Replaced> },
@@ -26,7 +26,7 @@ enum Change {
 pub(super) struct Undo {
     is_on: bool,
     changes: Vec<Change>,
-    /// What the open entry held when the command began.
+    /// The size of the open entry when the command began.
     entry_bytes: usize,
 }
 
@@ -74,7 +74,7 @@ impl Overlay {
 }
 
 impl View<'_> {
-    /// A command begins: until it ends, what it writes can be taken back.
+    /// Starts recording a command's writes, so that they can be rolled back.
     pub fn begin_command(&mut self) {
         let entry_bytes = self.overlay.entry.bytes;
         let undo = &mut self.overlay.undo;
@@ -82,7 +82,7 @@ impl View<'_> {
         (undo.is_on, undo.entry_bytes) = (true, entry_bytes);
     }
 
-    /// It ends, and what it wrote stays.
+    /// Ends the command and keeps its writes.
     pub fn end_command(&mut self) {
         let undo = &mut self.overlay.undo;
         undo.is_on = false;
@@ -90,17 +90,18 @@ impl View<'_> {
         undo.changes.shrink_to(ROOM_MAX);
     }
 
-    /// It ends, and has written nothing.
+    /// Ends the command and rolls back its writes.
     pub fn undo_command(&mut self) {
         let changes = std::mem::take(&mut self.overlay.undo.changes);
         changes.into_iter().rev().for_each(|change| self.overlay.take_back(change));
         self.overlay.entry.bytes = self.overlay.undo.entry_bytes;
-        self.overlay.ends = Ends::default(); // a scan may have found rows gone that are there again
+        self.overlay.ends = Ends::default(); // restored rows may lie in cached gaps
         self.overlay.catalog.take();
         self.end_command();
     }
 
-    /// Bytes that the entry being built takes in the log, at most. [`View::entry_bytes`] is what it takes in memory.
+    /// An upper bound on the log size of the entry being built. [`View::entry_bytes`] is its size
+    /// in memory.
     pub fn log_bytes(&self) -> usize {
         let entry = &self.overlay.entry;
         let rows = entry.rows.len() + entry.range_deletes.len() + entry.messages.len();

@@ -10,12 +10,12 @@ use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::Slot;
 use std::collections::HashMap;
 
-/// The waited for keys of one overlay, by their names; how many there are is its owner's affair.
+/// The keys that blocked clients wait for. The overlay's owner limits their number.
 #[derive(Debug, Default)]
 pub struct Waited {
-    /// With whether they were touched since that was last asked.
+    /// Whether each key was written since the last [`Waited::take_touched`].
     keys: HashMap<Bytes, bool>,
-    /// Those, in the order in which they first were.
+    /// The written keys, in the order of their first writes.
     touched: Vec<Bytes>,
     routing: Routing,
 }
@@ -36,28 +36,27 @@ impl Waited {
         name_of(self.routing.slot(key), key)
     }
 
-    /// Somebody waits for a key.
+    /// Starts tracking a key.
     pub fn add(&mut self, name: Bytes) {
         self.keys.entry(name).or_default();
     }
 
-    /// Nobody waits for a key any more.
+    /// Stops tracking a key.
     pub fn remove(&mut self, name: &[u8]) {
         self.keys.remove(name);
     }
 
-    /// Whether nobody waits for any key.
+    /// Whether no key is tracked.
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
 
-    /// Whether any was touched.
+    /// Whether a tracked key was written.
     pub fn is_touched(&self) -> bool {
         !self.touched.is_empty()
     }
 
-    /// Those that were touched since this was last asked, in that order. Some may not be waited for
-    /// any more.
+    /// Returns the keys written since the last call, in order. Some may no longer be tracked.
     pub fn take_touched(&mut self) -> Vec<Bytes> {
         let touched = std::mem::take(&mut self.touched);
         for name in &touched {
@@ -87,8 +86,8 @@ impl Waited {
         }
     }
 
-    /// Keys are to be written by and by, in this order, which is not that of their rows. It does no
-    /// harm if they are not.
+    /// Marks keys as written ahead of time, so that they are reported in this order and not in row
+    /// order. Marking a key that is then not written is harmless.
     pub fn foretell<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
         if self.keys.is_empty() {
             return;
@@ -113,7 +112,7 @@ mod tests {
     use crate::Type;
 
     #[test]
-    fn only_keys_that_are_waited_for_are_told_each_once_in_order() {
+    fn only_awaited_keys_are_reported_once_each_in_order() {
         let mut waited = Waited::default();
         let head = |key: &[u8]| keys::head(Slot::of(key), key);
         waited.touch(&head(b"a"));

@@ -16,19 +16,19 @@ use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// Keys that are remembered in each of two generations, at most.
+/// The most keys in each of the two generations.
 pub const WATCHED_KEYS_MAX: usize = 32_768;
-/// Bytes of their names in each of two generations, about, at most.
+/// The approximate limit on the bytes of key names in each generation.
 pub const WATCHED_BYTES_MAX: usize = 8 << 20;
-/// How long a watch lives at least, while few keys are watched. Who is gone leaves its watches
-/// behind, and they must not be looked up for ever.
+/// The minimum lifetime of a watch while few keys are watched. Disconnected clients leave their
+/// watches behind, and writes must not pay for those for ever.
 pub const WATCH_AGE: Duration = Duration::from_secs(600);
 
-/// The watched keys of one overlay. Two generations: what is watched is put into the young one; when
-/// that is full or old, it becomes the old one, and the old one is forgotten.
+/// The watched keys of one overlay, in two generations. A watched key enters the young one. When
+/// that is full or too old, it replaces the old one, whose keys are evicted.
 #[derive(Debug, Default)]
 pub struct Watches {
-    /// Numbers the changes of watched keys, and the keys as they are first watched.
+    /// A sequence number that advances when a watched key changes or a key is first watched.
     change: u64,
     young: Generation,
     old: Generation,
@@ -79,13 +79,13 @@ impl Generation {
     }
 }
 
-/// What [`keys::owner`] gives of the rows of a key.
+/// The value of [`keys::owner`] for the rows of a key.
 pub(crate) fn name_of(slot: Slot, key: &[u8]) -> Bytes {
     keys::head(slot, key).slice(1..)
 }
 
 impl Watches {
-    /// Watches a key from now on. What [`Watches::is_unchanged`] wants to hear.
+    /// Starts watching a key. Returns the number to pass to [`Watches::is_unchanged`].
     pub fn watch(&mut self, slot: Slot, key: &[u8], now: Instant) -> u64 {
         if self.turned.is_none() || self.young.is_full() {
             self.turn(now);
@@ -93,7 +93,7 @@ impl Watches {
         let name = name_of(slot, key);
         let known = self.young.changes.get(&name).copied().or_else(|| self.old.take(&name));
         let change = known.unwrap_or_else(|| {
-            // Whoever watched it before it was forgotten must not take it for unchanged.
+            // The key may have been evicted, so earlier watchers must see it as changed.
             self.change += 1;
             self.change
         });
@@ -101,7 +101,7 @@ impl Watches {
         self.change
     }
 
-    /// Whether a key was not written since [`Watches::watch`] answered `since`, for certain.
+    /// Whether a key is certain not to have changed since [`Watches::watch`] returned `since`.
     pub fn is_unchanged(&self, slot: Slot, key: &[u8], since: u64) -> bool {
         let name = name_of(slot, key);
         let found = self.young.changes.get(&name).or_else(|| self.old.changes.get(&name));
@@ -147,7 +147,7 @@ impl Watches {
         }
     }
 
-    /// Forgets what has been watched for long.
+    /// Evicts the old generation once per [`WATCH_AGE`].
     pub fn age(&mut self, now: Instant) {
         let since = self.turned.map(|turned| now.saturating_duration_since(turned));
         if !self.is_empty() && since.is_some_and(|since| since >= WATCH_AGE) {
@@ -160,7 +160,7 @@ impl Watches {
         self.turned = Some(now);
     }
 
-    /// A row is written or deleted.
+    /// Records a put or delete of a row.
     pub(crate) fn touch(&mut self, row: &[u8]) {
         if self.is_empty() || self.muted {
             return;
@@ -185,7 +185,7 @@ impl Watches {
         }
     }
 
-    /// All rows of a range are deleted. Of a range that is not one key's all watches break.
+    /// Records a range delete. One that spans several keys invalidates all watches.
     pub(crate) fn touch_range(&mut self, range: &Range<Bytes>) {
         if self.is_empty() || self.muted {
             return;
@@ -201,7 +201,8 @@ impl Watches {
         }
         let own = keys::owner(&range.start).map(|name| 1 + name.len());
         let of_one_key = own.is_some_and(|len| {
-            // Behind the last row of a key stands what begins as its rows do, with a higher last byte.
+            // The upper bound of a key's rows is their common prefix with its last byte
+            // incremented.
             let mut end = range.start[..len].to_vec();
             end[len - 1] += 1;
             range.end[..] <= end[..]
@@ -212,7 +213,7 @@ impl Watches {
         }
     }
 
-    /// Every key counts as changed.
+    /// Evicts all keys, so that each counts as changed.
     fn forget(&mut self) {
         (self.young, self.old) = Default::default();
         if let Some(recorded) = &mut self.recorded {
@@ -249,7 +250,7 @@ mod tests {
             watches.touch(&row(b"a\0b"));
             assert!(!watches.is_unchanged(SLOT, b"a\0b", since));
             let since = watches.watch(SLOT, b"a\0b", now);
-            assert!(watches.is_unchanged(SLOT, b"a\0b", since), "watched anew");
+            assert!(watches.is_unchanged(SLOT, b"a\0b", since), "watched again");
         }
     }
 
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn a_floor_under_a_range_of_keys_breaks_all() {
+    fn key_range_tombstone_invalidates_all_watches() {
         let mut watches = Watches::default();
         let a = watches.watch(SLOT, b"a", Instant::now());
         watches.touch(&[keys::RANGE_FLOOR, 1]);
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_forgotten_counts_as_changed_also_when_it_is_watched_again() {
+    fn evicted_key_counts_as_changed_even_if_watched_again() {
         let mut watches = Watches::default();
         let start = Instant::now();
         let key = |number: usize| number.to_be_bytes();
@@ -297,13 +298,13 @@ mod tests {
         }
         assert!(watches.young.changes.len() + watches.old.changes.len() <= 2 * WATCHED_KEYS_MAX);
         assert!(!watches.is_unchanged(SLOT, &key(0), first));
-        watches.touch(&keys::head(SLOT, &key(0))); // and nobody takes note
+        watches.touch(&keys::head(SLOT, &key(0))); // not recorded: the key was evicted
         let again = watches.watch(SLOT, &key(0), start);
         assert!(!watches.is_unchanged(SLOT, &key(0), first));
         assert!(watches.is_unchanged(SLOT, &key(0), again));
 
         watches.age(start + WATCH_AGE);
-        assert!(watches.is_unchanged(SLOT, &key(0), again), "one turn keeps it");
+        assert!(watches.is_unchanged(SLOT, &key(0), again), "it survives one rotation");
         watches.age(start + WATCH_AGE + Duration::from_secs(1));
         assert!(!watches.is_empty(), "too early");
         watches.age(start + 2 * WATCH_AGE);

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 /// Index rows that one step counts at most: more than a node writes in a second.
 const COUNTED_ROWS_MAX: u64 = 200_000;
-/// The sizes of the first so many strings of a count are read, and then of one in so many.
+/// A count reads the sizes of this many strings, and then samples one in this many.
 const SAMPLE_STRIDE: u64 = 128;
 
 /// The expired strings of all tablets that expire locally.
