@@ -15,25 +15,25 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 /// How long a compaction works between two pauses.
-const STINT: Duration = Duration::from_millis(1);
+const WORK_INTERVAL: Duration = Duration::from_millis(1);
 const NAME: &CStr = c"flotilla-rests";
 
 /// The length of each compaction pause, in work intervals; initially 0.
 #[derive(Clone, Default)]
-pub(crate) struct Rests(Arc<AtomicU32>);
+pub(crate) struct Pacing(Arc<AtomicU32>);
 
-impl Rests {
+impl Pacing {
     /// Sets the pause length, also for running compactions.
-    pub(crate) fn set(&self, stints: u32) {
-        self.0.store(stints, Ordering::Relaxed);
+    pub(crate) fn set(&self, intervals: u32) {
+        self.0.store(intervals, Ordering::Relaxed);
     }
 }
 
-impl CompactionFilterFactory for Rests {
-    type Filter = Resting;
+impl CompactionFilterFactory for Pacing {
+    type Filter = PacingFilter;
 
-    fn create(&mut self, _: CompactionFilterContext) -> Resting {
-        Resting { rests: self.clone(), rested: Instant::now() }
+    fn create(&mut self, _: CompactionFilterContext) -> PacingFilter {
+        PacingFilter { pacing: self.clone(), resumed_at: Instant::now() }
     }
 
     fn name(&self) -> &CStr {
@@ -42,17 +42,17 @@ impl CompactionFilterFactory for Rests {
 }
 
 /// The pacing filter of one compaction.
-pub(crate) struct Resting {
-    rests: Rests,
-    rested: Instant,
+pub(crate) struct PacingFilter {
+    pacing: Pacing,
+    resumed_at: Instant,
 }
 
-impl CompactionFilter for Resting {
+impl CompactionFilter for PacingFilter {
     fn filter(&mut self, _level: u32, _key: &[u8], _value: &[u8]) -> CompactionDecision {
-        let stints = self.rests.0.load(Ordering::Relaxed);
-        if stints > 0 && self.rested.elapsed() >= STINT {
-            std::thread::sleep(STINT * stints);
-            self.rested = Instant::now();
+        let intervals = self.pacing.0.load(Ordering::Relaxed);
+        if intervals > 0 && self.resumed_at.elapsed() >= WORK_INTERVAL {
+            std::thread::sleep(WORK_INTERVAL * intervals);
+            self.resumed_at = Instant::now();
         }
         CompactionDecision::Keep
     }
@@ -65,21 +65,21 @@ impl CompactionFilter for Resting {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tuning::rest_stints;
+    use crate::tuning::pause_intervals;
 
     #[test]
     fn compaction_pauses_after_a_work_interval_and_keeps_the_row() {
-        let (rests, began) = (Rests::default(), Instant::now());
-        let mut resting = Resting { rests: rests.clone(), rested: began - STINT };
-        rests.set(20);
-        assert!(matches!(resting.filter(0, b"key", b"value"), CompactionDecision::Keep));
-        assert!(resting.rested >= began + 20 * STINT);
+        let (pacing, began) = (Pacing::default(), Instant::now());
+        let mut filter = PacingFilter { pacing: pacing.clone(), resumed_at: began - WORK_INTERVAL };
+        pacing.set(20);
+        assert!(matches!(filter.filter(0, b"key", b"value"), CompactionDecision::Keep));
+        assert!(filter.resumed_at >= began + 20 * WORK_INTERVAL);
     }
 
     #[test]
     fn pacing_stops_before_writes_are_throttled() {
-        let of_level0 = [0, 8, 12, 16, 20, 24, 500].map(|files| rest_stints(files, 0, false));
+        let of_level0 = [0, 8, 12, 16, 20, 24, 500].map(|files| pause_intervals(files, 0, false));
         assert_eq!(of_level0, [15, 15, 7, 3, 1, 0, 0]);
-        assert_eq!([rest_stints(0, 65, false), rest_stints(0, 0, true)], [0, 0]);
+        assert_eq!([pause_intervals(0, 65, false), pause_intervals(0, 0, true)], [0, 0]);
     }
 }

@@ -1,8 +1,10 @@
-//! Cache of *gaps*, sub-ranges without rows, in collections and indexes that are scanned repeatedly.
-//! Deleted rows leave RocksDB tombstones until compaction, and a scan has to skip all of them.
+//! Cache of *gaps*, sub-ranges without rows, in collections and indexes that are scanned
+//! repeatedly. Deleted rows leave RocksDB tombstones until compaction, and a scan has to skip all
+//! of them.
 //!
-//! A range is tracked, by full keys, only after a scan has skipped many tombstones in it. Writes get
-//! a sequence number when they start. Before taking a snapshot, a reader records a watermark (its
+//! A range is tracked, by full keys, only after a scan has skipped many tombstones in it. Writes
+//! get a sequence number when they start. Before taking a snapshot, a reader records a watermark
+//! (its
 //! *note*): all writes numbered below it have finished, so the snapshot contains them. Invariants:
 //! * A gap is empty in every snapshot whose watermark is at least the gap's sequence number: its
 //!   deletes happened earlier, and a put splits the gap before the row reaches the store.
@@ -16,7 +18,7 @@ pub(crate) use gap_set::Piece;
 use crate::tablet::{Change, TabletId, prefix_end};
 use bytes::Bytes;
 use flotilla_model::keys::{HEAD, behind};
-use flotilla_model::view::gaps::{ROW_BYTES_MAX, Ranges, is_worth_it};
+use flotilla_model::view::gaps::{ROW_BYTES_MAX, Ranges, is_cacheable};
 use gap_set::GapSet;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
@@ -44,7 +46,7 @@ pub(crate) enum Skip {
 
 /// A tracked range.
 #[derive(Debug)]
-struct Known {
+struct TrackedRange {
     /// Indexed by [`Skip`].
     gaps: [GapSet; 2],
     /// The keys of all puts from the write number `puts_from` on, in order.
@@ -53,9 +55,9 @@ struct Known {
     longest_key: usize,
 }
 
-impl Known {
-    fn new(puts_from: u64) -> Known {
-        Known { gaps: Default::default(), puts: VecDeque::new(), puts_from, longest_key: 0 }
+impl TrackedRange {
+    fn new(puts_from: u64) -> TrackedRange {
+        TrackedRange { gaps: Default::default(), puts: VecDeque::new(), puts_from, longest_key: 0 }
     }
 
     fn bytes(&self) -> usize {
@@ -117,8 +119,8 @@ fn kind(key: &[u8]) -> Option<u8> {
 struct State {
     /// The number of the next write.
     next: u64,
-    under_way: BTreeSet<u64>,
-    ranges: Ranges<Known, RANGES_MAX>,
+    in_flight: BTreeSet<u64>,
+    ranges: Ranges<TrackedRange, RANGES_MAX>,
     /// Puts and gaps recorded since memory was last checked.
     unchecked: usize,
 }
@@ -126,7 +128,7 @@ struct State {
 impl State {
     fn begin(&mut self) -> u64 {
         let number = self.next;
-        self.under_way.insert(number);
+        self.in_flight.insert(number);
         self.next += 1;
         number
     }
@@ -194,8 +196,8 @@ impl Emptied {
     /// Records that the write with this number has finished.
     pub fn end(&self, number: u64) {
         let mut state = self.state.lock();
-        state.under_way.remove(&number);
-        let ended = state.under_way.first().copied().unwrap_or(state.next);
+        state.in_flight.remove(&number);
+        let ended = state.in_flight.first().copied().unwrap_or(state.next);
         self.ended.store(ended, Ordering::SeqCst);
     }
 
@@ -245,12 +247,12 @@ impl Emptied {
     ) {
         // Puts of key metadata are not recorded, to keep them fast.
         let may_hold_heads = kind(&all.start).is_some_and(|kind| kind <= HEAD);
-        let empty = shortened(empty).filter(|_| is_worth_it(all) && !may_hold_heads);
+        let empty = shortened(empty).filter(|_| is_cacheable(all) && !may_hold_heads);
         let Some(empty) = empty else { return };
         let mut state = self.state.lock();
         let next = state.next;
         if state.ranges.get(&all.start).is_none() {
-            state.ranges.insert(all.clone(), Known::new(next));
+            state.ranges.insert(all.clone(), TrackedRange::new(next));
             self.any.store(true, Ordering::SeqCst);
         }
         if let Some(known) = state.ranges.get(&all.start) {

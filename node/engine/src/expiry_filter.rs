@@ -4,7 +4,7 @@
 //! RocksDB turns a dropped row into a tombstone, so no older version of it reappears. It ignores
 //! snapshots while it filters; `rocks::reclaim::expired` sets only horizons that are safe for them.
 
-use crate::compaction_pacing::{Resting, Rests};
+use crate::compaction_pacing::{Pacing, PacingFilter};
 use crate::tablet::TabletId;
 use flotilla_model::local_expiry::is_disposable;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// The settings from which each compaction gets its filter.
 #[derive(Clone, Default)]
 pub(crate) struct Filters {
-    pub(crate) rests: Rests,
+    pub(crate) pacing: Pacing,
     pub(crate) horizons: Horizons,
 }
 
@@ -46,17 +46,17 @@ impl CompactionFilterFactory for Filters {
     type Filter = Filter;
 
     fn create(&mut self, context: CompactionFilterContext) -> Filter {
-        Filter { pacing: self.rests.create(context), horizons: self.horizons.0.lock().clone() }
+        Filter { pacing: self.pacing.create(context), horizons: self.horizons.0.lock().clone() }
     }
 
     fn name(&self) -> &CStr {
-        self.rests.name()
+        self.pacing.name()
     }
 }
 
 /// The filter of one compaction.
 pub(crate) struct Filter {
-    pacing: Resting,
+    pacing: PacingFilter,
     horizons: BTreeMap<TabletId, u64>,
 }
 

@@ -33,22 +33,22 @@ struct Row {
     all: Bytes,
     key_len: usize,
     /// False if the row is cached as absent.
-    there: bool,
+    exists: bool,
 }
 
 impl Row {
     fn new(key: &[u8], value: Option<&Bytes>) -> Row {
         let all = in_one_piece(key, value.map_or(&[], |value| &value[..]));
-        Row { all, key_len: key.len(), there: value.is_some() }
+        Row { all, key_len: key.len(), exists: value.is_some() }
     }
 
     /// The cached result for `key`; `None` after a hash collision with another key.
-    fn known_as(mut self, key: &[u8]) -> Option<Option<Bytes>> {
+    fn value_for(mut self, key: &[u8]) -> Option<Option<Bytes>> {
         if self.all[..self.key_len] != *key {
             return None;
         }
         self.all.advance(self.key_len);
-        Some(self.there.then_some(self.all))
+        Some(self.exists.then_some(self.all))
     }
 }
 
@@ -86,7 +86,7 @@ struct Stripe {
     /// The number of writes started.
     begun: u64,
     /// The number of writes in flight.
-    under_way: u32,
+    in_flight: u32,
 }
 
 /// A stripe's write count before a read from the store; `None` if a write was in flight.
@@ -113,13 +113,13 @@ impl RowCache {
 
     /// Looks up a row: `None` for a miss, and `Some(None)` for a row that is cached as absent.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.rows.get(&self.hash(key))?.known_as(key)
+        self.rows.get(&self.hash(key))?.value_for(key)
     }
 
     /// Returns the token for [`RowCache::fill`]. Call it before reading the row from the store.
     pub fn note(&self, key: &[u8]) -> Note {
         let stripe = self.stripe(self.hash(key)).lock();
-        Note((stripe.under_way == 0).then_some(stripe.begun))
+        Note((stripe.in_flight == 0).then_some(stripe.begun))
     }
 
     /// Caches a row that was read from the store, unless it may have changed since `note`.
@@ -145,7 +145,7 @@ impl RowCache {
         for (((key, value), hash), known) in changes.iter().zip(hashes).zip(known.into_iter().rev())
         {
             let mut stripe = self.stripe(hash).lock();
-            stripe.under_way -= 1;
+            stripe.in_flight -= 1;
             if known && value.as_ref().is_none_or(|value| value.len() <= VALUE_BYTES_MAX) {
                 self.rows.insert(hash, Row::new(key, value.as_ref()));
             }
@@ -171,13 +171,13 @@ impl RowCache {
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             stripe.begun += 1;
-            stripe.under_way += 1;
+            stripe.in_flight += 1;
         }
         self.rows.clear();
         let number = begin();
         let written = write();
         self.emptied.end(number);
-        self.stripes.iter().for_each(|stripe| stripe.lock().under_way -= 1);
+        self.stripes.iter().for_each(|stripe| stripe.lock().in_flight -= 1);
         written
     }
 
@@ -195,7 +195,7 @@ impl RowCache {
     fn begin(&self, hash: u64) -> bool {
         let mut stripe = self.stripe(hash).lock();
         stripe.begun += 1;
-        stripe.under_way += 1;
+        stripe.in_flight += 1;
         self.rows.remove(&hash).is_some()
     }
 
@@ -246,9 +246,9 @@ mod tests {
         {
             let (key, value) = (vec![b'k'; key_len], Bytes::from(vec![b'v'; len]));
             let row = Row::new(&key, Some(&value));
-            assert_eq!(row.clone().known_as(&key), Some(Some(value)));
-            assert_eq!(row.known_as(b"other"), None);
-            assert_eq!(Row::new(&key, None).known_as(&key), Some(None));
+            assert_eq!(row.clone().value_for(&key), Some(Some(value)));
+            assert_eq!(row.value_for(b"other"), None);
+            assert_eq!(Row::new(&key, None).value_for(&key), Some(None));
         }
     }
 

@@ -83,8 +83,8 @@ pub fn read_consistently<T>(
     read: impl Fn(&dyn Rows) -> T,
 ) -> io::Result<T> {
     let (live, version) = (TabletRows::new(engine, tablet), engine.version(tablet));
-    let rows = OptimisticRows { live, version, given_up: Cell::new(false) };
-    match Some(read(&rows)).filter(|_| !rows.given_up.get()) {
+    let rows = OptimisticRows { live, version, aborted: Cell::new(false) };
+    match Some(read(&rows)).filter(|_| !rows.aborted.get()) {
         Some(found) => Ok(found),
         None => Ok(read(&FrozenRows::new(engine, tablet)?)),
     }
@@ -95,12 +95,12 @@ pub fn read_consistently<T>(
 struct OptimisticRows {
     live: TabletRows,
     version: Version,
-    given_up: Cell<bool>,
+    aborted: Cell<bool>,
 }
 
 impl OptimisticRows {
-    fn give_up<T>(&self) -> io::Result<T> {
-        self.given_up.set(true);
+    fn abort<T>(&self) -> io::Result<T> {
+        self.aborted.set(true);
         Err(io::ErrorKind::Interrupted.into())
     }
 }
@@ -108,11 +108,11 @@ impl OptimisticRows {
 impl Rows for OptimisticRows {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         let row = self.live.get(key);
-        if self.version.is_current() { row } else { self.give_up() }
+        if self.version.is_current() { row } else { self.abort() }
     }
 
     fn scan<'a>(&'a self, _range: Range<Bytes>, _reverse: bool) -> RowIter<'a> {
-        Box::new(std::iter::once(self.give_up()))
+        Box::new(std::iter::once(self.abort()))
     }
 }
 

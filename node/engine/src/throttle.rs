@@ -16,7 +16,7 @@ const RATE_FIRST: f64 = 8.0;
 const RATE_LAST: f64 = 1.0 / 16.0;
 /// Followers get this multiple of the rate. A node follows more groups than it leads, and its
 /// followers should not lag behind leaders that are throttled equally.
-const FOLLOWED_TIMES: f64 = 3.0;
+const FOLLOWER_RATE_FACTOR: f64 = 3.0;
 /// Writes may run this far ahead of the rate without waiting.
 const BURST: Duration = Duration::from_millis(20);
 
@@ -69,7 +69,7 @@ impl Throttle {
         let buffers = RATE_FIRST * (RATE_LAST / RATE_FIRST).powf(pressure);
         let empty = Bucket { bytes_per_second: 0.0, ahead: 0.0, at: now };
         for (bucket, times) in
-            buckets.get_or_insert([empty; 2]).iter_mut().zip([1.0, FOLLOWED_TIMES])
+            buckets.get_or_insert([empty; 2]).iter_mut().zip([1.0, FOLLOWER_RATE_FACTOR])
         {
             bucket.leak(now);
             bucket.bytes_per_second = times * buffers * self.write_buffer_bytes as f64;

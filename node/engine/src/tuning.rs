@@ -9,12 +9,12 @@ use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, 
 const LEVEL0_TRIGGER: i32 = 8;
 /// Limits on level 0 files. They are high because files are small, and a replica that catches up
 /// writes them faster than they are compacted.
-const LEVEL0: Pile = Pile { easy: 32, hard: 88, stall: 96 };
+const LEVEL0: BacklogLimits = BacklogLimits { soft: 32, hard: 88, stall: 96 };
 /// The limits while disk space is low. A level 0 compaction rewrites the whole level before it
 /// deletes anything.
-const LEVEL0_SCARCE: Pile = Pile { easy: LEVEL0_TRIGGER, hard: 12, stall: 12 };
+const LEVEL0_SCARCE: BacklogLimits = BacklogLimits { soft: LEVEL0_TRIGGER, hard: 12, stall: 12 };
 /// Limits on memtables that wait to be flushed.
-const WRITE_BUFFERS: Pile = Pile { easy: 3, hard: 8, stall: 8 };
+const WRITE_BUFFERS: BacklogLimits = BacklogLimits { soft: 3, hard: 8, stall: 8 };
 /// The size of a filter or index partition, which a point read loads on a cache miss.
 const PARTITION_BYTES: usize = 4096;
 /// The default rate limit for flushes and compactions. The effective limit is often a twentieth of
@@ -34,12 +34,12 @@ const RATE_FAIRNESS: i32 = 10;
 /// share, so clients hardly notice them. They must not starve, or writes eventually stall.
 pub(crate) const COMPACTION_NICE: i32 = 10;
 /// A compaction that has just become due works for one in this many intervals.
-const REST_PARTS: u32 = 16;
+const PACING_CYCLE: u32 = 16;
 /// That share doubles with each this many further level 0 files. From 24 files on, before writes
 /// are throttled, compactions no longer pause.
-const REST_HALVED_BY_FILES: u64 = 4;
+const PACING_HALVED_BY_FILES: u64 = 4;
 /// Compactions do not pause while the backlog of all levels exceeds this many write buffers.
-const REST_BACKLOG_MAX: u64 = 64;
+const PACING_BACKLOG_MAX: u64 = 64;
 /// Threads for compactions. One is used: see `max_background_jobs`.
 const COMPACTION_THREADS: i32 = 2;
 /// The file size starts at one write buffer and doubles with each level. A file is compacted with
@@ -54,22 +54,22 @@ const MEMTABLE_RANGE_DELETES_MAX: u32 = 512;
 const FILE_AGE_MAX_SECONDS: u64 = 7 * 24 * 3600;
 
 /// The largest fraction by which a node randomly shrinks its write buffer.
-const OUT_OF_STEP: f64 = 0.25;
+const BUFFER_JITTER: f64 = 0.25;
 
 /// Thresholds for a backlog that grows while writes arrive faster than the store absorbs them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Pile {
+struct BacklogLimits {
     /// Above this, writes are throttled.
-    easy: i32,
+    soft: i32,
     /// From this on, throttling is at its maximum.
     hard: i32,
     /// At this, RocksDB stalls writes.
     stall: i32,
 }
 
-impl Pile {
+impl BacklogLimits {
     fn pressure(self, count: u64) -> f64 {
-        ((count as f64 - f64::from(self.easy)) / f64::from(self.hard - self.easy)).clamp(0.0, 1.0)
+        ((count as f64 - f64::from(self.soft)) / f64::from(self.hard - self.soft)).clamp(0.0, 1.0)
     }
 }
 
@@ -90,8 +90,8 @@ pub struct EngineConfig {
 }
 
 impl EngineConfig {
-    /// Fractions of a node's memory budget: 45 % blocks, 15 % rows, and eight write buffers of 1/64,
-    /// 2 to 8 MiB each.
+    /// Fractions of a node's memory budget: 45 % blocks, 15 % rows, and eight write buffers of
+    /// 1/64, 2 to 8 MiB each.
     pub fn for_memory(bytes: u64) -> EngineConfig {
         let percent = |part: u64| usize::try_from(bytes / 100 * part).unwrap_or(usize::MAX);
         EngineConfig {
@@ -105,8 +105,8 @@ impl EngineConfig {
 
     /// Shrinks the write buffer by a random amount. Replicas write the same rows, so with equal
     /// buffers they would all compact at once, and every quorum would be slowed.
-    pub(crate) fn out_of_step(mut self) -> EngineConfig {
-        let part = 1.0 - OUT_OF_STEP * rand::random::<f64>();
+    pub(crate) fn with_jitter(mut self) -> EngineConfig {
+        let part = 1.0 - BUFFER_JITTER * rand::random::<f64>();
         self.write_buffer_bytes = (self.write_buffer_bytes as f64 * part) as usize;
         self
     }
@@ -174,7 +174,7 @@ impl EngineConfig {
     }
 }
 
-fn level0(scarce: bool) -> Pile {
+fn level0(scarce: bool) -> BacklogLimits {
     if scarce { LEVEL0_SCARCE } else { LEVEL0 }
 }
 
@@ -185,13 +185,13 @@ pub(crate) fn pressure(level0_files: u64, unflushed: u64, scarce: bool) -> f64 {
 
 /// The length of a compaction's pauses, in work intervals. `backlog` is in write buffers. There are
 /// no pauses in a `hurry` to free space.
-pub(crate) fn rest_stints(level0_files: u64, backlog: u64, hurry: bool) -> u32 {
-    if hurry || backlog > REST_BACKLOG_MAX {
+pub(crate) fn pause_intervals(level0_files: u64, backlog: u64, hurry: bool) -> u32 {
+    if hurry || backlog > PACING_BACKLOG_MAX {
         return 0;
     }
     let more = level0_files.saturating_sub(LEVEL0_TRIGGER.unsigned_abs().into());
-    let halved = (more / REST_HALVED_BY_FILES).min(REST_PARTS.ilog2().into());
-    (REST_PARTS >> halved) - 1
+    let halved = (more / PACING_HALVED_BY_FILES).min(PACING_CYCLE.ilog2().into());
+    (PACING_CYCLE >> halved) - 1
 }
 
 /// RocksDB's options for level 0 write stalls. Its slowdown phase is disabled: that starts at a
@@ -205,8 +205,8 @@ pub(crate) fn level0_stall(scarce: bool) -> [(&'static str, String); 2] {
 /// and RocksDB creates them when their number is set above one. This takes effect once per process.
 /// If it fails, compactions run at normal priority.
 pub(crate) fn start_compaction_threads() {
-    let tell = |mut env: Env| env.set_low_priority_background_threads(COMPACTION_THREADS);
-    let start = move || set_nice(COMPACTION_NICE) && Env::new().map(tell).is_ok();
+    let set_threads = |mut env: Env| env.set_low_priority_background_threads(COMPACTION_THREADS);
+    let start = move || set_nice(COMPACTION_NICE) && Env::new().map(set_threads).is_ok();
     if !std::thread::spawn(start).join().unwrap_or(false) {
         tracing::debug!("compactions run at normal priority: cannot start low-priority threads");
     }

@@ -115,7 +115,7 @@ struct Layers {
     open: Option<Layer>,
     /// The older layer, which is being written to RocksDB or whose write has failed.
     closed: Option<Arc<Layer>>,
-    /// See [`Stage::seal`].
+    /// See [`WriteBehind::seal`].
     sealed: bool,
 }
 
@@ -147,12 +147,12 @@ impl Version {
 
 /// The write-behind buffers of all tablets.
 #[derive(Default)]
-pub(crate) struct Stage {
+pub(crate) struct WriteBehind {
     tablets: RwLock<BTreeMap<TabletId, Arc<Tablet>>>,
     bytes: AtomicUsize,
 }
 
-impl Stage {
+impl WriteBehind {
     /// The approximate size of all buffers.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)

@@ -61,11 +61,11 @@ pub fn effect_of(
     }
     Ok(match keys::decode(row_key)? {
         RowKey::Head { slot, key } => {
-            let head = cut_head(decode_head(row_value)?, origin, parts);
+            let head = head_delta(decode_head(row_value)?, origin, parts);
             (!head.is_empty()).then_some(Effect::Head { slot, key, head })
         }
         RowKey::Element { slot, key, ty, name } => {
-            let element = cut_element(decode_element(row_value)?, origin, parts);
+            let element = element_delta(decode_element(row_value)?, origin, parts);
             (!element.is_empty()).then_some(Effect::Element { slot, key, ty, name, element })
         }
         RowKey::Other { kind: keys::CHUNK } => {
@@ -81,7 +81,7 @@ fn chunk_effect(slot: Slot, key: Bytes, name: Bytes, chunk: Bytes) -> Effect {
     Effect::Element { slot, key, ty: Type::String, name, element: Element::of(Stamp::ZERO, chunk) }
 }
 
-fn cut_head(head: Head, origin: Origin, parts: Parts) -> Head {
+fn head_delta(head: Head, origin: Origin, parts: Parts) -> Head {
     let role = if parts.contains(Parts::WHOLE) { Role::Whole } else { Role::Written };
     let written = head.chunked().filter(|_| parts.contains(Parts::REGISTER));
     let versions = written.map(|version| Version { role, ..*version }).into_iter().collect();
@@ -91,7 +91,7 @@ fn cut_head(head: Head, origin: Origin, parts: Parts) -> Head {
         claim: claim.filter(|_| parts.contains(Parts::CLAIM)),
         floor: if parts.contains(Parts::FLOOR) { floor } else { Default::default() },
         expiry: expiry.filter(|_| parts.contains(Parts::EXPIRY)),
-        string: cut_element(string, origin, parts),
+        string: element_delta(string, origin, parts),
         versions,
         count: None,
         expiring: Default::default(),
@@ -101,7 +101,7 @@ fn cut_head(head: Head, origin: Origin, parts: Parts) -> Head {
 
 /// Reduces an element to the written `parts`. Only the resets made by the register's own command
 /// are kept: the others are shipped with the effects of their commands.
-fn cut_element(element: Element, origin: Origin, parts: Parts) -> Element {
+fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
     let Element { register, mut resets, mut sums } = element;
     let register = register.filter(|_| parts.contains(Parts::REGISTER));
     resets.retain(|reset| register.as_ref().is_some_and(|register| register.stamp == reset.by));

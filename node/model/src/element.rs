@@ -91,11 +91,11 @@ pub struct Reset {
 }
 
 /// An origin that no cluster has. Its reset marks a [permanent removal](Element::remove_for_good).
-const NOBODY: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(0) };
+const PERMANENT_REMOVAL: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(0) };
 
 impl Sum {
     /// The timestamp that is compared with a key tombstone.
-    fn mark(&self) -> Stamp {
+    fn tombstone_stamp(&self) -> Stamp {
         if flaws::has(Flaw::SumByLast) { self.stamp } else { self.start }
     }
 
@@ -138,20 +138,20 @@ impl Element {
     /// The CRDT join.
     pub fn join(self, other: Element) -> Element {
         let resets = match flaws::has(Flaw::ResetWithRegister) {
-            false => join_by_slot(self.resets, other.resets, |r| r.slot, |r| r.rank()),
+            false => join_by_origin(self.resets, other.resets, |r| r.slot, |r| r.rank()),
             true if self.register >= other.register => self.resets,
             true => other.resets,
         };
         Element {
             register: self.register.max(other.register),
             resets,
-            sums: join_by_slot(self.sums, other.sums, |s| s.slot, |s| s.rank()),
+            sums: join_by_origin(self.sums, other.sums, |s| s.slot, |s| s.rank()),
         }
     }
 
     /// The register, if it is not hidden.
-    fn counted(&self, floor: Floor) -> Option<&Register> {
-        let register = self.register.as_ref().filter(|_| self.gone_for_good().is_none());
+    fn unhidden_register(&self, floor: Floor) -> Option<&Register> {
+        let register = self.register.as_ref().filter(|_| self.permanent_removal().is_none());
         register.filter(|register| !floor.hides(register.stamp))
     }
 
@@ -160,20 +160,20 @@ impl Element {
     /// before it sees the pop. No key tombstone hides the removal, so arrival order does not
     /// matter.
     pub fn remove_for_good(&mut self, stamp: Stamp) {
-        let gone = Reset { slot: NOBODY, stamp, sum: 0, by: stamp };
-        self.resets.retain(|reset| reset.slot != NOBODY);
+        let gone = Reset { slot: PERMANENT_REMOVAL, stamp, sum: 0, by: stamp };
+        self.resets.retain(|reset| reset.slot != PERMANENT_REMOVAL);
         self.resets.insert(0, gone); // sorts before every real origin
         self.register = Some(Register::new(stamp, None));
     }
 
     /// The timestamp of the permanent removal, if any.
-    fn gone_for_good(&self) -> Option<Stamp> {
-        self.resets.first().filter(|reset| reset.slot == NOBODY).map(|reset| reset.by)
+    fn permanent_removal(&self) -> Option<Stamp> {
+        self.resets.first().filter(|reset| reset.slot == PERMANENT_REMOVAL).map(|reset| reset.by)
     }
 
     /// The amount that a total adds to the register; `None` if it is hidden or fully overwritten.
     fn contribution(&self, sum: &Sum, floor: Floor) -> Option<i128> {
-        if floor.hides(sum.mark()) {
+        if floor.hides(sum.tombstone_stamp()) {
             return None;
         }
         match self.reset_of(sum.slot) {
@@ -196,7 +196,7 @@ impl Element {
     /// The value that is visible under the key tombstone `floor`. Counter totals are ignored if the
     /// register is not an integer, and the result saturates at the limits of `i64`.
     pub fn value(&self, floor: Floor) -> Option<Bytes> {
-        let value = self.counted(floor).and_then(|register| register.value.as_ref());
+        let value = self.unhidden_register(floor).and_then(|register| register.value.as_ref());
         let added = self.contributions(floor);
         match (value, added) {
             (None, None) => None,
@@ -214,15 +214,15 @@ impl Element {
     /// For each part of the visible value: the timestamp that is compared with a key tombstone, and
     /// the timestamp of its last change.
     fn visible(&self, floor: Floor) -> impl Iterator<Item = (Stamp, Stamp)> {
-        let register = self.counted(floor).filter(|register| register.value.is_some());
+        let register = self.unhidden_register(floor).filter(|register| register.value.is_some());
         let sums = self.sums.iter().filter(move |sum| self.contribution(sum, floor).is_some());
         let register = register.map(|register| (register.stamp, register.stamp));
-        register.into_iter().chain(sums.map(|sum| (sum.mark(), sum.stamp)))
+        register.into_iter().chain(sums.map(|sum| (sum.tombstone_stamp(), sum.stamp)))
     }
 
     /// The register's timestamp and value, hidden or not, unless the element was removed.
     pub fn last_value(&self) -> Option<(Stamp, &Bytes)> {
-        let register = self.counted(Floor::NONE)?;
+        let register = self.unhidden_register(Floor::NONE)?;
         Some((register.stamp, register.value.as_ref()?))
     }
 
@@ -251,7 +251,7 @@ impl Element {
         });
         let seen: Vec<Reset> = seen.collect();
         let resets = std::mem::take(&mut self.resets);
-        self.resets = join_by_slot(resets, seen, |r| r.slot, |r| r.rank());
+        self.resets = join_by_origin(resets, seen, |r| r.slot, |r| r.rank());
         self.register = Some(Register::new(stamp, value));
     }
 
@@ -293,7 +293,7 @@ impl Element {
     /// When the value that is visible under `floor` at time `ms` will expire; 0 for never.
     pub fn deadline(&self, floor: Floor, ms: u64) -> u64 {
         let expires_ms = self.expires_ms();
-        if expires_ms > ms && self.counted(floor).is_some() { expires_ms } else { 0 }
+        if expires_ms > ms && self.unhidden_register(floor).is_some() { expires_ms } else { 0 }
     }
 
     /// Adds to the counter total of the origin `slot`. A hidden or overwritten total restarts from
@@ -301,14 +301,14 @@ impl Element {
     pub fn add(&mut self, slot: Origin, stamp: Stamp, amount: i64, floor: Floor) {
         let amount = i128::from(amount);
         let at = self.sums.binary_search_by_key(&slot, |sum| sum.slot);
-        let anew = Sum { slot, start: stamp, stamp, sum: amount };
+        let restarted = Sum { slot, start: stamp, stamp, sum: amount };
         match at {
-            Err(place) => self.sums.insert(place, anew),
+            Err(place) => self.sums.insert(place, restarted),
             Ok(place) => {
                 let old = self.sums[place];
-                let goes_on = self.contribution(&old, floor).is_some();
+                let continues = self.contribution(&old, floor).is_some();
                 let sum = old.sum.saturating_add(amount);
-                self.sums[place] = if goes_on { Sum { stamp, sum, ..old } } else { anew };
+                self.sums[place] = if continues { Sum { stamp, sum, ..old } } else { restarted };
             }
         }
     }
@@ -350,8 +350,8 @@ impl Element {
         if self.register.as_ref().is_some_and(|register| floor.hides(register.stamp)) {
             self.register = None;
         }
-        self.resets.retain(|reset| reset.slot == NOBODY || !floor.hides(reset.stamp));
-        self.sums.retain(|sum| !floor.hides(sum.mark()));
+        self.resets.retain(|reset| reset.slot == PERMANENT_REMOVAL || !floor.hides(reset.stamp));
+        self.sums.retain(|sum| !floor.hides(sum.tombstone_stamp()));
     }
 
     /// Whether no stored total needs the reset subtracted from it: the total is absent, is fully
@@ -361,14 +361,14 @@ impl Element {
         sum.is_none_or(|sum| sum.stamp <= reset.stamp || sum.start > reset.stamp)
     }
 
-    fn is_absorbed(&self, sum: &Sum) -> bool {
+    fn is_overwritten(&self, sum: &Sum) -> bool {
         self.reset_of(sum.slot).is_some_and(|reset| sum.stamp <= reset.stamp)
     }
 
     /// The timestamp of the element tombstone, unless increments still count on top of it.
     fn removal(&self) -> Option<Stamp> {
         let gone = self.register.as_ref().filter(|register| register.value.is_none())?;
-        self.sums.iter().all(|sum| self.is_absorbed(sum)).then_some(gone.stamp)
+        self.sums.iter().all(|sum| self.is_overwritten(sum)).then_some(gone.stamp)
     }
 
     /// The latest timestamp of the element's pending garbage, if any: its tombstone or overwritten
@@ -382,25 +382,28 @@ impl Element {
     /// clusters have confirmed a timestamp. A tombstone is dropped with everything that it hides. A
     /// value loses only the totals that it has overwritten, and their resets.
     pub fn collect(&mut self, stable: impl Fn(Stamp) -> bool) {
-        if self.gone_for_good().is_some_and(&stable) {
+        if self.permanent_removal().is_some_and(&stable) {
             *self = Element::default();
             return;
         }
-        let asked = |reset: &Reset| flaws::has(Flaw::ResetUnasked) || stable(reset.by);
-        if self.gone_for_good().is_none()
+        let is_stable = |reset: &Reset| flaws::has(Flaw::ResetUnasked) || stable(reset.by);
+        if self.permanent_removal().is_none()
             && self.removal().is_some_and(&stable)
-            && self.resets.iter().all(asked)
+            && self.resets.iter().all(is_stable)
         {
             *self = Element::default();
             return;
         }
-        let settled = |reset: &&Reset| reset.slot != NOBODY && asked(reset) && self.is_spent(reset);
+        let settled = |reset: &&Reset| {
+            reset.slot != PERMANENT_REMOVAL && is_stable(reset) && self.is_spent(reset)
+        };
         let settled: Vec<Reset> = self.resets.iter().filter(settled).copied().collect();
         if settled.is_empty() {
             return;
         }
-        let goes = |sum: &Sum| settled.iter().any(|r| r.slot == sum.slot && sum.stamp <= r.stamp);
-        self.sums.retain(|sum| !goes(sum));
+        let is_dropped =
+            |sum: &Sum| settled.iter().any(|r| r.slot == sum.slot && sum.stamp <= r.stamp);
+        self.sums.retain(|sum| !is_dropped(sum));
         self.resets.retain(|reset| !settled.contains(reset));
     }
 
@@ -424,7 +427,7 @@ fn saturate(value: i128) -> i64 {
 }
 
 /// Merges two lists that are sorted by origin, keeping the higher-ranked item of each origin.
-fn join_by_slot<T: Copy, R: Ord>(
+fn join_by_origin<T: Copy, R: Ord>(
     a: Vec<T>,
     b: Vec<T>,
     slot: fn(&T) -> Origin,

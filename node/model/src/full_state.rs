@@ -147,7 +147,7 @@ pub struct Units<'a> {
     heads: Peekable<RowIter<'a>>,
     elements: Peekable<RowIter<'a>>,
     /// Omits values that have expired by this time. Only an injected bug sets it.
-    lapsed_at: Option<u64>,
+    expired_at: Option<u64>,
     head: Option<Head>,
     /// The timestamp of rows that were stored without one, or the error from reading it.
     unstamped: io::Result<Stamp>,
@@ -171,10 +171,10 @@ impl<'a> Units<'a> {
     fn between(rows: &'a dyn Rows, from: &Resume, end: Resume, now_ms: u64) -> Units<'a> {
         let heads = rows.scan(from.heads.clone()..end.heads, false);
         let elements = rows.scan(from.elements.clone()..end.elements, false);
-        let lapsed_at = flaws::has(Flaw::LapsedLeftOut).then_some(now_ms);
+        let expired_at = flaws::has(Flaw::LapsedLeftOut).then_some(now_ms);
         let (heads, elements) = (heads.peekable(), elements.peekable());
         let unstamped = synced::unstamped(rows);
-        Units { rows, heads, elements, lapsed_at, head: None, unstamped }
+        Units { rows, heads, elements, expired_at, head: None, unstamped }
     }
 
     /// The slot and escaped key in a row key, by which metadata and element rows are interleaved.
@@ -204,7 +204,7 @@ impl<'a> Units<'a> {
                 head.expiring = Default::default();
                 chunks::inline(self.rows, slot, &key, &mut head)?;
                 self.head = Some(head.clone());
-                if let Some(now) = self.lapsed_at {
+                if let Some(now) = self.expired_at {
                     head.string.trim(head.floor_at(now));
                 }
                 let effect = Effect::Head { slot, key: key.clone(), head };
@@ -213,7 +213,7 @@ impl<'a> Units<'a> {
             RowKey::Element { slot, key, ty, name } => {
                 let next = resume(slot, &key, head_first, &row.0);
                 let mut element = decode_element_since(&row.1, since).map_err(corrupt)?;
-                if let (Some(now), Some(head)) = (self.lapsed_at, &self.head) {
+                if let (Some(now), Some(head)) = (self.expired_at, &self.head) {
                     element.trim(head.floor_at(now));
                 }
                 let effect = Effect::Element { slot, key: key.clone(), ty, name, element };

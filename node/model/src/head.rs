@@ -148,7 +148,8 @@ impl Head {
 
     /// The [`Expiry::low`] for an expiry register that is written at time `ms`.
     pub fn low(&self, ms: u64) -> u64 {
-        let forgotten = if flaws::has(Flaw::LowForgotten) { 0 } else { self.unhidden_forgotten() };
+        let forgotten =
+            if flaws::has(Flaw::LowForgotten) { 0 } else { self.effective_gc_horizon() };
         let Some(expiry) = self.standing_expiry() else { return forgotten };
         if flaws::has(Flaw::NoLow) {
             return 0;
@@ -159,7 +160,7 @@ impl Head {
 
     /// The GC horizon, or 0 if the key tombstone hides as much. Unlike an expiry, a tombstone
     /// cannot be revoked.
-    fn unhidden_forgotten(&self) -> u64 {
+    fn effective_gc_horizon(&self) -> u64 {
         let covered = Floor::below(expiry_stamp(self.forgotten)) <= self.floor;
         if covered { 0 } else { self.forgotten }
     }
@@ -234,7 +235,7 @@ impl Head {
         if floor.is_none() {
             return;
         }
-        self.forgotten = self.unhidden_forgotten();
+        self.forgotten = self.effective_gc_horizon();
         self.expiry = self.expiry.filter(|expiry| !floor.hides(expiry.stamp));
         self.string.trim(floor);
     }

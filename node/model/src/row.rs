@@ -40,14 +40,14 @@ use flotilla_topology::stamp::Stamp;
 const VERSION: u8 = 1;
 
 /// Set in the type byte of a metadata row: the GC horizon follows.
-const FORGOTTEN: u8 = 128;
+const GC_HORIZON: u8 = 128;
 /// Set in the type byte of a metadata row: the summary of expiring fields follows.
 const EXPIRING: u8 = 64;
 /// Set in the type byte of a metadata row: the versions of a large string follow.
 const VERSIONS: u8 = 32;
 
 /// The limit on an element's counter totals, and on its resets: one per cluster incarnation.
-const SLOTS_MAX: usize = 4096;
+const ORIGINS_MAX: usize = 4096;
 
 /// Flags of a metadata row.
 mod head_flag {
@@ -74,7 +74,7 @@ mod element_flag {
     /// There is a register.
     pub const REGISTER: u8 = 1;
     /// The register is an element tombstone.
-    pub const GONE: u8 = 2;
+    pub const TOMBSTONE: u8 = 2;
     /// The register's timestamp is the base.
     pub const AT_BASE: u8 = 4;
     /// There are counter totals.
@@ -105,7 +105,7 @@ pub fn encode_head(head: &Head) -> Bytes {
     let mut out = Encoder::with_capacity(64 + value);
     let base = head.claim.map_or(Stamp::ZERO, |claim| claim.stamp);
     out.put_u8(VERSION);
-    let forgotten = if head.forgotten == 0 { 0 } else { FORGOTTEN };
+    let forgotten = if head.forgotten == 0 { 0 } else { GC_HORIZON };
     let expiring = if head.expiring.count == 0 { 0 } else { EXPIRING };
     let versions = if head.versions.is_empty() { 0 } else { VERSIONS };
     out.put_u8(head.ty().map_or(0, Type::number) | forgotten | expiring | versions);
@@ -183,7 +183,7 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
     let mut input = Decoder::shared(row);
     input.version(VERSION)?;
     let first = input.u8()?;
-    let ty = match first & !(FORGOTTEN | EXPIRING | VERSIONS) {
+    let ty = match first & !(GC_HORIZON | EXPIRING | VERSIONS) {
         0 => None,
         number => Some(type_of(&input, number)?),
     };
@@ -210,7 +210,7 @@ pub fn decode_head_since(row: &Bytes, since: Stamp) -> Result<Head, DecodeError>
         let ty = named.or(ty).ok_or(input.error("the type of an expiry"))?;
         head.expiry = Some(Expiry { stamp, ty, at: input.varint()?, low: input.varint()? });
     }
-    if first & FORGOTTEN != 0 {
+    if first & GC_HORIZON != 0 {
         head.forgotten = input.varint()?;
     }
     if first & EXPIRING != 0 {
@@ -289,7 +289,7 @@ fn put_element(out: &mut Encoder, element: &Element, base: Stamp) {
     let mut set = |flag, on| flags |= if on { flag } else { 0 };
     if let Some(register) = &element.register {
         set(element_flag::REGISTER, true);
-        set(element_flag::GONE, register.value.is_none());
+        set(element_flag::TOMBSTONE, register.value.is_none());
         set(element_flag::AT_BASE, register.stamp == base);
         set(element_flag::EXPIRES, register.expires_ms != 0);
     }
@@ -349,7 +349,9 @@ fn take_element(input: &mut Decoder<'_>, base: Stamp) -> Result<Element, DecodeE
     let resets = if has(element_flag::RESETS) { take_resets(input)? } else { Vec::new() };
     let register = match stamp {
         None => None,
-        Some(stamp) if has(element_flag::GONE) => Some(Register { stamp, value: None, expires_ms }),
+        Some(stamp) if has(element_flag::TOMBSTONE) => {
+            Some(Register { stamp, value: None, expires_ms })
+        }
         Some(stamp) => Some(Register { stamp, value: Some(input.rest_bytes()), expires_ms }),
     };
     if !input.is_empty() {
@@ -362,7 +364,7 @@ fn take_element(input: &mut Decoder<'_>, base: Stamp) -> Result<Element, DecodeE
 const SUM_BYTES_MIN: usize = 2 + 9 + 9 + 1;
 
 fn take_sums(input: &mut Decoder<'_>) -> Result<Vec<Sum>, DecodeError> {
-    let count = input.count(SLOTS_MAX, SUM_BYTES_MIN)?;
+    let count = input.count(ORIGINS_MAX, SUM_BYTES_MIN)?;
     let mut sums: Vec<Sum> = Vec::with_capacity(count);
     for _ in 0..count {
         let disorder = input.error("counter totals in ascending order of origin");
@@ -377,7 +379,7 @@ fn take_sums(input: &mut Decoder<'_>) -> Result<Vec<Sum>, DecodeError> {
 }
 
 fn take_resets(input: &mut Decoder<'_>) -> Result<Vec<Reset>, DecodeError> {
-    let count = input.count(SLOTS_MAX, SUM_BYTES_MIN)?;
+    let count = input.count(ORIGINS_MAX, SUM_BYTES_MIN)?;
     let mut resets: Vec<Reset> = Vec::with_capacity(count);
     for _ in 0..count {
         let disorder = input.error("counter resets in ascending order of origin");

@@ -26,8 +26,8 @@ pub struct Stability {
     pub told: BTreeMap<ClusterId, Closed>,
 }
 
-fn of(closed: &Closed, cluster: ClusterId) -> Stamp {
-    closed.get(&cluster).copied().unwrap_or(Stamp::ZERO)
+fn watermark(vector: &Closed, cluster: ClusterId) -> Stamp {
+    vector.get(&cluster).copied().unwrap_or(Stamp::ZERO)
 }
 
 impl Stability {
@@ -35,11 +35,11 @@ impl Stability {
     pub fn stable(&self, stamp: Stamp) -> bool {
         let origin = stamp.cluster;
         if flaws::has(Flaw::GcClosed) {
-            return self.told.keys().all(|live| of(&self.heard, *live).hlc >= stamp.hlc);
+            return self.told.keys().all(|live| watermark(&self.heard, *live).hlc >= stamp.hlc);
         }
-        let here = origin == self.own || of(&self.heard, origin) >= stamp;
+        let here = origin == self.own || watermark(&self.heard, origin) >= stamp;
         let others = self.told.iter().filter(|(live, _)| **live != origin);
-        here && others.into_iter().all(|(_, closed)| of(closed, origin) >= stamp)
+        here && others.into_iter().all(|(_, vector)| watermark(vector, origin) >= stamp)
     }
 
     /// Whether every live cluster has all writes from before `ms`. No such write can still arrive,
@@ -49,7 +49,7 @@ impl Stability {
         if flaws::has(Flaw::ExpiryUnpassed) {
             return true;
         }
-        let here = self.told.keys().all(|live| of(&self.heard, *live) >= end);
+        let here = self.told.keys().all(|live| watermark(&self.heard, *live) >= end);
         here && (flaws::has(Flaw::ExpiryUntold) || self.horizon(end.hlc) >= end.hlc)
     }
 
@@ -57,9 +57,11 @@ impl Stability {
     /// other cluster. The garbage collector need not scan beyond it.
     pub fn horizon(&self, now: Hlc) -> Hlc {
         let origins = || self.told.keys().copied().chain([self.own]);
-        let here = self.told.keys().map(|live| of(&self.heard, *live).hlc);
-        let there = self.told.iter().flat_map(|(live, closed)| {
-            origins().filter(move |origin| origin != live).map(|origin| of(closed, origin).hlc)
+        let here = self.told.keys().map(|live| watermark(&self.heard, *live).hlc);
+        let there = self.told.iter().flat_map(|(live, vector)| {
+            origins()
+                .filter(move |origin| origin != live)
+                .map(|origin| watermark(vector, origin).hlc)
         });
         here.chain(there).min().unwrap_or(now)
     }
@@ -75,28 +77,28 @@ mod tests {
         Stamp { hlc: Hlc(hlc), cluster: ClusterId(cluster) }
     }
 
-    fn closed(each: &[(u64, u8)]) -> Closed {
+    fn vector(each: &[(u64, u8)]) -> Closed {
         each.iter().map(|(hlc, cluster)| (ClusterId(*cluster), stamp(*hlc, *cluster))).collect()
     }
 
     #[test]
     fn timestamp_is_stable_once_every_live_cluster_has_confirmed_it() {
         let told = BTreeMap::from([
-            (ClusterId(2), closed(&[(50, 1), (30, 3)])),
-            (ClusterId(3), closed(&[(40, 1), (60, 2)])),
+            (ClusterId(2), vector(&[(50, 1), (30, 3)])),
+            (ClusterId(3), vector(&[(40, 1), (60, 2)])),
         ]);
-        let know = Stability { own: OWN, heard: closed(&[(70, 2), (35, 3)]), told };
+        let know = Stability { own: OWN, heard: vector(&[(70, 2), (35, 3)]), told };
         assert!(know.stable(stamp(40, 1)) && !know.stable(stamp(41, 1)), "3 has 40 of 1");
         assert!(know.stable(stamp(60, 2)) && !know.stable(stamp(61, 2)), "3 has 60 of 2");
         assert!(know.stable(stamp(30, 3)) && !know.stable(stamp(31, 3)), "2 has 30 of 3");
         assert_eq!(know.horizon(Hlc(99)), Hlc(30));
         assert!(!know.stable(stamp(1, 9)), "an unknown cluster");
         let ms = Hlc::from_ms(5).0;
-        let heard = closed(&[(ms, 2), (ms + 1, 3)]);
+        let heard = vector(&[(ms, 2), (ms + 1, 3)]);
         let later = Stability { heard, ..know };
         assert!(!later.passed(5), "the peers still lack writes");
         let all = [(ms, 1), (ms, 2), (ms, 3)];
-        let told = BTreeMap::from([(ClusterId(2), closed(&all)), (ClusterId(3), closed(&all))]);
+        let told = BTreeMap::from([(ClusterId(2), vector(&all)), (ClusterId(3), vector(&all))]);
         let later = Stability { told, ..later };
         assert!(later.passed(5) && !later.passed(6));
     }

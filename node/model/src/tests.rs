@@ -27,11 +27,11 @@ fn types() -> impl Strategy<Value = Type> {
 }
 
 fn slots() -> impl Strategy<Value = Origin> {
-    (1u8..4, 1u32..3).prop_map(|(cluster, life)| origin(cluster, life))
+    (1u8..4, 1u32..3).prop_map(|(cluster, incarnation)| origin(cluster, incarnation))
 }
 
-fn origin(cluster: u8, life: u32) -> Origin {
-    Origin { cluster: ClusterId(cluster), incarnation: Incarnation(life) }
+fn origin(cluster: u8, incarnation: u32) -> Origin {
+    Origin { cluster: ClusterId(cluster), incarnation: Incarnation(incarnation) }
 }
 
 fn registers() -> impl Strategy<Value = Register> {

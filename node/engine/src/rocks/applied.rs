@@ -17,27 +17,27 @@ use tokio::runtime::Handle;
 /// this. A scan may have to wait for one such batch, which takes a few milliseconds.
 const TABLET_PART: usize = 4;
 /// All buffers are drained when together they reach this many memtables.
-const STAGED_BUFFERS: usize = 2;
+const DRAIN_ALL_MEMTABLES: usize = 2;
 /// At this many memtables, applying entries waits until the buffers are drained.
-const STAGED_BUFFERS_MAX: usize = 3;
+const BUFFERED_MEMTABLES_MAX: usize = 3;
 
 impl Engine {
     /// Applies changes in order, by their full keys, and records the group's position after them.
     /// Never waits: see [`Engine::is_full`].
     pub fn write_rows(self: &Arc<Engine>, group: GroupId, meta: &GroupMeta, changes: &[Change]) {
-        let gathered = self.rows.write(changes, || self.stage.add(group, meta, changes));
+        let gathered = self.rows.write(changes, || self.write_behind.add(group, meta, changes));
         self.note_buffered(changes);
-        let due = match self.stage.bytes() < self.write_buffer_bytes * STAGED_BUFFERS {
+        let due = match self.write_behind.bytes() < self.write_buffer_bytes * DRAIN_ALL_MEMTABLES {
             true => self.write_buffer_bytes / TABLET_PART,
             false => 0,
         };
         if gathered >= due
             && let Ok(runtime) = Handle::try_current()
-            && !self.settling.swap(true, Ordering::AcqRel)
+            && !self.draining.swap(true, Ordering::AcqRel)
         {
             let engine = self.clone();
             runtime.spawn_blocking(move || match engine.settle_from(due) {
-                Ok(()) => engine.settling.store(false, Ordering::Release),
+                Ok(()) => engine.draining.store(false, Ordering::Release),
                 // No retry here: once the buffer is full, the apply task gets the error and stops.
                 Err(error) => tracing::error!(%error, "cannot write applied rows to RocksDB"),
             });
@@ -47,7 +47,7 @@ impl Engine {
     /// Writes a batch with range deletes, after all earlier writes to the tablet.
     pub fn write_ranges(&self, tablet: TabletId, batch: WriteBatch) -> Result<(), EngineError> {
         self.settle(tablet, Kinds::ALL)?;
-        self.stage.bypass(tablet, || self.rows.write_ranges(|| self.write(batch)))
+        self.write_behind.bypass(tablet, || self.rows.write_ranges(|| self.write(batch)))
     }
 
     /// Applies a group's row operations in order, including range deletes, and records its position
@@ -87,18 +87,18 @@ impl Engine {
         self.account_rows(&rows);
         self.account_ranges(&ranges);
         let puts = rows.iter().filter(|(_, value)| value.is_some()).map(|(key, _)| *key);
-        self.stage.bypass(tablet, || self.rows.write_ranges_with(puts, || self.write(batch)))
+        self.write_behind.bypass(tablet, || self.rows.write_ranges_with(puts, || self.write(batch)))
     }
 
     /// A token that shows later whether the tablet was written in the meantime.
     pub(crate) fn version(&self, tablet: TabletId) -> Version {
-        self.stage.version(tablet)
+        self.write_behind.version(tablet)
     }
 
     /// Whether the write-behind buffer is full because RocksDB cannot keep up. If so, call
     /// [`Engine::make_room`] before writing more rows.
     pub fn is_full(&self) -> bool {
-        self.stage.bytes() >= STAGED_BUFFERS_MAX * self.write_buffer_bytes
+        self.write_behind.bytes() >= BUFFERED_MEMTABLES_MAX * self.write_buffer_bytes
     }
 
     /// Drains the write-behind buffer into RocksDB if it is full.
@@ -109,7 +109,7 @@ impl Engine {
     /// Blocks until RocksDB has the tablet's buffered rows of these kinds. Iterators and snapshots
     /// need this, because they do not see the write-behind buffer.
     pub fn settle(&self, tablet: TabletId, kinds: Kinds) -> Result<(), EngineError> {
-        self.stage.settle(tablet, kinds, |layer| {
+        self.write_behind.settle(tablet, kinds, |layer| {
             let (mut batch, data) = (WriteBatch::with_capacity_bytes(layer.size()), self.data());
             let rows: Vec<Written> = layer.sorted().collect();
             self.account_rows(&rows);
@@ -132,12 +132,15 @@ impl Engine {
 
     /// Drains a tablet's buffer for the last time. Later writes to the tablet are discarded.
     pub(super) fn seal(&self, tablet: TabletId) -> Result<(), EngineError> {
-        self.stage.seal(tablet);
+        self.write_behind.seal(tablet);
         self.settle(tablet, Kinds::ALL)
     }
 
     /// Drains the buffer of every tablet that holds at least `bytes`.
     pub(super) fn settle_from(&self, bytes: usize) -> Result<(), EngineError> {
-        self.stage.holding(bytes).into_iter().try_for_each(|tablet| self.settle(tablet, Kinds::ALL))
+        self.write_behind
+            .holding(bytes)
+            .into_iter()
+            .try_for_each(|tablet| self.settle(tablet, Kinds::ALL))
     }
 }

@@ -18,14 +18,14 @@ pub mod salvage;
 
 pub use damage::is_damage;
 
-use crate::compaction_pacing::Rests;
+use crate::compaction_pacing::Pacing;
 use crate::expiry_filter::{Filters, Horizons};
 use crate::meta::GroupMeta;
 use crate::row_cache::RowCache;
 use crate::tablet::TabletId;
 use crate::throttle::Throttle;
 use crate::tuning::{EngineConfig, start_compaction_threads};
-use crate::write_behind::Stage;
+use crate::write_behind::WriteBehind;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_base::threads::{INLINE_BYTES_MAX, may_block};
@@ -79,16 +79,16 @@ pub type StoredRow = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 pub struct Engine {
     db: DB,
     rows: RowCache,
-    stage: Stage,
+    write_behind: WriteBehind,
     throttle: Throttle,
     /// See [`Engine::damage`].
     damage: std::sync::OnceLock<String>,
-    rests: Rests,
+    pacing: Pacing,
     horizons: Horizons,
     /// The memtable size, from which the limits of the write-behind buffer are derived.
     write_buffer_bytes: usize,
     /// Whether a background thread is draining the write-behind buffer.
-    settling: AtomicBool,
+    draining: AtomicBool,
     /// The next tablet number. The lock is held while it is stored, so the stored number only
     /// rises.
     next_tablet: Mutex<u32>,
@@ -101,7 +101,7 @@ impl Engine {
     /// crash cut off, or a dropped group).
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Arc<Engine>, EngineError> {
         start_compaction_threads();
-        let config = config.out_of_step();
+        let config = config.with_jitter();
         let cache = Cache::new_lru_cache(config.block_cache_bytes);
         let filters = Filters::default();
         let families = [DATA, META]
@@ -120,13 +120,13 @@ impl Engine {
         let engine = Arc::new(Engine {
             db,
             rows,
-            stage: Stage::default(),
+            write_behind: WriteBehind::default(),
             damage: std::sync::OnceLock::new(),
-            rests: filters.rests,
+            pacing: filters.pacing,
             horizons: filters.horizons,
             throttle: Throttle::new(config.write_buffer_bytes),
             write_buffer_bytes: config.write_buffer_bytes,
-            settling: AtomicBool::new(false),
+            draining: AtomicBool::new(false),
             next_tablet,
             disk_scarce,
             reclaimer: Reclaimer::default(),
@@ -305,7 +305,7 @@ impl Engine {
             return Ok(row);
         }
         let note = self.rows.note(key);
-        let row = match self.stage.get(key) {
+        let row = match self.write_behind.get(key) {
             Some(row) => row,
             None => {
                 let row = self.db.get_pinned_cf(self.data(), key);
@@ -321,7 +321,8 @@ impl Engine {
         &self.rows
     }
 
-    /// Rows between two full keys, from `from` (included) to `to` (excluded), as `source` sees them.
+    /// Rows between two full keys, from `from` (included) to `to` (excluded), as `source` sees
+    /// them.
     pub fn iterate<'a>(
         &'a self,
         source: &'a impl Iterate,

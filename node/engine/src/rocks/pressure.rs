@@ -2,11 +2,12 @@
 
 use super::{Engine, EngineError};
 use crate::throttle::Throttle;
-use crate::tuning::{level0_stall, pressure, rest_stints};
+use crate::tuning::{level0_stall, pause_intervals, pressure};
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// From 0, while flushes and compactions keep up, to 1, just before RocksDB stalls writes. Takes RocksDB's lock.
+    /// From 0, while flushes and compactions keep up, to 1, just before RocksDB stalls writes.
+    /// Takes RocksDB's lock.
     pub fn pressure(&self) -> f64 {
         let level0 = self.property("rocksdb.num-files-at-level0");
         let unflushed = self.property("rocksdb.num-immutable-mem-table");
@@ -19,7 +20,7 @@ impl Engine {
         let backlog = self.property("rocksdb.estimate-pending-compaction-bytes");
         let backlog = backlog / self.write_buffer_bytes as u64;
         let hurry = self.disk_scarce.load(Ordering::Relaxed) || self.reclaims_while_idle();
-        self.rests.set(rest_stints(level0, backlog, hurry));
+        self.pacing.set(pause_intervals(level0, backlog, hurry));
     }
 
     /// The write throttle, which prevents RocksDB write stalls.
@@ -71,7 +72,7 @@ mod tests {
     fn shutdown_cancels_a_paced_compaction() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::for_memory(256 << 20)).unwrap();
-        engine.rests.set(200);
+        engine.pacing.set(200);
         let files = || engine.property("rocksdb.num-files-at-level0");
         let running = || engine.property("rocksdb.num-running-compactions");
         while running() == 0 {

@@ -323,12 +323,12 @@ impl Engine {
     /// overwrites, and emptying it at every step would insert each hot row into RocksDB again.
     fn settle_garbage(&self, progress: &mut Progress, now: Instant) -> Result<(), EngineError> {
         let deleted = self.reclaimer.deleted.swap(false, Ordering::Relaxed);
-        let paused = self.stage.bytes() == progress.buffered_bytes;
+        let paused = self.write_behind.bytes() == progress.buffered_bytes;
         if deleted || paused || now >= progress.settled_at + BUFFERED_MAX {
             progress.settled_at = now;
             self.settle_from(0)?;
         }
-        progress.buffered_bytes = self.stage.bytes();
+        progress.buffered_bytes = self.write_behind.bytes();
         Ok(())
     }
 
@@ -433,7 +433,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Estimated bytes of deleted data that [`Engine::reclaim`] has freed since the store was opened.
+    /// Estimated bytes of deleted data that [`Engine::reclaim`] has freed since the store was
+    /// opened.
     pub fn reclaimed_bytes(&self) -> u64 {
         self.reclaimer.reclaimed_bytes.load(Ordering::Relaxed)
     }

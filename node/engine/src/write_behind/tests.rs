@@ -77,27 +77,31 @@ proptest! {
 
 #[test]
 fn rows_are_read_while_they_are_written_and_stay_in_order_when_that_fails() {
-    let (stage, meta) = (Stage::default(), GroupMeta::new(TabletId(1), ReplicaId(1)));
+    let (write_behind, meta) = (WriteBehind::default(), GroupMeta::new(TabletId(1), ReplicaId(1)));
     let key = meta.tablet.key(&[7]);
-    let add = |value: &[u8]| stage.add(GROUP, &meta, &[(key.clone(), Some(bytes(value)))]);
+    let add = |value: &[u8]| write_behind.add(GROUP, &meta, &[(key.clone(), Some(bytes(value)))]);
     add(b"older");
     let others = Kinds::within(&(bytes(&[6])..bytes(&[7])));
-    assert_eq!(stage.settle(meta.tablet, others, |_| Err(())), Ok(()), "it has none of those");
+    assert_eq!(
+        write_behind.settle(meta.tablet, others, |_| Err(())),
+        Ok(()),
+        "it has none of those"
+    );
     let fails = |_: &Layer| {
-        assert_eq!(stage.get(&key), Some(Some(bytes(b"older"))));
+        assert_eq!(write_behind.get(&key), Some(Some(bytes(b"older"))));
         add(b"newer");
         Err(())
     };
-    assert_eq!(stage.settle(meta.tablet, Kinds::ALL, fails), Err(()));
-    assert_eq!(stage.get(&key), Some(Some(bytes(b"newer"))));
+    assert_eq!(write_behind.settle(meta.tablet, Kinds::ALL, fails), Err(()));
+    assert_eq!(write_behind.get(&key), Some(Some(bytes(b"newer"))));
     let written = Mutex::new(Vec::new());
     let writes = |layer: &Layer| {
         written.lock().extend(layer.sorted().filter_map(|(_, value)| value.map(bytes)));
         Ok::<(), ()>(())
     };
-    stage.settle(meta.tablet, Kinds::ALL, writes).unwrap();
+    write_behind.settle(meta.tablet, Kinds::ALL, writes).unwrap();
     assert_eq!(*written.lock(), ["older", "newer"]);
-    assert_eq!((stage.get(&key), stage.bytes()), (None, 0));
+    assert_eq!((write_behind.get(&key), write_behind.bytes()), (None, 0));
 }
 
 #[tokio::test]

@@ -38,9 +38,9 @@ use std::ops::Range;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CleanFrom {
     garbage: Option<Bytes>,
-    lapsed: Option<Bytes>,
+    expiries: Option<Bytes>,
     /// The index row of a key whose element scan is unfinished.
-    walking: Option<Bytes>,
+    scanning: Option<Bytes>,
 }
 
 /// The inputs of a GC step.
@@ -68,34 +68,34 @@ pub struct Cleaned {
 
 /// The progress of a scan over a key's elements, stored as the value of the key's index row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Walk {
+struct ElementScan {
     floor: Floor,
-    lapse: u64,
+    expired: u64,
     merges: u64,
     after: Bytes,
 }
 
-const WALK_VERSION: u8 = 1;
+const SCAN_VERSION: u8 = 1;
 
-impl Walk {
+impl ElementScan {
     fn encode(&self) -> Bytes {
         let mut out = Encoder::with_capacity(32 + self.after.len());
-        out.put_u8(WALK_VERSION);
+        out.put_u8(SCAN_VERSION);
         out.put_stamp(self.floor.stamp);
         out.put_bool(self.floor.inclusive);
-        out.put_varint(self.lapse);
+        out.put_varint(self.expired);
         out.put_varint(self.merges);
         out.put_bytes(&self.after);
         out.into_bytes()
     }
 
     /// `None` if no progress is stored or this release cannot read it. The scan then restarts.
-    fn decode(value: &Bytes) -> Option<Walk> {
+    fn decode(value: &Bytes) -> Option<ElementScan> {
         let mut input = Decoder::shared(value);
-        input.version(WALK_VERSION).ok()?;
-        Some(Walk {
+        input.version(SCAN_VERSION).ok()?;
+        Some(ElementScan {
             floor: Floor { stamp: input.stamp().ok()?, inclusive: input.bool().ok()? },
-            lapse: input.varint().ok()?,
+            expired: input.varint().ok()?,
             merges: input.varint().ok()?,
             after: input.bytes(usize::MAX).ok()?,
         })
@@ -113,21 +113,22 @@ pub fn clean(
 ) -> io::Result<Cleaned> {
     assert!(txn.is_synced(), "only synced namespaces keep garbage");
     let (left, done) = (rules.budget / 2, Cleaned::default());
-    let mut cleaner = Cleaner { txn, rules, left, bytes_max: STEP_BYTES_MAX, done, walking: None };
-    if let Some(row) = from.walking.take() {
+    let mut collector =
+        Collector { txn, rules, left, bytes_max: STEP_BYTES_MAX, done, scanning: None };
+    if let Some(row) = from.scanning.take() {
         let next = keys::behind(&row);
-        cleaner.round(row..next, None)?;
+        collector.round(row..next, None)?;
     }
-    cleaner.next_round();
-    let now = cleaner.txn.context.now_ms;
+    collector.next_round();
+    let now = collector.txn.context.now_ms;
     let horizon = rules.stability.horizon(Hlc::from_ms(now));
-    from.garbage = cleaner.round(keys::garbage_until(horizon), from.garbage.take())?;
+    from.garbage = collector.round(keys::garbage_until(horizon), from.garbage.take())?;
     // Each index has its own budget, so that a backlog in one cannot starve the other.
-    cleaner.next_round();
-    from.lapsed = cleaner.round(keys::expiries_until(now), from.lapsed.take())?;
-    from.walking = cleaner.walking.take();
-    cleaner.txn.update_indexes()?;
-    Ok(cleaner.done)
+    collector.next_round();
+    from.expiries = collector.round(keys::expiries_until(now), from.expiries.take())?;
+    from.scanning = collector.scanning.take();
+    collector.txn.update_indexes()?;
+    Ok(collector.done)
 }
 
 /// Whether the group has garbage at the transaction's time, collectable yet or not.
@@ -145,16 +146,16 @@ pub fn garbage_waits(txn: &Txn<'_>) -> io::Result<bool> {
 }
 
 /// The time before which a passed or removed expiry hides writes.
-fn end_of(expiry: &Expiry) -> u64 {
+fn hidden_until(expiry: &Expiry) -> u64 {
     expiry.at.max(expiry.low)
 }
 
 /// Whether an expiry applies to rows of this type.
-fn lapses(expiry: &Expiry, ty: Type) -> bool {
+fn applies_to(expiry: &Expiry, ty: Type) -> bool {
     expiry.ty == ty || flaws::has(Flaw::ExpiryAnyType)
 }
 
-struct Cleaner<'c, 't> {
+struct Collector<'c, 't> {
     txn: &'c mut Txn<'t>,
     rules: &'c CleanRules<'c>,
     left: usize,
@@ -162,10 +163,10 @@ struct Cleaner<'c, 't> {
     bytes_max: usize,
     done: Cleaned,
     /// See [`CleanFrom`].
-    walking: Option<Bytes>,
+    scanning: Option<Bytes>,
 }
 
-impl Cleaner<'_, '_> {
+impl Collector<'_, '_> {
     fn next_round(&mut self) {
         self.left = self.rules.budget;
         self.bytes_max += STEP_BYTES_MAX;
@@ -235,11 +236,17 @@ impl Cleaner<'_, '_> {
     }
 
     /// The element without its collectable parts. An expiry applies only to rows of its own type.
-    fn collected(&self, key: &Key, ty: Type, element: &Element, lapse: Option<&Expiry>) -> Element {
+    fn collected(
+        &self,
+        key: &Key,
+        ty: Type,
+        element: &Element,
+        expired: Option<&Expiry>,
+    ) -> Element {
         let mut left = element.clone();
         left.trim(key.head.floor);
-        if let Some(lapse) = lapse.filter(|lapse| lapses(lapse, ty)) {
-            left.trim(Floor::below(Stamp::floor_at_ms(end_of(lapse))));
+        if let Some(expired) = expired.filter(|expired| applies_to(expired, ty)) {
+            left.trim(Floor::below(Stamp::floor_at_ms(hidden_until(expired))));
         }
         left.collect(|stamp| self.stable(stamp));
         left
@@ -278,35 +285,39 @@ impl Cleaner<'_, '_> {
     ) -> io::Result<bool> {
         let mut key = self.txn.load_unseen(slot, name)?;
         let loaded = key.head.clone();
-        let lapse = self.lapse(&key);
-        if at.is_none() && lapse.is_none() {
+        let expired = self.collectable_expiry(&key);
+        if at.is_none() && expired.is_none() {
             // The expiry was changed, or not all clusters have passed it.
             return Ok(key.head.expiry.is_some_and(|e| e.at <= self.txn.context.now_ms));
         }
-        let end = lapse.as_ref().map_or(0, end_of);
-        let whole = Walk {
+        let end = expired.as_ref().map_or(0, hidden_until);
+        let whole = ElementScan {
             floor: key.head.floor,
-            lapse: end,
+            expired: end,
             merges: self.rules.merges,
             after: Bytes::new(),
         };
-        let hides = lapse.is_some() || !key.head.floor.is_none();
-        let rest = if hides { self.walk(&mut key, &whole, lapse.as_ref(), value)? } else { None };
+        let hides = expired.is_some() || !key.head.floor.is_none();
+        let rest = if hides {
+            self.scan_elements(&mut key, &whole, expired.as_ref(), value)?
+        } else {
+            None
+        };
         if let Some(after) = rest {
-            self.txn.put_row(row.clone(), Walk { after, ..whole }.encode(), Parts::NONE);
+            self.txn.put_row(row.clone(), ElementScan { after, ..whole }.encode(), Parts::NONE);
             self.txn.save(key);
             self.done.more = true;
-            self.walking = Some(row.clone());
+            self.scanning = Some(row.clone());
             return Ok(true);
         }
         let before = key.head.clone();
         let floor_before = key.head.floor_at(self.txn.context.now_ms);
-        if let Some(lapse) = &lapse {
-            crate::counters::EXPIRED_KEYS.add(u64::from(lapse.at != 0));
-            if lapses(lapse, Type::String) {
+        if let Some(expired) = &expired {
+            crate::counters::EXPIRED_KEYS.add(u64::from(expired.at != 0));
+            if applies_to(expired, Type::String) {
                 key.head.string.trim(Floor::below(Stamp::floor_at_ms(end)));
             }
-            if key.head.ty() == Some(lapse.ty) {
+            if key.head.ty() == Some(expired.ty) {
                 // Rows of a former type need no horizon: the type change left a key tombstone.
                 key.head.forget(end);
             }
@@ -334,28 +345,29 @@ impl Cleaner<'_, '_> {
     }
 
     /// The key's expiry, if it can be collected: no write that it hides can still arrive.
-    fn lapse(&self, key: &Key) -> Option<Expiry> {
+    fn collectable_expiry(&self, key: &Key) -> Option<Expiry> {
         let expiry = key.head.expiry?;
         let passed = expiry.at == 0 || expiry.at <= self.txn.context.now_ms;
         let stability = self.rules.stability;
-        let seen = stability.stable(expiry.stamp) && stability.passed(end_of(&expiry));
+        let seen = stability.stable(expiry.stamp) && stability.passed(hidden_until(&expiry));
         let void = key.head.floor.hides(expiry.stamp);
         (passed && seen && !void).then_some(expiry)
     }
 
     /// Scans a key's elements and removes what the tombstone and expiry in `whole` hide. Returns
     /// the row to resume at if the budget ran out.
-    fn walk(
+    fn scan_elements(
         &mut self,
         key: &mut Key,
-        whole: &Walk,
-        lapse: Option<&Expiry>,
+        whole: &ElementScan,
+        expired: Option<&Expiry>,
         value: &Bytes,
     ) -> io::Result<Option<Bytes>> {
         let all = keys::elements(key.slot, &key.name);
-        let same = |walk: &Walk| Walk { after: Bytes::new(), ..walk.clone() } == *whole;
-        let start = match Walk::decode(value).filter(same) {
-            Some(walk) => walk.after,
+        let same =
+            |scan: &ElementScan| ElementScan { after: Bytes::new(), ..scan.clone() } == *whole;
+        let start = match ElementScan::decode(value).filter(same) {
+            Some(scan) => scan.after,
             None => all.start.clone(),
         };
         let rows = self.txn.view.scan_part(all.clone(), start..all.end, false);
@@ -366,7 +378,7 @@ impl Cleaner<'_, '_> {
                 continue;
             };
             let before = self.txn.read_element(&value)?;
-            let after = self.collected(key, ty, &before, lapse);
+            let after = self.collected(key, ty, &before, expired);
             self.replace(key, (ty, &name), &before, after)?;
         }
         Ok(next)

@@ -74,8 +74,8 @@ pub(super) fn convert(txn: &mut Txn<'_>, key: &mut Key) {
 }
 
 impl Arrival {
-    /// Prepares the join, if the effect has a large string: whole as in a full sync, or with `shipped`
-    /// chunks as in a log.
+    /// Prepares the join, if the effect has a large string: whole as in a full sync, or with
+    /// `shipped` chunks as in a log.
     pub(super) fn of(
         txn: &mut Txn<'_>,
         key: &mut Key,

@@ -37,13 +37,13 @@ use std::io;
 pub const CONFLICT_WINDOW_MS: u64 = 5_000;
 
 /// The most conflicts that one call reports in detail. All are counted.
-const LOSERS_TOLD_MAX: usize = 64;
+const CONFLICTS_REPORTED_MAX: usize = 64;
 
 /// The element rows that are examined for losses when a renewed expiry is overruled.
 const EXPIRED_ROWS_MAX: usize = 1024;
 
 /// The reported prefix of a losing value.
-const VALUE_TOLD_BYTES: usize = 32;
+const VALUE_REPORTED_BYTES: usize = 32;
 
 /// The reported prefix of a key or element name, which keeps the conflict log small.
 pub(crate) const NAME_TOLD_BYTES: usize = 1024;
@@ -183,12 +183,12 @@ fn join_each(
     mut chunks: BTreeMap<usize, Vec<Chunk>>,
     seen: &Closed,
 ) -> io::Result<Losers> {
-    let mut judge = Judge { seen, losers: Losers::default() };
+    let mut detector = ConflictDetector { seen, losers: Losers::default() };
     for (at, effect) in effects.iter().enumerate() {
         match effect {
             Effect::Head { slot, key, head } => {
                 let key = txn.load_unseen(*slot, key)?;
-                join_head(txn, key, head, chunks.remove(&at).unwrap_or_default(), &mut judge)?;
+                join_head(txn, key, head, chunks.remove(&at).unwrap_or_default(), &mut detector)?;
             }
             Effect::Element { .. } if effect.chunk().is_some() => {}
             // A string's element is in its metadata row; no release ships it separately.
@@ -200,12 +200,12 @@ fn join_each(
             }
             Effect::Element { slot, key, ty, name, element } => {
                 let key = txn.load_unseen(*slot, key)?;
-                join_element(txn, key, (*ty, name), element, &mut judge)?;
+                join_element(txn, key, (*ty, name), element, &mut detector)?;
             }
         }
     }
     txn.update_indexes()?;
-    Ok(judge.losers)
+    Ok(detector.losers)
 }
 
 fn join_head(
@@ -213,16 +213,16 @@ fn join_head(
     mut key: Key,
     theirs: &Head,
     chunks: Vec<Chunk>,
-    judge: &mut Judge<'_>,
+    detector: &mut ConflictDetector<'_>,
 ) -> io::Result<()> {
     let arrival = large::Arrival::of(txn, &mut key, theirs, chunks);
     let theirs = arrival.as_ref().map_or(theirs, |arrival| &arrival.head);
     let (before, floor_before) = (key.head.clone(), key.floor);
     txn.join_head(&mut key, theirs.clone())?;
-    judge.head_arrived(&key, theirs);
-    judge.head_replaced(&key, &before);
+    detector.head_arrived(&key, theirs);
+    detector.head_replaced(&key, &before);
     if theirs.expiry.is_some_and(|expiry| expiry.low != 0) {
-        judge.renewal_lost(txn, &key, (&before, floor_before))?;
+        detector.renewal_lost(txn, &key, (&before, floor_before))?;
     }
     key.head.trim();
     let converted = arrival.as_ref().is_some_and(|arrival| arrival.converted);
@@ -233,7 +233,7 @@ fn join_head(
         return Ok(());
     }
     large::convert(txn, &mut key);
-    if judge.is_state() && key.head.is_bare() {
+    if detector.is_full_sync() && key.head.is_bare() {
         // A full sync may bring metadata without elements, so the garbage collector must check the
         // key.
         txn.queue_bare(&key)?;
@@ -247,12 +247,12 @@ fn join_element(
     mut key: Key,
     (ty, name): (Type, &Bytes),
     theirs: &Element,
-    judge: &mut Judge<'_>,
+    detector: &mut ConflictDetector<'_>,
 ) -> io::Result<()> {
     let (count, forgotten, expiring) = (key.head.count, key.head.forgotten, key.head.expiring);
     let (ours, joined) = txn.join_element(&mut key, (ty, name), theirs.clone())?;
-    judge.element_arrived(&key, name, theirs, &joined);
-    judge.element_replaced(&key, name, &ours, &joined);
+    detector.element_arrived(&key, name, theirs, &joined);
+    detector.element_replaced(&key, name, &ours, &joined);
     if (key.head.count, key.head.forgotten) != (count, forgotten) || key.expiring_changed(expiring)
     {
         txn.save(key);
@@ -264,14 +264,14 @@ fn join_element(
 type Stamps = (Stamp, Stamp);
 
 /// Records conflicts, and distinguishes them from ordinary overwrites and repeated deliveries.
-struct Judge<'s> {
+struct ConflictDetector<'s> {
     seen: &'s Closed,
     losers: Losers,
 }
 
-impl Judge<'_> {
+impl ConflictDetector<'_> {
     /// Whether the effects come from a full sync.
-    fn is_state(&self) -> bool {
+    fn is_full_sync(&self) -> bool {
         !self.seen.is_empty()
     }
 
@@ -284,10 +284,11 @@ impl Judge<'_> {
         value: Option<&Bytes>,
     ) {
         self.losers.counts[usize::from(kind.number())] += 1;
-        if self.losers.told.len() < LOSERS_TOLD_MAX {
+        if self.losers.told.len() < CONFLICTS_REPORTED_MAX {
             let name = |bytes| first_bytes(bytes, NAME_TOLD_BYTES);
             let (key, element) = (name(&key.name), name(element));
-            let value = value.map_or(Bytes::new(), |value| first_bytes(value, VALUE_TOLD_BYTES));
+            let value =
+                value.map_or(Bytes::new(), |value| first_bytes(value, VALUE_REPORTED_BYTES));
             self.losers.told.push(Loser { kind, key, element, lost, won, value });
         }
     }
@@ -386,7 +387,7 @@ impl Judge<'_> {
         if expired <= floor_before || !expired.hides(renewal.stamp) {
             return Ok(());
         }
-        let mut judge = |name: &[u8], element: &Element| {
+        let mut report = |name: &[u8], element: &Element| {
             let value = element.value(floor_before);
             if let Some(lost) = element.visible_stamp(floor_before)
                 && value != element.value(expired)
@@ -395,7 +396,7 @@ impl Judge<'_> {
             }
         };
         if won.ty == Type::String {
-            judge(b"", &before.string);
+            report(b"", &before.string);
             return Ok(());
         }
         let prefix = keys::element(key.slot, &key.name, won.ty, b"").len();
@@ -403,7 +404,7 @@ impl Judge<'_> {
         let all = keys::elements(key.slot, &key.name);
         for row in txn.view.scan_collection(all, rows, false, None).take(EXPIRED_ROWS_MAX) {
             let (row, value) = row?;
-            judge(&row[prefix..], &txn.current(txn.read_element(&value)?));
+            report(&row[prefix..], &txn.current(txn.read_element(&value)?));
         }
         Ok(())
     }

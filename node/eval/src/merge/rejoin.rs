@@ -46,7 +46,7 @@ pub fn cover(
     budget: &mut usize,
 ) -> io::Result<Option<CoverFrom>> {
     assert!(txn.is_synced(), "only synced namespaces rejoin after a fence");
-    let theirs: BTreeMap<Bytes, &Element> = coverage.effects.iter().map(place).collect();
+    let theirs: BTreeMap<Bytes, &Element> = coverage.effects.iter().map(row_and_element).collect();
     let (heads, left) = rows(txn, &coverage.heads, budget)?;
     for (row, _) in heads {
         let RowKey::Head { slot, key } = keys::decode(&row).map_err(corrupt)? else { continue };
@@ -56,11 +56,11 @@ pub fn cover(
         if after != key.head.string {
             after.trim(key.head.floor);
         }
-        let ends = flaws::has(Flaw::CoverageOfAll) && drops_end(coverage, &key, had);
-        if ends {
+        let expiry_dropped = flaws::has(Flaw::CoverageOfAll) && drops_expiry(coverage, &key, had);
+        if expiry_dropped {
             key.head.expiry = None;
         }
-        if after != key.head.string || ends {
+        if after != key.head.string || expiry_dropped {
             key.head.string = after;
             txn.queue_bare(&key)?;
             txn.save(key);
@@ -88,7 +88,7 @@ pub fn cover(
         }
         // A kept value may predate the survivor's GC horizon, which came with the key's metadata.
         let forgotten = key.head.forgotten;
-        key.shows_since(ty, after.earliest_visible(key.floor));
+        key.lower_gc_horizon(ty, after.earliest_visible(key.floor));
         if after == before && key.head.forgotten == forgotten {
             last = Some(key);
             continue;
@@ -104,13 +104,13 @@ pub fn cover(
 
 /// Whether the rejoin rule would drop the key's expiry if it applied to expiries. Only an injected
 /// bug uses this.
-fn drops_end(coverage: &Coverage<'_>, key: &Key, had: impl Fn(Stamp) -> bool) -> bool {
-    let has_end = |effect: &Effect| match effect {
+fn drops_expiry(coverage: &Coverage<'_>, key: &Key, had: impl Fn(Stamp) -> bool) -> bool {
+    let has_expiry = |effect: &Effect| match effect {
         Effect::Head { key: name, head, .. } => *name == key.name && head.expiry.is_some(),
         Effect::Element { .. } => false,
     };
     let end = key.head.expiry.as_ref();
-    end.is_some_and(|end| had(end.stamp)) && !coverage.effects.iter().any(has_end)
+    end.is_some_and(|end| had(end.stamp)) && !coverage.effects.iter().any(has_expiry)
 }
 
 /// Stores the remainder of an element, and updates the count and the indexes.
@@ -130,7 +130,7 @@ fn change(
 }
 
 /// An effect's row key and element.
-fn place(effect: &Effect) -> (Bytes, &Element) {
+fn row_and_element(effect: &Effect) -> (Bytes, &Element) {
     match effect {
         Effect::Head { slot, key, head } => (keys::head(*slot, key), &head.string),
         Effect::Element { slot, key, ty, name, element } => {

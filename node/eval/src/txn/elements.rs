@@ -94,8 +94,8 @@ impl Txn<'_> {
         })
     }
 
-    /// The rows of elements of a visible key whose names are in a span, in order of the names; no value
-    /// for what is not visible.
+    /// The rows of elements of a visible key whose names are in a span, in order of the names; no
+    /// value for what is not visible.
     pub(crate) fn element_rows(
         &self,
         key: &Key,
@@ -240,8 +240,8 @@ impl Txn<'_> {
         before: &Element,
         after: &Element,
     ) {
-        let waits = after.garbage().filter(|_| self.is_synced());
-        if let Some(stamp) = waits.filter(|_| waits != before.garbage()) {
+        let garbage_at = after.garbage().filter(|_| self.is_synced());
+        if let Some(stamp) = garbage_at.filter(|_| garbage_at != before.garbage()) {
             let row = keys::garbage(stamp.hlc, key.slot, &key.name, Some((ty, name)));
             self.put_row(row, Bytes::new(), Parts::NONE);
         }
@@ -370,7 +370,7 @@ impl Txn<'_> {
         if key.head.ty() == Some(ty) {
             Self::recount(key, &ours, &joined);
         }
-        key.shows_since(ty, joined.earliest_visible(key.floor));
+        key.lower_gc_horizon(ty, joined.earliest_visible(key.floor));
         self.store(key, (ty, name), &ours, &joined, Parts::NONE)?;
         self.queue_element(key, ty, name, &ours, &joined);
         Ok((ours, joined))

@@ -19,17 +19,17 @@ impl Txn<'_> {
             && head.is_plain_string()
     }
 
-    /// Moves the key's index row to the expiry time `end`; 0 is no row.
+    /// Moves the key's index row to the expiry time `expires_ms`; 0 is no row.
     #[inline]
-    pub(super) fn reindex(&mut self, key: &Key, end: u64) {
-        if key.indexed != 0 || end != 0 {
-            self.move_index_row(key, end);
+    pub(super) fn reindex(&mut self, key: &Key, expires_ms: u64) {
+        if key.indexed != 0 || expires_ms != 0 {
+            self.move_index_row(key, expires_ms);
         }
     }
 
-    fn move_index_row(&mut self, key: &Key, end: u64) {
-        let is_local = end != 0 && self.expires_locally(&key.head);
-        if (key.indexed, key.indexed_locally) == (end, is_local) {
+    fn move_index_row(&mut self, key: &Key, expires_ms: u64) {
+        let is_local = expires_ms != 0 && self.expires_locally(&key.head);
+        if (key.indexed, key.indexed_locally) == (expires_ms, is_local) {
             return;
         }
         let row = |at_ms, is_local| match is_local {
@@ -39,8 +39,8 @@ impl Txn<'_> {
         if key.indexed != 0 {
             self.drop_row(row(key.indexed, key.indexed_locally));
         }
-        if end != 0 {
-            self.put_row(row(end, is_local), Bytes::new(), Parts::NONE);
+        if expires_ms != 0 {
+            self.put_row(row(expires_ms, is_local), Bytes::new(), Parts::NONE);
         }
     }
 }

@@ -110,7 +110,7 @@ pub(crate) struct Key {
     /// The field with the earliest expiry was changed, so the next one must be looked up.
     earliest_is_stale: bool,
     /// The time of the key's row in the garbage index.
-    waits: Option<Hlc>,
+    garbage_at: Option<Hlc>,
     /// A new key tombstone hides element rows, which the garbage collector must remove.
     sweep: bool,
 }
@@ -118,7 +118,7 @@ pub(crate) struct Key {
 impl Key {
     /// Lowers the key's GC horizon to `earliest`, the oldest timestamp in a visible element of type
     /// `ty`. No collected expiry can have hidden that element, and no later one may.
-    pub(crate) fn shows_since(&mut self, ty: Type, earliest: Option<Stamp>) {
+    pub(crate) fn lower_gc_horizon(&mut self, ty: Type, earliest: Option<Stamp>) {
         if let Some(stamp) = earliest.filter(|_| self.head.ty() == Some(ty)) {
             self.head.forgot_nothing_since(stamp);
         }
@@ -259,7 +259,7 @@ impl<'a> Txn<'a> {
         }
         let floor = head.floor_at(now);
         let indexed = head.expiry.map_or(0, |expiry| expiry.at);
-        let waits = head.garbage().map(|stamp| stamp.hlc);
+        let garbage_at = head.garbage().map(|stamp| stamp.hlc);
         Key {
             name,
             slot,
@@ -273,7 +273,7 @@ impl<'a> Txn<'a> {
             stored,
             indexed,
             earliest_is_stale: false,
-            waits,
+            garbage_at,
             sweep: false,
         }
     }
@@ -374,9 +374,9 @@ impl<'a> Txn<'a> {
         if !self.is_synced() {
             return;
         }
-        let waits = key.head.garbage().map(|stamp| stamp.hlc);
-        let at = match waits {
-            Some(at) if waits != key.waits || key.sweep => at,
+        let garbage_at = key.head.garbage().map(|stamp| stamp.hlc);
+        let at = match garbage_at {
+            Some(at) if garbage_at != key.garbage_at || key.sweep => at,
             None if key.sweep => key.head.floor.stamp.hlc,
             _ => return,
         };
@@ -397,7 +397,7 @@ impl<'a> Txn<'a> {
     /// Deletes a key that exists.
     pub(crate) fn delete(&mut self, mut key: Key) {
         if self.is_synced() {
-            self.raise_floor(&mut key);
+            self.write_key_tombstone(&mut key);
             self.save(key);
         } else {
             self.erase(&mut key);
@@ -405,7 +405,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    fn raise_floor(&mut self, key: &mut Key) {
+    fn write_key_tombstone(&mut self, key: &mut Key) {
         key.sweep |= key.head.ty().is_some_and(Type::has_elements);
         key.head.floor = key.head.floor.max(Floor::below(self.stamp()));
         key.parts |= Parts::FLOOR;
@@ -457,8 +457,8 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// The row keys of a range, if its rows are small. Each goes into the entry, so an entry that is
-    /// already large takes no more of them than the range delete would need.
+    /// The row keys of a range, if its rows are small. Each goes into the entry, so an entry that
+    /// is already large takes no more of them than the range delete would need.
     fn few_rows(
         &self,
         range: &Range<Bytes>,
@@ -484,7 +484,7 @@ impl<'a> Txn<'a> {
     /// Empties a key, whatever it holds, for a value that replaces all of it.
     pub(crate) fn overwrite(&mut self, key: &mut Key) {
         if self.is_synced() {
-            self.raise_floor(key);
+            self.write_key_tombstone(key);
         } else {
             self.erase(key);
         }
@@ -517,7 +517,7 @@ impl<'a> Txn<'a> {
         key.ty = Some(ty);
         if creates && !keeps_count {
             // No element was visible, so the count starts at zero.
-            key.head.count = Self::none_of(key, ty);
+            key.head.count = Self::zero_count(key, ty);
         }
     }
 
@@ -540,7 +540,7 @@ impl<'a> Txn<'a> {
             at => Some(Expiry { stamp: self.stamp(), ty, at, low }),
         };
         key.parts |= Parts::EXPIRY;
-        let forgotten = self.forgotten_of(key);
+        let forgotten = self.gc_horizon_of(key);
         let before = std::mem::replace(&mut key.floor, key.head.floor_at(self.context.now_ms));
         key.head.keep_count((before, key.floor), forgotten);
     }
@@ -548,14 +548,15 @@ impl<'a> Txn<'a> {
     /// A time, in milliseconds since 1970, that no visible write of the key precedes. The key's own
     /// GC horizon is not enough: a full sync delivers metadata before elements, so that horizon can
     /// be ahead of what this group has collected.
-    fn forgotten_of(&self, key: &Key) -> u64 {
+    fn gc_horizon_of(&self, key: &Key) -> u64 {
         key.head.forgotten.min(self.context.forgotten_ms)
     }
 
     /// Overwrites a string's value and its counter totals. Call [`Txn::claim`] first.
     pub(crate) fn write_string(&mut self, key: &mut Key, value: Bytes) {
         if !key.head.versions.is_empty() {
-            // Without timestamps, a value that equals the old summary would pass for the old version.
+            // Without timestamps, a value that equals the old summary would pass for the old
+            // version.
             let own = self.context.origin.cluster;
             self.drop_versions(key, |version| version.origin == own);
         }
@@ -578,21 +579,21 @@ impl<'a> Txn<'a> {
     pub(crate) fn join_head(&mut self, key: &mut Key, theirs: Head) -> io::Result<()> {
         let (claim_before, type_before) = (key.head.claim, key.head.ty());
         let known_before = key.head.known_count(self.context.now_ms).is_some();
-        let (shown_before, forgotten) = (key.floor, self.forgotten_of(key));
+        let (shown_before, forgotten) = (key.floor, self.gc_horizon_of(key));
         let head = std::mem::take(&mut key.head);
         let floor_before = head.floor;
         key.head = head.join(theirs);
         // Elements that the new key tombstone hides must be collected, whatever the type is now.
         key.sweep |= type_before.is_some_and(Type::has_elements) && key.head.floor != floor_before;
         key.floor = key.head.floor_at(self.context.now_ms);
-        key.shows_since(Type::String, key.head.string.earliest_visible(key.floor));
+        key.lower_gc_horizon(Type::String, key.head.string.earliest_visible(key.floor));
         key.head.keep_count((shown_before, key.floor), forgotten);
-        let is_open = key.head.known_count(self.context.now_ms).is_none();
+        let count_unknown = key.head.known_count(self.context.now_ms).is_none();
         let hidden = claim_before.is_some_and(|claim| key.floor.hides(claim.stamp));
-        if key.head.ty() != type_before || (is_open && hidden) {
+        if key.head.ty() != type_before || (count_unknown && hidden) {
             // Metadata arrives before its elements, so no stored element is later than the old type
             // register. The key tombstone now hides that register, so no element is visible yet.
-            key.head.count = key.head.ty().and_then(|ty| Self::none_of(key, ty));
+            key.head.count = key.head.ty().and_then(|ty| Self::zero_count(key, ty));
             return Ok(());
         }
         match key.head.ty().filter(|ty| ty.has_elements()) {
@@ -603,7 +604,7 @@ impl<'a> Txn<'a> {
     }
 
     /// The count of a key without visible elements.
-    fn none_of(key: &Key, ty: Type) -> Option<Count> {
+    fn zero_count(key: &Key, ty: Type) -> Option<Count> {
         ty.has_elements().then_some(Count { live: 0, under: key.floor })
     }
 }

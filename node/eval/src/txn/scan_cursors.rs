@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 
 /// The most names cached in each of the two generations.
-const MARKS_MAX: usize = 512;
+const NAMES_MAX: usize = 512;
 /// Longer names are not cached.
-const MARK_BYTES_MAX: usize = 1024;
+const NAME_BYTES_MAX: usize = 1024;
 /// The seed of the hash. It must never change, because clients hold cursors.
 const SEED: u64 = 0x4355_5253_4F52;
 /// A cursor has 48 bits: some clients keep it in a floating-point number.
@@ -59,11 +59,11 @@ impl ScanMarks {
 
     /// Remembers a cursor that is given to a client.
     pub(crate) fn put(&self, cursor: u64, name: &[u8]) {
-        if name.len() > MARK_BYTES_MAX {
+        if name.len() > NAME_BYTES_MAX {
             return;
         }
         let mut marks = self.0.lock();
-        if marks.young.len() >= MARKS_MAX {
+        if marks.young.len() >= NAMES_MAX {
             marks.old = std::mem::take(&mut marks.young);
         }
         // Copy the name: a slice could keep a whole block of rows alive.
@@ -79,15 +79,15 @@ mod tests {
     fn the_latest_cursors_are_remembered_for_their_key() {
         let marks = ScanMarks::default();
         let name = |number: usize| format!("name{number}").into_bytes();
-        for number in 0..3 * MARKS_MAX {
+        for number in 0..3 * NAMES_MAX {
             marks.put(cursor_at(b"k", &name(number)), &name(number));
         }
-        let latest = name(3 * MARKS_MAX - 1);
+        let latest = name(3 * NAMES_MAX - 1);
         let cursor = cursor_at(b"k", &latest);
         assert_eq!(marks.name(b"k", cursor).as_deref(), Some(&latest[..]));
         assert_eq!(marks.name(b"another", cursor), None);
         assert_eq!(marks.name(b"k", cursor_at(b"k", &name(0))), None, "evicted");
-        let long = vec![b'x'; MARK_BYTES_MAX + 1];
+        let long = vec![b'x'; NAME_BYTES_MAX + 1];
         marks.put(cursor_at(b"k", &long), &long);
         assert_eq!(marks.name(b"k", cursor_at(b"k", &long)), None);
         assert!(cursor != 0 && cursor < 1 << 48);

@@ -28,7 +28,8 @@ use std::ops::Range;
 const DEFER_FROM_BYTES: usize = 4 << 20;
 /// Keys that one step of a build visits. It also ends after about a mebibyte of rows.
 const STEP_KEYS: usize = 1024;
-/// A dropped index with at most this many rows is deleted row by row: a range delete clears the row cache.
+/// A dropped index with at most this many rows is deleted row by row: a range delete clears the row
+/// cache.
 const FEW_ROWS: usize = 2048;
 
 /// Does one step of what indexes have left to do: builds and deferred hashes. Returns whether more

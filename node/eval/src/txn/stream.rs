@@ -26,7 +26,7 @@ pub(crate) fn is_uncounted(key: &Key, before: &Element, after: &Element) -> bool
 }
 
 impl Txn<'_> {
-    /// Whether a stream is visible. The elements that mark its existence sort first, so this reads
+    /// Whether a stream is visible. The per-cluster `SHARE` elements sort first, so this reads
     /// few rows.
     pub(super) fn stream_exists(&self, key: &Key) -> io::Result<bool> {
         if key.head.claim.is_none_or(|claim| key.floor.hides(claim.stamp)) {

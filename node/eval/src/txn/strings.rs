@@ -89,8 +89,8 @@ impl Key {
         self.head.chunked_under(self.floor).filter(|_| self.ty == Some(Type::String))
     }
 
-    /// The value of a visible string, or the summary of a large one. It serves to compare two states
-    /// of a key, or to parse a number, without reading chunks.
+    /// The value of a visible string, or the summary of a large one. It serves to compare two
+    /// states of a key, or to parse a number, without reading chunks.
     #[inline]
     pub(crate) fn string_or_summary(&self) -> Option<Bytes> {
         self.head.string.value(self.floor).filter(|_| self.ty == Some(Type::String))
@@ -231,8 +231,8 @@ impl Txn<'_> {
     pub(super) fn save_chunks(&mut self, key: &mut Key) {
         // Only a client's write converts a value: background work may run without the policy.
         if !key.parts.is_none() && self.ships_chunks() {
-            // The chunks are shipped even if the command changed only the expiry, because an earlier
-            // command of this entry may have written the value.
+            // The chunks are shipped even if the command changed only the expiry, because an
+            // earlier command of this entry may have written the value.
             self.move_to_chunks(key, Parts::REGISTER);
         }
         self.retire_versions(key);

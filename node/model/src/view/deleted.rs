@@ -10,14 +10,14 @@ pub(super) type Replaced = (Bytes, Bytes, u64);
 /// Deleted ranges, each with the last entry that deleted it. They are disjoint, so testing a row
 /// takes one lookup however many there are.
 #[derive(Debug, Default)]
-pub(super) struct Deleted {
+pub(super) struct RangeDeletes {
     /// Maps a range's start to its end and its entry.
     ranges: BTreeMap<Bytes, (Bytes, u64)>,
     /// The starts of the ranges, ordered by entry.
     entries: BTreeSet<(u64, Bytes)>,
 }
 
-impl Deleted {
+impl RangeDeletes {
     pub(super) fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
@@ -50,8 +50,8 @@ impl Deleted {
         replaced
     }
 
-    /// Undoes the last [`Deleted::add`], given its result.
-    pub(super) fn take_back(&mut self, range: &Range<Bytes>, replaced: Vec<Replaced>) {
+    /// Undoes the last [`RangeDeletes::add`], given its result.
+    pub(super) fn roll_back(&mut self, range: &Range<Bytes>, replaced: Vec<Replaced>) {
         self.remove(&range.start);
         for (start, end, entry) in replaced {
             if end > range.end {
@@ -89,13 +89,13 @@ mod tests {
         Bytes::copy_from_slice(&[key])
     }
 
-    fn covered(deleted: &Deleted) -> Vec<u8> {
+    fn covered(deleted: &RangeDeletes) -> Vec<u8> {
         (0..12).filter(|key| deleted.covers(&row(*key))).collect()
     }
 
     #[test]
     fn overlapped_ranges_keep_their_remainders() {
-        let mut deleted = Deleted::default();
+        let mut deleted = RangeDeletes::default();
         deleted.add(row(1)..row(4), 1);
         deleted.add(row(5)..row(7), 2);
         deleted.add(row(8)..row(11), 2);

@@ -10,7 +10,7 @@
 
 use super::{Overlay, RowIter, View};
 use crate::keys::behind;
-use crate::view::gaps::{Gaps, Ranges, SLOW, is_worth_it};
+use crate::view::gaps::{Gaps, Ranges, SLOW, is_cacheable};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::ops::Range;
@@ -21,19 +21,19 @@ const RANGES_MAX: usize = 1024;
 
 /// The known empty ranges of one overlay.
 #[derive(Debug)]
-pub(super) struct Ends {
+pub(super) struct EndGaps {
     ranges: RefCell<Ranges<Gaps, RANGES_MAX>>,
     /// A range is tracked from the first scan that takes this long.
     pub(super) slow: Duration,
 }
 
-impl Default for Ends {
-    fn default() -> Ends {
-        Ends { ranges: RefCell::default(), slow: SLOW }
+impl Default for EndGaps {
+    fn default() -> EndGaps {
+        EndGaps { ranges: RefCell::default(), slow: SLOW }
     }
 }
 
-impl Ends {
+impl EndGaps {
     /// Shrinks the empty sub-ranges to exclude a row that is being written.
     pub(super) fn shrink(&mut self, row: &Bytes) {
         self.ranges.get_mut().around(row).for_each(|(_, gaps)| gaps.shrink(row));
@@ -48,7 +48,7 @@ impl Ends {
 
     /// Records that a scan, which lasted `took`, found the sub-range `empty` of `all` empty.
     fn learn(&self, all: &Range<Bytes>, empty: &Range<Bytes>, took: Duration) {
-        if !is_worth_it(empty) {
+        if !is_cacheable(empty) {
             return;
         }
         let ranges = &mut *self.ranges.borrow_mut();

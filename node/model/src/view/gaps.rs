@@ -16,7 +16,7 @@ pub(crate) const SLOW: Duration =
     if cfg!(test) { Duration::ZERO } else { Duration::from_micros(50) };
 
 /// Whether a range is non-empty and its bounds are short enough to cache.
-pub fn is_worth_it(empty: &Range<Bytes>) -> bool {
+pub fn is_cacheable(empty: &Range<Bytes>) -> bool {
     !empty.is_empty() && empty.start.len().max(empty.end.len()) <= ROW_BYTES_MAX
 }
 
@@ -48,11 +48,11 @@ impl<T, const MOST: usize> Ranges<T, MOST> {
     }
 
     fn keep(&mut self, start: Bytes, known: (Bytes, T)) {
-        let [lately, others] = &mut self.generations;
-        if lately.len() >= MOST {
-            *others = std::mem::take(lately);
+        let [recent, others] = &mut self.generations;
+        if recent.len() >= MOST {
+            *others = std::mem::take(recent);
         }
-        lately.insert(start, known);
+        recent.insert(start, known);
     }
 
     /// The end and value of the cached range that contains `row`.

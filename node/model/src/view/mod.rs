@@ -26,8 +26,8 @@ use crate::view::hidden::HiddenRows;
 use crate::view::waited::Waited;
 use crate::view::watch::Watches;
 use bytes::Bytes;
-use deleted::Deleted;
-use ends::Ends;
+use deleted::RangeDeletes;
+use ends::EndGaps;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -59,9 +59,9 @@ pub trait Rows {
     /// The rows of a range, from its start, or from its end if `reverse`.
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a>;
 
-    /// As [`Rows::scan`] of `part`, which lies within `all`. An implementation may cache where `all`
-    /// has no rows, so different ranges passed as `all` must not overlap, and must not hold key
-    /// metadata rows.
+    /// As [`Rows::scan`] of `part`, which lies within `all`. An implementation may cache where
+    /// `all` has no rows, so different ranges passed as `all` must not overlap, and must not hold
+    /// key metadata rows.
     fn scan_part<'a>(
         &'a self,
         _all: Range<Bytes>,
@@ -188,12 +188,12 @@ struct OpenEntry {
 #[derive(Debug, Default)]
 pub struct Overlay {
     rows: BTreeMap<Bytes, Pending>,
-    range_deletes: Deleted,
+    range_deletes: RangeDeletes,
     written: VecDeque<(u64, Vec<Bytes>)>,
     entry: OpenEntry,
     seq: u64,
     bytes: usize,
-    ends: Ends,
+    ends: EndGaps,
     undo: Undo,
     catalog: OnceCell<Arc<Catalog>>,
     /// The keys under WATCH. They are tracked here because every write passes through the overlay.

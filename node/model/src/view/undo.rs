@@ -2,14 +2,14 @@
 //! can be rolled back.
 
 use super::deleted::Replaced;
-use super::ends::Ends;
+use super::ends::EndGaps;
 use super::{OP_OVERHEAD_BYTES, Overlay, Pending, ROW_OVERHEAD_BYTES, View};
 use crate::Parts;
 use bytes::Bytes;
 use std::ops::Range;
 
 /// The capacity of the undo log that is kept between commands.
-const ROOM_MAX: usize = 1024;
+const CAPACITY_KEPT: usize = 1024;
 
 #[derive(Debug)]
 enum Change {
@@ -51,7 +51,7 @@ impl Undo {
 }
 
 impl Overlay {
-    fn take_back(&mut self, change: Change) {
+    fn roll_back(&mut self, change: Change) {
         match change {
             Change::Row { key, pending, of_entry } => {
                 self.remove(&key);
@@ -66,7 +66,7 @@ impl Overlay {
             }
             Change::Range { range, replaced } => {
                 self.entry.range_deletes.pop();
-                self.range_deletes.take_back(&range, replaced);
+                self.range_deletes.roll_back(&range, replaced);
             }
             Change::Message => drop(self.entry.messages.pop()),
         }
@@ -87,15 +87,15 @@ impl View<'_> {
         let undo = &mut self.overlay.undo;
         undo.is_on = false;
         undo.changes.clear();
-        undo.changes.shrink_to(ROOM_MAX);
+        undo.changes.shrink_to(CAPACITY_KEPT);
     }
 
     /// Ends the command and rolls back its writes.
     pub fn undo_command(&mut self) {
         let changes = std::mem::take(&mut self.overlay.undo.changes);
-        changes.into_iter().rev().for_each(|change| self.overlay.take_back(change));
+        changes.into_iter().rev().for_each(|change| self.overlay.roll_back(change));
         self.overlay.entry.bytes = self.overlay.undo.entry_bytes;
-        self.overlay.ends = Ends::default(); // restored rows may lie in cached gaps
+        self.overlay.ends = EndGaps::default(); // restored rows may lie in cached gaps
         self.overlay.catalog.take();
         self.end_command();
     }

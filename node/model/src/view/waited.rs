@@ -77,7 +77,8 @@ impl Waited {
         }
     }
 
-    /// Records a range delete. Only a flush deletes key metadata rows that way, and then all of them.
+    /// Records a range delete. Only a flush deletes key metadata rows that way, and then all of
+    /// them.
     pub(crate) fn touch_range(&mut self, range: &std::ops::Range<Bytes>) {
         if range.start.first() == Some(&keys::HEAD) {
             let mut names: Vec<Bytes> = self.keys.keys().cloned().collect();

@@ -32,7 +32,7 @@ pub struct Watches {
     change: u64,
     young: Generation,
     old: Generation,
-    turned: Option<Instant>,
+    rotated_at: Option<Instant>,
     /// Writes do not count as changes.
     muted: bool,
     /// In a draft: what it has changed.
@@ -87,8 +87,8 @@ pub(crate) fn name_of(slot: Slot, key: &[u8]) -> Bytes {
 impl Watches {
     /// Starts watching a key. Returns the number to pass to [`Watches::is_unchanged`].
     pub fn watch(&mut self, slot: Slot, key: &[u8], now: Instant) -> u64 {
-        if self.turned.is_none() || self.young.is_full() {
-            self.turn(now);
+        if self.rotated_at.is_none() || self.young.is_full() {
+            self.rotate(now);
         }
         let name = name_of(slot, key);
         let known = self.young.changes.get(&name).copied().or_else(|| self.old.take(&name));
@@ -141,7 +141,7 @@ impl Watches {
     pub fn adopt(&mut self, draft: Watches) {
         self.muted = false;
         match draft.recorded {
-            Some(Recorded { everything: true, .. }) => self.forget(),
+            Some(Recorded { everything: true, .. }) => self.evict_all(),
             Some(Recorded { names, .. }) => names.iter().for_each(|name| self.changed(name)),
             None => {}
         }
@@ -149,15 +149,15 @@ impl Watches {
 
     /// Evicts the old generation once per [`WATCH_AGE`].
     pub fn age(&mut self, now: Instant) {
-        let since = self.turned.map(|turned| now.saturating_duration_since(turned));
+        let since = self.rotated_at.map(|rotated_at| now.saturating_duration_since(rotated_at));
         if !self.is_empty() && since.is_some_and(|since| since >= WATCH_AGE) {
-            self.turn(now);
+            self.rotate(now);
         }
     }
 
-    fn turn(&mut self, now: Instant) {
+    fn rotate(&mut self, now: Instant) {
         self.old = std::mem::take(&mut self.young);
-        self.turned = Some(now);
+        self.rotated_at = Some(now);
     }
 
     /// Records a put or delete of a row.
@@ -166,7 +166,7 @@ impl Watches {
             return;
         }
         if row.first() == Some(&keys::RANGE_FLOOR) {
-            self.forget(); // it may hide any key
+            self.evict_all(); // it may hide any key
         }
         if let Some(name) = keys::owner(row) {
             self.changed(name);
@@ -209,12 +209,12 @@ impl Watches {
         });
         match of_one_key {
             true => self.touch(&range.start),
-            false => self.forget(),
+            false => self.evict_all(),
         }
     }
 
     /// Evicts all keys, so that each counts as changed.
-    fn forget(&mut self) {
+    fn evict_all(&mut self) {
         (self.young, self.old) = Default::default();
         if let Some(recorded) = &mut self.recorded {
             recorded.everything = true;

@@ -111,7 +111,7 @@ fn steady_overwrites_stay_in_the_buffer_but_deletes_and_the_last_writes_do_not()
     let mut buffered_after = |bytes| {
         store.write(HEAD, 0..10, bytes);
         store.pass(1, ROOMY);
-        store.engine.stage.bytes() > 0
+        store.engine.write_behind.bytes() > 0
     };
     let seconds = BUFFERED_MAX.as_secs();
     assert!((1..seconds).all(|_| buffered_after(Some(10))));
@@ -119,7 +119,7 @@ fn steady_overwrites_stay_in_the_buffer_but_deletes_and_the_last_writes_do_not()
     assert!(!buffered_after(None), "deletes");
     assert!(buffered_after(Some(10)));
     store.pass(1, ROOMY);
-    assert_eq!(store.engine.stage.bytes(), 0, "the writes have paused");
+    assert_eq!(store.engine.write_behind.bytes(), 0, "the writes have paused");
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn stopping_abandons_the_compaction_and_the_next_start_resumes_it() {
     store.write(HEAD, 0..100_000, Some(40));
     store.age();
     store.write(HEAD, 0..50_000, Some(0));
-    store.engine.rests.set(200);
+    store.engine.pacing.set(200);
     let engine = store.engine.clone();
     std::thread::scope(|scope| {
         let steps = scope.spawn(|| store.pass(15, ROOMY));
