@@ -135,6 +135,12 @@ impl Element {
         self.register.is_none() && self.resets.is_empty() && self.sums.is_empty()
     }
 
+    /// Whether commands could have written the counter totals: none ends before it starts, and a
+    /// permanently removed element has none. Decoding does not check this.
+    pub fn has_valid_totals(&self) -> bool {
+        self.sums.iter().all(|sum| sum.start <= sum.stamp && self.permanent_removal().is_none())
+    }
+
     /// The CRDT join.
     pub fn join(self, other: Element) -> Element {
         let resets = match flaws::has(Flaw::ResetWithRegister) {
@@ -444,5 +450,9 @@ fn join_by_origin<T: Copy, R: Ord>(
             Ok(_) => {}
         }
     }
+    debug_assert!(
+        joined.is_sorted_by(|one, next| slot(one) < slot(next)),
+        "counter totals and resets are sorted, with one per origin"
+    );
     joined
 }

@@ -112,6 +112,11 @@ pub fn clean(
     rules: &CleanRules<'_>,
 ) -> io::Result<Cleaned> {
     assert!(txn.is_synced(), "only synced namespaces keep garbage");
+    debug_assert!(
+        flaws::has(Flaw::GcWhileMerging) || !full_sync_is_open(txn),
+        "garbage is never collected during a full sync"
+    );
+    let shipped_before = cfg!(debug_assertions).then(|| txn.view.shipped_rows());
     let (left, done) = (rules.budget / 2, Cleaned::default());
     let mut collector =
         Collector { txn, rules, left, bytes_max: STEP_BYTES_MAX, done, scanning: None };
@@ -128,6 +133,10 @@ pub fn clean(
     from.expiries = collector.round(keys::expiries_until(now), from.expiries.take())?;
     from.scanning = collector.scanning.take();
     collector.txn.update_indexes()?;
+    debug_assert!(
+        Some(collector.txn.view.shipped_rows()) <= shipped_before,
+        "garbage collection is never replicated to other clusters"
+    );
     Ok(collector.done)
 }
 
@@ -153,6 +162,20 @@ fn hidden_until(expiry: &Expiry) -> u64 {
 /// Whether an expiry applies to rows of this type.
 fn applies_to(expiry: &Expiry, ty: Type) -> bool {
     expiry.ty == ty || flaws::has(Flaw::ExpiryAnyType)
+}
+
+fn full_sync_is_open(txn: &Txn<'_>) -> bool {
+    matches!(txn.view.scan(keys::of_kind(keys::MERGE), false).next(), Some(Ok(_)))
+}
+
+/// Whether collection has kept the visible value of an element of type `ty`. Exempts the injected
+/// bugs that break this, and counter totals that no command writes but a faulty peer could send.
+fn keeps_value(key: &Key, ty: Type, before: &Element, after: &Element) -> bool {
+    let is_injected = flaws::has(Flaw::SumByLast) || flaws::has(Flaw::ExpiryAnyType);
+    is_injected
+        || key.head.ty() != Some(ty)
+        || !before.has_valid_totals()
+        || before.value(key.floor) == after.value(key.floor)
 }
 
 struct Collector<'c, 't> {
@@ -249,6 +272,14 @@ impl Collector<'_, '_> {
             left.trim(Floor::below(Stamp::floor_at_ms(hidden_until(expired))));
         }
         left.collect(|stamp| self.stable(stamp));
+        debug_assert!(
+            keeps_value(key, ty, element, &left),
+            "collection changes no visible element"
+        );
+        debug_assert!(
+            left.value(key.head.floor) == left.value(Floor::NONE),
+            "removing the key tombstone uncovers nothing in a scanned element"
+        );
         left
     }
 
@@ -310,6 +341,10 @@ impl Collector<'_, '_> {
             self.scanning = Some(row.clone());
             return Ok(true);
         }
+        assert!(
+            (key.head.floor, key.head.expiry) == (whole.floor, loaded.expiry),
+            "only the tombstone and expiry that the scan used are collected"
+        );
         let before = key.head.clone();
         let floor_before = key.head.floor_at(self.txn.context.now_ms);
         if let Some(expired) = &expired {
@@ -340,8 +375,32 @@ impl Collector<'_, '_> {
         }
         let waits = key.head.garbage().zip(at).is_some_and(|(stamp, at)| stamp.hlc <= at);
         self.done.collected += u64::from(key.head != before);
+        self.assert_collected(&before, &key);
         let bare = self.finish(key, &loaded)?;
         Ok(waits || (at.is_some() && bare))
+    }
+
+    /// Asserts the module's invariants for key metadata that was `before` until it was collected.
+    fn assert_collected(&self, before: &Head, key: &Key) {
+        debug_assert!(
+            keeps_value(key, Type::String, &before.string, &key.head.string),
+            "collection changes no visible string"
+        );
+        assert!(
+            key.head.floor == before.floor || self.stable(before.floor.stamp),
+            "a key tombstone is collected only once it is stable"
+        );
+        if let Some(expiry) = before.expiry.filter(|_| key.head.expiry.is_none()) {
+            let until = hidden_until(&expiry);
+            assert!(
+                self.done.forgotten_ms >= until,
+                "a collected expiry raises the group's GC horizon"
+            );
+            assert!(
+                key.head.ty() != Some(expiry.ty) || key.head.forgotten >= until,
+                "a collected expiry raises the key's GC horizon"
+            );
+        }
     }
 
     /// The key's expiry, if it can be collected: no write that it hides can still arrive.

@@ -183,6 +183,7 @@ fn join_each(
     mut chunks: BTreeMap<usize, Vec<Chunk>>,
     seen: &Closed,
 ) -> io::Result<Losers> {
+    let shipped_before = cfg!(debug_assertions).then(|| txn.view.shipped_rows());
     let mut detector = ConflictDetector { seen, losers: Losers::default() };
     for (at, effect) in effects.iter().enumerate() {
         match effect {
@@ -205,6 +206,10 @@ fn join_each(
         }
     }
     txn.update_indexes()?;
+    debug_assert!(
+        Some(txn.view.shipped_rows()) <= shipped_before,
+        "merged effects are never shipped again"
+    );
     Ok(detector.losers)
 }
 
@@ -219,6 +224,10 @@ fn join_head(
     let theirs = arrival.as_ref().map_or(theirs, |arrival| &arrival.head);
     let (before, floor_before) = (key.head.clone(), key.floor);
     txn.join_head(&mut key, theirs.clone())?;
+    debug_assert!(
+        key.head.string.clone().join(theirs.string.clone()) == key.head.string,
+        "merging the same value twice changes nothing"
+    );
     detector.head_arrived(&key, theirs);
     detector.head_replaced(&key, &before);
     if theirs.expiry.is_some_and(|expiry| expiry.low != 0) {

@@ -363,6 +363,10 @@ impl Txn<'_> {
     ) -> io::Result<(Element, Element)> {
         let ours = self.element(key, ty, name)?;
         let mut joined = ours.clone().join(theirs);
+        debug_assert!(
+            joined.clone().join(ours.clone()) == joined,
+            "a join includes the local element, so joining that again changes nothing"
+        );
         joined.trim(key.head.floor);
         if joined == ours {
             return Ok((ours, joined));

@@ -583,6 +583,8 @@ impl<'a> Txn<'a> {
         let head = std::mem::take(&mut key.head);
         let floor_before = head.floor;
         key.head = head.join(theirs);
+        assert!(key.head.floor >= floor_before, "a join never lowers the key tombstone");
+        assert!(key.head.claim >= claim_before, "a join never lowers the type register");
         // Elements that the new key tombstone hides must be collected, whatever the type is now.
         key.sweep |= type_before.is_some_and(Type::has_elements) && key.head.floor != floor_before;
         key.floor = key.head.floor_at(self.context.now_ms);

@@ -80,6 +80,10 @@ pub(crate) fn list(head: &mut Head, version: Version) {
         Ok(at) => head.versions[at] = version,
         Err(at) => head.versions.insert(at, version),
     }
+    assert!(
+        head.versions.is_sorted_by(|one, next| one.origin < next.origin),
+        "the versions of a large string are sorted, with one per origin"
+    );
 }
 
 impl Key {
@@ -169,6 +173,7 @@ impl Txn<'_> {
         len: usize,
         parts: impl IntoIterator<Item = (usize, &'p [u8])>,
     ) -> io::Result<()> {
+        assert!(version.role == Role::Written, "a cluster patches only a version that it wrote");
         let size = chunks::chunk_bytes(&key.name);
         // All reads come first, so that a failed one leaves nothing written.
         let mut touched: BTreeMap<u32, (Bytes, Vec<u8>)> = BTreeMap::new();

@@ -31,6 +31,11 @@ impl RangeDeletes {
 
     /// Adds a non-empty range, and returns those that it replaced. `entry` must not decrease.
     pub(super) fn add(&mut self, range: Range<Bytes>, entry: u64) -> Vec<Replaced> {
+        assert!(!range.is_empty(), "empty range deletes are filtered out by the view");
+        assert!(
+            self.entries.last().is_none_or(|(last, _)| *last <= entry),
+            "range deletes are added in the order of their entries"
+        );
         let mut replaced = Vec::new();
         // The parts of an overlapped range outside the new one keep their entry.
         while let Some((start, (end, _))) = self.ranges.range(..range.end.clone()).next_back()

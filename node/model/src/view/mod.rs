@@ -234,6 +234,7 @@ impl Overlay {
         let mut rows = Vec::with_capacity(entry.rows.len());
         let mut keys = Vec::with_capacity(entry.rows.len());
         for (key, parts) in entry.rows {
+            debug_assert!(self.rows.contains_key(&key), "rows of the open entry are never retired");
             let value = self.rows.get(&key).and_then(|pending| pending.value.clone());
             rows.push(RowWrite { key: key.clone(), value, parts });
             keys.push(key);
@@ -384,6 +385,12 @@ impl<'a> View<'a> {
     /// See [`Overlay::entry_bytes`].
     pub fn entry_bytes(&self) -> usize {
         self.overlay.entry.bytes
+    }
+
+    /// The number of rows in the current entry that will be shipped to other clusters. Takes linear
+    /// time, so it is meant for debug assertions.
+    pub fn shipped_rows(&self) -> usize {
+        self.overlay.entry.rows.values().filter(|parts| !parts.is_none()).count()
     }
 
     /// Writes a row in the current entry.
