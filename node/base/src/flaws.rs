@@ -7,39 +7,39 @@
 #[cfg(feature = "lab")]
 use std::cell::Cell;
 
-/// A rule that was once thought right.
+/// An injected bug: a plausible but wrong rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Flaw {
-    /// A tombstone goes once everybody's closed stamp has passed it here; that they have seen it is
-    /// not asked.
+    /// A tombstone is collected once every cluster's watermark has passed it here, without checking
+    /// that they have seen it.
     GcClosed,
-    /// Of several groups of a cluster the one that is furthest decides what has been heard of it.
+    /// A cluster's watermark is taken from its most advanced group.
     VectorMax,
-    /// One group of a live cluster that has seen a tombstone is enough.
+    /// A tombstone counts as seen by a live cluster once one of its groups has seen it.
     VectorOne,
-    /// Collection goes on while a full state is merged into the group, and the merge goes on when the
-    /// log has overtaken it. Each of the two rules does what is needed without the other.
+    /// Garbage collection continues during a full sync, and the full sync continues after the log
+    /// has overtaken it. Either safeguard suffices without the other.
     GcWhileMerging,
-    /// A header goes although its claim is not stable.
+    /// A key's metadata row is collected although its type register is not stable.
     HeaderEarly,
-    /// A passed expiry is collected before every live clock has passed it.
+    /// An expired key is collected before every live cluster's clock has passed its expiry.
     ExpiryUnpassed,
-    /// A passed expiry is collected before everybody has all that it hides.
+    /// An expired key is collected before every cluster has all the writes that the expiry hides.
     ExpiryUntold,
     /// Collecting an expiry removes rows of every type.
     ExpiryAnyType,
-    /// A tombstone goes although not everybody knows the sums that it absorbed.
+    /// A tombstone is collected before every cluster knows the counter totals that it absorbed.
     ResetUnasked,
-    /// A register takes its resets along when it is replaced.
+    /// Replacing a register also drops the counter totals that its overwrite had seen.
     ResetWithRegister,
-    /// A floor kills a sum by its last stamp, not by its first.
+    /// A key tombstone hides a counter total by the total's last timestamp instead of its first.
     SumByLast,
-    /// An expiry register forgets what had ended under the one that it replaces.
+    /// A new expiry register loses track of the writes that had expired under the previous one.
     NoLow,
-    /// Once an end is collected, a later expiry register knows nothing of it.
+    /// Once an expiry is collected, a later expiry register has no record of it.
     LowForgotten,
-    /// A key that is created again inherits the end of the one that was emptied.
+    /// A recreated key inherits the expiry of the key that was emptied.
     TtlInherited,
     /// The tombstone of an expired field gets a new timestamp.
     FieldExpiryRestamped,
@@ -49,45 +49,47 @@ pub enum Flaw {
     FieldExpiresEarly,
     /// A generated stream ID does not end in the cluster's id.
     StreamIdsShared,
-    /// The stamp of a command need not lie above what was merged.
+    /// A command's HLC timestamp need not exceed those of merged writes.
     ClockBehind,
-    /// A batch that begins behind the cursor is taken.
+    /// A batch that starts after the cursor, leaving a gap, is accepted.
     GapTaken,
-    /// What lies at or below the cursor is joined again.
+    /// Effects at or below the cursor are merged again.
     JoinedAgain,
-    /// The cursor goes to the end of any batch, also back.
+    /// The cursor moves to the end of any batch, even backwards.
     CursorBack,
-    /// A vector speaks of the moment of sending, not of the end of its batch.
+    /// A version vector is as of the time of sending instead of the end of its batch.
     VectorNow,
-    /// Closed stamps and vectors travel ahead of the data.
+    /// Watermarks and version vectors overtake the data.
     Overtaking,
-    /// A link that starts anew goes on from the largest cursor of the groups that take it.
+    /// A restarted link resumes from the largest cursor of the receiving groups.
     RestartAtLargest,
-    /// A merge of a state that is older than the cursor is let in.
+    /// A full sync from a snapshot older than the cursor is accepted.
     OldSnapshot,
-    /// A chunk counts without its merge being open.
+    /// A chunk is accepted although its full sync is not open.
     LateChunk,
-    /// What has lapsed is left out of a full state.
+    /// Expired rows are left out of a full sync.
     LapsedLeftOut,
-    /// A range floor reaches beyond the slots of the group that it came from.
+    /// A range tombstone reaches beyond the slots of the group that it came from.
     RangeFloorWide,
-    /// An entry takes effect if its term is right, whatever it was evaluated on.
+    /// The sequence guard checks only an entry's term, not the log prefix that it was evaluated on.
     FenceByTerm,
     /// The syncer ships entries that took no effect.
     ShipsNoOps,
-    /// A survivor keeps what it had of a fenced cluster to itself.
+    /// A surviving cluster does not share the writes that it has from a fenced cluster.
     NoLevel,
-    /// Chunks of a fenced cluster's state that was being merged are still taken.
+    /// A full sync in progress still accepts chunks after its source is fenced.
     MergesOnFenced,
-    /// A returning cluster joins what others have, and drops nothing.
+    /// A rejoining cluster merges the others' state without dropping the rows that they have
+    /// deleted.
     NoCover,
-    /// A merge that only joins, begun before the group knew of its new life, counts as one that covers.
+    /// A plain full sync, begun before the group knew of its new incarnation, counts as one that
+    /// drops already-deleted rows.
     CoveredByJoin,
-    /// A returning cluster drops removals and ends too that only it has.
+    /// A rejoining cluster also drops deletes and expiries that only it has.
     CoverageOfAll,
-    /// A returning cluster gives its state away before it has that of all others.
+    /// A rejoining cluster sends its state before it has merged that of all others.
     GivenEarly,
-    /// A returning cluster keeps what only it has to itself.
+    /// A rejoining cluster does not resend the writes that only it has.
     NoReissue,
     /// A new home accepts writes without waiting for the other clusters.
     HomeOpensEarly,
@@ -97,9 +99,9 @@ pub enum Flaw {
     HomeUnreconciled,
     /// A cluster that was cut off by a failover rejoins with its writes.
     HomeKeepsCutOff,
-    /// What a cluster that went on has heard of a fenced one is not told with its state.
+    /// A surviving cluster's full sync omits its watermark for a fenced cluster.
     LevelUntold,
-    /// A batch that is parked counts as arrived.
+    /// A batch that is parked (held for clock skew) counts as delivered.
     ParkedSkipped,
 }
 
@@ -108,7 +110,7 @@ thread_local! {
     static PRESENT: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Whether a rule is put wrong on this thread.
+/// Whether this bug is injected on the current thread.
 #[cfg(feature = "lab")]
 #[inline]
 pub fn has(flaw: Flaw) -> bool {
@@ -122,7 +124,7 @@ pub const fn has(_: Flaw) -> bool {
     false
 }
 
-/// Puts one rule wrong on this thread while `run` runs. For simulations only.
+/// Injects a bug on this thread while `run` runs. For simulations only.
 #[cfg(feature = "lab")]
 pub fn with<T>(flaw: Option<Flaw>, run: impl FnOnce() -> T) -> T {
     struct Restore(u64);
@@ -141,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flaw_ends_with_its_run() {
+    fn an_injected_bug_is_limited_to_its_closure() {
         assert!(!has(Flaw::GcClosed));
         assert!(with(Some(Flaw::GcClosed), || has(Flaw::GcClosed) && !has(Flaw::NoLow)));
         assert!(!has(Flaw::GcClosed));

@@ -5,8 +5,8 @@ use bytes::Bytes;
 /// Longest text of a 64-bit integer: a sign and 19 digits.
 const TEXT_MAX: usize = 20;
 
-/// The integer that `text` is, if it is the one canonical way to write it: no spaces, no plus, no
-/// leading zero, no "-0". Otherwise a value like "007" would lose its zeros in an INCR.
+/// Parses an integer in canonical form: no spaces, no plus, no leading zero, no "-0". Otherwise a
+/// value like "007" would lose its zeros in an INCR.
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
     if text.is_empty() || text.len() > TEXT_MAX {
         return None;

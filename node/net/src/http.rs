@@ -32,8 +32,8 @@ use tokio_util::sync::CancellationToken;
 /// HTTP connections at one time; more wait in the kernel. Scrapers and a few dashboards.
 pub const CONNECTIONS_MAX: usize = 256;
 
-/// A connection on which nothing moves for so long is closed: whoever forgot it would keep its room for
-/// good. Scrapers come each minute, and keep theirs.
+/// A connection that is idle for this long is closed, or an abandoned one would count against the
+/// limit forever. Scrapers come every minute, and so keep theirs.
 const IDLE_MAX: Duration = Duration::from_secs(90);
 
 /// Requests that are running when the port closes get this long to end.
@@ -42,11 +42,11 @@ const DRAIN_MAX: Duration = Duration::from_secs(1);
 /// How often histograms are emptied into their sums; without it their memory grows between scrapes.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often the log warns of a certificate that runs out soon.
+/// How often the log warns of a certificate that expires soon.
 const WARN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Bounds of every histogram whose name ends in `_seconds`: from a memory access over the network
-/// to a stall that somebody will ask about.
+/// Bucket bounds of every histogram whose name ends in `_seconds`: from an in-memory request over
+/// the network to a serious stall.
 const SECONDS_BOUNDS: [f64; 20] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002, 0.004, 0.006, 0.008, 0.012, 0.016, 0.025, 0.05,
     0.075, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
@@ -82,15 +82,15 @@ pub fn drain_histograms() {
 /// The health status of a process.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct Health {
-    /// Whether it should get traffic.
+    /// Whether the process should get traffic.
     pub ok: bool,
-    /// What there is to say, in the process's own words.
+    /// Details, which depend on the kind of process.
     #[serde(flatten)]
     pub details: serde_json::Map<String, serde_json::Value>,
 }
 
 impl Health {
-    /// From an object of details; anything else stands under `detail`.
+    /// `details` should be a JSON object; any other value is put under the key `detail`.
     pub fn new(ok: bool, details: serde_json::Value) -> Health {
         let details = match details {
             serde_json::Value::Object(details) => details,
@@ -150,7 +150,7 @@ impl Http {
         Ok(Http { local_addr, stop, server })
     }
 
-    /// Where it listens.
+    /// The address of the listener.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -242,17 +242,17 @@ impl axum::serve::Listener for Limited {
     }
 }
 
-/// A connection and the room that it takes.
+/// A connection and its permit under the connection limit.
 struct Admitted {
     tcp: TcpStream,
     idle_max: Duration,
-    /// Begins anew with all that moves.
+    /// The idle timer, reset by every read or write.
     idle: Pin<Box<Sleep>>,
     _room: Option<OwnedSemaphorePermit>,
 }
 
 impl Admitted {
-    /// What the socket says; an error once nothing has moved for too long.
+    /// Passes on the socket's result, or fails if the connection has been idle for too long.
     fn in_time<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_says_nothing_does_not_keep_others_out() {
+    async fn idle_connections_do_not_block_new_ones() {
         let idle_max = Duration::from_secs(1);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let local_addr = listener.local_addr().unwrap();
@@ -368,6 +368,9 @@ mod tests {
             silent.push(TcpStream::connect(local_addr).await.unwrap());
         }
         let answer = tokio::time::timeout(Duration::from_secs(20), fetch(&http, "/")).await;
-        assert!(answer.is_ok_and(|answer| answer.ends_with("here")), "they have all the room");
+        assert!(
+            answer.is_ok_and(|answer| answer.ends_with("here")),
+            "idle connections block the port"
+        );
     }
 }

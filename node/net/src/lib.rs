@@ -1,5 +1,7 @@
 //! Networking between Flotilla processes: mutual TLS, the RPC transport, the health and metrics
 //! port, a minimal HTTP client, and the client of the placement driver (PD).
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 mod exposition;
 pub mod http;

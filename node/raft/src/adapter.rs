@@ -19,22 +19,22 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Entries and bytes that are applied as one batch, at most.
+/// Limits on the entries and bytes that are applied as one batch.
 const CHUNK_ENTRIES_MAX: usize = 256;
 const CHUNK_BYTES_MAX: usize = 4 << 20;
-/// Bytes of entries that are applied on the spot, which takes less than a millisecond.
+/// A chunk up to this size is applied inline, which takes less than a millisecond.
 const APPLY_INLINE_BYTES_MAX: usize = 256 << 10;
-/// How often a state machine is asked again that does not [admit](StateMachine::admit) entries.
+/// Retry interval while the state machine does not [admit](StateMachine::admit) entries.
 const ADMIT_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
-/// What is known about the state machine outside its task.
+/// The state machine's progress, shared with other tasks.
 pub(crate) struct Progress {
     pub(crate) applied: watch::Sender<LogId>,
     /// Term of the last blank entry that was applied.
     pub(crate) blank_term: AtomicU64,
     /// Notified when `blank_term` changes.
     pub(crate) began: Notify,
-    /// Whether applying may be put off: not at a leader, nor while the replica starts or stops.
+    /// Whether applying may be deferred: never on a leader, nor while the replica starts or stops.
     follows: AtomicBool,
 }
 
@@ -45,9 +45,9 @@ impl Progress {
     }
 }
 
-/// A snapshot in the library's hands, on either side.
+/// The snapshot data that OpenRaft passes around, on the sender or the receiver.
 pub(crate) enum SnapshotData {
-    /// Cut here, to be sent.
+    /// A snapshot of the local state, to be sent.
     Cut(SnapshotCut),
     /// Received completely, to be installed.
     Received(Box<dyn SnapshotSink>),
@@ -55,12 +55,12 @@ pub(crate) enum SnapshotData {
     Mark,
 }
 
-/// A state machine in the library's hands.
+/// A [`StateMachine`] as OpenRaft sees it.
 pub(crate) struct Machine {
     // The mutex is never contended: one call ends before the next begins.
     inner: Arc<Mutex<Box<dyn StateMachine>>>,
     progress: Arc<Progress>,
-    /// Tells the log how far it was applied.
+    /// Reports the applied position to the log.
     log: Box<dyn Fn(LogId) + Send + Sync>,
 }
 
@@ -73,7 +73,7 @@ impl Machine {
         let receiver = inner.receiver();
         let progress = Arc::new(Progress {
             applied: watch::Sender::new(applied),
-            // What a former life applied says nothing: leading again takes a new term.
+            // A blank entry from before the restart does not count: leading again takes a new term.
             blank_term: AtomicU64::new(0),
             began: Notify::new(),
             follows: AtomicBool::new(false),
@@ -171,7 +171,7 @@ impl RaftStateMachine<C> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Mark {
-        // Taken here, where nothing is applied meanwhile; building runs beside the applying.
+        // Read here, between two applies: the builder runs concurrently with them.
         Mark(Some(self.call(|inner| inner.durable()).await))
     }
 
@@ -196,8 +196,9 @@ impl RaftStateMachine<C> for Machine {
         Ok(())
     }
 
-    /// A new cut each time: an older one would only make the receiver's way longer. Never `None`
-    /// once anything is applied, since a leader that needs one and gets none stops for good.
+    /// Takes a new snapshot each time, since an older one would leave the receiver more to catch up
+    /// on. Never `None` once anything is applied: a leader that needs a snapshot and gets none
+    /// stops permanently.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<
@@ -213,7 +214,7 @@ impl RaftStateMachine<C> for Machine {
     }
 }
 
-/// Moves a cut of this process into a sink, as the network does between processes.
+/// Copies a local snapshot into a sink, as the network does between processes.
 fn pump(
     mut cut: SnapshotCut,
     receiver: &dyn SnapshotReceiver,
@@ -227,8 +228,8 @@ fn pump(
 
 type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<C>;
 
-/// "Building a snapshot" in the library's words: all it does is to say how far the state is
-/// durable, and with it how far the log may be purged.
+/// OpenRaft's snapshot builder. It builds nothing, and only reports how far the state is durable,
+/// which is how far the log may be purged.
 pub(crate) struct Mark(Option<io::Result<Applied>>);
 
 impl RaftSnapshotBuilder<C> for Mark {

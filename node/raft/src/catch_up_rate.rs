@@ -11,24 +11,25 @@
 use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
-/// What may leave at once after a pause: as much as the rate gives in this time.
+/// The burst allowed after an idle period, as time at the current rate.
 const BURST: Duration = Duration::from_millis(50);
-/// For each byte of new entries so many of old ones may leave beside the rate: who catches up must be
-/// faster than what comes.
+/// Each byte of new entries allows this many catch-up bytes on top of the rate, because a lagging
+/// member must advance faster than the log grows.
 const PER_NEW_BYTE: u32 = 2;
-/// The share begins with this, and so it does again after a time in which nothing old was sent.
+/// The initial share, which also applies after a period without catch-up traffic.
 const FIRST_SHARE: f64 = 1.0 / 8.0;
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
 /// The least share, however busy the node is.
 const LEAST_SHARE: f64 = 1.0 / 32.0;
-/// A node that gets to what is due so late is busy: it is more than a timer's step.
+/// A wake-up later than this shows a busy node: it exceeds the timer's resolution.
 const LATE: Duration = Duration::from_millis(3);
 const SLOWER: f64 = 0.5;
 const FASTER: f64 = 1.05;
-/// Between two changes of the share: all groups feel the same, and what a change does must be seen first.
+/// Minimum time between changes of the share. All groups observe the same delay, and one change
+/// must take effect before the next.
 const CHANGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// One budget for all groups of a node.
+/// The catch-up rate limit, shared by all groups of a node.
 #[derive(Debug)]
 pub struct Pace {
     /// Bytes per second; 0 is no limit.
@@ -41,24 +42,23 @@ struct State {
     share: f64,
     /// When the share was last changed.
     changed: Option<Instant>,
-    /// When all that has left is paid for.
+    /// When the rate will have covered all bytes sent so far.
     paid: Option<Instant>,
 }
 
 impl Pace {
-    /// The most bytes per second; 0 is no limit.
+    /// A limit of `most` bytes per second; 0 is no limit.
     pub fn new(most: u64) -> Pace {
         let state = State { share: FIRST_SHARE, changed: None, paid: None };
         Pace { most, state: Mutex::new(state) }
     }
 
-    /// The part of a rate that the node has room for at the moment: more than 0, 1 at most.
+    /// The fraction of a configured rate that the node can afford now: above 0, at most 1.
     pub(crate) fn share(&self, now: Instant) -> f64 {
         self.state.lock().share(now)
     }
 
-    /// Counts old entries that leave now; nothing old of the same stream should leave before the
-    /// answer.
+    /// Charges catch-up bytes that are sent now. Returns when the stream may send more.
     pub(crate) fn old(&self, bytes: usize, now: Instant) -> Instant {
         let mut state = self.state.lock();
         let earliest = now.checked_sub(BURST).unwrap_or(now);
@@ -82,12 +82,12 @@ impl Pace {
         metrics::gauge!("flotilla_raft_catch_up_share").set(state.share);
     }
 
-    /// Counts new entries: they wait for nothing, and let old ones go sooner.
+    /// Credits new entries, which are never delayed and let catch-up traffic go sooner.
     pub(crate) fn new_entries(&self, bytes: usize) {
         self.gain(bytes, PER_NEW_BYTE);
     }
 
-    /// Old entries that were counted did not leave: their member is not there.
+    /// Refunds catch-up bytes that were not sent because the member is unreachable.
     pub(crate) fn give_back(&self, bytes: usize) {
         self.gain(bytes, 1);
     }
@@ -122,13 +122,13 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// One that begins with 1000 bytes per second.
+    /// A limit that starts at 1000 bytes per second.
     fn pace() -> Pace {
         Pace::new(8000)
     }
 
     #[test]
-    fn old_entries_leave_at_the_rate_of_all_together_after_a_burst() {
+    fn catch_up_shares_one_rate_after_a_burst() {
         let pace = pace();
         let start = Instant::now() + SECOND;
         assert_eq!(pace.old(1000, start), start + SECOND - BURST);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn new_entries_and_what_did_not_leave_let_old_ones_go_sooner() {
+    fn new_entries_and_refunds_speed_up_catch_up() {
         let pace = pace();
         let start = Instant::now() + SECOND;
         assert_eq!(pace.old(4000, start), start + 4 * SECOND - BURST);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_node_sends_less_down_to_a_least_and_one_with_room_more_up_to_all() {
+    fn the_share_follows_the_load_within_its_bounds() {
         let pace = pace();
         let mut now = Instant::now();
         let mut wakes = |late: Duration, times: u32| {
@@ -165,10 +165,10 @@ mod tests {
         assert_eq!(wakes(Duration::ZERO, 100), 1.0);
         let soon = now + CHANGE_PAUSE / 2;
         pace.woke(soon - SECOND, soon);
-        assert_eq!(pace.share(soon), 1.0, "what the last change did is not seen yet");
+        assert_eq!(pace.share(soon), 1.0, "too soon after the last change");
         assert_eq!(pace.old(8000, soon), soon + SECOND - BURST);
         let later = now + FORGOTTEN_AFTER + SECOND;
-        assert_eq!(pace.share(later), FIRST_SHARE, "that was long ago");
+        assert_eq!(pace.share(later), FIRST_SHARE, "the share resets when idle");
     }
 
     #[test]

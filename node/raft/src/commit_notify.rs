@@ -25,14 +25,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// How long it waits before entries carry it.
+/// How long an update is delayed before an append with entries carries it.
 const NEWS_WAIT: Duration = Duration::from_millis(10);
-/// How long it waits for such entries, at most. Were it [`NEWS_WAIT`] the timer would always come before them, and each
-/// group that is written would send each voter a hundred appends a second more.
+/// How long an update waits for such an append. With [`NEWS_WAIT`] here, the timer would always
+/// fire first, and each written group would send each voter a hundred more appends a second.
 const NEWS_ALONE_WAIT: Duration = Duration::from_millis(50);
 
-/// Bytes of entries that a member may hold without knowing that they are committed, for that reason: it applies
-/// them in one go, and its Raft thread does nothing else then.
+/// Bytes of entries after which an update is no longer delayed. The member applies them in one
+/// batch, which occupies its Raft thread.
 const NEWS_BYTES_MAX: usize = 32 << 10;
 
 type Request = AppendEntriesRequest<C>;
@@ -41,15 +41,15 @@ fn committed(request: &Request) -> u64 {
     convert::log_id(request.leader_commit.as_ref()).index
 }
 
-/// Up to which index this replica, as leader, has told others that the log is committed, and up to where
-/// each of them waits to be told.
+/// The commit index that this replica has advertised as leader, and the one that each member is
+/// waiting for.
 #[derive(Clone, Default)]
 pub(crate) struct Told(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     told: AtomicU64,
-    /// By the names of the members that entries are sent to.
+    /// Keyed by the name of the member.
     wanted: Mutex<BTreeMap<String, Weak<Wanted>>>,
     /// See [`Told::note_round`].
     rounds_alone: AtomicU32,
@@ -57,12 +57,13 @@ struct Shared {
 }
 
 impl Told {
-    /// The highest index; 0 for none. Noted before a message leaves, so nobody else knows of more.
+    /// The highest advertised commit index; 0 for none. It is recorded before a message is sent, so
+    /// no member knows a higher one.
     pub(crate) fn index(&self) -> u64 {
         self.0.told.load(Ordering::Acquire)
     }
 
-    /// What syncers must be sent soon.
+    /// The committed entries that syncers must be sent soon.
     pub(crate) fn announced(&self) -> &Announced {
         &self.0.announced
     }
@@ -71,7 +72,8 @@ impl Told {
         self.0.told.fetch_max(committed(request), Ordering::AcqRel);
     }
 
-    /// Once a round: whether this replica leads and no majority has answered it for a lease.
+    /// Records, once per round, whether this replica leads without a response from a majority for
+    /// one lease period.
     pub(crate) fn note_round(&self, alone: bool) {
         match alone {
             true => self.0.rounds_alone.fetch_add(1, Ordering::Relaxed),
@@ -79,18 +81,20 @@ impl Told {
         };
     }
 
-    /// Whether another replica may lead without its knowledge. In one round it may just have been elected or woken.
+    /// Whether this leader may have been replaced without knowing it. One round without a majority
+    /// is not enough: the leader may just have been elected or woken.
     pub(crate) fn is_alone(&self) -> bool {
         self.0.rounds_alone.load(Ordering::Relaxed) > 1
     }
 
-    /// A member waits until it knows that `index` is committed: what says so leaves now, to that member only.
+    /// Records that a member is waiting for commit index `index`, so that its update is sent
+    /// without delay. Other members are not affected.
     pub(crate) fn want(&self, member: &str, index: u64) {
         let wanted = self.0.wanted.lock().get(member).and_then(Weak::upgrade);
         wanted.inspect(|wanted| wanted.raise(index));
     }
 
-    /// What [`Told::want`] says of a member, for as long as this is held.
+    /// Subscribes to [`Told::want`] for one member, until the result is dropped.
     pub(crate) fn wanted_by(&self, member: &str) -> Arc<Wanted> {
         let mut all = self.0.wanted.lock();
         all.retain(|_, wanted| wanted.strong_count() > 0);
@@ -100,7 +104,7 @@ impl Told {
     }
 }
 
-/// Up to which index one member waits to be told that the log is committed.
+/// The commit index that one member is waiting for.
 #[derive(Default)]
 pub(crate) struct Wanted {
     index: AtomicU64,
@@ -114,25 +118,25 @@ impl Wanted {
         }
     }
 
-    /// Ends when more is wanted than when this was called.
+    /// Completes when the index is raised after this call.
     pub(crate) fn more(&self) -> Notified<'_> {
         self.raised.notified()
     }
 }
 
-/// The news of one stream of appends.
+/// Delays the commit-index updates of one append stream.
 #[derive(Default)]
 pub(crate) struct News {
-    /// What the stream has told its member, once it has carried entries.
+    /// The commit index that the stream has advertised; `None` until it has carried entries.
     told: Option<Option<RaftLogId>>,
-    /// Bytes of entries that it has carried since.
+    /// Bytes of entries sent since then.
     bytes: usize,
-    /// What would tell the rest, and since when that waits.
+    /// The empty append with the delayed update, and when the delay began.
     held: Option<(Request, Instant)>,
 }
 
 impl News {
-    /// Takes what the library wants sent; gives what is to be sent now.
+    /// Takes OpenRaft's next append, and returns the one to send now, if any.
     pub(crate) fn pass(
         &mut self,
         mut request: Request,
@@ -157,18 +161,18 @@ impl News {
         (!request.entries.is_empty()).then_some(request)
     }
 
-    /// What waited, if its time has come or somebody wants it.
+    /// The delayed update, if it is due or the member is waiting for it.
     pub(crate) fn release(&mut self, wanted: &Wanted, now: Instant) -> Option<Request> {
         if self.due()? <= now || self.is_wanted(wanted) { self.end() } else { None }
     }
 
-    /// What waited: nothing else will come.
+    /// The delayed update, whether it is due or not.
     pub(crate) fn end(&mut self) -> Option<Request> {
         let (request, _) = self.held.take()?;
         Some(self.sent(request))
     }
 
-    /// Until when something waits.
+    /// When the delayed update is due.
     pub(crate) fn due(&self) -> Option<Instant> {
         self.held.as_ref().map(|(_, since)| *since + NEWS_ALONE_WAIT)
     }
@@ -194,7 +198,7 @@ mod tests {
     use crate::log::{Record, RecordKind};
     use flotilla_topology::ids::LogId;
 
-    /// An append of the one entry at this index, or of none, that says this is committed.
+    /// An append with this commit index, and with one entry at index `entry` or none.
     fn append(entry: Option<u64>, committed: u64) -> Request {
         append_of(entry, committed, 0)
     }
@@ -217,37 +221,37 @@ mod tests {
         request.as_ref().map(committed)
     }
 
-    /// A stream that has told up to 3.
+    /// A stream that has advertised commit index 3.
     fn open(wanted: &Wanted, now: Instant) -> News {
         let mut news = News::default();
         assert_eq!(
             index(news.pass(append(None, 2), wanted, now)),
             Some(2),
-            "nothing to go with yet"
+            "no delay before the first entries"
         );
         assert_eq!(index(news.pass(append(Some(4), 3), wanted, now)), Some(3));
         news
     }
 
     #[test]
-    fn news_waits_and_entries_take_its_place() {
+    fn an_update_is_delayed_until_entries_carry_it() {
         let (wanted, now) = (Wanted::default(), Instant::now());
         let mut news = open(&wanted, now);
         assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
         assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT));
         let later = now + NEWS_WAIT / 2;
         let passed = news.pass(append(Some(5), 4), &wanted, later);
-        assert_eq!(index(passed), Some(3), "entries say what was said before");
+        assert_eq!(index(passed), Some(3), "entries repeat the previous commit index");
         assert_eq!(index(news.pass(append(Some(6), 5), &wanted, later)), Some(3));
-        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT), "and so the news goes on waiting");
+        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT), "the update is still delayed");
         assert_eq!(index(news.pass(append(None, 6), &wanted, now + NEWS_WAIT)), None);
-        assert_eq!(index(news.release(&wanted, now + NEWS_WAIT)), None, "not by itself");
+        assert_eq!(index(news.release(&wanted, now + NEWS_WAIT)), None, "not due without entries");
         assert_eq!(index(news.pass(append(Some(7), 6), &wanted, now + NEWS_WAIT)), Some(6));
-        assert_eq!((news.due(), index(news.end())), (None, None), "until entries may carry it");
+        assert_eq!((news.due(), index(news.end())), (None, None), "the entries carried the update");
     }
 
     #[test]
-    fn news_behind_entries_is_of_their_end() {
+    fn a_delayed_update_follows_the_last_sent_entry() {
         let (wanted, now) = (Wanted::default(), Instant::now());
         let mut news = open(&wanted, now);
         assert_eq!(index(news.pass(append(Some(5), 4), &wanted, now)), Some(3));
@@ -257,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_holds_no_more_than_it_may_without_knowing_that_it_is_committed() {
+    fn the_byte_limit_ends_the_delay() {
         let (wanted, now) = (Wanted::default(), Instant::now());
         let mut news = open(&wanted, now);
         let half = || append_of(Some(5), 4, NEWS_BYTES_MAX / 2);
@@ -268,17 +272,13 @@ mod tests {
     }
 
     #[test]
-    fn news_leaves_when_its_time_has_come_or_the_stream_ends() {
+    fn an_update_is_sent_when_due_or_when_the_stream_ends() {
         let (wanted, now) = (Wanted::default(), Instant::now());
         let mut news = open(&wanted, now);
         assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
         let later = now + NEWS_WAIT / 2;
         assert_eq!(index(news.pass(append(None, 5), &wanted, later)), None);
-        assert_eq!(
-            news.due(),
-            Some(now + NEWS_ALONE_WAIT),
-            "newer news waits no longer than older"
-        );
+        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT), "a newer update keeps the deadline");
         assert_eq!(index(news.release(&wanted, later)), None);
         assert_eq!(index(news.release(&wanted, now + NEWS_ALONE_WAIT)), Some(5));
         assert_eq!(index(news.pass(append(None, 6), &wanted, later)), None);
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_somebody_waits_for_leaves_at_once() {
+    fn an_awaited_update_is_sent_at_once() {
         let (wanted, now) = (Wanted::default(), Instant::now());
         let mut news = open(&wanted, now);
         wanted.raise(3);
@@ -299,10 +299,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_holds_news_hears_that_its_own_member_wants_more() {
+    async fn a_stream_is_woken_only_by_its_own_member() {
         let told = Told::default();
         let (wanted, other) = (told.wanted_by("n2"), told.wanted_by("n3"));
-        drop(told.wanted_by("n2")); // its other links share it
+        drop(told.wanted_by("n2")); // the member's other links share it
         told.want("n2", 4);
         let mut more = std::pin::pin!(wanted.more());
         told.want("n2", 4);

@@ -8,19 +8,19 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::mpsc;
 
-/// The ends of a group's proposals, in the order of the log. It holds at most as many as there are
-/// proposals in flight, which the proposer bounds.
+/// The outcomes of a group's proposals, in log order. The queue holds at most one for each proposal
+/// in flight, and the proposer limits those.
 pub struct Completions {
     pub(crate) queue: mpsc::UnboundedReceiver<(u64, Option<ClientWriteResult<C>>)>,
 }
 
 impl Completions {
-    /// The next one; `None` when the group has stopped and nothing is in flight any more.
+    /// Waits for the next outcome; `None` once the group has stopped and nothing is in flight.
     pub async fn recv(&mut self) -> Option<Completion> {
         self.queue.recv().await.map(completion)
     }
 
-    /// The next one, if it is there.
+    /// The next outcome, if one is ready.
     pub fn try_recv(&mut self) -> Option<Completion> {
         self.queue.try_recv().ok().map(completion)
     }
@@ -34,7 +34,8 @@ fn completion((tag, result): (u64, Option<ClientWriteResult<C>>)) -> Completion 
         Some(Err(ClientWriteError::ForwardToLeader(to))) => {
             Verdict::Refused { leader: to.leader_id.map(ReplicaId) }
         }
-        // Only changes of members meet these, and they are answered elsewhere; both are refusals.
+        // Only membership changes get these errors, and they do not use this queue. Both are
+        // refusals.
         Some(Err(
             ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_),
         )) => Verdict::Refused { leader: None },

@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// What a proposal carries. The library copies the handle, never the bytes.
+/// The payload of a proposal. OpenRaft clones the handle, never the bytes.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Payload(pub(crate) Bytes);
 
@@ -27,7 +27,8 @@ impl fmt::Display for Payload {
     }
 }
 
-/// Names the types. `leader_id_std` allows one leader per term, so that a term names an evaluator.
+/// OpenRaft's type configuration. `leader_id_std` allows one leader per term, so a term identifies
+/// the leader that evaluated an entry.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
 pub(crate) struct C;
 
@@ -62,8 +63,8 @@ pub(crate) type RaftLogId = openraft::alias::LogIdOf<C>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<C>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<C>;
 
-/// Carries the end of one proposal into the group's completion queue: one queue per group instead
-/// of a channel per proposal.
+/// Delivers a proposal's outcome to the group's completion queue, which saves a channel per
+/// proposal.
 pub(crate) struct Answer<T> {
     tag: u64,
     queue: Option<mpsc::UnboundedSender<(u64, Option<T>)>>,
@@ -90,7 +91,7 @@ impl<T: OptionalSend + 'static> Responder<C, T> for Answer<T> {
 }
 
 impl<T> Drop for Answer<T> {
-    /// The library forgot it (it stopped): nobody knows what became of the entry.
+    /// OpenRaft drops a responder unanswered when it stops: the entry's outcome is unknown.
     fn drop(&mut self) {
         if let Some(queue) = self.queue.take() {
             let _ = queue.send((self.tag, None));
@@ -103,7 +104,7 @@ pub(crate) type AnswerSender = mpsc::UnboundedSender<(u64, Option<ClientWriteRes
 /// OpenRaft's limit on the entries of an append: in effect none. `storage` limits what is sent.
 const PAYLOAD_ENTRIES_MAX: u64 = 1 << 48;
 
-/// Our settings in the library's words.
+/// Translates our settings into OpenRaft's.
 pub(crate) fn library_config(
     name: String,
     settings: &Settings,
@@ -117,15 +118,15 @@ pub(crate) fn library_config(
         election_timeout_min: settings.election_min_ms,
         election_timeout_max: settings.election_max_ms,
         max_payload_entries: PAYLOAD_ENTRIES_MAX,
-        // We cut snapshots and purge by our own rules: the log is kept for those who are behind.
+        // We take snapshots and purge by our own rules, which retain the log for lagging members.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
-        // For the whole transfer. Our own stall detection ends those that do not move.
+        // Covers the whole transfer. Our own stall detection ends a transfer that is stuck.
         install_snapshot_timeout: 3_600_000,
         enable_elect: may_elect,
         enable_pre_vote: Some(true),
-        // Otherwise a leader that restarts goes on in its old term without a new blank entry, and
-        // (term, seq) numbers would be given twice.
+        // Otherwise a restarted leader resumes its old term without a new blank entry, and would
+        // reuse (term, seq) numbers.
         enable_leader_restore: Some(false),
         // A follower whose log went back is sent the entries again. Such a replica is normally
         // rebuilt under a new id, but that needs PD; without this it would never catch up.

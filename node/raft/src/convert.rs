@@ -18,7 +18,7 @@ pub(crate) use crate::vote::{decode_vote, encode_vote, put_vote, take_vote};
 
 const VERSION: u8 = 1;
 
-/// Members of a group, at most: bounds what a reader accepts.
+/// The most members of a group that the decoder accepts.
 const MEMBERS_MAX: usize = 1024;
 
 /// Bytes of a process's name, at most.
@@ -49,7 +49,7 @@ fn members(log_id: LogId, from: &openraft::Membership<u64, Member>) -> Membershi
     }
 }
 
-/// Refuses what the library refuses: a voter that is no member, an empty set of voters.
+/// Fails where OpenRaft does: for a voter that is not a member, or an empty set of voters.
 pub(crate) fn raft_membership(
     from: &Membership,
 ) -> Result<openraft::Membership<u64, Member>, String> {
@@ -62,7 +62,7 @@ pub(crate) fn raft_membership(
 
 pub(crate) fn stored_membership(from: &Membership) -> Result<StoredMembership, String> {
     if from.members.is_empty() {
-        // Nothing was ever agreed on; the library calls that a membership without sets.
+        // The group has no membership yet, which OpenRaft represents as one without voter sets.
         return Ok(StoredMembership::default());
     }
     Ok(StoredMembership::new(raft_log_id(from.log_id), raft_membership(from)?))
@@ -94,7 +94,7 @@ pub(crate) fn committed(entry: Entry) -> Committed {
     Committed { log_id, body }
 }
 
-/// What an entry counts for in limits, as [`Record::bytes`] does.
+/// The size of an entry for byte limits, like [`Record::bytes`].
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         EntryPayload::Normal(Payload(bytes)) => bytes.len(),
@@ -134,8 +134,8 @@ pub(crate) fn entry(record: Record) -> Result<Entry, DecodeError> {
     Ok(Entry { log_id, payload })
 }
 
-/// Members without the position: an entry has its own. Version byte, number of sets, each set's
-/// size and ids, number of members, each member's id, role byte and name.
+/// Encodes a membership without its position, which the entry has: version byte, number of voter
+/// sets, each set's size and ids, number of members, each member's id, role byte and name.
 pub(crate) fn put_members(out: &mut Encoder, from: &Membership) {
     out.put_u8(VERSION);
     out.put_varint(from.configs.len() as u64);
@@ -168,7 +168,7 @@ pub(crate) fn take_members(input: &mut Decoder<'_>) -> Result<Membership, Decode
     Ok(out)
 }
 
-/// Position and members: what a snapshot is at. The membership's position, then the members.
+/// Encodes a snapshot's metadata: the applied position, the membership's position, the members.
 pub(crate) fn put_applied(out: &mut Encoder, applied: &Applied) {
     out.put_log_id(applied.log_id);
     out.put_log_id(applied.membership.log_id);

@@ -14,25 +14,26 @@ use std::time::Duration;
 /// The longest read lease.
 pub const READ_LEASE_MAX: Duration = Duration::from_millis(100);
 const _: () = assert!(2 * READ_LEASE_MAX.as_millis() < LEASE.as_millis());
-/// For so many leases before one is granted its group must have been read and not written, and nothing of any group of
-/// this process may have waited for one. So writes are held here for about a twentieth of the time at most, and those
-/// of a group that is often written never.
+/// The quiet period before a lease is granted, in lease lengths. During it the group must have been
+/// read and not written, and no group of this process may have waited for a lease. So writes are
+/// blocked for about a twentieth of the time at most, and never in a frequently written group.
 const QUIET_LEASES: u32 = 20;
-/// That time begins anew if nobody asks for so many leases: who reads a key and then writes it does not wait.
+/// The quiet period restarts after this many lease lengths without a request, so a client that
+/// reads a key and then writes it does not wait.
 const GAP_LEASES: u32 = 4;
 
-/// When something last waited for a read lease, of all groups of a process. Else a client that writes to many quiet
-/// groups in turn would wait at each, and so keep them quiet.
+/// When any group of this process last waited for a read lease. If this were not shared, a client
+/// that writes to many quiet groups in turn would wait at each, and thereby keep them quiet.
 #[derive(Clone, Default)]
 pub struct LeaseWaits(Arc<Mutex<Option<Moment>>>);
 
-/// What one replica has granted.
+/// The read leases that one replica has granted.
 #[derive(Clone, Default)]
 pub(crate) struct Grants(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The end of the last lease.
+    /// When the last lease expires.
     until: Option<Moment>,
     holds: usize,
     /// The first and the last request since the last hold or gap.
@@ -40,7 +41,7 @@ struct State {
     waits: LeaseWaits,
 }
 
-/// While one exists no lease is granted.
+/// A guard that prevents new leases until it is dropped.
 pub(crate) struct Hold(Grants);
 
 impl Grants {
@@ -48,8 +49,8 @@ impl Grants {
         Grants(Arc::new(Mutex::new(State { waits, ..State::default() })))
     }
 
-    /// Whether a lease of this `length` is granted from `now` on. `leads` says whether the replica leads until its
-    /// end; no hold begins or ends while it is asked.
+    /// Tries to grant a lease of `length` from `now`. `leads` returns whether the replica leads
+    /// until the lease expires; no hold begins or ends during that call.
     pub(crate) fn grant(
         &self,
         length: Duration,
@@ -71,7 +72,7 @@ impl Grants {
         granted
     }
 
-    /// Grants no more, and waits until those that were granted have ended.
+    /// Stops granting leases, and waits for the granted ones to expire.
     pub(crate) async fn hold(&self) -> Hold {
         let (hold, until) = {
             let mut state = self.0.lock();
@@ -103,14 +104,15 @@ mod tests {
 
     const LENGTH: Duration = Duration::from_millis(1);
 
-    /// Which of some requests, `apart` leases from each other, is the first that is granted.
+    /// Requests a lease every `apart` lease lengths, and returns the number of the first request
+    /// that succeeds.
     fn first_granted(grants: &Grants, apart: u32, leads: bool) -> Option<u32> {
         let start = Moment::now();
         (0..100).find(|n| grants.grant(LENGTH, start.after(LENGTH * apart * *n), || leads))
     }
 
     #[test]
-    fn only_a_leader_that_is_asked_all_the_time_grants_one() {
+    fn only_a_leader_with_steady_reads_grants_a_lease() {
         assert_eq!(first_granted(&Grants::default(), 1, true), Some(QUIET_LEASES));
         assert_eq!(first_granted(&Grants::default(), 1, false), None);
         assert_eq!(first_granted(&Grants::default(), GAP_LEASES + 1, true), None);
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_hold_waits_for_the_end_and_the_quiet_begins_anew_behind_the_last() {
+    async fn holds_wait_for_expiry_and_restart_the_quiet_period() {
         let grants = Grants::default();
         let end = Moment::now().after(LENGTH * (first_granted(&grants, 1, true).unwrap() + 1));
         let hold = async || (grants.hold().await, Moment::now());
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wait_in_one_group_ends_the_quiet_of_all() {
+    async fn a_wait_in_one_group_restarts_every_quiet_period() {
         let waits = LeaseWaits::default();
         let [written, other] = [waits.clone(), waits].map(Grants::new);
         written.0.lock().until = Some(Moment::now().after(Duration::from_secs(60)));

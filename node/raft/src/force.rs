@@ -77,7 +77,7 @@ impl Expelled {
         Ok(if me < barrier { Expelled { below: barrier } } else { Expelled::default() })
     }
 
-    /// Whether another replica is one of them.
+    /// Whether `other` was expelled.
     pub(crate) fn contains(self, other: ReplicaId) -> bool {
         other < self.below
     }

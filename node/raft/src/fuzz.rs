@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const ADDRESS: Address = Address { group: GROUP, to: ReplicaId(2), from: ReplicaId(1) };
 
-/// All of them. Most are the library's types, so their bytes are compared.
+/// The fuzz targets of this crate. Most messages are OpenRaft's types, so their bytes are compared.
 pub fn targets() -> Vec<Target> {
     let mut all = requests();
     all.extend(snapshots());
@@ -35,7 +35,7 @@ fn vote() -> Vote {
     Vote::new_committed(7, 1)
 }
 
-/// Reads an address, and what stands behind it.
+/// Decodes an address and the message after it.
 fn addressed<T>(
     bytes: &Bytes,
     take: impl FnOnce(Decoder<'_>) -> Result<T, DecodeError>,
@@ -101,7 +101,7 @@ fn snapshots() -> Vec<Target> {
     let end = SnapshotPart::End { transfer: 8, vote: vote(), chunks: 300 };
     let chunk = |bytes| SnapshotPart::Chunk { transfer: 8, seq: 300, bytes };
     let chunks = vec![chunk(Bytes::from_static(b"rows")), chunk(Bytes::new())];
-    // The seal of a chunk begins behind the address: it is put on for each reading.
+    // A chunk's checksum excludes the address, so it is computed here for each input.
     let address = ADDRESS.bytes();
     let sealed = move |bytes: &Bytes| {
         let mut out = Encoder::from(address.to_vec());
@@ -187,7 +187,7 @@ fn answers() -> Vec<Target> {
 }
 
 impl Address {
-    /// What every message to it begins with.
+    /// The encoded address, with which every message starts.
     fn bytes(&self) -> Bytes {
         let end = SnapshotPart::End { transfer: 0, vote: vote(), chunks: 0 }.encode(self);
         let mut input = Decoder::new(&end);
@@ -196,7 +196,7 @@ impl Address {
     }
 }
 
-/// A membership while its voters change.
+/// A joint membership.
 pub fn membership() -> Membership {
     let members = BTreeMap::from([
         (ReplicaId(1), Member::node("n1")),

@@ -16,12 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The shortest promise that any voter gives, whatever its settings are. To make it longer is to wait until no process
-/// is left that gives the shorter one.
+/// The shortest time for which a voter refuses to vote after acknowledging a leader, whatever its
+/// settings. It can be raised only once no process with the shorter time is left.
 pub(crate) const PROMISE: Duration = Duration::from_millis(Timing::NEAR.election_max_ms);
 
-/// How long a leader relies on a promise, by its own clock: less than [`PROMISE`] by the margin of
-/// [`with_drift`].
+/// How long a leader relies on an acknowledgement, by its own clock: less than [`PROMISE`] by the
+/// margin of [`with_drift`].
 pub(crate) const LEASE: Duration = Duration::from_millis(Timing::NEAR.election_max_ms * 5 / 6);
 
 /// The longest that `length` on another machine's clock can take on ours. chrony slews a clock by
@@ -30,17 +30,17 @@ pub(crate) fn with_drift(length: Duration) -> Duration {
     length.saturating_add(length / 5)
 }
 
-/// Time since the machine was started, with that in which it slept.
+/// Time since boot, including time spent suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(Duration);
 
 impl Moment {
     pub fn now() -> Moment {
-        // It is never before 0.
+        // The boot clock is never negative.
         Moment(clock_gettime(ClockId::Boottime).try_into().unwrap_or_default())
     }
 
-    /// So long before; the start of the machine if that was later.
+    /// This moment minus `by`, saturating at boot.
     pub(crate) fn before(self, by: Duration) -> Moment {
         Moment(self.0.saturating_sub(by))
     }
@@ -49,17 +49,17 @@ impl Moment {
         Moment(self.0.saturating_add(by))
     }
 
-    /// Zero if `earlier` is not.
+    /// The time since `earlier`, saturating at zero.
     pub(crate) fn since(self, earlier: Moment) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// Of each member: the term and the moment at which the newest message left that it has answered itself.
+/// For each member, the term and send time of the newest message that it has acknowledged.
 #[derive(Clone, Default)]
 pub(crate) struct Promises(Arc<RwLock<BTreeMap<u64, (u64, Moment)>>>);
 
-/// A message of a leader to a member that is not answered yet.
+/// A message from the leader that a member has not acknowledged yet.
 pub(crate) struct Asked {
     of: Promises,
     member: u64,
@@ -67,7 +67,7 @@ pub(crate) struct Asked {
 }
 
 impl Promises {
-    /// A message of this term's leader is about to leave.
+    /// Records the send time of a message. Call it before sending.
     pub(crate) fn ask(&self, member: u64, term: u64) -> Asked {
         Asked { of: self.clone(), member, left: (term, Moment::now()) }
     }
@@ -75,8 +75,8 @@ impl Promises {
     /// Whether the leader `me` is a voter, and a majority of each set of voters has acknowledged a
     /// message of `term` that was sent after `since`.
     pub(crate) fn hold(&self, voters: &[BTreeSet<u64>], me: u64, term: u64, since: Moment) -> bool {
-        // OpenRaft transfers the leadership of a leader that has removed itself, without telling
-        // us, and a transfer overrides the voters' promises.
+        // OpenRaft transfers the leadership of a leader that has removed itself, without notifying
+        // us, and voters ignore the lease in a transfer.
         if !voters.iter().any(|set| set.contains(&me)) {
             return false;
         }
@@ -90,7 +90,7 @@ impl Promises {
 }
 
 impl Asked {
-    /// The member has answered, and knows of no newer leader.
+    /// Records that the member has responded, and knows of no newer leader.
     pub(crate) fn promised(self) {
         let mut answered = self.of.0.write();
         let newest = answered.entry(self.member).or_insert(self.left);
@@ -110,7 +110,7 @@ mod tests {
     fn a_majority_of_each_set_must_have_answered_in_this_term() {
         let (promises, start) = (Promises::default(), Moment::now());
         let hold = |voters: &[BTreeSet<u64>], term| promises.hold(voters, 1, term, start);
-        assert!(hold(&sets([&[1]]), 7), "it votes alone");
+        assert!(hold(&sets([&[1]]), 7), "a sole voter");
         let three = sets([&[1, 2, 3]]);
         assert!(!hold(&three, 7));
         let (early, late) = (promises.ask(2, 7), promises.ask(2, 7));
@@ -118,13 +118,13 @@ mod tests {
         late.promised();
         let at = promises.0.read()[&2];
         early.promised();
-        assert_eq!(promises.0.read()[&2], at, "an older one says less");
+        assert_eq!(promises.0.read()[&2], at, "an older acknowledgement is ignored");
         assert!(hold(&three, 7));
-        assert!(!hold(&three, 8), "it was promised to a former leader");
+        assert!(!hold(&three, 8), "acknowledged in an earlier term");
         assert!(!hold(&sets([&[1, 2, 3, 4]]), 7));
         assert!(!hold(&sets([&[1, 2, 3], &[1, 4, 5]]), 7));
         assert!(!hold(&sets([&[2, 3]]), 7), "it does not vote itself");
-        assert!(!promises.hold(&three, 1, 7, Moment::now()), "that was before");
+        assert!(!promises.hold(&three, 1, 7, Moment::now()), "the acknowledgement is too old");
         promises.ask(2, 8).promised();
         promises.ask(3, 7).promised();
         assert!(hold(&three, 8) && hold(&three, 7));
@@ -141,21 +141,21 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_on_the_slowest_clock_ends_before_the_promise_on_the_fastest() {
+    fn a_lease_on_the_slowest_clock_expires_before_the_fastest_voter_votes() {
         let slew = 1.0 / 12.0;
         assert!(LEASE.div_f64(1.0 - slew) < PROMISE.div_f64(1.0 + slew));
         assert!(with_drift(LEASE).div_f64(1.0 + slew) > LEASE.div_f64(1.0 - slew));
     }
 
     #[test]
-    fn nobody_promises_less_whatever_its_settings_are() {
+    fn no_settings_give_less_than_the_minimum_voter_lease() {
         for rtt_ms in [0.0, 9.9, 10.1, 25.0, 60.0, 2000.0] {
             assert!(crate::types::Settings::for_rtt(rtt_ms).lease() >= PROMISE, "{rtt_ms}");
         }
     }
 
     #[test]
-    fn time_goes_on() {
+    fn the_boot_clock_advances() {
         let start = Moment::now();
         std::thread::sleep(Duration::from_millis(2));
         assert!(Moment::now().before(Duration::from_millis(1)) > start);

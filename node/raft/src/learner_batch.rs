@@ -26,7 +26,7 @@ use tokio::sync::futures::Notified;
 const UNANNOUNCED_WAIT: Duration = Duration::from_millis(50);
 /// An append with this many bytes of entries gains nothing by growing.
 const BYTES_MAX: usize = 256 << 10;
-/// The same for the number of entries.
+/// Nor does an append with this many entries.
 const ENTRIES_MAX: usize = 1024;
 /// The interval is at least this many commit times, rounded up to a power of two milliseconds, so
 /// that the moments of a longer interval are also those of a shorter one.
@@ -57,7 +57,7 @@ impl Announced {
         self.raised.notify_waiters();
     }
 
-    /// Ends at the next announcement.
+    /// Completes at the next announcement.
     pub(crate) fn next(&self) -> Notified<'_> {
         self.raised.notified()
     }

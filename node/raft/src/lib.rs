@@ -11,6 +11,8 @@
 //!
 //! Out of scope: what entries mean, the (term, seq) sequence guard, and which members a group
 //! should have.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 mod adapter;
 mod catch_up_rate;

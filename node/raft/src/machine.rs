@@ -13,52 +13,53 @@ use bytes::Bytes;
 use std::io;
 use std::sync::Arc;
 
-/// Largest chunk of a snapshot: small enough to be sent again without regret.
+/// Largest chunk of a snapshot: small enough that resending one is cheap.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// The state that a group's log builds. Implemented by a node's storage and by the syncer's tap.
+/// The state that a group's log builds. Implemented by a node's storage and by the syncer's
+/// learner.
 pub trait StateMachine: Send + 'static {
-    /// The last applied entry and membership. After a restart: what survived.
+    /// The last applied entry and membership; after a restart, those of the recovered state.
     fn applied(&mut self) -> io::Result<Applied>;
 
-    /// Applies entries in order: no gap, none twice. One outcome per entry. An error stops the group
-    /// here for good: a replica that alone fails to apply must not go on.
+    /// Applies entries in order, without gaps or repeats, and returns one outcome for each. An
+    /// error stops this replica permanently, since it would otherwise diverge from the others.
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>>;
 
-    /// Whether a replica that does not lead may apply so many bytes of entries now. If not, they wait in the log, and
-    /// it is asked again. Must not block.
+    /// Whether a follower or learner may apply this many bytes of entries now. If not, they wait in
+    /// the log and the call is repeated. Must not block.
     fn admit(&mut self, _bytes: usize) -> bool {
         true
     }
 
-    /// Whether applying these may have to wait for the disk. If not, [`StateMachine::apply`] may be called on a thread
-    /// that must not block, as this is.
+    /// Whether applying these entries may wait for the disk. If not, [`StateMachine::apply`] may be
+    /// called on a thread that must not block. Must not block itself.
     fn may_wait(&self, _entries: &[Committed]) -> bool {
         false
     }
 
-    /// Waits until it can take more entries. Called before those that it may wait for.
+    /// Waits until the state machine can take more entries. Called before an apply that may block.
     fn make_room(&mut self) -> io::Result<()> {
         Ok(())
     }
 
-    /// The applied state that survives a crash of the machine. The log is purged only up to there. To
-    /// flush here would hold up all other work of the group.
+    /// The applied state that survives a crash of the machine. The log is purged only up to there.
+    /// Flushing here would stall all other work of the group.
     fn durable(&mut self) -> io::Result<Applied>;
 
-    /// Takes a consistent cut of data and position now. Must be cheap: it is asked for at every
-    /// start of a transfer, and all other work of the group waits for it.
+    /// Takes a consistent snapshot of the data and position. Must be cheap: it is called at the
+    /// start of every transfer, and all other work of the group waits for it.
     fn snapshot(&mut self) -> io::Result<SnapshotCut>;
 
-    /// Where incoming snapshots are collected. Asked once, at start.
+    /// The receiver of incoming snapshots. Called once, at start.
     fn receiver(&self) -> Arc<dyn SnapshotReceiver>;
 
-    /// Makes a completely received snapshot the state, by `sink.finish(applied)` and by reading
-    /// anew what is kept in memory of it.
+    /// Replaces the state with a fully received snapshot: calls `sink.finish(applied)`, and reloads
+    /// any in-memory state.
     fn install(&mut self, applied: Applied, sink: Box<dyn SnapshotSink>) -> io::Result<()>;
 }
 
-/// A consistent cut of the state.
+/// A consistent point-in-time snapshot of the state.
 pub struct SnapshotCut {
     /// The applied state that the snapshot reflects.
     pub applied: Applied,
@@ -66,29 +67,28 @@ pub struct SnapshotCut {
     pub source: Box<dyn SnapshotSource>,
 }
 
-/// Reads a cut chunk by chunk. Calls may block on the disk.
+/// Reads a snapshot chunk by chunk. Calls may block on the disk.
 pub trait SnapshotSource: Send {
     /// The next chunk, of 1 to [`CHUNK_BYTES_MAX`] bytes; `None` at the end.
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>>;
 }
 
-/// Opens sinks, while the state machine goes on applying.
+/// Opens snapshot sinks while the state machine keeps applying.
 pub trait SnapshotReceiver: Send + Sync {
     /// False for a replica that keeps no data: the sender then sends the position only.
     fn wants_data(&self) -> bool {
         true
     }
 
-    /// Starts to collect a snapshot that will be at `applied`. What an earlier unfinished one
-    /// left behind may be dropped.
+    /// Starts to receive a snapshot at `applied`. The remains of an unfinished one may be dropped.
     fn open(&self, applied: &Applied) -> io::Result<Box<dyn SnapshotSink>>;
 }
 
 /// Collects a snapshot beside the live state. Dropping it without `finish` aborts.
 pub trait SnapshotSink: Send {
-    /// The next chunk, in order, verified. May block on the disk.
+    /// Writes the next chunk, which is in order and verified. May block on the disk.
     fn write_chunk(&mut self, chunk: Bytes) -> io::Result<()>;
 
-    /// Everything has arrived: makes it durable and makes it the state, in one atomic step.
+    /// Atomically and durably replaces the state with the complete snapshot.
     fn finish(self: Box<Self>, applied: &Applied) -> io::Result<()>;
 }

@@ -25,8 +25,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-/// What a majority of the voters have, and all that can be reached, when they park: this leader's whole log,
-/// committed and applied.
+/// The position at which a group parks: the end of the leader's log, committed and applied. A
+/// majority of the voters has it, including every reachable one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rest {
     /// The leader's term.
@@ -35,7 +35,7 @@ pub(crate) struct Rest {
     pub(crate) index: u64,
 }
 
-/// In which way a replica is parked.
+/// The role in which a replica is parked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Parked {
     /// Parked as the leader.
@@ -44,20 +44,20 @@ pub(crate) enum Parked {
     Follows,
 }
 
-/// What a request for votes gets.
+/// How a vote request is handled.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Ballot {
     /// OpenRaft decides.
     Pass,
-    /// No vote: the leader is there.
+    /// Refused, because the leader is alive.
     Refuse,
-    /// No vote: we lead, and show it now.
+    /// Refused, because this replica leads. It must send a heartbeat now.
     Lead,
 }
 
 enum State {
     Awake {
-        /// How the leader has stood, and since when.
+        /// The position at which the leader is idle, and since when.
         rest: Option<(Rest, Instant)>,
         /// Earliest time to park again.
         not_before: Option<Instant>,
@@ -69,12 +69,13 @@ enum State {
     },
     Follows {
         leader: ReplicaId,
-        /// When it last listed us.
+        /// When the leader's coalesced heartbeat last named this replica.
         heard: Instant,
-        /// Drawn by chance, so that followers do not all stand at once.
+        /// The election timeout, randomized so that followers do not all campaign at once.
         patience: Duration,
     },
-    /// Ticks run again (leader), or from the next round on (follower: what woke it is handled first).
+    /// A leader's ticks run again. A follower's resume in the next round, after it has handled the
+    /// message that woke it.
     Waking {
         /// Earliest time to park again.
         not_before: Option<Instant>,
@@ -87,24 +88,25 @@ const PARKED: u8 = 2;
 
 /// The parking state machine of one replica.
 pub(crate) struct Parking {
-    /// `AWAKE`, `WAKING` or `PARKED`, as `state` says; to be read without its lock.
+    /// `AWAKE`, `WAKING` or `PARKED`: mirrors `state` for lock-free reads.
     mode: AtomicU8,
-    /// Somebody read or proposed since the last round.
+    /// Whether there was a read or a proposal since the last round.
     used: AtomicBool,
     state: Mutex<State>,
-    /// Lets the library's clock run or stand. Called under the lock, so in the order of the changes.
+    /// Starts or stops OpenRaft's ticks. Called under the lock, so in the order of the changes.
     tick: Box<dyn Fn(bool) + Send + Sync>,
 }
 
 impl Parking {
-    /// Of a replica that is awake.
+    /// Starts in the awake state.
     pub(crate) fn new(tick: impl Fn(bool) + Send + Sync + 'static) -> Parking {
         let state = Mutex::new(State::Awake { rest: None, not_before: None });
         let (mode, used) = (AtomicU8::new(AWAKE), AtomicBool::new(false));
         Parking { mode, used, state, tick: Box::new(tick) }
     }
 
-    /// A read or a proposal begins. True if it must be made sure first that a majority answers.
+    /// Records a read or a proposal. Returns true if the caller must first wait for a majority to
+    /// respond.
     pub(crate) fn note_use(&self) -> bool {
         if !self.used.load(Ordering::Relaxed) {
             self.used.store(true, Ordering::Relaxed);
@@ -112,12 +114,12 @@ impl Parking {
         self.mode.load(Ordering::Acquire) != AWAKE
     }
 
-    /// Whether it is parked, from whichever side.
+    /// Whether the replica is parked, in either role.
     pub(crate) fn is_parked(&self) -> bool {
         self.mode.load(Ordering::Acquire) == PARKED
     }
 
-    /// In which way it is parked, if it is.
+    /// The role in which the replica is parked, if it is.
     pub(crate) fn parked(&self) -> Option<Parked> {
         match *self.state.lock() {
             State::Leads { .. } => Some(Parked::Leads),
@@ -126,7 +128,7 @@ impl Parking {
         }
     }
 
-    /// Ends parking of a leader; whether it was parked, and has to show now that it lives.
+    /// Wakes a parked leader. Returns true if it was one; it must then send a heartbeat.
     pub(crate) fn wake_leader(&self) -> bool {
         if !self.is_parked() {
             return false;
@@ -140,9 +142,9 @@ impl Parking {
         leads
     }
 
-    /// A message came for this replica, other than a listing or a request for votes. A follower's clock
-    /// runs from the next round on: before that the message is handled, or it would look as if its leader
-    /// had been silent for all the time that it was parked.
+    /// Wakes the replica for any message but a coalesced heartbeat or a vote request. A follower's
+    /// ticks resume only in the next round, after the message is handled. Otherwise its leader
+    /// would seem to have been silent for the whole parked period.
     pub(crate) fn hear(&self) {
         if self.wake_leader() || !self.is_parked() {
             return;
@@ -153,19 +155,20 @@ impl Parking {
         }
     }
 
-    /// A majority has answered this leader since it woke.
+    /// Records that a majority has responded to this leader since it woke.
     pub(crate) fn woken(&self) {
         let mut state = self.state.lock();
         if matches!(*state, State::Waking { .. }) {
-            // It may have woken as a follower, whose clock waits for a round, and been elected since.
+            // The replica may have woken as a follower, with its ticks still stopped, and been
+            // elected since.
             (self.tick)(true);
             self.set(&mut state, State::Awake { rest: None, not_before: None });
         }
     }
 
-    /// Once a round, on a replica that leads: `rest` is how it stands if it could park, `voters` the other
-    /// voters. True if it is parked and is to be listed to them. `late`: so long did this process itself not
-    /// run, in which it took no answers.
+    /// A leader's step in each round. Returns true if it is parked and belongs in the coalesced
+    /// heartbeats to the other `voters`. `rest` is its position if it could park. `late` is how
+    /// long this process was stalled and could receive no responses.
     pub(crate) fn lead(
         &self,
         rest: Option<Rest>,
@@ -197,7 +200,7 @@ impl Parking {
                 true
             }
             State::Leads { rest: agreed, heard } => {
-                // Ourselves included: who is down may stay away while the others have everything.
+                // A majority, counting this leader, is enough to stay parked while a voter is down.
                 heard.values_mut().for_each(|at| *at = now.min(*at + late));
                 let voters = heard.len() + 1;
                 let there = heard.values().filter(|at| now <= **at + settings.lease()).count() + 1;
@@ -216,7 +219,7 @@ impl Parking {
                 self.set(&mut state, State::Awake { rest: None, not_before });
                 false
             }
-            // It was elected meanwhile.
+            // The replica was elected meanwhile.
             State::Follows { .. } => {
                 (self.tick)(true);
                 self.set(&mut state, State::Waking { not_before: None });
@@ -225,7 +228,8 @@ impl Parking {
         }
     }
 
-    /// A voter's answer to being listed. True if it ends parking: the leader has to show that it lives.
+    /// Handles a voter's response to a coalesced heartbeat. Returns true if that wakes the leader,
+    /// which must then send a heartbeat.
     pub(crate) fn answered(
         &self,
         voter: ReplicaId,
@@ -248,8 +252,9 @@ impl Parking {
         true
     }
 
-    /// A leader lists this replica. `agrees`: it follows that leader and has all that it has. Whether it is
-    /// parked now; `patience` is for [`Parking::follow`].
+    /// Handles a coalesced heartbeat, and returns whether the replica is now parked. `agrees` means
+    /// that it follows `leader` and has its whole log. `patience` is the election timeout for
+    /// [`Parking::follow`].
     pub(crate) fn listed(
         &self,
         leader: ReplicaId,
@@ -271,8 +276,9 @@ impl Parking {
         true
     }
 
-    /// Once a round, on a replica that does not lead: ends parking when the leader was silent for too long.
-    /// True if it did. `late`: so long did this process itself not run, which is no silence of the leader's.
+    /// A non-leader's step in each round. Wakes the replica and returns true if the leader has been
+    /// silent for too long. `late` is how long this process was stalled, which does not count as
+    /// silence.
     pub(crate) fn follow(&self, late: Duration, settings: &Settings, now: Instant) -> bool {
         if self.mode.load(Ordering::Acquire) == AWAKE {
             return false;
@@ -286,7 +292,7 @@ impl Parking {
                 }
                 true
             }
-            // It led, and was told of a newer leader; or was woken.
+            // The replica led and has learned of a newer leader, or it was woken.
             State::Leads { .. } | State::Waking { .. } => false,
             State::Awake { .. } => return false,
         };
@@ -295,7 +301,7 @@ impl Parking {
         silent
     }
 
-    /// Another replica asks for this one's vote, without this leader's leave.
+    /// Handles a vote request that is not part of a leadership transfer.
     pub(crate) fn vote(&self, from: ReplicaId, settings: &Settings, now: Instant) -> Ballot {
         if !self.is_parked() {
             return Ballot::Pass;

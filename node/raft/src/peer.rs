@@ -12,10 +12,10 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One other process.
+/// A client of another process.
 pub trait Peer: Send + Sync + 'static {
-    /// Sends a message and gives its answer. The message is queued when this returns, before the
-    /// future is polled: the order of calls is the order on the wire, per class.
+    /// Sends a message and returns its response. The message is queued when this returns, before
+    /// the future is polled: the order of calls is the order on the wire, per class.
     fn call(
         &self,
         class: Class,
@@ -39,17 +39,17 @@ impl Peer for Client {
 
 /// The address book.
 pub trait Network: Send + Sync + 'static {
-    /// Whom to talk to in order to reach this replica; `None` while its address is not known. Asked
-    /// for every message, so that an address may change. The same process must always give the same
-    /// peer: the order of messages depends on it.
+    /// The client that reaches a replica; `None` while its address is unknown. Called for every
+    /// message, so an address may change. The same process must always map to the same peer,
+    /// because message order depends on it.
     fn peer(&self, replica: ReplicaId, member: &Member) -> Option<Arc<dyn Peer>>;
 
-    /// How fast old entries may leave, of all groups together; `None`: as fast as it goes.
+    /// The catch-up rate limit of all groups together; `None` is no limit.
     fn catch_up(&self) -> Option<&Pace> {
         None
     }
 
-    /// What all groups share that grant read leases; by default each is on its own.
+    /// The read lease state that all groups share. By default each group has its own.
     fn lease_waits(&self) -> LeaseWaits {
         LeaseWaits::default()
     }

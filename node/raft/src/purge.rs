@@ -17,21 +17,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Of one group: who is sent what, as far as purges depend on it.
+/// A group's snapshot transfers and its pending purge.
 #[derive(Clone, Default)]
 pub(crate) struct Transfers(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// Who is sent, or was sent as last, the state at which index.
+    /// For each member, the index of the snapshot that it is being sent, or was sent last.
     snapshots: Mutex<BTreeMap<ReplicaId, u64>>,
-    /// Up to where the log was to be purged as last, and since when.
+    /// The index and time of the last purge request.
     asked: Mutex<Option<(u64, Instant)>>,
     /// See [`Transfers::floor`].
     floor: AtomicU64,
 }
 
-/// One that is under way. Dropped, its receiver needs nothing more.
+/// A snapshot transfer in flight. Dropping it unfinished releases the log that its receiver needed.
 pub(crate) struct Transfer {
     of: Transfers,
     to: ReplicaId,
@@ -39,14 +39,14 @@ pub(crate) struct Transfer {
 }
 
 impl Transfers {
-    /// The state at `index` is sent to `to` from now on.
+    /// Records that a snapshot at `index` is being sent to `to`.
     pub(crate) fn begin(&self, to: ReplicaId, index: u64) -> Transfer {
         self.0.snapshots.lock().insert(to, index);
         Transfer { of: self.clone(), to, arrived: false }
     }
 
-    /// What others lack. Who has what was sent is seen to have it some moments later: until then it is kept
-    /// in mind.
+    /// The part of the log that other members need. A delivered snapshot counts until the member's
+    /// match index shows it, which takes a moment.
     pub(crate) fn lags(&self, status: &RaftStatus) -> Lags {
         let mut sent = self.0.snapshots.lock();
         sent.retain(|to, index| status.replication.get(to).is_some_and(|has| has.index < *index));
@@ -56,13 +56,13 @@ impl Transfers {
         Lags { log, snapshot: sent.values().copied().min() }
     }
 
-    /// Entries up to here are sent to nobody any more: their purge has waited for too long.
+    /// Entries up to this index are no longer sent, because their purge has timed out.
     pub(crate) fn floor(&self) -> u64 {
         self.0.floor.load(Ordering::Relaxed)
     }
 
-    /// Whether the last purge that was asked for still waits for somebody, in a log that is purged up to `purged`.
-    /// From the end of `patience` on, for nobody.
+    /// Whether the last requested purge is still pending, in a log that is purged up to `purged`.
+    /// After `patience`, stops the streams that block it.
     pub(crate) fn holds_purge(&self, purged: u64, now: Instant, patience: Duration) -> bool {
         let asked = *self.0.asked.lock();
         let Some((upto, since)) = asked.filter(|(upto, _)| purged < *upto) else { return false };
@@ -78,7 +78,7 @@ impl Transfers {
 }
 
 impl Transfer {
-    /// The receiver has it all, and goes on from there.
+    /// Records that the receiver has the whole snapshot, and needs the log after it.
     pub(crate) fn arrived(mut self) {
         self.arrived = true;
     }
@@ -92,13 +92,13 @@ impl Drop for Transfer {
     }
 }
 
-/// Up to which index a leader's log is not needed by other members. None: nobody needs it.
+/// The index up to which other members no longer need a leader's log. `None`: no such member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Lags {
-    /// By those that are sent entries, however long they have been away. Who lacks what is purged does not
-    /// count.
+    /// For members that are sent entries, however long they have been away. A member that needs
+    /// purged entries does not count.
     pub log: Option<u64>,
-    /// By those that are sent a snapshot.
+    /// For members that are being sent a snapshot.
     pub snapshot: Option<u64>,
 }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_sent_a_snapshot_needs_the_log_behind_it_until_it_has_it() {
+    fn a_snapshot_in_flight_retains_the_log_after_it() {
         let transfers = Transfers::default();
         let lags = |purged, has: &[(u64, u64)]| transfers.lags(&status(purged, has));
         assert_eq!(lags(0, &[]), Lags::default());

@@ -23,14 +23,14 @@ pub(crate) struct Freshness {
 struct Heard {
     /// The state is no older than this.
     as_of: Option<Instant>,
-    /// The most that was said to be committed. Who says less is late.
+    /// The highest advertised commit index. A heartbeat with a lower one is outdated.
     most: u64,
-    /// What was committed at a later moment and was not applied then.
+    /// A commit index that is not applied yet, and when it was advertised.
     next: Option<(u64, Instant)>,
 }
 
 impl Heard {
-    /// The leader says that `committed` is; 0 if it does not say.
+    /// Records a heartbeat's commit index, which is 0 if the leader omitted it.
     fn hear(&mut self, committed: u64, applied: u64, now: Instant) {
         if committed == 0 || committed < self.most {
             return;
@@ -57,12 +57,12 @@ impl Heard {
 }
 
 impl Freshness {
-    /// Of a replica that has heard nothing yet.
+    /// Starts with unknown staleness.
     pub(crate) fn new(reader: Arc<Reader>, lease: Duration) -> Freshness {
         Freshness { reader, lease, heard: Mutex::default() }
     }
 
-    /// The leader of that term says now that everything up to this index is committed.
+    /// Records a heartbeat from the leader of `term` with this commit index.
     pub(crate) fn hear(&self, term: u64, committed: u64) {
         if term >= self.reader.term() {
             if committed > 0 {
@@ -72,7 +72,7 @@ impl Freshness {
         }
     }
 
-    /// How old the applied state is at most; none if no leader was heard since the start.
+    /// An upper bound on the staleness; `None` if no leader was heard since the start.
     pub(crate) fn age(&self) -> Option<Duration> {
         let age = self.heard.lock().age(self.reader.applied(), Instant::now())?;
         Some(age + self.lease)
@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(heard.age(7, at(0)), None);
         heard.hear(7, 7, at(1));
         assert_eq!(heard.age(7, at(3)), Some(Duration::from_secs(2)));
-        // It falls behind: what it hears meanwhile makes it no younger.
+        // The replica lags: heartbeats do not reduce its staleness until it applies their entries.
         for second in 4..10 {
             heard.hear(7 + second, 8, at(second));
         }
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_late_proves_nothing() {
+    fn an_outdated_heartbeat_is_ignored() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut heard = Heard::default();

@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::watch;
 
-/// What a replica is and knows, read from the library's metrics when somebody asks: they change several
-/// times with each entry.
+/// Reads a replica's status from OpenRaft's metrics on demand, since they change several times per
+/// entry.
 pub(crate) struct Reader {
     metrics: WatchReceiverOf<C, RaftMetrics<C>>,
     progress: Arc<Progress>,
@@ -38,8 +38,9 @@ impl Reader {
         status(&metrics, &self.progress, self.epoch, &mut self.members.lock())
     }
 
-    /// The term in which it leads, if a majority has answered what left after `since`. One that votes alone
-    /// needs no answer: each turn of the library's core, and so each change of who votes, ends with these metrics.
+    /// The term in which this replica leads, if a majority has acknowledged a message sent after
+    /// `since`. A sole voter needs no acknowledgement. The voters are current, because OpenRaft's
+    /// core publishes these metrics after each iteration.
     pub(crate) fn leads_since(&self, since: Moment) -> Option<u64> {
         let metrics = self.metrics.borrow_watched();
         let term = metrics.current_term;
@@ -49,7 +50,7 @@ impl Reader {
         leads.then_some(term)
     }
 
-    /// A voter has answered the coalesced heartbeat of this parked leader.
+    /// Records that a voter has acknowledged the coalesced heartbeat of this parked leader.
     pub(crate) fn note_agreement(&self, voter: ReplicaId, term: u64) {
         self.agreements.ask(voter.0, term).promised();
     }
@@ -75,22 +76,22 @@ impl Reader {
         }
     }
 
-    /// Whether it has applied the first entry of that term.
+    /// Whether the blank entry of `term` is applied.
     pub(crate) fn has_begun(&self, term: u64) -> bool {
         self.progress.blank_term.load(Ordering::Acquire) == term
     }
 
-    /// The term that it knows.
+    /// The replica's current term.
     pub(crate) fn term(&self) -> u64 {
         self.metrics.borrow_watched().current_term
     }
 
-    /// Index of the last entry of its log.
+    /// Index of the last log entry.
     pub(crate) fn last_index(&self) -> u64 {
         last_index(&self.metrics.borrow_watched())
     }
 
-    /// Index of the last entry that it has applied.
+    /// Index of the last applied entry.
     pub(crate) fn applied(&self) -> u64 {
         self.progress.applied.borrow().index
     }
@@ -105,9 +106,9 @@ impl Reader {
         role(&self.metrics.borrow_watched())
     }
 
-    /// How a leader stands if its group may be parked, and who its members are: nothing is under way, all
-    /// members vote, and a majority has everything. A voter that lacks something and can be reached does not
-    /// agree to be parked; a learner is asked by nobody, so a group with one is never parked.
+    /// A leader's position and membership, if its group may be parked: nothing is in flight, all
+    /// members vote, and a majority has the whole log. A reachable voter that lags refuses to park.
+    /// Learners are not asked, so a group with one is never parked.
     pub(crate) fn rest(&self, me: ReplicaId) -> Option<(Rest, Arc<Membership>)> {
         let metrics = self.metrics.borrow_watched();
         let term = metrics.current_term;
@@ -133,7 +134,7 @@ impl Reader {
         most.then(|| (Rest { term, index }, members.clone()))
     }
 
-    /// Whether this replica follows `leader` and has all that it has.
+    /// Whether this replica follows `leader` and has its whole log, committed.
     pub(crate) fn agrees(&self, leader: ReplicaId, rest: Rest) -> bool {
         let metrics = self.metrics.borrow_watched();
         role(&metrics) == RaftRole::Follower
@@ -143,9 +144,9 @@ impl Reader {
     }
 }
 
-/// A reader, and what tells who follows a replica of its role, term, leader and members, and that it is ready, as
-/// they change, until the group stops. That is what the library calls metrics of the server, and the first
-/// entry of a term; of all others there are several for each entry, which would wake this task each time.
+/// Returns a reader, and a watch that is updated until the group stops whenever the role, term,
+/// leader, membership or readiness changes. It follows only OpenRaft's server metrics and blank
+/// entries: the full metrics would wake the task several times per entry.
 pub(crate) fn follow(
     raft: &openraft::Raft<C, Machine>,
     progress: Arc<Progress>,
@@ -181,14 +182,14 @@ pub(crate) fn follow(
     (reader, told)
 }
 
-/// Waits until all metrics, which the library sets a moment later, say what those of the server say. False: it
-/// has stopped.
+/// Waits until the full metrics, which OpenRaft publishes a moment later, agree with the server
+/// metrics. Returns false if OpenRaft has stopped.
 async fn catch_up(
     metrics: &mut WatchReceiverOf<C, RaftMetrics<C>>,
     server: &mut WatchReceiverOf<C, RaftServerMetrics<C>>,
 ) -> bool {
     loop {
-        // References are let go before anything waits: held they stop the library.
+        // Release the borrows before waiting: holding them blocks OpenRaft.
         let agree = {
             let (all, server) = (metrics.borrow_and_update(), server.borrow_and_update());
             (all.vote, all.state, all.current_leader)
@@ -204,7 +205,7 @@ async fn catch_up(
     }
 }
 
-/// One moment on both clocks: the library hides the time in its own type.
+/// The same moment in both types, for converting OpenRaft's opaque instants.
 #[derive(Clone, Copy)]
 struct Epoch {
     theirs: TokioInstant,
@@ -217,7 +218,7 @@ impl Epoch {
     }
 }
 
-/// The members as the library last had them, and as ours: they change far less often than all else.
+/// Caches the conversion of OpenRaft's membership, which rarely changes.
 #[derive(Default)]
 struct Members(Option<(Arc<StoredMembership>, Arc<Membership>)>);
 
@@ -234,7 +235,7 @@ impl Members {
     }
 }
 
-/// The last index of the log, and of what is known to be committed.
+/// The last log index and the commit index.
 fn known_log(metrics: &RaftMetrics<C>) -> (u64, u64) {
     let committed = convert::log_id(metrics.local_committed.as_ref()).index;
     (last_index(metrics), committed)

@@ -17,14 +17,14 @@ const READ_BYTES_MAX: usize = 1 << 20;
 /// Entries that one append message carries at most.
 const APPEND_ENTRIES_MAX: u64 = 2048;
 
-/// Gives up a log that still has what a later leader replaced, or ends sooner, though the state machine has applied what
-/// took its place. The library has entries applied that are not on this disk yet, so that is what a machine finds that
-/// stopped between the two. Everything up to `applied` is in the state, and what the log has behind it was
-/// replaced as well.
+/// Discards a log that ends before the applied state or conflicts with it. OpenRaft applies entries
+/// before they are durable locally, so a crash in between leaves such a log. Nothing is lost: the
+/// state covers everything up to `applied`, and a later leader has replaced the entries after a
+/// conflict too.
 pub(crate) async fn drop_replaced<L: Log>(log: &L, applied: LogId) -> io::Result<()> {
     let state = log.state();
     if state.last.index < applied.index {
-        // The library would take a log of a later term for one that goes further.
+        // OpenRaft would mistake a shorter log with a later term for a longer one.
         log.purge(applied);
         return Ok(());
     }
@@ -40,12 +40,12 @@ pub(crate) async fn drop_replaced<L: Log>(log: &L, applied: LogId) -> io::Result
     Ok(())
 }
 
-/// A log in the library's hands.
+/// A [`Log`] as OpenRaft sees it.
 #[derive(Clone)]
 pub(crate) struct Storage<L> {
     log: L,
-    /// How many more appends of this reader get a single entry. Each replication stream has its
-    /// own reader, and its first probes are usually replaced (see `network::match_point`).
+    /// How many more appends of this reader get a single entry. Each replication stream has its own
+    /// reader, and its first probes are usually not sent (see `network::match_point`).
     short_reads: usize,
 }
 
@@ -54,7 +54,7 @@ impl<L: Log> Storage<L> {
         Storage { log, short_reads: GUESSES.len() }
     }
 
-    /// The library's range in our numbers, cut to what is there: first, and behind the last.
+    /// Converts OpenRaft's range to a half-open range of our indexes, clamped to the log.
     fn bounds(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
         let state = self.log.state();
         let from = match range.start_bound() {
@@ -102,8 +102,8 @@ impl<L: Log> RaftLogReader<C> for Storage<L> {
         let most = if self.short_reads > 0 { 1 } else { APPEND_ENTRIES_MAX };
         self.short_reads = self.short_reads.saturating_sub(1);
         let end = end.min(start.saturating_add(most));
-        // Not cut to what is there: a replication that asks for a purged entry must hear so,
-        // since it would take a later first entry for the one that it asked for.
+        // The range is not clamped: a request for a purged entry must fail, or replication would
+        // mistake a later entry for it.
         if start >= end { Ok(Vec::new()) } else { self.read(start + 1, end + 1).await }
     }
 
@@ -114,7 +114,7 @@ impl<L: Log> RaftLogReader<C> for Storage<L> {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        // In pieces: a replica that applies a long backlog must not hold it in memory at once.
+        // Read in pieces: a replica that applies a long backlog must not hold it in memory at once.
         let (from, to) = self.bounds(&range);
         let this = self.clone();
         Box::pin(futures::stream::unfold(
@@ -209,7 +209,7 @@ mod tests {
     use crate::log::{MemoryLog, RecordKind};
 
     #[tokio::test]
-    async fn a_log_that_ends_before_what_is_applied_goes_on_behind_it_whatever_its_term() {
+    async fn a_log_shorter_than_the_applied_state_resumes_after_it_whatever_its_term() {
         let append = async |log: &MemoryLog, term, index| {
             let (id, kind) = (LogId { term, index }, RecordKind::Blank);
             let record = Record { id, kind, payload: Default::default() };

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// A replica's process, as the membership of a group names it. Where that process listens is in
-/// the address book (see [`crate::peer::Network`]), because addresses change without a vote.
+/// The process that hosts a replica. Its address comes from [`crate::peer::Network`], because
+/// addresses change without consensus.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
     /// `Node` for a replica with data; `Syncer` for a learner that never may become a voter.
@@ -33,19 +33,19 @@ impl Member {
     }
 }
 
-/// Who belongs to a group.
+/// The voters and learners of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Membership {
-    /// Where it stands in the log; index 0 when it never was in the log.
+    /// The position of the membership's log entry; index 0 if it was never in the log.
     pub log_id: LogId,
-    /// The voters. Two sets while a change of voters is under way (both majorities are needed).
+    /// The voters: two sets during joint consensus, when both majorities are needed.
     pub configs: Vec<BTreeSet<ReplicaId>>,
     /// All members: voters and learners.
     pub members: BTreeMap<ReplicaId, Member>,
 }
 
 impl Membership {
-    /// A membership of voters only, as a group is born with.
+    /// A membership without learners, such as a group's initial one.
     pub fn of_voters(members: BTreeMap<ReplicaId, Member>) -> Membership {
         let voters = members.keys().copied().collect();
         Membership { log_id: LogId::default(), configs: vec![voters], members }
@@ -62,7 +62,7 @@ impl Membership {
     }
 }
 
-/// How far a state machine is.
+/// A state machine's applied position and membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {
     /// The last entry that was applied; index 0 for none.
@@ -71,12 +71,12 @@ pub struct Applied {
     pub membership: Membership,
 }
 
-/// What an entry holds.
+/// The contents of an entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Body {
-    /// The first entry of a leader's term: from here on its (term, seq) numbers count.
+    /// The first entry of a leader's term, where its (term, seq) numbers start.
     Blank,
-    /// What was proposed.
+    /// The payload of a proposal.
     Normal(Bytes),
     /// A change of members.
     Membership(Membership),
@@ -85,7 +85,7 @@ pub enum Body {
 /// A committed entry on its way into the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Committed {
-    /// Its position. The term is that of the leader that appended it.
+    /// The entry's position. The term is that of the leader that appended it.
     pub log_id: LogId,
     /// The entry's contents.
     pub body: Body,
@@ -94,49 +94,49 @@ pub struct Committed {
 /// What the state machine did with an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It changed the state as it said.
+    /// The entry was applied to the state.
     TookEffect,
-    /// The fence held it back: it had been evaluated on another prefix of the log. A no-op.
+    /// The sequence guard made the entry a no-op: it was evaluated on another prefix of the log.
     Fenced,
 }
 
-/// What became of a proposal.
+/// The outcome of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// Applied here, at this position.
     Applied(LogId, Outcome),
-    /// Certainly never appended. The leader, if one is known: retry there.
+    /// The entry was certainly never appended, and may be retried.
     Refused {
-        /// Whom to ask instead. May be this very replica, when the term it was proposed in is over.
+        /// The leader, if known. It may be this replica, if the proposal's term is over.
         leader: Option<ReplicaId>,
     },
-    /// Nobody can tell: the entry may or may not be committed. Never report it as failed, and
-    /// never repeat it on a client's behalf.
+    /// The entry may or may not be committed. Never report it as failed, and never retry it on a
+    /// client's behalf.
     Unknown,
 }
 
-/// The end of one proposal, as it comes out of the group's completion queue.
+/// One item of a group's completion queue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Completion {
-    /// The number that the proposer gave.
+    /// The tag that was passed with the proposal.
     pub tag: u64,
     /// The proposal's outcome.
     pub verdict: Verdict,
 }
 
-/// What a replica is at the moment.
+/// A replica's current role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RaftRole {
-    /// Believes that it leads. Only [`RaftStatus::ready`] says that it may evaluate.
+    /// Believes that it leads. It may evaluate commands only once [`RaftStatus::ready`] holds.
     Leader,
     /// Votes and follows.
     Follower,
     /// Asks for votes.
     Candidate,
-    /// Follows without a vote; also what a replica is before it knows its group.
+    /// Follows without a vote. Also the role of a replica that has no membership yet.
     #[default]
     Learner,
-    /// Stopped, by us or by an error that it does not survive.
+    /// Shut down, or stopped by a fatal error.
     Stopped,
 }
 
@@ -145,22 +145,23 @@ pub enum RaftRole {
 pub struct RaftStatus {
     /// This replica's role.
     pub role: RaftRole,
-    /// Its current term.
+    /// The current term.
     pub term: u64,
-    /// The leader it knows, if any.
+    /// The leader, if known.
     pub leader: Option<(ReplicaId, Member)>,
-    /// Index of the last entry in its log (perhaps not committed).
+    /// Index of the last log entry, committed or not.
     pub last_index: u64,
-    /// The last entry that it knows to be committed.
+    /// The last entry known to be committed.
     pub committed: LogId,
-    /// The last entry that it has applied.
+    /// The last applied entry.
     pub applied: LogId,
-    /// Leader only: it has applied its own term's blank entry, so its state is that of everything
-    /// committed before its term, and it may evaluate.
+    /// Leader only: the blank entry of its term is applied. The state then includes everything
+    /// committed in earlier terms, so commands may be evaluated.
     pub own_blank_applied: bool,
     /// Leader only: how much of the log each other member has.
     pub replication: BTreeMap<ReplicaId, LogId>,
-    /// Leader only: when the last message was sent that a majority has answered by now.
+    /// Leader only: the send time of the last message that a majority has acknowledged, as OpenRaft
+    /// estimates it. It is no proof of a lease.
     pub last_quorum_ack: Option<Instant>,
     /// The members, as this replica's log has them (the newest may not be committed yet).
     pub membership: Arc<Membership>,
@@ -174,7 +175,7 @@ impl RaftStatus {
         self.role == RaftRole::Leader && self.own_blank_applied
     }
 
-    /// Up to which index a member has this leader's log, as far as this leader knows; 0 for nothing.
+    /// A member's match index, as this leader knows it; 0 for none.
     pub fn matched(&self, member: ReplicaId) -> u64 {
         self.replication.get(&member).map_or(0, |at| at.index)
     }
@@ -184,7 +185,7 @@ impl RaftStatus {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("not the leader of the group{}", hint(.leader))]
 pub struct NotLeader {
-    /// Whom to ask instead. `None`: an election is on, or no majority answers; back off.
+    /// The leader to ask instead. `None` during an election or without a majority: back off.
     pub leader: Option<(ReplicaId, Member)>,
 }
 
@@ -195,18 +196,18 @@ fn hint(leader: &Option<(ReplicaId, Member)>) -> String {
     }
 }
 
-/// The group has stopped on this node, by shutdown or by an error that it does not survive.
+/// The group has stopped on this node, by shutdown or a fatal error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("raft group stopped on this node: {0}")]
 pub struct Stopped(pub String);
 
-/// A change of members was not made.
+/// A membership change failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// Ask the leader.
     #[error(transparent)]
     NotLeader(#[from] NotLeader),
-    /// Another change is not finished, or the wish is not legal: says which.
+    /// Another change is in progress, or the request is invalid; the text says which.
     #[error("membership not changed: {0}")]
     Refused(String),
     /// The group has stopped here.
@@ -214,33 +215,35 @@ pub enum ChangeError {
     Stopped(#[from] Stopped),
 }
 
-/// A group that could not be parked is tried again after so many times the usual wait: a voter may be down.
+/// After a failed attempt to park, the usual wait is multiplied by this: a voter may be down.
 const PARK_AGAIN_FACTOR: u64 = 3;
 
 /// Timing and limits of one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// The leader shows that it lives this often.
+    /// The leader's heartbeat interval.
     pub heartbeat_ms: u64,
-    /// A follower that hears nothing waits for the lease and then for a random time from here ...
+    /// Lower bound of the random election timeout, which starts when the leader's lease has
+    /// expired.
     pub election_min_ms: u64,
-    /// ... to here, before it asks for votes. Also how long it promises its leader to elect nobody else.
+    /// Upper bound of the election timeout. Also the lease: how long a voter refuses to vote after
+    /// acknowledging its leader.
     pub election_max_ms: u64,
-    /// A leader that had nothing to do for so long parks its group: no more heartbeats and elections, until
-    /// somebody reads or writes. 0: never. One whose voters did not agree waits for
-    /// [`Settings::park_again`]. The leader's setting holds, whatever those of its voters are.
+    /// A leader that is idle for this long parks its group: heartbeats and elections stop until the
+    /// next read or write. 0: never. If a voter refuses, the leader waits for
+    /// [`Settings::park_again`]. Only the leader's setting counts.
     pub park_after_ms: u64,
-    /// An append that is not answered for so long ends its stream, which is then opened anew.
+    /// An append without a response for this long closes its stream, which is then reopened.
     pub append_stall_ms: u64,
-    /// Bytes of entries that are on their way to one member, of this group (one message more may
-    /// exceed it). All groups' windows share the connection's limits.
+    /// Bytes of this group's entries in flight to one member; the last message may exceed it. All
+    /// groups' windows share the connection's limits.
     pub append_window_bytes: usize,
-    /// A snapshot of which no chunk is accepted for so long is given up and cut anew.
+    /// A snapshot transfer without progress for this long restarts with a new snapshot.
     pub snapshot_stall_ms: u64,
     /// Bytes per second and transfer at which snapshots are sent. 0 is no limit.
     pub snapshot_bytes_per_s: u64,
-    /// The purge of a leader's log waits so long for members who are still sent what is to go. Then they are
-    /// sent a snapshot instead.
+    /// How long a leader's purge waits for members that are still being sent the affected entries.
+    /// After that they get a snapshot instead.
     pub purge_patience_ms: u64,
 }
 
@@ -275,7 +278,7 @@ impl Settings {
         }
     }
 
-    /// Says what is wrong with the relation of two settings.
+    /// Checks that the settings are consistent with each other.
     pub fn validate(&self) -> Result<(), String> {
         let Settings { heartbeat_ms, election_min_ms, election_max_ms, .. } = *self;
         if heartbeat_ms == 0 {
@@ -305,12 +308,12 @@ impl Settings {
         Ok(())
     }
 
-    /// How long a leader waits before it tries again to park a group of which a voter did not agree.
+    /// How long a leader waits to park a group again after a voter has refused.
     pub fn park_again(&self) -> Duration {
         Duration::from_millis(self.park_after_ms.saturating_mul(PARK_AGAIN_FACTOR))
     }
 
-    /// How long a voter that has answered its leader elects nobody else.
+    /// How long a voter refuses to vote after acknowledging its leader.
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.election_max_ms)
     }

@@ -21,11 +21,11 @@ use openraft::raft::{
 
 pub(crate) const VERSION: u8 = 1;
 
-/// Entries in one message, at most: what a reader accepts, above what a sender sends.
+/// The most entries that the decoder accepts in a message: more than a sender sends.
 const ENTRIES_MAX: usize = 16 << 10;
 /// Bytes of one entry, at most: the transport's frame limit is above it.
 const ENTRY_BYTES_MAX: usize = 64 << 20;
-/// Bytes of one snapshot chunk, with some room above [`crate::machine::CHUNK_BYTES_MAX`].
+/// The largest accepted snapshot chunk, with a margin above [`crate::machine::CHUNK_BYTES_MAX`].
 const CHUNK_BYTES_MAX: usize = 2 * crate::machine::CHUNK_BYTES_MAX;
 
 type Decoded<T> = Result<T, DecodeError>;
@@ -55,12 +55,12 @@ impl Address {
     }
 }
 
-/// The group that a message is for, so that it can be handed to the right one.
+/// The group that a message is addressed to.
 pub fn group_of(payload: &Bytes) -> Result<GroupId, DecodeError> {
     Address::take(&mut Decoder::new(payload)).map(|address| address.group)
 }
 
-/// Whether an append stands alone and has no entries: all that it says is that its leader is there.
+/// Whether an append is a heartbeat: standalone and without entries.
 pub fn is_heartbeat(payload: &Bytes) -> bool {
     let read = || -> Decoded<bool> {
         let mut input = Decoder::new(payload);
@@ -85,8 +85,8 @@ fn answer(bytes: &Bytes) -> Decoded<Decoder<'_>> {
     Ok(input)
 }
 
-/// An append: the stream it belongs to and its place in it (stream 0: it stands alone), vote,
-/// previous entry, commit position, number of entries, each entry's kind, position and payload.
+/// An append. Encoding: stream id (0 if standalone), sequence number, vote, previous entry, commit
+/// position, number of entries, and each entry's kind, position and payload.
 pub(crate) struct Append {
     pub(crate) stream: u64,
     pub(crate) seq: u64,
@@ -111,7 +111,7 @@ impl Append {
         out.into_bytes()
     }
 
-    /// Reads what stands behind the address.
+    /// Decodes the part after the address.
     pub(crate) fn take(mut input: Decoder<'_>) -> Decoded<Append> {
         let (stream, seq) = (input.u64()?, input.varint()?);
         let vote = take_vote(&mut input)?;
@@ -141,7 +141,7 @@ fn take_entry(input: &mut Decoder<'_>) -> Decoded<(Entry, u64)> {
     Ok((convert::entry(Record { id, kind, payload })?, id.index))
 }
 
-/// 0 and how far the logs match; 1 and the entry that conflicts; 2 and a newer vote.
+/// Encodes 0 and the match position, 1 and the conflicting entry, or 2 and a higher vote.
 pub(crate) fn encode_append_answer(result: &StreamAppendResult<C>) -> Bytes {
     let mut out = start_answer();
     match result {
@@ -174,7 +174,7 @@ pub(crate) fn decode_append_answer(bytes: &Bytes) -> Decoded<StreamAppendResult<
     Ok(result)
 }
 
-/// Whether who answers an append so takes its sender for the leader.
+/// Whether an append response accepts the append's sender as leader.
 pub(crate) fn is_followers(answer: &Bytes) -> bool {
     matches!(decode_append_answer(answer), Ok(Ok(_) | Err(StreamAppendError::Conflict(_))))
 }
@@ -228,7 +228,7 @@ pub(crate) fn take_transfer(mut input: Decoder<'_>) -> Decoded<TransferLeaderReq
     Ok(TransferLeaderRequest::new(from, to, last))
 }
 
-/// 0; or 1 and two votes; or 2 and two positions: expected, actual.
+/// Encodes 0 for success, 1 and two votes, or 2 and two positions: expected, then actual.
 pub(crate) fn encode_transfer_answer(response: &TransferLeaderResponse<C>) -> Bytes {
     let mut out = start_answer();
     match response {
@@ -274,7 +274,7 @@ pub(crate) enum SnapshotPart {
     Begin { transfer: u64, vote: Vote, applied: Applied },
     /// Chunk number `seq`, counted from 0; checksum at the end.
     Chunk { transfer: u64, seq: u64, bytes: Bytes },
-    /// There were so many chunks.
+    /// Ends the transfer, with the total number of chunks.
     End { transfer: u64, vote: Vote, chunks: u64 },
 }
 
@@ -323,7 +323,7 @@ impl SnapshotPart {
         }
     }
 
-    /// Reads what stands behind the address in a message of that kind.
+    /// Decodes the part after the address of a message of this kind.
     pub(crate) fn take(kind: u16, mut input: Decoder<'_>) -> Decoded<SnapshotPart> {
         if kind == kinds::SNAPSHOT_CHUNK {
             let body = unseal_bytes(&input.rest_bytes())?;
@@ -346,14 +346,14 @@ impl SnapshotPart {
     }
 }
 
-/// What the receiver of a snapshot says.
+/// The receiver's response to a snapshot message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum SnapshotAnswer {
-    /// 0: the next chunk that it expects, and whether it wants any.
+    /// 0: the next expected chunk, and whether the receiver wants chunks at all.
     Next { seq: u64, wants_data: bool },
-    /// 1: it is done (installed, or refused for a newer vote), and its vote.
+    /// 1: the snapshot was installed, or refused because of a higher vote. Has the receiver's vote.
     Done(Vote),
-    /// 2: it knows nothing of this transfer: begin again.
+    /// 2: the transfer is unknown, and must begin again.
     Lost,
 }
 

@@ -15,7 +15,7 @@ pub const JUMP_FOLLOWED_MAX_MS: i64 = 10_000;
 /// A larger jump that lasts this long is taken for a correction, and followed.
 pub const JUMP_HOLD_MS: i64 = 300_000;
 
-/// The offsets of the wall clock from the monotonic clock that this process has believed.
+/// The offsets of the wall clock from the monotonic clock that this process has accepted.
 #[derive(Debug)]
 pub(super) struct JumpFilter {
     /// The offset in use.
@@ -27,7 +27,7 @@ pub(super) struct JumpFilter {
 }
 
 impl JumpFilter {
-    /// A filter that believes this first reading.
+    /// A filter that trusts this first reading.
     pub(super) fn new(wall_ms: i64, monotonic_ms: i64) -> JumpFilter {
         let offset_ms = wall_ms.saturating_sub(monotonic_ms);
         JumpFilter { offset_ms, highest_ms: offset_ms, jumped_at_ms: None }

@@ -20,9 +20,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Environment variable: milliseconds (also negative) added to the wall clock of this process.
 pub const SHIFT_VARIABLE: &str = "FLOTILLA_CLOCK_SHIFT_MS";
-/// Environment variable: a file that holds such milliseconds, added to the former. It is read
-/// again while the process runs, so that a test can let its clock jump; without it: 0. Replace the
-/// file in one step, since half a number is another number.
+/// Environment variable: a file with a further offset in milliseconds; a missing file means 0. It
+/// is polled, so that a test can make the clock jump. Replace it atomically, since a partly written
+/// number is another number.
 pub const OFFSET_FILE_VARIABLE: &str = "FLOTILLA_CLOCK_OFFSET_FILE";
 /// How often that file is read.
 const OFFSET_FILE_PERIOD: Duration = Duration::from_millis(200);
@@ -35,7 +35,7 @@ static FILTER: Mutex<Option<JumpFilter>> = Mutex::new(None);
 /// The last reading that passed the filter; `i64::MAX` if the last one did not.
 static PASSED_MS: AtomicI64 = AtomicI64::new(i64::MAX);
 static SHIFT_MS: OnceLock<AtomicI64> = OnceLock::new();
-/// What the file said last. It stays 0 without the variable.
+/// The last offset read from the file. It stays 0 without the variable.
 static OFFSET_MS: AtomicI64 = AtomicI64::new(0);
 
 fn shift() -> &'static AtomicI64 {
@@ -48,7 +48,7 @@ fn shift() -> &'static AtomicI64 {
     })
 }
 
-/// Reads the file now, and again and again in a thread of its own.
+/// Reads the file now, and starts a thread that polls it.
 fn follow(path: PathBuf) {
     OFFSET_MS.store(read_offset(&path), Ordering::Relaxed);
     let run = move || loop {

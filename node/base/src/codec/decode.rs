@@ -50,7 +50,7 @@ impl<'a> Decoder<'a> {
         DecodeError { expected, offset: self.at }
     }
 
-    /// Nothing may be left: bytes that nobody reads mean that the format is not the one we know.
+    /// Fails if bytes are left over, which means that the input has another format.
     #[inline]
     pub fn finish(self) -> Decoded<()> {
         if self.is_empty() { Ok(()) } else { Err(self.error("the end of the input")) }
@@ -192,8 +192,8 @@ impl<'a> Decoder<'a> {
         Ok((zigzag >> 1) as i128 ^ -((zigzag & 1) as i128))
     }
 
-    /// How many items follow: at most `max`, and no more than the rest could hold at
-    /// `item_bytes_min` each, so that the caller may reserve room for all of them.
+    /// Reads an item count. It is at most `max`, and the remaining input can hold that many items
+    /// of `item_bytes_min`, so the caller may preallocate for them.
     pub fn count(&mut self, max: usize, item_bytes_min: usize) -> Decoded<usize> {
         let error = self.error("a count within its limit");
         let count = usize::try_from(self.varint()?).map_err(|_| error)?;
@@ -201,7 +201,7 @@ impl<'a> Decoder<'a> {
         if count <= max && fits { Ok(count) } else { Err(error) }
     }
 
-    /// At most `max` bytes behind their length, borrowed.
+    /// Reads up to `max` length-prefixed bytes, borrowed.
     #[inline]
     pub fn slice(&mut self, max: usize) -> Decoded<&'a [u8]> {
         let error = self.error("length-prefixed bytes within the size limit");
@@ -219,7 +219,7 @@ impl<'a> Decoder<'a> {
         Ok(self.share(part))
     }
 
-    /// UTF-8 of at most `max` bytes behind its length.
+    /// Reads up to `max` bytes of length-prefixed UTF-8.
     pub fn text(&mut self, max: usize) -> Decoded<&'a str> {
         let error = self.error("length-prefixed UTF-8 within the size limit");
         std::str::from_utf8(self.slice(max)?).map_err(|_| error)
@@ -249,7 +249,7 @@ impl<'a> Decoder<'a> {
         Ok(LogId { term: self.varint()?, index: self.varint()? })
     }
 
-    /// A cluster in one of its lives.
+    /// Reads a cluster id and its incarnation.
     pub fn origin(&mut self) -> Decoded<Origin> {
         Ok(Origin { cluster: self.cluster()?, incarnation: Incarnation(self.varint32()?) })
     }

@@ -12,7 +12,7 @@ pub struct Encoder {
 }
 
 impl From<Vec<u8>> for Encoder {
-    /// Goes on behind what `bytes` holds already.
+    /// Appends after the existing contents of `bytes`.
     fn from(bytes: Vec<u8>) -> Encoder {
         Encoder { bytes }
     }
@@ -25,7 +25,7 @@ impl Encoder {
         Encoder::default()
     }
 
-    /// An empty buffer with room for `bytes`.
+    /// An empty buffer with a capacity of `bytes`.
     #[inline]
     pub fn with_capacity(bytes: usize) -> Encoder {
         Encoder { bytes: Vec::with_capacity(bytes) }
@@ -41,22 +41,22 @@ impl Encoder {
         self.bytes.is_empty()
     }
 
-    /// Forgets what was written and keeps the room.
+    /// Empties the buffer and keeps its capacity.
     pub fn clear(&mut self) {
         self.bytes.clear();
     }
 
-    /// What was written.
+    /// The encoded bytes.
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// What was written, as a vector.
+    /// The encoded bytes, as a vector.
     pub fn into_vec(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// What was written, shareable, without a copy.
+    /// The encoded bytes as [`Bytes`], without a copy.
     #[inline]
     pub fn into_bytes(self) -> Bytes {
         Bytes::from(self.bytes)
@@ -96,7 +96,7 @@ impl Encoder {
         self.put_u8(u8::from(value));
     }
 
-    /// A number that is small most of the time.
+    /// Writes a LEB128 varint, for numbers that are usually small.
     #[inline]
     pub fn put_varint(&mut self, mut value: u64) {
         while value >= 0x80 {
@@ -106,7 +106,7 @@ impl Encoder {
         self.bytes.push(value as u8);
     }
 
-    /// As [`Encoder::put_varint`], of 128 bits.
+    /// As [`Encoder::put_varint`], for 128 bits.
     pub fn put_varint128(&mut self, mut value: u128) {
         while value >= 0x80 {
             self.bytes.push(value as u8 | 0x80);
@@ -115,12 +115,12 @@ impl Encoder {
         self.bytes.push(value as u8);
     }
 
-    /// A signed number that is near 0 most of the time.
+    /// Writes a zigzag varint, for numbers that are usually near 0.
     pub fn put_signed(&mut self, value: i64) {
         self.put_varint((value << 1 ^ value >> 63) as u64);
     }
 
-    /// As [`Encoder::put_signed`], of 128 bits: sums of counters.
+    /// As [`Encoder::put_signed`], for 128 bits. Used for counter totals.
     pub fn put_signed128(&mut self, value: i128) {
         self.put_varint128((value << 1 ^ value >> 127) as u128);
     }
@@ -169,7 +169,7 @@ impl Encoder {
         self.put_varint(log_id.index);
     }
 
-    /// A cluster in one of its lives.
+    /// Writes a cluster id and its incarnation.
     pub fn put_origin(&mut self, origin: Origin) {
         self.put_cluster(origin.cluster);
         self.put_varint(u64::from(origin.incarnation.0));
@@ -211,10 +211,12 @@ impl Encoder {
         self.put_slot(slots.last);
     }
 
-    /// Appends the crc32c of everything from byte `start` on; [`unseal`](super::unseal) checks and removes it.
+    /// Appends the crc32c of everything from byte `start` on; [`unseal`](super::unseal) checks and
+    /// removes it.
     ///
     /// # Panics
-    /// If `start` lies behind the end.
+    ///
+    /// If `start` is past the end.
     pub fn seal(&mut self, start: usize) {
         let crc = crc32c::crc32c(&self.bytes[start..]);
         self.put_u32(crc);

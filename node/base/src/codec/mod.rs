@@ -32,20 +32,20 @@ pub use encode::Encoder;
 
 use bytes::Bytes;
 
-/// Bytes that [`Encoder::seal`] appends.
+/// Size of the checksum that [`Encoder::seal`] appends.
 pub const SEAL_BYTES: usize = 4;
 
-/// The bytes are not what the reader expects there: garbage, or a format it does not know.
+/// The input is damaged, or has an unknown format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected} at byte {offset}")]
 pub struct DecodeError {
-    /// What should have stood there.
+    /// A description of the expected value.
     pub expected: &'static str,
-    /// Where, from the start of the decoded slice.
+    /// The position, from the start of the decoded slice.
     pub offset: usize,
 }
 
-/// What stands before a seal, if the seal is right.
+/// Verifies a trailing checksum, and returns the bytes before it.
 pub fn unseal(sealed: &[u8]) -> Result<&[u8], DecodeError> {
     let offset = sealed.len().saturating_sub(SEAL_BYTES);
     let bad = |expected| DecodeError { expected, offset };

@@ -12,7 +12,7 @@ fn encoded(put: impl FnOnce(&mut Encoder)) -> Vec<u8> {
     out.into_vec()
 }
 
-/// Every prefix of `bytes` is refused, and all of them give `value` and nothing else.
+/// Asserts that `bytes` decode to exactly `value`, and that every shorter prefix is rejected.
 fn check<'a, T: PartialEq + std::fmt::Debug>(
     bytes: &'a [u8],
     value: &T,
@@ -101,7 +101,7 @@ fn shared_bytes_are_not_copied() {
 }
 
 #[test]
-fn the_seal_is_crc32c() {
+fn the_checksum_is_crc32c() {
     let sealed = encoded(|out| {
         out.put_raw(b"123456789");
         out.seal(0);
@@ -110,9 +110,9 @@ fn the_seal_is_crc32c() {
 }
 
 #[test]
-fn a_broken_seal_is_refused() {
+fn a_wrong_checksum_is_refused() {
     let sealed = encoded(|out| {
-        out.put_u8(0xEE); // stands before the sealed part
+        out.put_u8(0xEE); // not covered by the checksum
         out.put_bytes(b"payload");
         out.seal(1);
     });
@@ -128,7 +128,7 @@ fn a_broken_seal_is_refused() {
 
 proptest! {
     #[test]
-    fn numbers_survive(a: u64, b: i64, c: i128, d: u32, e: u16, shift in 0u32..64) {
+    fn numbers_round_trip(a: u64, b: i64, c: i128, d: u32, e: u16, shift in 0u32..64) {
         let a = a >> shift;
         check(&encoded(|out| out.put_varint(a)), &a, Decoder::varint);
         check(&encoded(|out| out.put_signed(b >> shift)), &(b >> shift), Decoder::signed);
@@ -139,7 +139,7 @@ proptest! {
     }
 
     #[test]
-    fn words_survive(hlc: u64, cluster: u8, life: u32, term: u64, index: u64, s in 0..SLOT_COUNT) {
+    fn ids_and_timestamps_round_trip(hlc: u64, cluster: u8, life: u32, term: u64, index: u64, s in 0..SLOT_COUNT) {
         let stamp = Stamp { hlc: Hlc(hlc), cluster: ClusterId(cluster) };
         check(&encoded(|out| out.put_stamp(stamp)), &stamp, Decoder::stamp);
         let log_id = LogId { term, index };
@@ -159,7 +159,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_and_text_survive(bytes: Vec<u8>, text: String, some: bool) {
+    fn bytes_and_text_round_trip(bytes: Vec<u8>, text: String, some: bool) {
         check(&encoded(|out| out.put_bytes(&bytes)), &bytes, |i| i.slice(1 << 20).map(Vec::from));
         check(&encoded(|out| out.put_text(&text)), &text, |i| i.text(1 << 20).map(str::to_owned));
         let option = some.then_some(bytes);
@@ -197,7 +197,7 @@ proptest! {
     }
 
     #[test]
-    fn what_reads_back_writes_the_same_bytes(bytes: Vec<u8>) {
+    fn a_decoded_varint_re_encodes_to_the_same_bytes(bytes: Vec<u8>) {
         let mut input = Decoder::new(&bytes);
         if let Ok(value) = input.varint128() {
             let used = input.offset();

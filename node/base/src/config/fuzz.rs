@@ -13,7 +13,7 @@ fn read<T>(bytes: &Bytes, parse: impl Fn(&str) -> Option<T>) -> Result<T, Decode
     text::decode(bytes).ok().and_then(|text| parse(&text)).ok_or(REFUSED)
 }
 
-/// The targets.
+/// The fuzz targets for sizes and durations.
 pub fn targets() -> Vec<Target> {
     let corpus = |all: &[&'static str]| all.iter().map(|text| Bytes::from(*text)).collect();
     let size = |bytes: &Bytes| {

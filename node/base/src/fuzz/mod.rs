@@ -26,41 +26,42 @@ use std::time::{Duration, Instant};
 
 /// Longest time that reading one input may take.
 pub const READ_MAX: Duration = Duration::from_millis(100);
-/// How often a slow input is read again before it counts as slow: others may have had the core.
+/// How often a slow input is decoded again before it counts as slow, since the thread may have been
+/// preempted.
 const SLOW_AGAIN: usize = 3;
-/// One in so many inputs of a sealed format keeps a wrong seal.
+/// One in this many inputs of a checksummed format gets no valid checksum.
 const UNSEALED_ONE_IN: usize = 32;
 
-/// Longest encoding of what was read from so many bytes: stamps that refer to a base are written
-/// out, and a seal is added.
+/// The limit on the re-encoded size of an input. It allows for expanding delta-encoded timestamps
+/// and adding a checksum.
 pub fn written_max(bytes: usize) -> usize {
     64 * bytes + (1 << 20)
 }
 
-/// What reading an input came to.
+/// The result of decoding an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Read {
     /// The decoder rejected the input.
     Refused,
-    /// It is a value; whether its encoding is another one.
+    /// The input decoded. `respelled` is set if re-encoding gives different bytes.
     Value { respelled: bool },
 }
 
 type Probe = dyn Fn(&Bytes) -> Result<(Read, Duration), String> + Send + Sync;
 
-/// One format that crosses the border of a process.
+/// One format that is read from outside the process.
 pub struct Target {
     name: &'static str,
     sealed: bool,
-    /// Valid encodings, without seal.
+    /// Valid encodings, without their checksums.
     corpus: Vec<Bytes>,
-    /// The encoding of a value that is not read as that value, if there is one.
+    /// The encoding of a sample value that does not round-trip, if there is one.
     lost: Option<Bytes>,
     probe: Box<Probe>,
 }
 
 impl Target {
-    /// A format, with values that show all of it.
+    /// A target whose sample `values` should cover the whole format.
     pub fn new<T: PartialEq + 'static>(
         name: &'static str,
         values: Vec<T>,
@@ -75,8 +76,8 @@ impl Target {
         Target { name, sealed: false, corpus, lost, probe: Box::new(probe) }
     }
 
-    /// A format whose values cannot be compared: `read` reads and writes again, and the bytes that
-    /// it gives are compared.
+    /// A target for values that cannot be compared: `read` decodes and re-encodes, and the
+    /// resulting bytes are compared.
     pub fn of_bytes(
         name: &'static str,
         corpus: Vec<Bytes>,
@@ -85,7 +86,7 @@ impl Target {
         Target::new(name, corpus, read, Bytes::clone)
     }
 
-    /// Its encodings end with a seal.
+    /// Declares that the encodings end with a checksum.
     pub fn sealed(mut self) -> Target {
         self.sealed = true;
         for entry in &mut self.corpus {
@@ -136,12 +137,12 @@ fn probe<T: PartialEq>(
     }
 }
 
-/// An input that a decoder does not stand.
+/// An input that exposes a bug in a decoder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// Name of the format.
     pub target: &'static str,
-    /// The seed, and the iteration that made the input; none if it is a valid encoding or was given.
+    /// The seed and iteration that produced the input; `None` for a corpus entry or a replay.
     pub at: Option<(u64, u64)>,
     /// What went wrong.
     pub fault: String,
@@ -160,26 +161,26 @@ impl fmt::Display for Finding {
     }
 }
 
-/// What became of the inputs of one target.
+/// The statistics of one target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
     /// Name of the format.
     pub target: &'static str,
     /// Number of inputs tried.
     pub inputs: u64,
-    /// How many of them were read as a value.
+    /// Number of inputs that decoded.
     pub read: u64,
-    /// How many of these have another encoding: damage that the format does not notice, or a body
-    /// that is compressed in another way.
+    /// Number of those that re-encode differently: damage that the format does not detect, or a
+    /// body that is compressed in another way.
     pub respelled: u64,
-    /// The longest that one took.
+    /// The longest decoding time.
     pub slowest: Duration,
 }
 
-/// What became of all inputs.
+/// The statistics of a fuzzing run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
-    /// By target, in their order.
+    /// One tally per target, in the targets' order.
     pub tallies: Vec<Tally>,
 }
 
@@ -189,7 +190,7 @@ impl Report {
         self.tallies.iter().map(|tally| tally.inputs).sum()
     }
 
-    /// Takes in what another run over the same targets came to.
+    /// Adds the statistics of another run over the same targets.
     pub fn add(&mut self, other: &Report) {
         if self.tallies.is_empty() {
             self.tallies.clone_from(&other.tallies);
@@ -210,7 +211,7 @@ pub struct Fuzzer {
 }
 
 impl Fuzzer {
-    /// Over these targets, whose valid encodings are read once: each must be its value's encoding.
+    /// Creates a fuzzer, and checks that every corpus entry round-trips.
     pub fn new(targets: Vec<Target>) -> Result<Fuzzer, Finding> {
         for target in &targets {
             let invalid = |fault, input| Finding { target: target.name, at: None, fault, input };
@@ -235,7 +236,7 @@ impl Fuzzer {
         self.targets.iter().map(|target| target.name).collect()
     }
 
-    /// Runs iterations, which go round the targets.
+    /// Runs iterations, which are assigned to the targets round-robin.
     pub fn run(&self, seed: u64, iterations: Range<u64>) -> Result<Report, Finding> {
         let empty = |target: &Target| Tally {
             target: target.name,
@@ -261,7 +262,7 @@ impl Fuzzer {
         Ok(Report { tallies })
     }
 
-    /// Gives bytes to the target of that name; none if there is none.
+    /// Runs one input through the named target; `None` if there is no such target.
     pub fn replay(&self, target: &str, input: Bytes) -> Option<Result<(), Finding>> {
         let target = self.targets.iter().find(|known| known.name == target)?;
         Some(examine(target, None, &input).map(|_| ()))
@@ -270,7 +271,7 @@ impl Fuzzer {
     fn input(&self, target: &Target, seed: u64, iteration: u64) -> Bytes {
         let mut chance = Chance::new(seed, iteration);
         let base = chance.pick(&target.corpus);
-        // Formats share their parts, so a piece of any may be a piece of this one.
+        // Formats have parts in common, so pieces of other targets' encodings are useful too.
         let corpus = match chance.one_in(4) {
             true => &chance.pick(&self.targets).corpus,
             false => &target.corpus,

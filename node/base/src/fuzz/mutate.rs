@@ -4,19 +4,19 @@
 const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Most mutations of one input.
 const STACK_MAX: usize = 8;
-/// Where versions, kinds and counts stand: half of all mutations happen there.
+/// Half of all mutations hit this many leading bytes, which hold versions, kinds and counts.
 const FRONT_BYTES: usize = 24;
-/// Longest stretch that is inserted or deleted.
+/// The usual limit on the length of an inserted or deleted range.
 const STRETCH_MAX: usize = 32;
-/// One in so many inputs is noise and nothing else.
+/// One in this many inputs is entirely random.
 const NOISE_ONE_IN: usize = 64;
 
-/// Chance from a seed and a number. Not that of a library: a seed means the same for ever.
+/// A seeded RNG. It is our own, so that no library update changes what a seed produces.
 #[derive(Debug, Clone)]
 pub struct Chance(u64);
 
 impl Chance {
-    /// The same pair gives the same decisions.
+    /// The same arguments give the same sequence.
     pub fn new(seed: u64, number: u64) -> Chance {
         let mut chance = Chance(seed);
         let start = chance.next();
@@ -37,12 +37,12 @@ impl Chance {
         (self.next() % sides.max(1) as u64) as usize
     }
 
-    /// True once in so many cases.
+    /// True with a probability of 1 in `cases`.
     pub fn one_in(&mut self, cases: usize) -> bool {
         self.below(cases) == 0
     }
 
-    /// One of these, of which there must be one.
+    /// A random element of a non-empty slice.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> &'a T {
         &of[self.below(of.len())]
     }
@@ -52,7 +52,7 @@ impl Chance {
     }
 }
 
-/// Numbers at which something ends.
+/// Boundary values of integer types and varints.
 const EXTREMES: [u64; 20] = [
     0,
     1,
@@ -76,7 +76,7 @@ const EXTREMES: [u64; 20] = [
     u64::MAX,
 ];
 
-/// A damaged copy of `base`; `other` is where foreign pieces come from.
+/// A mutated copy of `base`, possibly with pieces of `other` spliced in.
 pub fn mutated(chance: &mut Chance, base: &[u8], other: &[u8]) -> Vec<u8> {
     if chance.one_in(NOISE_ONE_IN) {
         let len = chance.below(96);
@@ -90,13 +90,13 @@ pub fn mutated(chance: &mut Chance, base: &[u8], other: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A place in `len` bytes, or behind them.
+/// A random offset in `0..=len`.
 fn place(chance: &mut Chance, len: usize) -> usize {
     let front = chance.one_in(2);
     chance.below(if front { len.min(FRONT_BYTES) + 1 } else { len + 1 })
 }
 
-/// A stretch of `len` bytes: its start and end.
+/// The start and end of a random range within `len` bytes.
 fn stretch(chance: &mut Chance, len: usize) -> (usize, usize) {
     let start = place(chance, len);
     let most = (len - start).min(if chance.one_in(8) { len } else { STRETCH_MAX });
@@ -153,7 +153,7 @@ fn mutate(chance: &mut Chance, bytes: &mut Vec<u8>, other: &[u8]) {
             bytes.splice(at..end, number[8 - width..].iter().copied());
         }
         _ => {
-            // In place of the varint that stands there, if one does.
+            // Replace the varint at this offset with a boundary value.
             let number = varint(*chance.pick(&EXTREMES));
             let rest = bytes[at..].iter().position(|byte| byte & 0x80 == 0);
             let end = rest.map_or(bytes.len(), |last| at + last + 1);

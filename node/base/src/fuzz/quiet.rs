@@ -5,14 +5,15 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
 thread_local! {
-    /// Whether this thread's panics are looked for.
+    /// Whether this thread's panics are being captured.
     static LOOKED_FOR: Cell<bool> = const { Cell::new(false) };
     static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 static HOOK: Once = Once::new();
 
-/// Runs something; its panic, with the place, is the error. Panics of other threads are told as ever.
+/// Calls `run`, and returns a panic's message and location as the error. Other threads' panics are
+/// printed as usual.
 pub fn caught<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     HOOK.call_once(|| {
         let tell = panic::take_hook();
@@ -25,7 +26,7 @@ pub fn caught<T>(run: impl FnOnce() -> T) -> Result<T, String> {
         }));
     });
     LOOKED_FOR.set(true);
-    // What a decoder leaves behind when it panics is dropped with its input.
+    // Unwinding is safe: a decoder's partial state is dropped with its input.
     let ended = panic::catch_unwind(AssertUnwindSafe(run));
     LOOKED_FOR.set(false);
     ended.map_err(|_| LAST.take().unwrap_or_default())

@@ -9,7 +9,7 @@ fn digit() -> Target {
     Target::new("digit", vec![7], decode, |digit: &u8| Bytes::copy_from_slice(&[*digit]))
 }
 
-/// A decoder that is wrong for some input, and what is found.
+/// Fuzzes a faulty codec, checks that the finding is reproducible, and returns it.
 fn found_in(decode: fn(&Bytes) -> Result<u8, DecodeError>, encode: fn(&u8) -> Bytes) -> Finding {
     let fuzzer = Fuzzer::new(vec![digit(), Target::new("wrong", vec![7], decode, encode)]).unwrap();
     let finding = fuzzer.run(1, 0..100_000).unwrap_err();

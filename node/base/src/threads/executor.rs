@@ -31,33 +31,35 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
-/// After so long the home thread begins no further command before the runtime has had its turn, and a helper is
-/// called for those that wait.
+/// After running commands for this long, the main thread returns to the runtime, and starts a
+/// helper for the commands that are still queued.
 const SLICE: Duration = Duration::from_micros(300);
-/// How often the stand-in looks whether the home thread has been at the runtime.
+/// How often the stand-in checks that the main thread has returned to the runtime.
 const LOOK: Duration = Duration::from_millis(10);
-/// Helpers while the home thread is kept away: so many long commands more hold up no short one.
+/// Helpers while the main thread is stuck in a command. They keep further long commands from
+/// delaying short ones.
 const HELPERS_MAX: usize = 4;
-/// Helpers beyond those, in place of threads that wait for the disk: half of Tokio's threads for what blocks.
+/// Additional helpers that replace threads waiting for the disk: half of Tokio's blocking pool.
 const BLOCKED_MAX: usize = 256;
-/// Tasks that the runtime polls before it looks at its sockets and lets those go on who yielded. More than a turn has
-/// as a rule, so that what it sends leaves together.
+/// Tasks that the runtime polls before it checks its sockets and resumes yielded tasks. It exceeds
+/// the usual number of ready tasks, so that their messages are sent together.
 const EVENT_INTERVAL: u32 = 512;
 
 /// The cooperative executor.
 pub(super) struct Turns {
     pub(super) handle: Handle,
-    /// Held by whoever polls a task: timers panic once it is gone.
+    /// Kept alive by any thread that polls a task, because timers panic once the runtime is gone.
     runtime: Weak<Running>,
-    /// Threads that carry out commands when many wait, the home thread included.
+    /// Threads that execute commands under load, including the main thread.
     threads: usize,
     queue: Mutex<Queue>,
-    /// Counted up when the home thread leaves the runtime and when it comes back: odd while it is away.
+    /// Incremented when the main thread leaves the runtime and when it returns: odd while it runs
+    /// commands.
     moves: AtomicU64,
     stand_in: OnceLock<Thread>,
     stand_in_sleeps: AtomicBool,
     closed: AtomicBool,
-    /// The runtime and its tasks are gone.
+    /// Cancelled once the runtime and its tasks are dropped.
     pub(super) ended: CancellationToken,
 }
 
@@ -68,7 +70,8 @@ struct Running {
 }
 
 impl Drop for Running {
-    /// The end of the runtime wakes the tasks that wait for it: these end, too, and those that they wake.
+    /// Dropping the runtime wakes the tasks that wait on it. They are dropped too, as are any that
+    /// they wake.
     fn drop(&mut self) {
         self.runtime = RaftThreads(None);
         self.turns.set_stuck(false);
@@ -80,25 +83,26 @@ impl Drop for Running {
     }
 }
 
-/// A task is in it once at most.
+/// The run queue. It holds each task at most once.
 #[derive(Default)]
 struct Queue {
     ready: VecDeque<Arc<Task>>,
-    /// Ready once the runtime has had its turn.
+    /// Tasks that become ready after the runtime has been polled.
     yielded: Vec<Arc<Task>>,
-    /// The home thread, while it waits for a task.
+    /// The main thread's waker, while it waits for a task.
     home: Option<Waker>,
     helpers: usize,
     /// Threads in [`blocking`].
     blocked: usize,
-    /// The home thread is kept away.
+    /// Whether a long command occupies the main thread.
     stuck: bool,
 }
 
 struct Task {
     turns: Arc<Turns>,
     future: Mutex<Option<BoxFuture<'static, ()>>>,
-    /// Wakes that no poll has ended behind. Above 0 it is queued or being polled, or has ended.
+    /// Wake-ups that no completed poll has handled. Above 0, the task is queued, running or
+    /// finished.
     wakes: AtomicUsize,
 }
 
@@ -115,7 +119,8 @@ impl Wake for Task {
 }
 
 impl Task {
-    /// One that is woken meanwhile has yielded. A panic ends the task, as in Tokio.
+    /// Polls the task. A wake-up during the poll counts as a yield. A panic ends the task, as in
+    /// Tokio.
     fn poll(self: Arc<Task>) {
         let (wakes, waker) = (self.wakes.load(SeqCst), Waker::from(self.clone()));
         let Some(mut future) = self.future.lock().take() else { return };
@@ -130,11 +135,12 @@ impl Task {
 }
 
 thread_local! {
-    /// Whose commands this thread carries out, or did last.
+    /// The executor whose commands this thread runs, or ran last.
     static CURRENT: RefCell<Weak<Turns>> = const { RefCell::new(Weak::new()) };
 }
 
-/// Does what may wait for the disk: another helper may come meanwhile, so that what needs no disk goes on.
+/// Runs work that may wait for the disk. One more helper is allowed meanwhile, so that other
+/// commands continue.
 pub(super) fn blocking<T>(what: impl FnOnce() -> T) -> T {
     let Some(turns) = CURRENT.with_borrow(Weak::upgrade) else { return what() };
     turns.queue.lock().blocked += 1;
@@ -144,7 +150,7 @@ pub(super) fn blocking<T>(what: impl FnOnce() -> T) -> T {
 }
 
 impl Turns {
-    /// Starts the home thread and its stand-in, which run until [`Turns::close`].
+    /// Starts the main thread and its stand-in, which run until [`Turns::close`].
     pub(super) fn start(threads: usize) -> io::Result<Arc<Turns>> {
         let mut builder = Builder::new_current_thread();
         builder.event_interval(EVENT_INTERVAL).thread_name("flotilla-help").enable_all();
@@ -176,13 +182,13 @@ impl Turns {
         Ok(turns)
     }
 
-    /// Runs a task that carries out commands.
+    /// Spawns a task that executes commands.
     pub(super) fn spawn(self: &Arc<Turns>, future: BoxFuture<'static, ()>) {
         let (future, wakes) = (Mutex::new(Some(future)), AtomicUsize::new(1));
         self.push(Arc::new(Task { turns: self.clone(), future, wakes }), false);
     }
 
-    /// The threads end behind the commands that they are at, and the runtime with the last of them.
+    /// Makes the threads exit after their current commands. The last one drops the runtime.
     pub(super) fn close(&self) {
         self.closed.store(true, SeqCst);
         let home = self.queue.lock().home.take();
@@ -215,7 +221,8 @@ impl Turns {
         CURRENT.set(Arc::downgrade(self));
         while !self.closed.load(SeqCst) {
             runtime.block_on(async {
-                // What commands have woken runs, and then what yielded to it: that sends, and has the log written.
+                // The first yield runs the tasks that commands have woken. The second runs those
+                // that then yielded, which send messages and wake the log writer.
                 tokio::task::yield_now().await;
                 tokio::task::yield_now().await;
                 poll_fn(|cx| self.poll_ready(cx)).await;
@@ -256,7 +263,7 @@ impl Turns {
         }
     }
 
-    /// One more helps, if it may, until nothing is ready or it is one too many.
+    /// Starts a helper if the limit allows. It runs until no task is ready or the limit drops.
     fn call_helper(self: &Arc<Turns>) {
         let mut queue = self.queue.lock();
         if queue.helpers >= self.helpers_max(&queue) || queue.ready.is_empty() {
@@ -282,7 +289,7 @@ impl Turns {
         next
     }
 
-    /// The stand-in. It sleeps while there are no commands.
+    /// The stand-in thread's loop. It sleeps while there are no commands.
     fn stand_by(self: &Arc<Turns>, runtime: &Runtime) {
         while !self.closed.load(SeqCst) {
             let seen = self.moves.load(SeqCst);
@@ -322,7 +329,8 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(30);
 
-    /// Has a command block its thread until the sender is dropped; tells when it has begun.
+    /// Spawns a command that blocks its thread until the sender is dropped. The receiver signals
+    /// its start.
     fn long_command(threads: &NodeThreads) -> (mpsc::Sender<()>, mpsc::Receiver<()>) {
         let ((hold, held), (tell, begun)) = (mpsc::channel(), mpsc::channel());
         threads.workers().spawn(async move {
@@ -370,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn raft_has_its_turn_among_commands_that_never_rest_and_no_wake_is_lost() {
+    fn busy_commands_neither_starve_raft_nor_lose_wake_ups() {
         let threads = NodeThreads::start(2).unwrap();
         let (stop, (tell, told)) = (Arc::new(AtomicBool::new(false)), mpsc::channel());
         let shared = Arc::new(tokio::sync::Semaphore::new(10));

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
-/// With so many threads for commands, or fewer, these take turns with Raft on one of them.
+/// With up to this many command threads, commands and Raft share the cooperative executor.
 pub const TURNS_THREADS_MAX: usize = 2;
-/// Threads of Raft's own otherwise: more threads than work wake each other in vain.
+/// Limit on dedicated Raft threads otherwise. Surplus threads only wake each other in vain.
 const RAFT_THREADS_MAX: usize = 2;
-/// How long threads that are told to end are waited for: a command may be under way.
+/// How long a stop waits for the threads, which may be in the middle of a command.
 const STOP_WAIT: Duration = Duration::from_secs(1);
 
-/// Where a node's Raft and its commands run. The threads end with this.
+/// The threads that run a node's Raft and commands. They exit when this is dropped.
 pub struct NodeThreads(Layout);
 
 enum Layout {
@@ -28,7 +28,7 @@ enum Layout {
 }
 
 impl NodeThreads {
-    /// For a node with so many threads for commands.
+    /// Starts the threads of a node that has `threads` command threads.
     pub fn start(threads: usize) -> io::Result<NodeThreads> {
         Ok(NodeThreads(match threads {
             ..=TURNS_THREADS_MAX => Layout::Turns(Turns::start(threads.max(1))?),
@@ -45,7 +45,7 @@ impl NodeThreads {
         NodeThreads(Layout::Borrowed(raft, Handle::current()))
     }
 
-    /// For Raft. What runs there must not block.
+    /// The runtime for Raft. Its tasks must not block.
     pub fn raft(&self) -> Handle {
         match &self.0 {
             Layout::Turns(turns) => turns.handle.clone(),
@@ -54,8 +54,8 @@ impl NodeThreads {
         }
     }
 
-    /// Ends the threads, and waits a moment until their tasks have let go of what they hold: the stores are not to be
-    /// closed while the process exits.
+    /// Stops the threads, and waits briefly for their tasks to be dropped, so that the stores are
+    /// not being closed while the process exits.
     pub async fn stop(&self) {
         if let Layout::Turns(turns) = &self.0 {
             turns.close();
@@ -84,8 +84,8 @@ impl Drop for NodeThreads {
     }
 }
 
-/// Runs the tasks that carry out commands: however long they take, they delay no heartbeat. What they give to
-/// `tokio::spawn` may run beside Raft, and must not block.
+/// Runs the tasks that execute commands. However long they take, they delay no heartbeat. Anything
+/// that they pass to `tokio::spawn` may run on Raft's thread, and must not block.
 #[derive(Clone)]
 pub struct Workers {
     runtime: Handle,
@@ -101,7 +101,7 @@ impl Workers {
         Workers { runtime: Handle::current(), turns: None }
     }
 
-    /// Where their sockets belong.
+    /// The runtime for the workers' sockets.
     pub fn runtime(&self) -> &Handle {
         &self.runtime
     }
@@ -115,8 +115,8 @@ impl Workers {
     }
 }
 
-/// Threads of their own for Raft. They end with this; tokio's `Runtime` would wait for them, and panic where
-/// waiting is not allowed, as in a process that fails to start.
+/// Dedicated Raft threads, which shut down in the background on drop. Tokio's `Runtime` would wait
+/// for them, and panic where blocking is not allowed, as in a process that fails to start.
 pub struct RaftThreads(Option<Runtime>);
 
 impl RaftThreads {
@@ -127,13 +127,13 @@ impl RaftThreads {
         Ok(RaftThreads(Some(runtime.build()?)))
     }
 
-    /// To run something on them.
+    /// The handle of the threads' runtime.
     pub fn handle(&self) -> Handle {
         self.runtime().handle().clone()
     }
 
     fn runtime(&self) -> &Runtime {
-        self.0.as_ref().expect("it is taken by drop only")
+        self.0.as_ref().expect("only drop takes the runtime")
     }
 }
 
@@ -145,12 +145,12 @@ impl Drop for RaftThreads {
     }
 }
 
-/// Bytes of rows that are written on the spot. More of them take so long that it
-/// is worth giving the thread to others.
+/// Bytes of rows that are written inline. A larger write takes long enough to justify
+/// [`may_block`].
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 
-/// Does what may block, for milliseconds or more: gives this thread's other tasks to another one first.
-/// That costs two switches of threads, so it is not for what usually takes less.
+/// Runs work that may block for milliseconds or more, and lets another thread take this one's other
+/// tasks. That costs two thread switches, so it does not suit work that is usually shorter.
 pub fn may_block<T>(what: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|handle| handle.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(what),
@@ -158,15 +158,14 @@ pub fn may_block<T>(what: impl FnOnce() -> T) -> T {
     }
 }
 
-/// Takes a lock that is held for microseconds as a rule, and now and then by who waits for the disk.
+/// Takes a lock that is usually held for microseconds, but sometimes across a wait for the disk.
 pub fn lock_patiently<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
     const USUALLY: Duration = Duration::from_micros(200);
     lock.try_lock_for(USUALLY).unwrap_or_else(|| may_block(|| lock.lock()))
 }
 
-/// Has the kernel schedule this thread, and those that it starts from now on, as batch work: see
-/// `scheduling = "batch"`. False if it does not; nothing else changes then. What an operator
-/// chose, other than the usual policy, stays.
+/// Sets `SCHED_BATCH` for this thread and those that it starts later: see `scheduling = "batch"`. A
+/// non-default policy that the operator has set stays. Returns false if nothing changed.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 pub fn schedule_as_batch() -> bool {
@@ -185,9 +184,8 @@ pub fn schedule_as_batch() -> bool {
     false
 }
 
-/// Sets how nice the calling thread is, and those that it starts from now on: 19 asks for least, -20 for most
-/// of a processor that others want, too. Refusal is normal for less than now (it takes a privilege), and
-/// changes nothing.
+/// Sets the nice value of this thread and those that it starts later, from 19 (lowest priority) to
+/// -20. Returns false if that is refused, which is normal: raising the priority takes a privilege.
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 pub fn set_nice(nice: i32) -> bool {

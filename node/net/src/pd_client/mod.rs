@@ -29,13 +29,13 @@ use tokio::time::Instant;
 #[cfg(test)]
 mod tests;
 
-/// One try at one PD. It answers in milliseconds, but its disk may be slow.
+/// Timeout of one attempt. PD responds in milliseconds, but its disk may be slow.
 const TRY_DEADLINE: Duration = Duration::from_secs(3);
 
-/// One try of a watch: PD answers after 20 s at the latest.
+/// Timeout of one attempt of a watch: PD responds after 20 s at the latest.
 const WATCH_DEADLINE: Duration = Duration::from_secs(25);
 
-/// A call goes on trying for this long, which is longer than a change of the leading PD.
+/// A call is retried for this long, which outlasts a change of PD's leader.
 const CALL_DEADLINE: Duration = Duration::from_secs(8);
 
 /// Pause after all PDs were tried, doubled with every further round.
@@ -44,8 +44,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// Longest pause between rounds.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// PDs that are known beside the configured ones, since others pointed to them: the one that leads and the one
-/// before. Where PDs change their addresses with each start, older ones are tried in vain.
+/// Addresses kept from redirects, besides the configured ones: the leader and its predecessor.
+/// Older ones are useless where PDs get a new address at each start.
 const POINTED_MAX: usize = 2;
 
 /// How the reason of [`PdError::Refused`] begins if PD is older than the request.
@@ -57,21 +57,21 @@ const MALFORMED: u16 = crate::transport::RpcRefused::FIRST_FREE + 1;
 /// Largest map file that is read.
 const MAP_FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Tells this process from another one under the same name, and from the one before it. Never 0, and exact in
-/// JSON numbers of any reader.
+/// Distinguishes this process from others with the same name, including its predecessor. Never 0,
+/// and small enough to be exact in any JSON parser.
 static PROCESS: LazyLock<u64> = LazyLock::new(random_process);
 
 fn random_process() -> u64 {
     (rand::random::<u64>() >> 11) | 1
 }
 
-/// Why PD did not do it.
+/// Why a call to PD failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PdError {
-    /// PD says no; repeating does not help. The line says what to do.
+    /// PD refused the request, and retrying does not help. The text says what to do.
     #[error("{0}")]
     Refused(String),
-    /// No PD answered, or none leads, or it has lost its store: try again later, and go on meanwhile.
+    /// No PD responded, none leads, or PD has lost its store. Keep working, and retry later.
     #[error("no PD is available: {0}")]
     Unavailable(String),
 }
@@ -83,7 +83,7 @@ pub struct PdClient {
     watcher: Arc<Watcher>,
 }
 
-/// The task behind [`PdClient::watch_map`], once it was asked for.
+/// The task of [`PdClient::watch_map`], started by the first call.
 #[derive(Default)]
 struct Watcher(Mutex<Option<AbortHandle>>);
 
@@ -100,20 +100,20 @@ struct Core {
     process: u64,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
-    /// What the map in the file tells. Held while one is written: two would write the same file, and the older one
-    /// must not come last.
+    /// The version of the map in the file. Locked during a write, so that an older map cannot
+    /// overwrite a newer one.
     kept: tokio::sync::Mutex<Option<Told>>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
 }
 
-/// What a newer map has more of: its epoch, and the number of its next group.
+/// Orders saved maps: the epoch, then the next group id.
 type Told = (Epoch, GroupId);
 
 fn told(map: &ClusterMap) -> Told {
     (map.epoch, map.next_group)
 }
 
-/// PDs in the order in which they are tried: who answered last comes first.
+/// The PDs in the order in which they are tried, starting with the last one that responded.
 struct Pds {
     configured: Vec<String>,
     clients: Vec<Client>,
@@ -175,7 +175,8 @@ impl PdClient {
         self
     }
 
-    /// Asks PD: tries all, follows the one that leads, and goes on for some seconds.
+    /// Sends a request to PD's leader. Tries every PD, follows redirects, and retries for some
+    /// seconds.
     pub async fn call(&self, request: PdRequest) -> Result<PdResponse, PdError> {
         self.core.call(&request).await
     }
@@ -194,8 +195,8 @@ impl PdClient {
         self.core.map.borrow().clone()
     }
 
-    /// Epoch of the newest map that this process has seen, also before it was restarted. PD is told it
-    /// with every request.
+    /// Epoch of the newest map that this process has seen, even before a restart. It is sent with
+    /// every request.
     pub fn seen_epoch(&self) -> Epoch {
         self.core.seen_epoch()
     }
@@ -206,13 +207,13 @@ fn dial(addr: String, tls: &Tls) -> Client {
     Client::new(addr, tls, expect)
 }
 
-/// How one try ended.
+/// The result of one attempt.
 enum Try {
     Answer(PdResponse),
-    /// Try the next one, this one first next time if `Some`.
+    /// Try another PD: the leader's address if it is known, and the reason.
     Elsewhere(Option<String>, String),
-    /// This one knows less than its cluster has seen. Another one may know all; if not, trying again
-    /// does not help.
+    /// This PD's store is older than a map that the cluster has seen. Unless another PD is current,
+    /// retrying does not help.
     Behind(String),
 }
 
@@ -246,8 +247,8 @@ impl Core {
         let mut pause = PAUSE_MIN;
         let mut reason = "no PD address is configured".to_owned();
         loop {
-            // One round: everybody who is known, and whom they point to, once each. Who is pointed to may be
-            // nobody, and must not take another one's turn.
+            // Each round tries every known PD and every redirect once. A redirect may lead nowhere,
+            // and must not use up another PD's attempt.
             let mut tried = Vec::new();
             let mut behind = None;
             while let Some(client) = self.first_but(&tried) {
@@ -329,8 +330,9 @@ impl Core {
         }
     }
 
-    /// Shows a map to watchers, unless they have it or a newer one. One of another life is written before: a
-    /// process ends when it hears of that, and the next one would begin in the former life, and end, again.
+    /// Publishes a map to watchers if it is newer. A map of a new cluster incarnation is saved
+    /// first: the process exits on seeing it, and would otherwise restart in the old incarnation
+    /// and exit again.
     async fn offer(&self, map: &ClusterMap) {
         let former =
             |known: &Arc<ClusterMap>| known.incarnation < map.incarnation && !forgets(map, known);
@@ -358,7 +360,7 @@ impl Core {
         pds.clients.iter().find(|client| !tried.iter().any(|addr| addr == client.addr())).cloned()
     }
 
-    /// Puts a PD first. One that is not known yet takes the place of the last one that was only pointed to.
+    /// Moves a PD to the front. A new address may evict the oldest one that came from a redirect.
     fn prefer(&self, addr: &str) {
         let mut pds = self.pds.lock();
         let client = match pds.clients.iter().position(|client| client.addr() == addr) {
@@ -388,7 +390,7 @@ impl Core {
                     serving = true;
                     self.look_back(&map);
                     revision = map.revision;
-                    // Not the answer: it may have been passed over.
+                    // Save the published map, since the response may have been ignored.
                     let newest = self.map.borrow().clone();
                     if let Some(newest) = newest {
                         self.keep(&newest).await;
@@ -409,7 +411,7 @@ impl Core {
         }
     }
 
-    /// Complains about a PD that knows less than we do.
+    /// Logs an error if PD's map is older than one that this process has seen.
     fn look_back(&self, map: &ClusterMap) {
         let Some(known) = self.map.borrow().clone() else { return };
         if map.epoch < known.epoch || forgets(map, &known) {
@@ -425,7 +427,8 @@ impl Core {
         }
     }
 
-    /// Writes the map to the file, if there is one and that tells less. Hints are not worth it.
+    /// Saves the map if there is a map file and its version is older. A change of hints alone is
+    /// not worth a write.
     async fn keep(&self, map: &ClusterMap) {
         let Some(file) = self.map_file.clone() else { return };
         let mut kept = self.kept.lock().await;
@@ -437,18 +440,18 @@ impl Core {
         match tokio::task::spawn_blocking(move || write_map(&file, &map)).await {
             Ok(Ok(())) => *kept = Some(told),
             Ok(Err(error)) => tracing::warn!("cannot save the map to {shown}: {error}"),
-            Err(_) => {} // the process ends
+            Err(_) => {} // the process is exiting
         }
     }
 }
 
-/// Whether PD has given out fewer groups than are known, whatever its epoch is by now: it would have the newer
-/// ones dropped.
+/// Whether `map` has allocated fewer group ids than `known`, whatever its epoch. Following it would
+/// drop the newer groups.
 fn forgets(map: &ClusterMap, known: &ClusterMap) -> bool {
     map.next_group != GroupId(0) && map.next_group < known.next_group
 }
 
-/// A map file, as [`PdClient`] keeps it.
+/// Reads a map file that a [`PdClient`] has saved.
 pub fn read_map(file: &Path) -> io::Result<ClusterMap> {
     if std::fs::metadata(file)?.len() > MAP_FILE_BYTES_MAX {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is too large"));

@@ -8,7 +8,7 @@ use flotilla_topology::api::{ClusterMap, PdCall, PdResponse};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Identity, Role};
 use std::sync::Arc;
 
-/// Answers each request by a function of it.
+/// A service that answers each request with a closure.
 struct Played<F>(F);
 
 impl<F: Fn(PdCall) -> PdResponse + Send + Sync + 'static> Service for Played<F> {
@@ -22,7 +22,7 @@ pub fn tls(authority: &Authority, role: Role, name: &str) -> Tls {
     authority.tls(Identity { cluster: ClusterId(1), role, name: name.into() }).unwrap()
 }
 
-/// A PD that answers so.
+/// Starts a mock PD that responds with `answer`.
 pub async fn play(
     authority: &Authority,
     answer: impl Fn(PdCall) -> PdResponse + Send + Sync + 'static,

@@ -20,7 +20,7 @@ async fn the_map_of_a_pd_with_an_old_store_is_not_taken_though_its_epoch_has_cau
 }
 
 #[tokio::test]
-async fn a_pd_that_is_behind_is_as_good_as_none_and_is_told_what_was_seen() {
+async fn an_outdated_pd_gets_the_seen_epoch_and_counts_as_unavailable() {
     let authority = Authority::create("test", 1).unwrap();
     let behind = |call: PdCall| PdResponse::Behind { reason: format!("seen {}", call.seen_epoch) };
     let pd = play(&authority, behind).await;
@@ -35,7 +35,7 @@ async fn a_pd_that_is_behind_is_as_good_as_none_and_is_told_what_was_seen() {
 }
 
 #[tokio::test]
-async fn the_pd_that_leads_is_found_though_another_one_points_to_nobody() {
+async fn the_leader_is_found_despite_a_dead_redirect() {
     let authority = Authority::create("test", 1).unwrap();
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let lost = move |_| PdResponse::NotLeader { leader: Some(nobody.to_string()) };
@@ -49,7 +49,7 @@ async fn the_pd_that_leads_is_found_though_another_one_points_to_nobody() {
 }
 
 #[tokio::test]
-async fn a_pd_is_found_after_any_number_of_others_that_were_pointed_to_and_are_gone() {
+async fn the_leader_is_found_after_many_stale_redirects() {
     let authority = Authority::create("test", 1).unwrap();
     let leader = play(&authority, |_| PdResponse::Done).await;
     let address = leader.local_addr().to_string();

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The log warns from so many days before on.
+/// The log warns when a certificate expires in fewer days than this.
 const WARN_DAYS: i64 = 30;
 
 const DAY_S: i64 = 24 * 3600;
@@ -61,7 +61,7 @@ pub fn file_warning(file: &Path) -> Option<String> {
     }
 }
 
-/// Warns in the log when it is time.
+/// Logs a warning if a certificate in use expires soon, or has expired.
 pub(crate) fn warn() {
     if let Some(line) = seconds_left().and_then(warning) {
         tracing::warn!("{line}");

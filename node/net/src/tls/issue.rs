@@ -19,8 +19,8 @@ use std::time::Duration;
 /// Certificates are valid from this long before they are made, since clocks differ.
 const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
-/// Longest life of a certificate, 30 years: beyond it dates leave the form that X.509 parsers agree
-/// on, and a wish for more is a typing error.
+/// The longest validity, 30 years. Later dates leave the form that X.509 parsers agree on, and a
+/// larger value is probably a typing error.
 pub const DAYS_MAX: u32 = 30 * 366;
 
 /// File names inside an authority's directory.
@@ -34,16 +34,16 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// What a certificate should say.
+/// The contents of a certificate to issue.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// Who its owner is.
+    /// The owner's identity.
     pub identity: Identity,
     /// Host names, besides `localhost`: for tools that look at them; Flotilla does not.
     pub dns: Vec<String>,
     /// Addresses, besides loopback.
     pub ips: Vec<IpAddr>,
-    /// How long it is valid.
+    /// The validity period.
     pub days: u32,
 }
 
@@ -68,7 +68,7 @@ impl Authority {
         let mut params = CertificateParams::default();
         set_validity(&mut params, days)?;
         params.distinguished_name.push(DnType::CommonName, name);
-        // It may sign processes and no further authorities.
+        // The CA may sign process certificates, but no intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().map_err(making)?;
@@ -111,7 +111,7 @@ impl Authority {
 
     /// A certificate with a fresh key.
     pub fn issue(&self, request: &Request) -> Result<Issued, TlsError> {
-        // What we cannot read back we must not sign.
+        // Never sign an identity that cannot be parsed back.
         let uri = request.identity.to_string();
         uri.parse::<Identity>().map_err(|error| TlsError::Identity(error.to_string()))?;
         let mut names = vec!["localhost".to_owned()];

@@ -47,14 +47,14 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The protocol that links speak over QUIC.
 pub const LINK_ALPN: &[u8] = b"flotilla-link/1";
 
-/// Largest PEM file that is read: far above any chain, far below harm.
+/// Largest PEM file that is read: far above any real chain, yet harmless to load.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
 /// Where a process finds its certificates, all PEM.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// The authorities whose certificates are believed, one or more.
+    /// The trusted certificate authorities, one or more.
     #[serde(deserialize_with = "config::path")]
     pub ca: PathBuf,
     /// This process's certificate, and intermediates if there are any.
@@ -85,7 +85,7 @@ pub enum TlsError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file stands where a new one should be written.
+    /// A file that would be written already exists.
     #[error("{path} already exists: remove it first, or pass another --out")]
     Exists {
         /// Path of the file.
@@ -96,10 +96,10 @@ pub enum TlsError {
     Pem {
         /// Which file or argument.
         what: String,
-        /// What it should hold.
+        /// The expected contents.
         wanted: &'static str,
     },
-    /// The certificate does not say who its owner is.
+    /// The certificate has no valid identity URI.
     #[error("certificate without an identity ({0}): issue it with `flotilla cert issue`")]
     Identity(String),
     /// Certificate, key and authority do not fit together.
@@ -118,7 +118,7 @@ pub enum TlsError {
     Making(String),
 }
 
-/// Everything a process needs to prove itself and to check others. Cheap to clone.
+/// A process's TLS identity and its client and server configurations. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Tls {
     identity: Arc<Identity>,
@@ -155,7 +155,7 @@ impl Tls {
         Ok(Tls { identity, server: Arc::new(server), client: Arc::new(client) })
     }
 
-    /// Who this process is.
+    /// This process's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -184,7 +184,7 @@ impl Tls {
         Arc::new(config)
     }
 
-    /// Who the owner of a verified chain is: exactly one identity, in the first certificate.
+    /// The identity of a verified chain, whose first certificate must have exactly one.
     pub fn peer_identity(certs: &[CertificateDer<'_>]) -> Result<Identity, TlsError> {
         let problem = |what: &str| TlsError::Identity(what.to_owned());
         let first = certs.first().ok_or_else(|| problem("none was presented"))?;
@@ -231,7 +231,7 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     Ok(pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem).to_vec())
 }
 
-/// A warning and no refusal: some systems hand keys to containers with wider modes.
+/// Only warns, because some systems mount keys into containers with wider modes.
 fn warn_if_others_read(key: &Path) {
     let mode = std::fs::metadata(key).map_or(0, |metadata| metadata.permissions().mode());
     if mode & 0o007 != 0 {
@@ -288,7 +288,7 @@ fn client_config(current: Arc<Current>) -> Result<ClientConfig, TlsError> {
     Ok(config)
 }
 
-/// Certificates run out by the clock of [`clock`], as everything else does.
+/// Makes certificates expire by [`clock`], like everything else.
 #[derive(Debug)]
 struct WallClock;
 

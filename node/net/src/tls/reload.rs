@@ -41,7 +41,7 @@ pub(super) fn read_all(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, TlsError> {
     files.iter().map(|file| read(file)).collect()
 }
 
-/// Has `target`, which was built from `pems`, follow its files for as long as it lives.
+/// Reloads `target`, which was built from `pems`, from its files until it is dropped.
 pub(super) fn watch(target: Weak<dyn Reloadable>, files: Vec<PathBuf>, pems: &[Vec<u8>]) {
     let mut all = WATCHED.lock();
     all.retain(|watched| watched.target.strong_count() > 0);

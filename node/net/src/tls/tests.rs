@@ -44,7 +44,7 @@ fn files_are_written_once_and_load_again() {
 }
 
 #[test]
-fn what_does_not_fit_together_is_refused() {
+fn mismatched_certificates_and_keys_are_refused() {
     let (authority, other) =
         (Authority::create("a", 10).unwrap(), Authority::create("b", 10).unwrap());
     let (one, two) = (issue(&authority), issue(&authority));
@@ -62,7 +62,7 @@ fn what_does_not_fit_together_is_refused() {
     let text = refusal(Tls::from_pem(ca, &one.cert_pem, &one.cert_pem));
     assert!(text.contains("no private key in PEM format"), "{text}");
     refusal(Tls::from_pem("", &one.cert_pem, &one.key_pem));
-    refusal(Tls::from_pem(ca, ca, &one.key_pem)); // an authority is nobody
+    refusal(Tls::from_pem(ca, ca, &one.key_pem)); // a CA has no identity
 
     let missing = TlsFiles { ca: "/nowhere/ca.pem".into(), cert: "c".into(), key: "k".into() };
     let text = refusal(Tls::load(&missing));
@@ -70,7 +70,7 @@ fn what_does_not_fit_together_is_refused() {
 }
 
 #[test]
-fn a_certificate_that_ran_out_is_refused() {
+fn an_expired_certificate_is_refused() {
     let key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     let uri = identity("old").to_string().try_into().unwrap();

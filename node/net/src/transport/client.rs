@@ -26,7 +26,7 @@ impl Drop for Inner {
     }
 }
 
-/// A call that waits. It keeps the connections alive, and is given up when it is dropped.
+/// A pending call. It keeps the connections alive, and dropping it cancels the call.
 struct Ticket {
     client: Client,
     class: Class,
@@ -66,9 +66,9 @@ impl Client {
         Client::on_two(runtime, runtime, addr, tls, expect)
     }
 
-    /// As [`Client::on`], with Raft's connections ([`Class::is_rafts`]) on a runtime of their own, so that
-    /// command load never delays a heartbeat, and all others where those run who call: an answer then
-    /// wakes its caller without a change of threads.
+    /// As [`Client::on`], with Raft's connections ([`Class::is_rafts`]) on their own runtime, so
+    /// that command load never delays a heartbeat. The others run on the callers' runtime, so that
+    /// a response wakes its caller without a thread switch.
     pub fn on_two(
         raft: &Handle,
         runtime: &Handle,
@@ -82,11 +82,11 @@ impl Client {
         Client { inner: Arc::new(Inner { lanes }) }
     }
 
-    /// Sends a request and waits for its answer, until `deadline` from now at most.
+    /// Sends a request and waits up to `deadline` for its response.
     ///
     /// The request is enqueued before this returns: the order of the calls is the order on the
     /// wire, per class. The future need not be polled for the request to be sent, but dropping it
-    /// before that gives it up.
+    /// before that cancels the request.
     pub fn call(
         &self,
         class: Class,
@@ -95,7 +95,8 @@ impl Client {
         deadline: Duration,
     ) -> impl Future<Output = Result<Bytes, RpcError>> + Send + use<> {
         let end = tokio::time::Instant::now() + deadline;
-        // Made here and not inside the future: one that is dropped unpolled must give up as well.
+        // The ticket is created outside the future, so that dropping it unpolled cancels the call
+        // too.
         let queued = self
             .lane(class)
             .enqueue(kind, payload)
@@ -117,7 +118,7 @@ impl Client {
         self.inner.lanes.iter().filter_map(|lane| lane.clock()).min_by_key(|clock| clock.rtt)
     }
 
-    /// Whether the connection of `class` stands.
+    /// Whether the connection of `class` is established.
     pub fn is_connected(&self, class: Class) -> bool {
         self.lane(class).is_up()
     }
@@ -140,7 +141,7 @@ async fn finish(
     match tokio::time::timeout_at(end, answer).await {
         Ok(outcome) => {
             ticket.waits = false;
-            // The sender is dropped without a word only when the whole runtime goes down.
+            // The sender is dropped unused only when the runtime shuts down.
             outcome.unwrap_or_else(|_| Err(RpcError::Lost("the runtime shut down".into())))
         }
         Err(_) => match ticket.give_up() {

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 /// Largest payload of a frame.
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 
-/// Largest payload before the two sides have greeted each other.
+/// Largest payload before the handshake is complete.
 pub(super) const GREETING_BYTES_MAX: usize = 1 << 10;
 
 const HEAD_BYTES: usize = 15;
@@ -27,28 +27,28 @@ const LENGTH_BYTES: usize = 4;
 /// Size of a read buffer: several TLS records of 16 KiB.
 const READ_ROOM_BYTES: usize = 64 << 10;
 
-/// A buffer is used until less than this is free. Payloads share it, so one buffer per read would
-/// let every small payload that someone keeps hold on to all of it.
+/// A buffer is reused until less than this is free. Payloads share it, so with one buffer per read,
+/// every small retained payload would pin a whole buffer.
 const READ_ROOM_BYTES_MIN: usize = 8 << 10;
 
-/// Most bytes that the writer takes before it lets the socket have them; one frame may be larger.
+/// Bytes that the writer batches into one write; a single frame may be larger.
 pub(super) const WRITE_BATCH_BYTES: usize = 256 << 10;
 
-/// Payloads up to this size are copied to stand beside others in one TLS record and system call.
+/// Payloads up to this size are copied, so that they share a TLS record and a system call.
 const COPY_BYTES_MAX: usize = 16 << 10;
 
-/// What a frame is for.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sort {
     /// Client: a request.
     Request = 0,
-    /// Server: done, this is the result.
+    /// Server: the result of a request.
     Answer = 1,
-    /// Server: not done, this is why ([`super::RpcRefused`]).
+    /// Server: why a request was refused ([`super::RpcRefused`]).
     Refusal = 2,
-    /// Either: the wall clock here, answer with yours.
+    /// Either side: the sender's wall clock, and a request for a pong.
     Ping = 3,
-    /// Either: the wall clock here.
+    /// Either side: the response to a ping, with the sender's wall clock.
     Pong = 4,
     /// Client: the first frame.
     Hello = 5,
@@ -110,18 +110,18 @@ pub(super) struct FrameReader {
 }
 
 impl FrameReader {
-    /// With the narrow limit for greetings.
+    /// A reader with the small payload limit of the handshake.
     pub fn greeting() -> FrameReader {
         FrameReader { buffer: BytesMut::new(), payload_max: GREETING_BYTES_MAX }
     }
 
-    /// The peer is known and welcome: from here on payloads may be large.
+    /// Raises the payload limit, once the handshake has succeeded.
     pub fn widen(&mut self) {
         self.payload_max = PAYLOAD_BYTES_MAX;
     }
 
-    /// The next frame if all of it is here. An error means that the peer does not speak our
-    /// protocol; the stream cannot go on.
+    /// The next frame, if it is complete. An error is a protocol violation, and the connection must
+    /// be closed.
     pub fn next(&mut self) -> Result<Option<Frame>, DecodeError> {
         let Some(length) = self.length()? else { return Ok(None) };
         if self.buffer.len() < LENGTH_BYTES + length {
@@ -129,7 +129,7 @@ impl FrameReader {
         }
         let whole = self.buffer.split_to(LENGTH_BYTES + length).freeze();
         if self.buffer.is_empty() && length > WRITE_BATCH_BYTES {
-            self.buffer = BytesMut::new(); // or it would keep the large frame's room for itself
+            self.buffer = BytesMut::new(); // releases the large frame's allocation
         }
         let mut input = Decoder::shared(&whole);
         input.u32()?;
@@ -149,10 +149,10 @@ impl FrameReader {
         Err(DecodeError { expected: "a frame length within its limit", offset: 0 })
     }
 
-    /// Reads what is there. An end between frames and one inside a frame are alike: both sides say
-    /// goodbye by other means.
+    /// Reads the available bytes. End of input is an error even between frames, because an orderly
+    /// shutdown is signalled by other means.
     pub async fn fill(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<usize> {
-        // Room for the rest of a large frame at once spares copies; it is within the limit.
+        // Reserving the rest of a large frame at once saves copies. Its length is within the limit.
         let missing = match self.length() {
             Ok(Some(length)) => (LENGTH_BYTES + length).saturating_sub(self.buffer.len()),
             _ => 0,
@@ -186,14 +186,15 @@ pub(super) fn invalid(error: DecodeError) -> io::Error {
 
 /// Where the writer of a connection gets its frames.
 pub(super) trait Source: Sync {
-    /// Moves waiting frames to `out`, about [`WRITE_BATCH_BYTES`] of them. False: none will come.
+    /// Moves about [`WRITE_BATCH_BYTES`] of queued frames to `out`. Returns false if no more will
+    /// come.
     fn take(&self, out: &mut Vec<Frame>) -> bool;
 
-    /// Told once after each change that could make `take` yield.
+    /// Notified after each change that could give `take` a frame.
     fn wake(&self) -> &Notify;
 }
 
-/// Writes what `source` gives until it ends: all that waits in one go, so that many small frames
+/// Writes the frames of `source` until it ends. Queued frames are batched, so that many small ones
 /// share a TLS record and a system call.
 pub(super) async fn write_frames(
     output: &mut (impl AsyncWrite + Unpin),
@@ -208,7 +209,7 @@ pub(super) async fn write_frames(
                 return output.shutdown().await;
             }
             source.wake().notified().await;
-            tokio::task::yield_now().await; // what others of this turn have to send goes along
+            tokio::task::yield_now().await; // lets other ready tasks add to the batch
             continue;
         }
         meter.sent(&frames);
@@ -226,8 +227,9 @@ pub(super) async fn write_frames(
     }
 }
 
-/// Runs the parts of a connection until one of them ends. Only who was woken is polled: a connection wakes
-/// several times for each log entry, and its pings and its end need not be looked at each time.
+/// Runs a connection's futures until one completes. Only woken futures are polled: a connection
+/// wakes several times per log entry, and need not check its ping timer and shutdown signal each
+/// time.
 pub(super) async fn first_to_end<const N: usize>(
     parts: [BoxFuture<'_, io::Result<()>>; N],
 ) -> io::Result<()> {
@@ -235,7 +237,7 @@ pub(super) async fn first_to_end<const N: usize>(
     parts.next().await.unwrap_or(Ok(()))
 }
 
-/// Writes one frame, outside of the loop: greetings.
+/// Writes one frame directly, for the handshake.
 pub(super) async fn write_one(
     output: &mut (impl AsyncWrite + Unpin),
     frame: &Frame,

@@ -13,9 +13,9 @@ pub const SNAPSHOT_BEGIN: u16 = 4;
 pub const SNAPSHOT_CHUNK: u16 = 5;
 /// Raft: a snapshot is complete.
 pub const SNAPSHOT_END: u16 = 6;
-/// Raft: the receiver should take over.
+/// Raft: transfer leadership.
 pub const TRANSFER_LEADER: u16 = 7;
-/// Raft: these groups of the sender's are parked. Of all groups that both have, in one message.
+/// Raft: a coalesced heartbeat for all parked groups that the sender leads on the receiver.
 pub const RAFT_PARKED: u16 = 8;
 
 /// Execute forwarded commands.
@@ -26,11 +26,11 @@ pub const READ_INDEX: u16 = 21;
 pub const TICK: u16 = 22;
 /// Ask a node for read indexes and group clocks of several groups that it leads.
 pub const READ_INDEXES: u16 = 25;
-/// The same, with read leases where they are granted.
+/// Like [`READ_INDEXES`], with read leases where they are granted.
 pub const READ_LEASES: u16 = 26;
-/// Ask the leader to watch keys, or to carry out a transaction.
+/// Ask the leader to watch keys, or to execute a transaction.
 pub const ASK: u16 = 23;
-/// Ask the leader to tell when a key is there.
+/// Ask the leader to respond when a key exists.
 pub const WAIT: u16 = 24;
 
 /// Ask a node for the messages and changed keys of the groups that it leads.
@@ -47,9 +47,9 @@ pub const LINK_SEED: u16 = 33;
 /// Ask for digests: of slots, of the keys of a slot, of a replica.
 pub const DIGEST: u16 = 34;
 
-/// Take a step of merging another cluster's full state.
+/// Apply one step of a full sync from another cluster.
 pub const MERGE_STEP: u16 = 35;
-/// Cut, read, or compare full state.
+/// Take, read or compare a sync snapshot.
 pub const FULL_STATE: u16 = 36;
 
 /// Count a replica's rows.
@@ -85,7 +85,7 @@ pub const REPLICA_LOGS: u16 = 115;
 pub const LOG_ACTION: u16 = 116;
 /// Ask a node which replicas its map places on the sender, if that map is newer.
 pub const HOSTED: u16 = 117;
-/// Ask a leader for its group's mark.
+/// Ask a leader for a write mark, which covers its group's writes so far.
 pub const MARK: u16 = 135;
 /// Ask a leader whether its group has the writes of a mark.
 pub const ARRIVAL: u16 = 136;

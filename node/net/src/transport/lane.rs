@@ -35,12 +35,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-/// Whom to dial, and where the work runs.
+/// The peer to dial, and the runtimes for its connections.
 pub(super) struct Target {
     pub addr: String,
     pub expect: Expect,
     pub tls: Arc<rustls::ClientConfig>,
-    /// Where Raft's connections live.
+    /// The runtime for Raft's connections.
     pub raft: Handle,
     /// The runtime for all other connections.
     pub runtime: Handle,
@@ -57,13 +57,13 @@ impl Target {
 type Answer = Result<Bytes, RpcError>;
 
 enum Phase {
-    /// Nobody has called yet.
+    /// No call has been made yet.
     Idle,
     /// The driver dials; calls wait for the result.
     Dialing,
-    /// The driver moves frames.
+    /// The connection is established.
     Up,
-    /// The server said goodbye; answers may still come.
+    /// The server is shutting down; responses may still arrive.
     Draining(Arc<str>),
     /// The last dial or connection failed; calls fail until the next dial is due, or the peer is reached
     /// by another class.
@@ -85,7 +85,7 @@ struct State {
     calls: HashMap<u64, Call, DefaultHashBuilder>,
     queue: VecDeque<Frame>,
     queue_bytes: usize,
-    /// Pings and pongs: they pass the queue and its limits.
+    /// Pings and pongs, which bypass the queue and its limits.
     pulses: VecDeque<Frame>,
     in_flight: usize,
     in_flight_bytes: usize,
@@ -141,7 +141,7 @@ impl Lane {
         self.pulse.lock().clock(clock::wall_ms())
     }
 
-    /// Puts a request behind those that wait, and sees to it that a driver runs.
+    /// Queues a request, and starts a driver if none is running.
     pub fn enqueue(
         self: &Arc<Lane>,
         kind: u16,
@@ -193,7 +193,7 @@ impl Lane {
         RpcError::Unreachable(format!("{}: {what}", self.target.addr).into())
     }
 
-    /// Gives up a call. Tells whether it had been sent, or none if it had ended.
+    /// Cancels a call. Returns whether it had been sent, or `None` if it had already completed.
     pub fn forget(&self, id: u64) -> Option<bool> {
         self.take_call(id).map(|call| call.sent)
     }
@@ -207,19 +207,19 @@ impl Lane {
             let waiting = !state.queue.is_empty() || matches!(state.phase, Phase::Draining(_));
             drop(state);
             if waiting {
-                self.wake.notify_one(); // room for the next, or the last answer before the end
+                self.wake.notify_one(); // the writer can send more, or finish draining
             }
         }
         Some(call)
     }
 
-    /// Ends all connections for good.
+    /// Closes the lane permanently.
     pub fn close(&self) {
         self.closed.cancel();
         self.end(Phase::Closed, "the client is closed");
     }
 
-    /// Ends every call; those that never left are known to be undelivered.
+    /// Fails every call. Those that were never sent fail as undelivered.
     fn end(&self, phase: Phase, reason: &str) {
         let reason: Arc<str> = format!("{}: {reason}", self.target.addr).into();
         let mut state = self.state.lock();
@@ -234,11 +234,11 @@ impl Lane {
         drop(state);
         for call in calls.into_values() {
             let error = if call.sent { RpcError::Lost } else { RpcError::Unreachable };
-            let _ = call.answer.send(Err(error(reason.clone()))); // who gave up does not listen
+            let _ = call.answer.send(Err(error(reason.clone()))); // the caller may have cancelled
         }
     }
 
-    /// The connection or the dial failed: the next dial waits, longer each time.
+    /// Handles a failed connection or dial, and backs off before the next dial.
     fn down(&self, error: &io::Error, was_up: bool) {
         let reason = error.to_string();
         let wait = {
@@ -252,7 +252,7 @@ impl Lane {
         self.end(Phase::Down { since, until: since + wait, reason: full }, &reason);
     }
 
-    /// The server will serve nothing more: fail what has not left, wait for the other answers.
+    /// Handles the server's shutdown notice: fails unsent calls, and lets the others complete.
     fn drain(&self, reason: &str) {
         let reason: Arc<str> = format!("{}: {reason}", self.target.addr).into();
         let mut state = self.state.lock();
@@ -310,7 +310,8 @@ impl Source for Lane {
     }
 }
 
-/// Dials, moves frames until the connection ends, and leaves. The next call starts it again.
+/// The driver: dials, and exchanges frames until the connection closes. The next call starts a new
+/// driver.
 async fn drive(lane: Arc<Lane>) {
     let connected = tokio::select! {
         connected = connect(&lane.target, lane.class) => connected,
@@ -336,7 +337,7 @@ async fn drive(lane: Arc<Lane>) {
             return;
         }
         state.phase = Phase::Up;
-        // A peer that was away is back: no other class waits out its pause.
+        // The peer is reachable again, so the other classes skip their backoff.
         *lane.target.reached.lock() = Some(Instant::now());
     }
     let meter = Meter::new(lane.class, "client");
@@ -357,7 +358,7 @@ async fn drive(lane: Arc<Lane>) {
     hang_up(input, output).await;
 }
 
-/// Says good-bye to the peer's TLS, as well as it goes.
+/// Shuts the TLS session down, on a best-effort basis.
 async fn hang_up(input: ReadHalf<TlsStream<TcpStream>>, output: WriteHalf<TlsStream<TcpStream>>) {
     let mut stream = input.unsplit(output);
     let closing = tokio::io::AsyncWriteExt::shutdown(&mut stream);
@@ -454,7 +455,7 @@ fn refusal(lane: &Lane, payload: &[u8]) -> Result<RpcError, flotilla_base::codec
     let refused = RpcRefused::decode(payload)?;
     Ok(match refused.code {
         RpcRefused::SHUTDOWN => lane.unreachable(&refused.message),
-        // It reached the service, which may have acted on it: not a refusal that may be retried.
+        // The service may have acted on the request, so it is not safe to retry.
         RpcRefused::DROPPED => {
             RpcError::Lost(format!("{}: {}", lane.target.addr, refused.message).into())
         }

@@ -58,10 +58,10 @@ use flotilla_topology::ids::{ClusterId, Identity, Role};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A dial, TCP alone, must succeed within this.
+/// Timeout for establishing the TCP connection.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// TLS and greeting must be done within this, on both sides.
+/// Timeout for the TLS and protocol handshakes, on both sides.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Wait after the first failed dial; it doubles with each further one.
@@ -73,32 +73,32 @@ pub const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// How often each side of a connection sends a ping.
 pub const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A connection on which nothing came for so long is dropped: five pings were lost.
+/// A connection that is silent for this long, five ping intervals, is dropped.
 pub const SILENCE_MAX: Duration = Duration::from_secs(5);
 
-/// A server that shuts down waits so long for answers that are owed.
+/// How long a server waits for outstanding responses when it shuts down.
 pub const DRAIN_MAX: Duration = Duration::from_secs(2);
 
-/// Calls in flight per connection. Raft pipelines tens, forwards hundreds.
+/// Calls in flight per connection. Raft pipelines tens, and command forwarding hundreds.
 pub const IN_FLIGHT_CALLS_MAX: usize = 4_096;
 
-/// Request bytes in flight per connection; a larger single request travels alone.
+/// Request bytes in flight per connection; a larger request is sent alone.
 pub const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
 
-/// Calls that may wait behind those in flight, per connection.
+/// Calls queued per connection, besides those in flight.
 pub const QUEUED_CALLS_MAX: usize = 16_384;
 
-/// Bytes that may wait behind those in flight, per connection.
+/// Bytes queued per connection, besides those in flight.
 pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 
-/// Requests and bytes in a server's hands per connection before it stops reading. More than a
-/// client has in flight, since a client forgets what timed out while the server still works on it.
+/// Outstanding requests per connection at which a server stops reading. It exceeds the client's
+/// limit, because the server may still be working on calls that have timed out at the client.
 pub const SERVED_CALLS_MAX: usize = 2 * IN_FLIGHT_CALLS_MAX;
-/// See [`SERVED_CALLS_MAX`]; requests that are not answered and answers that are not sent.
+/// Like [`SERVED_CALLS_MAX`], for the bytes of unanswered requests and unsent responses.
 pub const SERVED_BYTES_MAX: usize = 2 * IN_FLIGHT_BYTES_MAX;
 
-/// A server closes a connection that it has stopped reading, when none of its requests was answered and no answer
-/// taken for so long: nobody waits for those any more, and whatever forgot them must not hold up those that come.
+/// A server closes a connection that it has stopped reading if no response was produced or written
+/// for this long. Those calls have timed out, and leaked requests must not block new ones.
 pub const STALLED_MAX: Duration = Duration::from_secs(120);
 
 /// Connections per server: some hundred peers with five classes each, several times.
@@ -106,10 +106,10 @@ pub const CONNECTIONS_MAX: usize = 4_096;
 
 const _: () = assert!(PAYLOAD_BYTES_MAX <= QUEUED_BYTES_MAX);
 
-/// A connection of its own for each kind of urgency.
+/// A traffic class. Each has its own connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Class {
-    /// Small and urgent: heartbeats, votes, questions about who leads.
+    /// Small and urgent: heartbeats, votes, leader lookups.
     Control = 0,
     /// Raft's log entries.
     Data = 1,
@@ -117,8 +117,7 @@ pub enum Class {
     Forward = 2,
     /// Snapshots and other large transfers.
     Bulk = 3,
-    /// Questions that are answered late on purpose: they hold places in flight, which others must not
-    /// miss.
+    /// Long polls, which would otherwise use up the in-flight limit of other calls.
     Wait = 4,
 }
 
@@ -127,7 +126,7 @@ impl Class {
     pub const ALL: [Class; 5] =
         [Class::Control, Class::Data, Class::Forward, Class::Bulk, Class::Wait];
 
-    /// The word in metrics.
+    /// The value of the metric label.
     pub fn as_str(self) -> &'static str {
         match self {
             Class::Control => "control",
@@ -138,7 +137,7 @@ impl Class {
         }
     }
 
-    /// Whether Raft's own messages travel on it.
+    /// Whether the class carries Raft's appends, heartbeats and votes.
     pub fn is_rafts(self) -> bool {
         matches!(self, Class::Control | Class::Data)
     }
@@ -148,14 +147,14 @@ impl Class {
     }
 }
 
-/// Whom a client means to reach.
+/// The identity that a client expects of its server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expect {
     /// The peer's cluster.
     pub cluster: ClusterId,
-    /// Its role there.
+    /// The peer's role.
     pub role: Role,
-    /// Its name; none: any process of that role.
+    /// The peer's name; `None` accepts any process of that role.
     pub name: Option<String>,
 }
 
@@ -174,20 +173,20 @@ impl std::fmt::Display for Expect {
     }
 }
 
-/// The request was understood and not carried out.
+/// The request was understood but not executed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message} (code {code})")]
 pub struct RpcRefused {
-    /// What the caller's program looks at. Codes below [`RpcRefused::FIRST_FREE`] are the
-    /// transport's; each service gives out its own from there on.
+    /// The machine-readable reason. Codes below [`RpcRefused::FIRST_FREE`] are the transport's;
+    /// each service defines its own from there on.
     pub code: u16,
-    /// What a human reads, one line.
+    /// The human-readable reason, in one line.
     pub message: String,
 }
 
 impl RpcRefused {
-    /// The service let go of the request without an answer that could be sent. What it did is not
-    /// known, so callers of a [`Client`] see [`RpcError::Lost`] instead.
+    /// The service dropped the request, or its response could not be sent. The outcome is unknown,
+    /// so callers of a [`Client`] see [`RpcError::Lost`] instead.
     pub const DROPPED: u16 = 1;
     /// The server was shutting down and did not look at the request. Callers of a [`Client`] see
     /// [`RpcError::Unreachable`] instead.
@@ -199,7 +198,7 @@ impl RpcRefused {
     /// The first code that services may give a meaning.
     pub const FIRST_FREE: u16 = 16;
 
-    /// A refusal.
+    /// A refusal with this code and message.
     pub fn new(code: u16, message: impl Into<String>) -> RpcRefused {
         RpcRefused { code, message: message.into() }
     }
@@ -227,14 +226,14 @@ pub enum RpcError {
     /// elsewhere at once.
     #[error("not delivered: {0}")]
     Unreachable(Arc<str>),
-    /// The connection ended after the request had left, or the peer lost track of it: the outcome
-    /// is unknown.
+    /// The connection closed after the request was sent, or the peer dropped the request: the
+    /// outcome is unknown.
     #[error("outcome unknown: {0}")]
     Lost(Arc<str>),
     /// The peer rejected the request.
     #[error("refused: {0}")]
     Refused(#[from] RpcRefused),
-    /// The deadline passed after the request had left: the outcome is unknown.
+    /// The deadline passed after the request was sent: the outcome is unknown.
     #[error("outcome unknown: the request timed out")]
     Timeout,
 }

@@ -38,17 +38,16 @@ use tokio_util::task::TaskTracker;
 /// Pause after a failed accept: the process is out of files, and trying at once would spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What serves the requests of a [`Server`].
+/// The request handler of a [`Server`].
 pub trait Service: Send + Sync + 'static {
-    /// Serves one request. Called in the order of arrival, per connection, on the task that reads
-    /// it: it must not block, and spawns what has to wait. The answer may come later, from
-    /// anywhere, through `reply`.
+    /// Serves one request. Called in arrival order on the connection's reader task, so it must not
+    /// block, and must spawn any work that waits. `reply` may be used later, from any task.
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo);
 }
 
 type Allow = dyn Fn(&Identity) -> bool + Send + Sync;
 
-/// Accepts connections until it is shut down or dropped; dropping cuts them off.
+/// Accepts connections until it is shut down. Dropping it closes them immediately.
 pub struct Server {
     local_addr: SocketAddr,
     shared: Arc<Shared>,
@@ -61,14 +60,14 @@ struct Shared {
     allow: Box<Allow>,
     service: Arc<dyn Service>,
     room: Arc<Semaphore>,
-    /// Accept nothing, let answers that are owed leave.
+    /// Cancelled to stop accepting, while outstanding responses are still sent.
     drain: CancellationToken,
     /// Cancelled to close connections immediately.
     cut: CancellationToken,
 }
 
 impl Server {
-    /// Listens on `addr` and serves the peers that `allow` knows. Runs on the current runtime.
+    /// Listens on `addr` and serves the peers that `allow` accepts. Runs on the current runtime.
     pub async fn bind(
         addr: impl ToSocketAddrs,
         tls: &Tls,
@@ -99,7 +98,7 @@ impl Server {
         Ok(Server { local_addr, shared, tasks })
     }
 
-    /// Where it listens; tells the port when it was bound to port 0.
+    /// The address of the listener, with the actual port if it was bound to port 0.
     pub fn local_addr(&self) -> SocketAddr {
         self.local_addr
     }
@@ -109,7 +108,7 @@ impl Server {
         self.shared.room.forget_permits(CONNECTIONS_MAX.saturating_sub(max));
     }
 
-    /// Stops accepting, tells every peer, waits up to [`DRAIN_MAX`] for the answers that are owed,
+    /// Stops accepting, notifies every peer, waits up to [`DRAIN_MAX`] for outstanding responses,
     /// and closes. Requests that arrive meanwhile are refused as not delivered.
     pub async fn shutdown(self) {
         self.shutdown_within(DRAIN_MAX).await;
@@ -210,7 +209,7 @@ async fn greet(shared: &Shared, tcp: TcpStream) -> io::Result<Greeted> {
     let peer = Tls::peer_identity(certs).map_err(io::Error::other)?;
     if !(shared.allow)(&peer) {
         let reason = format!("{peer} may not connect to this port");
-        // Told, not just cut off: a wrong role or address is found much faster that way.
+        // Send the reason before closing, which makes a wrong role or address much easier to find.
         let mut told = reason.clone();
         told.truncate(GREETING_BYTES_MAX);
         write_one(&mut stream, &Frame::plain(Sort::Goodbye, 0, told)).await?;
@@ -234,7 +233,7 @@ struct Conn {
     state: Mutex<ConnState>,
     /// Wakes the writer.
     wake: Notify,
-    /// Wakes the reader when it waits for room.
+    /// Wakes the reader when the connection is below its limits again.
     room: Notify,
     pulse: Pulse,
 }
@@ -247,9 +246,9 @@ struct ConnState {
     owed: usize,
     /// Bytes of those requests, and of answers that are not written.
     bytes: usize,
-    /// The reader waits for room: silence of the peer means nothing then.
+    /// The reader has stopped at the limits, so the peer's silence means nothing.
     stalled: bool,
-    /// Requests that were answered and answers that were taken to be written.
+    /// A progress counter: responses produced, plus responses taken by the writer.
     moved: u64,
     draining: bool,
     closed: bool,
@@ -279,7 +278,7 @@ impl Conn {
         self.wake.notify_one();
     }
 
-    /// Takes responsibility for a request. False: it must be refused.
+    /// Counts a request as outstanding. Returns false during a shutdown, when it must be refused.
     fn owe(&self, bytes: usize) -> bool {
         let mut state = self.state.lock();
         if state.draining {
@@ -291,7 +290,8 @@ impl Conn {
     }
 
     fn settle(&self, request_bytes: usize, answer: Frame) {
-        // In one step: the writer must not see that nothing is owed before it sees the answer.
+        // Under one lock: the writer must not see zero outstanding requests before it sees the
+        // response.
         let mut state = self.state.lock();
         state.moved += 1;
         state.owed -= 1;
@@ -301,7 +301,7 @@ impl Conn {
         self.wake.notify_one();
     }
 
-    /// Fails when nothing moves for `patience`.
+    /// Waits until the connection is below its limits. Fails after `patience` without progress.
     async fn wait_for_room(&self, patience: Duration) -> io::Result<()> {
         let mut before = None;
         loop {
@@ -403,7 +403,7 @@ fn serve(conn: &Arc<Conn>, shared: &Shared, peer: &Identity, frame: Frame) {
     }
 }
 
-/// Pings, so that a client hears from a server that reads nothing because it has too much to do.
+/// Sends pings, so that a client still hears from an overloaded server that has stopped reading.
 async fn pulse_loop(conn: &Conn) -> io::Result<()> {
     let mut ticks = tokio::time::interval(PING_INTERVAL);
     loop {
@@ -416,8 +416,8 @@ async fn pulse_loop(conn: &Conn) -> io::Result<()> {
     }
 }
 
-/// Waits for the shutdown and announces it. The client hangs up when it has all its answers; until
-/// then requests that were on their way are refused, so that it knows that they had no effect.
+/// Waits for the shutdown and announces it. The client disconnects once it has all its responses.
+/// Requests that arrive until then are refused, so the client knows that they had no effect.
 async fn say_goodbye(conn: &Conn, shared: &Shared) -> io::Result<()> {
     shared.drain.cancelled().await;
     conn.push(Frame::plain(Sort::Goodbye, 0, "the peer is shutting down"));
@@ -431,7 +431,7 @@ enum To {
     Local(oneshot::Sender<Result<Bytes, RpcRefused>>),
 }
 
-/// Takes the answer to one request. Dropped without an answer, it tells the caller that the outcome
+/// Sends the response to one request. If it is dropped unused, the caller learns that the outcome
 /// is unknown.
 pub struct ReplyTo {
     to: Option<To>,
@@ -444,7 +444,7 @@ impl ReplyTo {
         (ReplyTo { to: Some(To::Local(sender)) }, receiver)
     }
 
-    /// Answers. Nothing happens when the peer is gone.
+    /// Sends the response. Does nothing if the peer is gone.
     pub fn send(mut self, answer: Result<Bytes, RpcRefused>) {
         self.deliver(answer);
     }
@@ -462,7 +462,7 @@ impl ReplyTo {
                 );
             }
             Some(To::Local(sender)) => {
-                let _ = sender.send(answer); // who gave up does not listen
+                let _ = sender.send(answer); // the caller may have cancelled
             }
             None => {}
         }
@@ -491,7 +491,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_connection_whose_requests_are_stuck_is_given_up_and_a_slow_one_is_not() {
+    async fn a_stalled_connection_is_closed_and_a_slow_one_is_not() {
         let patience = Duration::from_secs(1);
         let conn = Arc::new(Conn::default());
         assert!(conn.wait_for_room(patience).await.is_ok());

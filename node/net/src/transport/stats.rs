@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 /// Samples that are kept: the best of them counts, since queues only ever add to a round trip.
 const SAMPLES_KEPT: usize = 8;
 
-/// Pings and pongs that may wait for a blocked writer; further ones are dropped, as they would only
-/// tell the time late.
+/// Pings and pongs that may wait for a blocked writer. More are dropped, since their clock readings
+/// would be stale.
 pub(super) const PULSES_MAX: usize = 16;
 
-/// How far away a peer is and what its wall clock says.
+/// A peer's round-trip time and clock offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerClock {
     /// Round trip time, the best of the last few pings.
@@ -110,7 +110,7 @@ pub(super) fn count_rejected(reason: &'static str) {
     metrics::counter!("flotilla_transport_rejected_total", "reason" => reason).increment(1);
 }
 
-/// The pings of one connection: when the peer was last heard, and what its answers told.
+/// The ping state of one connection: when the peer was last heard, and the recent samples.
 pub(super) struct Pulse {
     state: Mutex<PulseState>,
 }
@@ -165,7 +165,7 @@ impl Pulse {
         self.state.lock().heard.elapsed()
     }
 
-    /// A ping is about to leave; its id.
+    /// Records a ping that is about to be sent, and returns its id.
     pub fn ping(&self) -> u64 {
         let mut state = self.state.lock();
         state.next_id += 1;
@@ -173,7 +173,7 @@ impl Pulse {
         state.next_id
     }
 
-    /// A pong came with the peer's wall clock; `here_ms` is ours now.
+    /// Records a pong with the peer's wall clock; `here_ms` is ours now.
     pub fn pong(&self, id: u64, there_ms: u64, here_ms: u64) -> Option<PeerClock> {
         let mut state = self.state.lock();
         let (_, sent) = state.waiting.take_if(|(waiting, _)| *waiting == id)?;
@@ -197,7 +197,7 @@ impl Pulse {
 mod tests {
     use super::*;
 
-    /// What a pong told holds until the next one, whatever our own clock does meanwhile.
+    /// A sample stays valid until the next one, even if the local clock jumps.
     #[test]
     fn a_jump_of_our_own_clock_shows_at_once() {
         let pulse = Pulse::default();

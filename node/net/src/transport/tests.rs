@@ -38,7 +38,7 @@ const DROP: u16 = 902;
 const REFUSE: u16 = 903;
 const HUGE: u16 = 904;
 
-/// Answers by the kind of request, and remembers what came in which order.
+/// Responds according to the kind of request, and records the requests in order.
 #[derive(Default)]
 struct Probe {
     seen: Mutex<Vec<Bytes>>,
@@ -129,7 +129,7 @@ async fn large_and_small_payloads_mix() {
 }
 
 #[tokio::test]
-async fn refusals_and_dropped_replies_are_told() {
+async fn refusals_and_dropped_replies_are_reported() {
     let pair = pair().await;
     let Pair { client, .. } = &pair;
     let call = |kind| client.call(Class::Forward, kind, Bytes::new(), DEADLINE);
@@ -143,7 +143,7 @@ async fn refusals_and_dropped_replies_are_told() {
 }
 
 #[tokio::test]
-async fn outcomes_tell_what_is_known() {
+async fn errors_distinguish_undelivered_from_unknown() {
     let Pair { client, probe, server } = pair().await;
     let short = client.call(Class::Data, HOLD, Bytes::new(), Duration::from_millis(200));
     assert_eq!(short.await, Err(RpcError::Timeout));
@@ -158,7 +158,7 @@ async fn outcomes_tell_what_is_known() {
 }
 
 #[tokio::test]
-async fn a_call_that_was_given_up_is_not_sent() {
+async fn a_cancelled_call_is_not_sent() {
     let pair = pair().await;
     let Pair { client, probe, .. } = &pair;
     // Nothing was dialed yet, so all of these wait in the queue.
@@ -189,14 +189,14 @@ async fn a_restarted_server_is_found_again() {
 }
 
 #[tokio::test]
-async fn who_is_reached_by_one_class_is_dialed_by_all() {
+async fn a_connection_of_one_class_ends_the_backoff_of_all() {
     let authority = authority();
     let (tls, probe) = (node(&authority, "a"), Arc::new(Probe::default()));
     let server = Server::bind("127.0.0.1:0", &tls, nodes_of_1, probe.clone()).await.unwrap();
     let addr = server.local_addr();
     server.shutdown().await;
     let client = Client::new(addr.to_string(), &node(&authority, "b"), any_node());
-    // Until the control connection would wait for longer than the other one needs.
+    // Fail until the control connection's backoff is longer than another class needs to connect.
     let mut dials = 0;
     while dials < 5 {
         let start = Instant::now();
@@ -214,7 +214,7 @@ async fn who_is_reached_by_one_class_is_dialed_by_all() {
 }
 
 #[tokio::test]
-async fn a_shutdown_delivers_what_is_owed() {
+async fn a_shutdown_delivers_outstanding_responses() {
     let Pair { client, probe, server } = pair().await;
     let held = client.call(Class::Forward, HOLD, Bytes::new(), DEADLINE);
     until("the request is held", || probe.held.lock().len() == 1).await;
@@ -249,7 +249,7 @@ async fn connections_close_with_the_last_clone() {
 }
 
 #[tokio::test]
-async fn pings_tell_distance_and_clock() {
+async fn pings_measure_round_trip_and_clock_offset() {
     let pair = pair().await;
     assert_eq!(pair.client.clock(), None);
     echo(&pair.client, Class::Control, "x").await.unwrap();

@@ -38,13 +38,14 @@ mod start;
 
 pub use start::{Start, StartError};
 
-/// How long a change of members may take to be committed. It takes some round trips, and without a majority
-/// for ever: who asked for it is told so, and the change goes on.
+/// How long a caller waits for a membership change to commit. That takes a few round trips, or
+/// forever without a majority. After the timeout the caller gets an error, and the change
+/// continues.
 const CHANGE_WAIT: Duration = Duration::from_secs(5);
 
 pub(crate) type Raft = openraft::Raft<C, Machine>;
 
-/// A replica of a group. Clones are handles of the same one.
+/// A replica of a group. Clones refer to the same replica.
 #[derive(Clone)]
 pub struct RaftGroup {
     inner: Arc<Inner>,
@@ -60,7 +61,7 @@ struct Inner {
     answers: AnswerSender,
     reader: Arc<status::Reader>,
     status: watch::Receiver<RaftStatus>,
-    /// The term in which this replica has handed its leadership over; 0 for none.
+    /// The term in which this replica transferred its leadership; 0 for none.
     handed_over: AtomicU64,
     grants: Grants,
     told: Told,
@@ -72,8 +73,8 @@ struct Inner {
 }
 
 impl RaftGroup {
-    /// Starts a replica over its log and state, as they were left. It joins what its log says it is
-    /// a member of; a new one waits for [`RaftGroup::initialize`] or for a leader.
+    /// Starts a replica from its stored log and state, with the membership recorded there. A new
+    /// replica waits for [`RaftGroup::initialize`] or for a leader.
     pub async fn start<L: Log>(
         start: Start,
         log: L,
@@ -81,28 +82,28 @@ impl RaftGroup {
     ) -> Result<(RaftGroup, Completions), StartError> {
         let runtime = start.runtime.clone();
         let group = start.group;
-        // On the Raft runtime, because the library spawns its tasks on the one that it is called on.
+        // OpenRaft spawns its tasks on the current runtime, so start it on the Raft runtime.
         let started = runtime.spawn(start::start(start, log, machine)).await;
         started.map_err(|error| StartError::Storage { group, reason: error.to_string() })?
     }
 
-    /// The group.
+    /// The id of the group.
     pub fn group(&self) -> GroupId {
         self.inner.group
     }
 
-    /// This replica.
+    /// The id of this replica.
     pub fn me(&self) -> ReplicaId {
         self.inner.me
     }
 
-    /// The settings it runs with.
+    /// This replica's timing and limits.
     pub fn settings(&self) -> &Settings {
         &self.inner.settings
     }
 
-    /// Gives a newly born group its first members. Every one of them may do so, with the same
-    /// members; done again, or on a replica that has a log already, it does nothing.
+    /// Sets the initial membership of a new group. Every member may call this, with the same
+    /// membership. It does nothing when repeated, or on a replica that already has a log.
     pub async fn initialize(&self, membership: &Membership) -> Result<(), ChangeError> {
         let members: BTreeMap<u64, Member> =
             membership.members.iter().map(|(id, member)| (id.0, member.clone())).collect();
@@ -114,9 +115,9 @@ impl RaftGroup {
         }
     }
 
-    /// Proposes an entry that was evaluated in `term`. Returns when it is queued, after any read lease; what becomes of
-    /// it comes out of [`Completions`] under `tag`. To be called from one task, which must not
-    /// drop the future half way: the order of calls is the order in the log.
+    /// Proposes an entry that was evaluated in `term`. Returns once read leases have expired and
+    /// the entry is queued; [`Completions`] reports the outcome under `tag`. Call it from one task,
+    /// and do not cancel it: the order of calls is the order in the log.
     pub async fn propose(&self, bytes: Bytes, term: u64, tag: u64) -> Result<(), Stopped> {
         if self.inner.parking.note_use() {
             self.rise().await;
@@ -131,13 +132,13 @@ impl RaftGroup {
             .map_err(|fatal| stopped(&fatal))
     }
 
-    /// What this replica is and knows. Who follows it is told when its role, the term, the leader, the
-    /// members, or whether it is ready change; the rest is as of then.
+    /// Watches this replica's status. It is updated when the role, term, leader, membership or
+    /// readiness changes; the other fields are as of that update.
     pub fn watch(&self) -> watch::Receiver<RaftStatus> {
         self.inner.status.clone()
     }
 
-    /// What this replica is and knows now.
+    /// This replica's current status.
     pub fn status(&self) -> RaftStatus {
         let told = self.inner.status.borrow();
         match told.role {
@@ -146,7 +147,7 @@ impl RaftGroup {
         }
     }
 
-    /// Index of the last entry of its log, whether that is committed or not.
+    /// Index of the last log entry, committed or not.
     pub fn last_index(&self) -> u64 {
         self.inner.reader.last_index()
     }
@@ -156,7 +157,7 @@ impl RaftGroup {
         self.inner.reader.purged()
     }
 
-    /// The last applied entry, followed as it changes.
+    /// Watches the position of the last applied entry.
     pub fn watch_applied(&self) -> watch::Receiver<LogId> {
         self.inner.progress.applied.subscribe()
     }
@@ -166,13 +167,16 @@ impl RaftGroup {
         *self.inner.progress.applied.borrow()
     }
 
-    /// If this replica leads and no other can as yet, since a majority has promised so less than `LEASE`
-    /// ago: the index that must be applied here before a read is answered. Everything that anybody may
-    /// have read or been told is at or below it, or applied here: this leader's answers leave behind
-    /// that, and other replicas know no more of what is committed than it has told them.
+    /// The index that must be applied here before a read is served, if this replica holds the
+    /// leader lease: a majority has acknowledged a message sent less than `LEASE` ago.
     ///
-    /// Asking the library's core task would cost two changes of task, more than all else of a small read, and it knows
-    /// less (see `promises`). A parked leader has no lease; who asks it by [`RaftGroup::read_index`] wakes it.
+    /// Every write that a client may have observed is at or below that index, or already applied
+    /// here. This leader replies only after applying, and other replicas know only the commit index
+    /// that it has advertised.
+    ///
+    /// Asking OpenRaft's core task would cost two task switches, more than the rest of a small
+    /// read, and its acknowledgement times are unreliable (see `leader_lease`). A parked leader has
+    /// no lease; [`RaftGroup::read_index`] wakes it.
     pub fn leased_index(&self) -> Option<u64> {
         if self.inner.parking.note_use() && self.inner.parking.is_parked() {
             return None;
@@ -180,8 +184,9 @@ impl RaftGroup {
         self.leads_until(Moment::now()).then(|| self.inner.told.index())
     }
 
-    /// Whether another replica is granted a read lease (see `grants`): all that was written is applied here, and
-    /// nothing more will be for `length` from now on, [`READ_LEASE_MAX`](crate::follower_lease::READ_LEASE_MAX) at most.
+    /// Tries to grant another replica a read lease (see `follower_lease`). On success, every write
+    /// is applied here, and there will be no other for `length`, which must not exceed
+    /// [`READ_LEASE_MAX`](crate::follower_lease::READ_LEASE_MAX).
     pub fn grant_read_lease(&self, length: Duration) -> bool {
         let now = Moment::now();
         self.inner.grants.grant(length, now, || self.leads_until(now.after(with_drift(length))))
@@ -192,8 +197,8 @@ impl RaftGroup {
         term.is_some_and(|term| self.inner.reader.has_begun(term) && !self.has_handed_over(term))
     }
 
-    /// Leader only: the replica on `node` waits until it knows that `index` is committed. Without this it hears so
-    /// with the next entries, or some milliseconds later.
+    /// Leader only: sends commit index `index` without delay to the replica on `node`, which is
+    /// waiting for it. Otherwise the update goes with later entries, or after some milliseconds.
     pub fn hasten(&self, node: &str, index: u64) {
         self.inner.told.want(node, index);
     }
@@ -224,7 +229,8 @@ impl RaftGroup {
                     self.inner.parking.woken();
                     return Ok(convert::log_id(Some(linearizer.read_log_id().log_id())));
                 }
-                // What it went by is no promise (see `promises`): others are asked anew.
+                // OpenRaft relied on acknowledgements that are no proof of a lease (see
+                // `leader_lease`), so ask the voters again.
                 Ok(_) if Moment::now().before(lease) < asked => ack_age = Duration::ZERO,
                 Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                     return Err(NotLeader { leader: self.other(to.leader_id, to.leader_node) });
@@ -234,8 +240,9 @@ impl RaftGroup {
         }
     }
 
-    /// Once a round: whether this replica leads, is not parked, and no majority has answered it for a lease. Then
-    /// its heartbeats do not make others' states younger.
+    /// Checks, once per round, whether this replica is an unparked leader that no majority has
+    /// answered for one lease period. Its heartbeats must then not reset the staleness of
+    /// followers.
     pub(crate) fn mind_majority(&self) {
         let reader = &self.inner.reader;
         let asks = !self.is_parked() && reader.role() == RaftRole::Leader;
@@ -243,14 +250,14 @@ impl RaftGroup {
         self.inner.told.note_round(asks && reader.leads_since(since).is_none());
     }
 
-    /// A hint that names this very replica would send the caller in a circle.
+    /// The leader hint, unless it names this replica, which would send the caller in a circle.
     fn other(&self, id: Option<u64>, member: Option<Member>) -> Option<(ReplicaId, Member)> {
         let id = ReplicaId(id?);
         (id != self.inner.me).then_some((id, member?))
     }
 
-    /// How old the state of this replica is at most if it follows; none if it has heard of no leader yet. One that
-    /// leads does not keep this.
+    /// An upper bound on the staleness of a follower's state; `None` until it has heard from a
+    /// leader. A leader does not maintain it.
     pub fn age(&self) -> Option<Duration> {
         self.inner.freshness.age()
     }
@@ -262,8 +269,8 @@ impl RaftGroup {
         matches!(tokio::time::timeout(within, reached).await, Ok(Ok(_)))
     }
 
-    /// Leader only: makes `wanted` the learners: adds who is missing, removes who is too much.
-    /// Voters stay what they are; one that is named in `wanted` stays a voter.
+    /// Leader only: adds and removes learners until they equal `wanted`. Voters are not affected,
+    /// even if `wanted` names them.
     pub async fn set_learners(
         &self,
         wanted: &BTreeMap<ReplicaId, Member>,
@@ -295,8 +302,8 @@ impl RaftGroup {
         self.change(ChangeMembers::Batch(changes)).await
     }
 
-    /// Leader only: makes `wanted` the voters, through a joint membership. Each new one must be a
-    /// learner already (and had better be up to date). Who is voter no more is removed.
+    /// Leader only: makes `wanted` the voters, through a joint membership. Each new voter must
+    /// already be a learner, and should be up to date. Former voters are removed from the group.
     pub async fn set_voters(&self, wanted: &BTreeSet<ReplicaId>) -> Result<(), ChangeError> {
         let current = self.inner.status.borrow().membership.clone();
         let members =
@@ -340,20 +347,21 @@ impl RaftGroup {
         }
     }
 
-    /// Leader only: hands the leadership to `to`, a voter that has the whole log. The evaluator
-    /// must have stopped proposing before, else the target is always a little behind. Returns when
-    /// the target was told; watch the status for what comes of it.
+    /// Leader only: transfers leadership to `to`, a voter that has the whole log. The caller must
+    /// have stopped proposing, or the target always lags a little. Returns once the transfer has
+    /// started; watch the status for the result.
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<(), ChangeError> {
         if self.inner.parking.note_use() {
             self.rise().await;
         }
         let _hold = self.inner.grants.hold().await;
-        // Read after the group has risen: it may have got another leader meanwhile, or be in a later term.
+        // Read after waking the group: its leader or term may have changed meanwhile.
         let status = self.status();
         if status.role != RaftRole::Leader {
             return Err(NotLeader { leader: status.leader }.into());
         }
-        // The library checks nothing: told to transfer to a dead node, it refuses writes for good.
+        // OpenRaft does not check the target, and after a transfer to a dead node it refuses writes
+        // permanently.
         if !status.membership.is_voter(to) {
             return Err(ChangeError::Refused(format!("replica {to} is not a voter")));
         }
@@ -364,27 +372,28 @@ impl RaftGroup {
                 status.last_index
             )));
         }
-        // From here on the target may be elected although promises to us still hold.
+        // From here on the target may be elected although our lease has not expired.
         self.inner.handed_over.store(status.term, Ordering::Release);
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|f| stopped(&f).into())
     }
 
-    /// Takes one message of another member: see [`flotilla_net::transport::kinds`]. Never blocks; messages of one
-    /// sender must be handed in in the order in which they came.
+    /// Handles a message from another member: see [`flotilla_net::transport::kinds`]. Never blocks.
+    /// Each sender's messages must be passed in arrival order.
     pub fn handle(&self, kind: u16, payload: &Bytes, reply: ReplyTo) {
         self.inner.door.handle(kind, payload, reply);
     }
 
-    /// Whether this replica is parked: its group has nothing to do, so nobody sends or waits for heartbeats.
+    /// Whether this replica is parked (quiesced): its group is idle, so it neither sends nor
+    /// expects heartbeats.
     pub fn is_parked(&self) -> bool {
         self.inner.parking.is_parked()
     }
 
-    /// Ends parking before something is proposed: returns when a majority has answered, since a leader without
-    /// a lease takes no proposals, or when none does for as long as a lease.
+    /// Wakes the group before a proposal. A leader without a lease refuses proposals, so this waits
+    /// for a majority to respond, for one lease period at most.
     async fn rise(&self) {
         self.wake();
-        // Who is refused hears so from the proposal itself.
+        // After a failure, the proposal itself is refused.
         let _ = self.confirmed_index().await;
     }
 
@@ -394,7 +403,7 @@ impl RaftGroup {
         }
     }
 
-    /// Sends a heartbeat now: who is parked hears that its leader is not, any more.
+    /// Sends a heartbeat now, which wakes parked followers.
     pub(crate) fn show_life(&self) {
         let raft = self.inner.raft.clone();
         // An error means that the group has stopped.
@@ -421,8 +430,8 @@ impl RaftGroup {
         &self.inner.reader
     }
 
-    /// Whether it led in `term` and has handed that over: it takes no more proposals in that term, whatever
-    /// comes of it.
+    /// Whether this replica led in `term` and has started a leadership transfer. It accepts no more
+    /// proposals in that term, even if the transfer fails.
     pub fn has_handed_over(&self, term: u64) -> bool {
         self.inner.handed_over.load(Ordering::Acquire) == term
     }
@@ -444,7 +453,7 @@ impl RaftGroup {
         self.inner.network.peer(replica, member)
     }
 
-    /// Stops this replica. What is in flight ends as unknown.
+    /// Stops this replica. Proposals in flight complete as unknown.
     pub async fn shutdown(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(group = %self.inner.group, %error, "raft group did not stop cleanly");

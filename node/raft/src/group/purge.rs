@@ -8,11 +8,11 @@ use crate::types::{RaftRole, Stopped};
 use openraft::async_runtime::watch::WatchReceiver;
 use std::time::{Duration, Instant};
 
-/// How long a purge waits until the state machine says how far it is durable.
+/// How long a purge waits for the state machine to report its durable position.
 const PURGE_MARK_WAIT: Duration = Duration::from_secs(10);
 
 impl RaftGroup {
-    /// Leader only: what of its log others still need.
+    /// Leader only: the part of the log that other members still need.
     pub fn lags(&self) -> Lags {
         let status = self.status();
         match status.role {
@@ -21,16 +21,17 @@ impl RaftGroup {
         }
     }
 
-    /// Whether this replica leads and its last purge waits for members who are still sent what is to go. Nothing
-    /// further is purged meanwhile. To be asked again and again: that ends it.
+    /// Whether this replica leads and its last purge is blocked by members that are still being
+    /// sent the affected entries. Nothing further is purged meanwhile. Call it periodically: it
+    /// also enforces the timeout of that wait.
     pub fn purge_waits(&self) -> bool {
         let patience = Duration::from_millis(self.settings().purge_patience_ms);
         self.status().role == RaftRole::Leader
             && self.transfers().holds_purge(self.purged().index, Instant::now(), patience)
     }
 
-    /// Lets the log forget entries up to `upto`, as far as the state machine has them durably. To be
-    /// called on every replica, again and again as the floor moves; it acts when it can.
+    /// Purges the log up to `upto`, as far as the state machine is durable. Call it periodically on
+    /// every replica, since a call may purge less or nothing.
     pub async fn purge(&self, upto: u64) -> Result<(), Stopped> {
         let upto = upto.min(self.applied().index);
         if upto == 0 || self.purged().index >= upto {
@@ -53,10 +54,10 @@ impl RaftGroup {
                     }
                 }
             };
-            // Nothing new may be durable; then the purge goes as far as it went before.
+            // If nothing new is durable, the purge stops at the previous durable position.
             let _ = tokio::time::timeout(PURGE_MARK_WAIT, moved).await;
         }
-        // The library goes no further either, and what it never does must not be waited for.
+        // OpenRaft purges no further than this, so a higher target would stay pending forever.
         let durable = marked(&metrics.borrow_and_update()).index;
         self.transfers().ask_purge(upto.min(durable), Instant::now());
         raft.trigger().purge_log(upto - 1).await.map_err(|fatal| stopped(&fatal))

@@ -45,22 +45,22 @@ pub enum StartError {
     },
 }
 
-/// What it takes to start a replica, besides its log and its state.
+/// The parameters for starting a replica, besides its log and state machine.
 pub struct Start {
     /// The group.
     pub group: GroupId,
-    /// This replica: one tenure of this process in the group.
+    /// This replica's id, which identifies one period of this process's membership in the group.
     pub me: ReplicaId,
     /// Timing and limits.
     pub settings: Settings,
     /// Finds the other members.
     pub network: Arc<dyn Network>,
-    /// Where everything of Raft runs. A runtime that carries out no commands, so that their load
-    /// never delays a heartbeat.
+    /// The runtime for all Raft tasks. It must execute no commands, so that their load never delays
+    /// a heartbeat.
     pub runtime: Handle,
 }
 
-/// See [`RaftGroup::start`]; to be called on the runtime that everything of Raft runs on.
+/// Implements [`RaftGroup::start`]. Must run on the Raft runtime.
 pub(super) async fn start<L: Log>(
     start: Start,
     log: L,
@@ -68,8 +68,9 @@ pub(super) async fn start<L: Log>(
 ) -> Result<(RaftGroup, Completions), StartError> {
     let Start { group, me, settings, network, runtime } = start;
     let storage_error = |reason: String| StartError::Storage { group, reason };
-    // A replica that voted in a former life may have answered a leader just before it ended, and that
-    // leader answers reads alone for as long as the lease. So it takes part in no election before.
+    // A replica with a stored vote may have acknowledged a leader just before the restart, and that
+    // leader serves reads from its lease. So the replica stays out of elections for one lease
+    // period.
     let silence = log.vote().map(|_| settings.lease());
     let library = config::library_config(format!("group {group}"), &settings, silence.is_none())
         .map_err(|reason| StartError::Settings { group, reason })?;

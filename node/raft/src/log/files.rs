@@ -28,17 +28,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// What memory, place and length of a direct write are multiples of: enough for disks with sectors of 4 KiB.
+/// The alignment of a direct write's buffer, offset and length. It suits sectors of up to 4 KiB.
 const BLOCK: usize = 4096;
-/// A larger write goes through the page cache: it is its bytes that cost, not the calls.
+/// A larger write goes through the page cache: its cost is in the bytes, not in the system calls.
 const DIRECT_BYTES_MAX: usize = 512 << 10;
-/// The first write to a block that was only allocated changes the file system's own records, which must be synced as
-/// well. So a small one takes zeros along, up to this length, and those behind it find their blocks written.
+/// The first write to a preallocated block changes file system metadata, which must be synced as
+/// well. So a small write is padded with zeros to this length, and the following writes avoid that
+/// cost.
 const AHEAD_BYTES: usize = 256 << 10;
-/// A larger write takes none along: too few others would gain by them.
+/// A larger write is not padded: too few later writes would benefit.
 const SMALL_BYTES_MAX: usize = AHEAD_BYTES / 16;
-/// Between two files that are deleted. A disk that discards their blocks holds up syncs meanwhile, 0.6 ms for each MiB
-/// where it was measured, and all replicas drop what they kept for a returning one at the same moment.
+/// Pause between file deletions. A disk stalls syncs while it discards a file's blocks (measured:
+/// 0.6 ms per MiB), and all replicas delete the log that they retained for a returning member at
+/// the same moment.
 const DELETE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The log engine over these files.
@@ -79,7 +81,7 @@ impl Files {
         })
     }
 
-    /// The next so many deletions pause first; 0 ends that.
+    /// Makes the next `count` deletions pause first; 0 turns the pauses off.
     pub(super) fn pace_deletions(&self, count: u32) {
         self.pauses.store(count, Ordering::Relaxed);
     }
@@ -95,12 +97,12 @@ pub(super) struct LogFile {
     /// The file is at least this long, unless something else has truncated it.
     len: AtomicUsize,
     mark: Option<Arc<Mark>>,
-    /// Something may have been done to it that is not durable yet.
+    /// Whether the file may have changes that are not durable yet.
     unsynced: AtomicBool,
 }
 
 impl LogFile {
-    /// Does what the next sync must make durable.
+    /// Runs a change, and marks the file as needing a sync.
     fn change<T>(&self, change: impl FnOnce(&File) -> T) -> T {
         let changed = change(&self.file);
         self.unsynced.store(true, Ordering::SeqCst);
@@ -124,7 +126,8 @@ impl Handle for LogFile {
             self.file.sync_data()?;
             self.unsynced.store(false, Ordering::SeqCst);
         }
-        // A new file's header is synced before its directory is, so a power cut may still take it.
+        // A new file's header is synced before its directory is, so a power cut may still lose the
+        // file.
         let written = self.written.load(Ordering::Relaxed);
         if let (Some(mark), Some(id), true) = (&self.mark, self.id, written > FILE_HEADER_BYTES) {
             mark.advance(id, written as u64);
@@ -177,14 +180,14 @@ impl FileSystem for Files {
     }
 }
 
-/// A place in a file.
+/// A position in an open file.
 pub(super) struct Cursor {
     of: Arc<LogFile>,
     at: usize,
 }
 
 impl Read for Cursor {
-    /// Gives less than is asked for only at the end of the file: the engine counts on that.
+    /// Reads short only at the end of the file, which the engine relies on.
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         LAST_READ.set(self.of.id);
         let mut read = 0;
@@ -218,17 +221,17 @@ impl Seek for Cursor {
     }
 }
 
-/// A file as it is written directly.
+/// A file opened for direct writes.
 struct Direct {
     file: File,
-    /// A block larger than any write, so that a part of it is aligned.
+    /// One block larger than any write, so that it contains an aligned buffer.
     memory: Vec<u8>,
-    /// That part begins with what the file holds before this place in the same block.
+    /// The file offset whose preceding partial block is cached at the start of that buffer.
     knows: Option<usize>,
 }
 
 impl Direct {
-    /// None where the file system cannot do it.
+    /// `None` if the file system does not support direct I/O.
     fn open(path: &Path) -> Option<Direct> {
         let file =
             File::options().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path);
@@ -236,7 +239,7 @@ impl Direct {
         Some(Direct { file: file.ok()?, memory, knows: None })
     }
 
-    /// Makes `bytes` durable at the cursor, and zeros behind them up to `until`, where a block ends.
+    /// Durably writes `bytes` at the cursor, padded with zeros up to the block boundary `until`.
     fn write(&mut self, cursor: &Cursor, bytes: &[u8], until: usize) -> io::Result<()> {
         let before = cursor.at % BLOCK;
         let (from, used) = (cursor.at - before, before + bytes.len());
@@ -254,12 +257,12 @@ impl Direct {
     }
 }
 
-/// Writes a file from some place on; what stands behind that place is given up.
+/// Appends to a file from some offset on. Existing data after that offset may be overwritten.
 pub(super) struct Appender {
     cursor: Cursor,
     /// The length of the file.
     len: usize,
-    /// Behind this its blocks are only allocated.
+    /// The blocks after this offset are allocated but were never written.
     filled: usize,
     direct: Option<Direct>,
 }
@@ -278,7 +281,7 @@ impl Appender {
         }
         match direct.write(&self.cursor, bytes, until) {
             Ok(()) => self.filled = self.filled.max(until),
-            // Refused for its shape: this file system has larger blocks.
+            // The write was rejected as misaligned: this file system has larger blocks.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.direct = None,
             Err(error) => return Err(error),
         }
@@ -286,7 +289,7 @@ impl Appender {
     }
 }
 
-/// The engine knows a full disk by a word in the error.
+/// The engine recognizes a full disk by the word `nospace` in the error.
 fn in_engines_words(error: io::Error) -> io::Error {
     match error.kind() {
         kind @ io::ErrorKind::StorageFull => io::Error::new(kind, format!("nospace: {error}")),
@@ -331,7 +334,7 @@ impl WriteExt for Appender {
         };
         match self.cursor.of.change(allocate) {
             Ok(()) => self.len = self.len.max(from + bytes),
-            Err(Errno::OPNOTSUPP) => {} // it grows as it is written
+            Err(Errno::OPNOTSUPP) => {} // the file grows as it is written
             Err(error) => return Err(error.into()),
         }
         Ok(())
@@ -349,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn so_many_deletions_pause_as_were_paced() {
+    fn only_the_requested_number_of_deletions_pause() {
         let (dir, files) = (tempfile::tempdir().unwrap(), Files::default());
         let began = std::time::Instant::now();
         files.pace_deletions(2);
@@ -365,7 +368,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Read after each step, so that the page cache holds what the next one replaces.
+        /// Reads after each step, so that the page cache holds the data that the next step
+        /// replaces.
         #[test]
         fn a_file_holds_what_was_appended_and_is_as_long_as_it_was_made(
             steps in proptest::collection::vec((0..12_u8, 1..3 * BLOCK), 1..30)
@@ -418,7 +422,7 @@ mod tests {
             file.sync().unwrap();
             needed
         };
-        assert!(needed_sync(), "nobody knows what was done to it before");
+        assert!(needed_sync(), "an opened file may have unsynced writes");
         out.write_all(b"makes it longer").unwrap();
         assert!(needed_sync());
         out.allocate(0, 4 * DIRECT_BYTES_MAX).unwrap();

@@ -46,7 +46,7 @@ impl Queue {
         }
     }
 
-    /// Its files in a directory, oldest first; none if the directory is missing.
+    /// The queue's files in a directory, oldest first; none if the directory is missing.
     pub(super) fn files(self, dir: &Path) -> io::Result<Vec<FileId>> {
         let entries = match std::fs::read_dir(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

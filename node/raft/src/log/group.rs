@@ -18,15 +18,15 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-/// Tail that a group keeps when all groups together exceed their limit: enough that replication
-/// in step with the leader does not go to the disk.
+/// Bytes of tail that a group keeps when the total exceeds its limit: enough to serve up-to-date
+/// followers without disk reads.
 const TAIL_BYTES_MIN: usize = 256 << 10;
 
 /// Entries fetched from the files at once, at most.
 const FETCH_ENTRIES_MAX: u64 = 4096;
 
-/// How often entries are looked for. The engine looks up where they stand and then opens the files, which may have
-/// been reclaimed in between: they stand elsewhere then.
+/// Attempts to fetch entries. The engine looks up their location and then opens the files, and a
+/// reclaim in between may have moved them.
 const FETCHES_MAX: usize = 4;
 
 /// A group's log. Clones share it.
@@ -37,11 +37,11 @@ pub struct GroupLog {
 
 pub(super) struct GroupInner {
     group: GroupId,
-    /// The store owns it: a group's handle that somebody forgot must not keep the files open.
+    /// Weak, so that a leftover group handle does not keep the store's files open.
     engine: Weak<Engine>,
     shared: Arc<Shared>,
     state: Mutex<State>,
-    /// The engine holds a cut mark for this group. Only the writer looks at it.
+    /// Whether the engine holds a truncation mark for this group. Only the writer uses it.
     pub(super) cut: AtomicBool,
 }
 
@@ -68,12 +68,12 @@ fn decode_log_id(bytes: &[u8]) -> Result<LogId, flotilla_base::codec::DecodeErro
 }
 
 impl GroupInner {
-    /// Reads what the engine has of this group.
+    /// Recovers a group's state from the engine.
     ///
-    /// When the engine reclaims files it copies entries and values that are still needed, but not what it was told
-    /// to forget: neither compactions nor deleted keys. So older copies of entries may be there again, before the
-    /// purge mark or behind it, and no key may ever be deleted alone. Values that were overwritten do not come back,
-    /// nor does anything of a group that was dropped.
+    /// When the engine reclaims files, it copies live entries and values, but no records of
+    /// compactions or deleted keys. So old copies of entries may reappear, before or after the
+    /// purge mark, and a single key must never be deleted. Overwritten values and dropped groups do
+    /// not reappear.
     fn recover(
         group: GroupId,
         engine: &Arc<Engine>,
@@ -104,7 +104,8 @@ impl GroupInner {
                     .ok_or_else(|| damaged(format!("entry {end} is missing")))?
                     .record
                     .id;
-                // Terms only grow: what is older than the purge mark was overwritten before that was set.
+                // Terms only grow, so an entry of an older term than the purge mark's was
+                // overwritten before the purge.
                 if last.term >= purged.term {
                     if first > purged.index + 1 && purged.index > 0 {
                         return Err(damaged(format!(
@@ -131,7 +132,7 @@ impl GroupInner {
         u64::from(self.group.0)
     }
 
-    /// The engine holds the entries up to `index` of that era.
+    /// Records that the engine holds the entries up to `index`, as of truncation epoch `era`.
     pub(super) fn mark_written(&self, era: u64, index: u64) {
         self.with_tail(|state| {
             state.tail.mark_written(era, index);
@@ -139,7 +140,7 @@ impl GroupInner {
         });
     }
 
-    /// Gives up the memory of a log that nobody appends to, when memory is short.
+    /// Evicts the tail of an idle log when memory is short.
     pub(super) fn sweep(&self) {
         let crowded =
             self.shared.tail_bytes.load(Ordering::Relaxed) * 2 > self.shared.config.tail_bytes;
@@ -150,7 +151,7 @@ impl GroupInner {
         });
     }
 
-    /// Runs `change`, and keeps the sum over all groups right.
+    /// Runs `change`, and updates the total size of all groups' tails.
     fn with_tail<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         let before = state.tail.bytes();
@@ -203,7 +204,7 @@ impl Drop for GroupInner {
 }
 
 impl GroupLog {
-    /// What the engine has of this group.
+    /// Opens a group's log from the engine's contents.
     pub(super) fn recover(
         group: GroupId,
         engine: &Arc<Engine>,
@@ -211,14 +212,14 @@ impl GroupLog {
     ) -> Result<GroupLog, LogError> {
         let log = GroupLog { inner: Arc::new(GroupInner::recover(group, engine, shared)?) };
         let purged = log.state().purged;
-        // Entries that came back are dropped again before others are appended, which must not leave a gap.
+        // Purge entries that have reappeared, so that the next append leaves no gap.
         if engine.first_index(log.inner.engine_id()).is_some_and(|first| first <= purged.index) {
             log.enqueue(Work::Purge(purged), None, 0);
         }
         Ok(log)
     }
 
-    /// The group.
+    /// The id of the group.
     pub fn group(&self) -> GroupId {
         self.inner.group
     }
@@ -311,7 +312,7 @@ impl Log for GroupLog {
             if state.log.last.index <= index {
                 return;
             }
-            assert!(index >= state.log.purged.index, "what is purged is committed");
+            assert!(index >= state.log.purged.index, "purged entries are never truncated");
             match state.tail.get(index) {
                 Some(record) => Some(record.id),
                 None if state.log.purged.index == index => Some(state.log.purged),
@@ -323,7 +324,7 @@ impl Log for GroupLog {
             records.first().map(|record| record.id)
         });
         let Some(last) = last else {
-            // The library treats this as fatal for the group; so must we, in a call without a result.
+            // This is fatal for the group, as in OpenRaft, and this method cannot return an error.
             panic!("log of group {}: entry {index} cannot be read", self.inner.group);
         };
         self.inner.with_tail(|state| {
@@ -370,7 +371,7 @@ impl Log for GroupLog {
         };
         metrics::counter!("flotilla_log_disk_reads_total").increment(1);
         let inner = self.inner.clone();
-        // Off this thread: heartbeats of other groups must not wait for the disk.
+        // Read on another thread: heartbeats of other groups must not wait for the disk.
         tokio::task::spawn_blocking(move || inner.fetch(from, disk_to, max_bytes))
             .await
             .map_err(io::Error::other)?

@@ -41,7 +41,7 @@ pub(super) struct Durable {
 }
 
 impl Durable {
-    /// The mark of a log that goes on from `end` with files of `file_bytes`.
+    /// The mark of a log that continues from `end` with files of `file_bytes`.
     pub(super) fn resumed(self, end: FilePosition, file_bytes: u64) -> Durable {
         let is_current = self.full_bytes == file_bytes && self.of(Queue::Append).file == end.file;
         if is_current {
@@ -100,7 +100,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// Opens or creates the file, which then says `durable`.
+    /// Opens or creates the file, and writes `durable` to it.
     pub(super) fn open(path: &Path, durable: Durable) -> io::Result<Mark> {
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         let mut out = Encoder::new();

@@ -18,8 +18,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-/// Bytes that wait to be applied before the sender is held back. A sender has a window of its own
-/// in flight beyond that.
+/// Bytes of unapplied entries at which backpressure starts. The sender may have one more window in
+/// flight.
 pub const MEMORY_LOG_BYTES_MAX: usize = 8 << 20;
 
 /// An in-memory log. Clones share it.
@@ -32,19 +32,19 @@ struct Inner {
     state: LogState,
     vote: Option<Bytes>,
     tail: Tail,
-    /// What was applied and let go; a truncation may lead back to it.
+    /// The last entry that was applied and dropped. A truncation may make it the end of the log.
     released: LogId,
-    /// Appends that are not reported yet, and their bytes.
+    /// The sizes and callbacks of appends that are not yet reported as flushed.
     held: VecDeque<(usize, Flushed)>,
     held_bytes: usize,
 }
 
 impl Inner {
-    /// What may be reported now. The caller reports it after letting go of the lock.
+    /// Takes the callbacks that may run now. The caller runs them after releasing the lock.
     fn due(&mut self) -> Vec<Flushed> {
         let mut due = Vec::new();
-        // Counted is what was reported and waits to be applied. So an entry that is larger than the
-        // bound is held until everything before it is applied, and then passes.
+        // Only reported, unapplied entries count. So an entry that exceeds the limit is held until
+        // everything before it is applied, and then passes.
         while self.tail.bytes().saturating_sub(self.held_bytes) < MEMORY_LOG_BYTES_MAX
             && let Some((bytes, flushed)) = self.held.pop_front()
         {
@@ -60,7 +60,7 @@ impl Inner {
 }
 
 impl MemoryLog {
-    /// An empty log behind `purged`: the next entry is the one after it.
+    /// An empty log whose next entry follows `purged`.
     pub fn seeded(purged: LogId) -> MemoryLog {
         let inner = Inner {
             state: LogState::behind(purged),
@@ -73,7 +73,7 @@ impl MemoryLog {
         MemoryLog { inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Bytes that it holds.
+    /// Bytes of entries in memory.
     pub fn bytes(&self) -> usize {
         self.inner.lock().tail.bytes()
     }
@@ -112,7 +112,7 @@ impl Log for MemoryLog {
             inner.held_bytes = 0;
             std::mem::take(&mut inner.held)
         };
-        // Rare, and what was held may be gone: nothing is held back by it.
+        // Truncations are rare, and may have removed the held entries, so release all callbacks.
         held.into_iter().for_each(|(_, flushed)| flushed());
     }
 

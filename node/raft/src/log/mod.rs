@@ -42,18 +42,18 @@ use flotilla_topology::ids::LogId;
 use std::future::Future;
 use std::io;
 
-/// Called once, when what was handed over with it is durable.
+/// A callback that runs once, when the write that it came with is durable.
 pub type Flushed = Box<dyn FnOnce() + Send>;
 
-/// Which part of a log is there.
+/// The range of entries that a log holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogState {
-    /// Everything up to here is gone (applied, and part of the state machine). Index 0: nothing.
+    /// The last purged entry; the state machine covers the log up to it. Index 0: none.
     pub purged: LogId,
-    /// Index of the first entry: the one behind `purged`, whether it is there yet or not. Only a log
-    /// that never was purged may begin later.
+    /// Index of the first entry: the one after `purged`, even if it does not exist yet. Only a log
+    /// that was never purged may begin later.
     pub first: u64,
-    /// The last entry; equal to `purged` when there is none behind it.
+    /// The last entry; equal to `purged` if the log is empty.
     pub last: LogId,
 }
 
@@ -63,7 +63,7 @@ impl LogState {
         LogState { purged, first: purged.index + 1, last: purged }
     }
 
-    /// Takes note of an entry that was appended.
+    /// Records an appended entry.
     fn append(&mut self, id: LogId) {
         if self.last.index == 0 {
             self.first = id.index;
@@ -73,7 +73,7 @@ impl LogState {
         self.last = id;
     }
 
-    /// Takes note of a purge. False if it is not news.
+    /// Records a purge. Returns false if the log was already purged that far.
     fn purge(&mut self, upto: LogId) -> bool {
         if upto.index <= self.purged.index {
             return false;
@@ -87,8 +87,7 @@ impl LogState {
     }
 }
 
-/// One group's log. The caller is one task per group for everything that changes it; readers may
-/// be many.
+/// One group's log. A single task changes it; any number may read it.
 pub trait Log: Clone + Send + Sync + 'static {
     /// The range of entries that the log holds.
     fn state(&self) -> LogState;
@@ -97,14 +96,15 @@ pub trait Log: Clone + Send + Sync + 'static {
     /// returns, and durable when `flushed` is called. Waits only while the writer's queue is full.
     fn append(&self, records: Vec<Record>, flushed: Flushed) -> impl Future<Output = ()> + Send;
 
-    /// Drops all entries behind `index`.
+    /// Drops all entries after `index`.
     fn truncate_after(&self, index: u64);
 
     /// Drops all entries up to and including `upto`, which may be ahead of the last one (a snapshot
     /// was installed). The position stays known.
     fn purge(&self, upto: LogId);
 
-    /// The state machine has applied everything up to here. A log in memory lets go of it.
+    /// Reports that the state machine has applied the entries up to here. An in-memory log drops
+    /// them.
     fn applied(&self, _upto: LogId) {}
 
     /// Stores the vote; durable when `flushed` is called.
@@ -113,8 +113,8 @@ pub trait Log: Clone + Send + Sync + 'static {
     /// The vote stored last.
     fn vote(&self) -> Option<Bytes>;
 
-    /// Entries `from..to` (exclusive), in order, from `from` on without a gap, cut after the entry
-    /// that reaches `max_bytes`. Never empty unless nothing of the range is there.
+    /// Consecutive entries of `from..to`, starting at `from` and ending early with the entry that
+    /// reaches `max_bytes`. Empty only if the log does not hold `from` or the range is empty.
     fn read(
         &self,
         from: u64,
@@ -128,17 +128,17 @@ pub trait Log: Clone + Send + Sync + 'static {
 pub struct LogConfig {
     /// Size of a log file.
     pub file_bytes: u64,
-    /// Files are reclaimed once they exceed this together; what is still needed of idle groups
-    /// is copied forward then.
+    /// Files are reclaimed once their total size exceeds this. The live entries of idle groups are
+    /// then copied forward.
     pub reclaim_bytes: u64,
     /// Files of this size together are written with zeros when a store is created, since syncing
     /// into blocks that exist is several times cheaper than growing a file.
     pub prefill_bytes: u64,
-    /// Recent entries kept in memory, of all groups together.
+    /// Bytes of recent entries kept in memory, for all groups together.
     pub tail_bytes: usize,
-    /// Recent entries kept in memory, of one group.
+    /// Bytes of recent entries kept in memory, for one group.
     pub group_tail_bytes: usize,
-    /// Entries that wait for the writer. Whoever wants to append more waits for room.
+    /// Bytes of entries queued for the writer. Further appends wait.
     pub queue_bytes: usize,
 }
 
@@ -166,18 +166,18 @@ impl LogConfig {
         base.with_files_of(file_bytes).with_tail_of(tail_bytes)
     }
 
-    /// With files of that size, reclaimed from 16 of them on, and two filled with zeros at first.
+    /// Sets the file size, the reclaim threshold to 16 files, and the prefill to two.
     pub fn with_files_of(self, file_bytes: u64) -> LogConfig {
         let (reclaim_bytes, prefill_bytes) = (file_bytes * 16, file_bytes * 2);
         LogConfig { file_bytes, reclaim_bytes, prefill_bytes, ..self }
     }
 
-    /// With so many bytes of recent entries in memory, a quarter of them of one group.
+    /// Sets the memory for recent entries. One group may use a quarter of it.
     pub fn with_tail_of(self, tail_bytes: usize) -> LogConfig {
         LogConfig { tail_bytes, group_tail_bytes: tail_bytes / 4, ..self }
     }
 
-    /// Says what is wrong with the relation of two sizes.
+    /// Checks that the sizes are consistent with each other.
     pub fn validate(&self) -> Result<(), String> {
         if self.reclaim_bytes < 2 * self.file_bytes {
             return Err(format!(
@@ -202,7 +202,7 @@ pub enum LogError {
     /// The configuration contradicts itself.
     #[error("{0}")]
     Config(String),
-    /// The directory, a file in it, or the writer thread could not be had.
+    /// The directory or a file in it cannot be accessed, or a thread cannot be started.
     #[error("log directory {dir}: {source}")]
     Io {
         /// The directory.
@@ -210,7 +210,7 @@ pub enum LogError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// What is on the disk is not what we wrote.
+    /// A group's stored data is invalid.
     #[error("log of group {group} is damaged: {reason}")]
     Damaged {
         /// The group whose log is damaged.

@@ -35,7 +35,7 @@ pub enum RecordKind {
 }
 
 impl RecordKind {
-    /// Its number in durable and wire bytes.
+    /// The kind's number on disk and on the wire.
     pub fn to_byte(self) -> u8 {
         match self {
             RecordKind::Blank => 0,
@@ -58,7 +58,7 @@ impl RecordKind {
 /// One entry of a log.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Record {
-    /// Its position.
+    /// The entry's term and index.
     pub id: LogId,
     /// What the payload is.
     pub kind: RecordKind,
@@ -67,10 +67,10 @@ pub struct Record {
 }
 
 impl Record {
-    /// What surrounds a payload counts as so many bytes.
+    /// Bytes that each entry is charged in addition to its payload.
     pub const OVERHEAD: usize = 64;
 
-    /// What it counts for in limits: the payload and what surrounds it.
+    /// The entry's size for byte limits: payload plus overhead.
     pub fn bytes(&self) -> usize {
         self.payload.len() + Record::OVERHEAD
     }
@@ -83,7 +83,7 @@ impl Record {
         header
     }
 
-    /// Its durable form.
+    /// Encodes the entry for the disk.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.header();
         out.put_raw(&self.payload);
@@ -103,7 +103,7 @@ impl Record {
     }
 }
 
-/// A record in the hands of the log engine.
+/// A record in the form that the log engine stores.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stored {
     pub(super) record: Record,
@@ -141,7 +141,7 @@ impl Clear for Stored {
 
 impl Message for Stored {
     fn descriptor(&self) -> &'static protobuf::reflect::MessageDescriptor {
-        // Asked for only to name a message that lacks fields, which this one cannot.
+        // Used only to name a message with missing fields, which cannot happen here.
         Self::descriptor_static()
     }
 
@@ -172,7 +172,7 @@ impl Message for Stored {
     }
 
     fn compute_size(&self) -> u32 {
-        // Only reserves room; `write_to_with_cached_sizes` refuses what does not fit.
+        // Only a capacity hint; `write_to_with_cached_sizes` rejects an oversized entry.
         u32::try_from(self.record.bytes()).unwrap_or(u32::MAX)
     }
 

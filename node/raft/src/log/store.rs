@@ -21,25 +21,25 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How often idle tails are given up.
+/// How often the tails of idle groups are evicted.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 
-/// How often files that nobody needs are reclaimed.
+/// How often obsolete files are reclaimed.
 const RECLAIM_EVERY: Duration = Duration::from_secs(5);
-/// So many of them are deleted with pauses each time, 5 s in all; then it is more urgent to have the room.
+/// Deletions per reclaim that pause first, 5 s in all. After that, freeing space is more urgent.
 const PACED_DELETIONS_MAX: u32 = 50;
 
-/// The zeros of a new file are handed to the disk in pieces, with pauses: all of them at once would hold up
-/// every sync on that disk, half a minute after the start, when the kernel finds them.
+/// The zeros of a new file are written back in pieces, with pauses. Otherwise the kernel would
+/// write them all at once, half a minute after the start, and stall every sync on that disk.
 const ZEROS_PIECE: u64 = 1 << 20;
 const ZEROS_PAUSE: Duration = Duration::from_millis(20);
 /// The file that the engine locks while it has the directory.
 const LOCK: &str = "LOCK";
-/// How long the directory may still be another's when it is opened, and how often that is looked at.
+/// How long opening waits for another process to unlock the directory, and the polling interval.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
 const LOCKED_LOOK: Duration = Duration::from_millis(2);
 
-/// The logs of all groups of this process. Dropping it writes and syncs what waits.
+/// The logs of all groups of this process. Dropping the store writes and syncs all queued work.
 pub struct LogStore {
     engine: Arc<Engine>,
     files: Arc<Files>,
@@ -48,7 +48,7 @@ pub struct LogStore {
     writer: Option<JoinHandle<()>>,
     upkeep: Option<JoinHandle<()>>,
     stop: Arc<(Mutex<bool>, Condvar)>,
-    /// Bytes of files when it was opened.
+    /// Total size of the files when the store was opened.
     opened_bytes: u64,
     opened_end: FilePosition,
 }
@@ -59,8 +59,9 @@ impl LogStore {
         LogStore::open_with(dir, None, config)
     }
 
-    /// The same with a high-water mark in the file `mark`, by which the loss of any synced write is
-    /// detected. The file belongs outside `dir`, so that it outlasts the loss of that directory.
+    /// Like [`LogStore::open`], with a high-water mark in the file `mark` that detects the loss of
+    /// any synced write. The file belongs outside `dir`, so that it outlasts the loss of that
+    /// directory.
     pub fn open_marked(
         dir: &Path,
         mark: &Path,
@@ -150,7 +151,7 @@ impl LogStore {
         self.shared.damage.get().map(String::as_str)
     }
 
-    /// While the disk is scarce, files are reclaimed as early as possible and none is kept for
+    /// While disk space is scarce, files are reclaimed as early as possible and none is kept for
     /// reuse.
     pub fn set_disk_scarce(&self, scarce: bool) {
         self.shared.disk_scarce.store(scarce, Ordering::Relaxed);
@@ -161,8 +162,8 @@ impl LogStore {
         self.engine.get_used_size() as u64 > 2 * self.shared.config.file_bytes
     }
 
-    /// Has callbacks run on a runtime from now on, in their order, and not on the writer's thread: to be said before
-    /// anything is appended. The runtime is then woken once for a sync, and not once for each of its groups.
+    /// Runs flush callbacks on `runtime`, in order, instead of on the writer's thread. The runtime
+    /// is then woken once per sync rather than once per group. Call it before the first append.
     pub fn call_back_on(&self, runtime: &tokio::runtime::Handle) {
         let (batches, mut synced) = tokio::sync::mpsc::unbounded_channel();
         *self.shared.callbacks.lock() = Some(batches);
@@ -173,13 +174,13 @@ impl LogStore {
         });
     }
 
-    /// Has a failed write call `report` instead of aborting the process. Nothing is written or
+    /// Makes a failed write call `report` instead of aborting the process. Nothing is written or
     /// confirmed afterwards, so the caller must stop every group and drop the store.
     pub fn on_failure(&self, report: impl Fn(&str) + Send + Sync + 'static) {
         self.shared.on_failure.get_or_init(|| Box::new(report));
     }
 
-    /// The log of a group: what is there of it, or an empty one.
+    /// The stored log of a group, or an empty one.
     pub fn group(&self, group: GroupId) -> Result<GroupLog, LogError> {
         let mut groups = self.groups.lock();
         if let Some(log) = groups.get(&group) {
@@ -209,16 +210,17 @@ impl LogStore {
         Ok(())
     }
 
-    /// Groups whose entries alone keep old files from being reclaimed, as was found since this was last asked. If
-    /// they are not purged within some 45 s their entries are copied forward, all at once, however many: with a sync
-    /// for every 128 KiB or so, beside the logs' own.
+    /// Takes the groups whose entries kept old files from being reclaimed since the last call.
+    /// Unless they are purged within about 45 s, the engine copies all those entries forward at
+    /// once, with an extra sync for every 128 KiB or so.
     pub fn take_in_the_way(&self) -> Vec<GroupId> {
         std::mem::take(&mut *self.shared.in_the_way.lock())
     }
 
-    /// So many bytes of entries are kept on purpose, of all groups: for replicas and clusters that lag. The size of
-    /// `former` ones, from before the store was opened, is not known: with them all that it held then counts. Files
-    /// are not reclaimed while they hold little else: that would copy what is kept, and free nothing.
+    /// Sets the bytes of entries that all groups retain for lagging replicas and clusters. `former`
+    /// means that entries from before the store was opened are retained too; their size is unknown,
+    /// so the store's whole size at that time counts. Files are not reclaimed while they hold
+    /// little else, since that would copy the retained entries and free nothing.
     pub fn set_kept(&self, bytes: u64, former: bool) {
         let former = if former { self.opened_bytes } else { 0 };
         self.shared.kept_bytes.store(bytes + former, Ordering::Relaxed);
@@ -252,14 +254,14 @@ impl Drop for LogStore {
     }
 }
 
-/// Waits until nobody holds the lock of a directory. Who had it may be about to end; and a child that it
-/// started holds the lock with it from `fork` to `exec`, also when it has closed the store meanwhile.
+/// Waits until the directory's lock is free. Its owner may be about to exit. A child of the owner
+/// also holds the lock from `fork` to `exec`, even if the store was closed meanwhile.
 fn wait_until_free(lock: &Path, patience: Duration) -> io::Result<()> {
     let file = File::options().create(true).truncate(false).write(true).open(lock)?;
     let deadline = Instant::now() + patience;
     loop {
         match file.try_lock() {
-            // Not by closing the file: a child may have it, too.
+            // Closing the file is not enough: a child may have inherited it.
             Ok(()) => return file.unlock(),
             Err(TryLockError::Error(error)) => return Err(error),
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
@@ -343,7 +345,7 @@ fn engine_config(dir: &Path, config: &LogConfig) -> raft_engine::Config {
     }
 }
 
-/// Whether the store is closed, now or after so long.
+/// Waits up to `within` for the store to close, and returns whether it has.
 fn stopped(stop: &(Mutex<bool>, Condvar), within: Duration) -> bool {
     let mut stopped = stop.0.lock();
     if !*stopped {
@@ -352,12 +354,12 @@ fn stopped(stop: &(Mutex<bool>, Condvar), within: Duration) -> bool {
     *stopped
 }
 
-/// Has the kernel write the zeros of files that are not in use yet.
+/// Makes the kernel write back the zeros of the spare files.
 fn write_zeros_back(dir: &Path, stop: &(Mutex<bool>, Condvar)) -> io::Result<()> {
     for path in files_named(dir, SPARE)? {
         let file = File::open(&path)?;
         for piece in 0..file.metadata()?.len().div_ceil(ZEROS_PIECE) {
-            // Begins to write what is dirty, and waits for nothing.
+            // Starts the writeback of dirty pages without waiting for it.
             let (from, len) = (piece * ZEROS_PIECE, NonZeroU64::new(ZEROS_PIECE));
             rustix::fs::fadvise(&file, from, len, Advice::DontNeed)?;
             if stopped(stop, ZEROS_PAUSE) {
@@ -402,8 +404,9 @@ fn upkeep(
     }
 }
 
-/// Whether the files exceed their limit, and hold half of it beside what is kept on purpose. On a
-/// scarce disk any file is worth it, unless what is kept, and might be copied, takes as much.
+/// Whether the files exceed their limit, and half of that limit can be freed. When disk space is
+/// scarce, any file is worth freeing, unless the retained entries, which might be copied, are as
+/// large.
 fn is_worth_reclaiming(engine: &Engine, shared: &Shared) -> bool {
     let LogConfig { file_bytes, reclaim_bytes, .. } = shared.config;
     let (used, kept) = (engine.get_used_size() as u64, shared.kept_bytes.load(Ordering::Relaxed));

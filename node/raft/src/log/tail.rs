@@ -17,12 +17,12 @@ pub(super) struct Tail {
     /// Entries up to this index are in the engine.
     written: u64,
     era: u64,
-    /// Whether entries came since the last sweep.
+    /// Whether entries were appended since the last sweep.
     used: bool,
 }
 
 impl Tail {
-    /// Over a log of which the engine holds everything, up to `written`.
+    /// An empty tail for a log that ends at `written` and is entirely in the engine.
     pub(super) fn new(written: u64) -> Tail {
         Tail { written, ..Tail::default() }
     }
@@ -35,7 +35,7 @@ impl Tail {
         self.era
     }
 
-    /// Index of its first entry.
+    /// Index of the first cached entry.
     pub(super) fn first(&self) -> Option<u64> {
         self.records.front().map(|record| record.id.index)
     }
@@ -49,20 +49,20 @@ impl Tail {
         self.records.push_back(record);
     }
 
-    /// The last entry, if it is still here.
+    /// The last entry, if it is cached.
     pub(super) fn last(&self) -> Option<&Record> {
         self.records.back()
     }
 
-    /// The entry at `index`, if it is still here.
+    /// The entry at `index`, if it is cached.
     pub(super) fn get(&self, index: u64) -> Option<&Record> {
         let first = self.first()?;
         let at = usize::try_from(index.checked_sub(first)?).ok()?;
         self.records.get(at)
     }
 
-    /// Entries from `from` to `to` (exclusive), cut after the one that reaches `max_bytes`.
-    /// `None` if `from` is not here.
+    /// The entries `from..to`, ending early with the one that reaches `max_bytes`. `None` if the
+    /// tail is empty or starts after `from`.
     pub(super) fn read(&self, from: u64, to: u64, max_bytes: usize) -> Option<Vec<Record>> {
         let first = self.first()?;
         let at = usize::try_from(from.checked_sub(first)?).ok()?;
@@ -90,11 +90,11 @@ impl Tail {
         while self.first().is_some_and(|first| first <= upto) {
             self.drop_front();
         }
-        // Behind a snapshot that is ahead of the log, the next entry follows the snapshot.
+        // If a snapshot is ahead of the log, the next entry follows the snapshot.
         self.written = self.written.max(upto);
     }
 
-    /// The engine holds everything up to `index` of that era.
+    /// Records that the engine holds the entries up to `index`, as of truncation epoch `era`.
     pub(super) fn mark_written(&mut self, era: u64, index: u64) {
         if era == self.era {
             self.written = self.written.max(index);
@@ -134,7 +134,7 @@ mod tests {
     use flotilla_topology::ids::LogId;
 
     fn record(index: u64) -> Record {
-        let payload = Bytes::from(vec![0; 36]); // 100 bytes with what surrounds it
+        let payload = Bytes::from(vec![0; 36]); // 100 bytes with the overhead
         Record { id: LogId { term: 1, index }, kind: RecordKind::Normal, payload }
     }
 
@@ -154,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_past_does_not_count_as_written() {
+    fn truncated_entries_do_not_count_as_written() {
         let mut tail = Tail::new(0);
         (1..=10).for_each(|index| tail.push(record(index)));
         tail.truncate_after(5);
         tail.mark_written(0, 10); // the writer was still busy with the old ones
         tail.push(record(6));
         tail.shrink_to(0);
-        assert_eq!(tail.first(), Some(1), "nothing of this era is written yet");
+        assert_eq!(tail.first(), Some(1), "nothing of this epoch is written yet");
         tail.mark_written(tail.era(), 6);
         tail.shrink_to(0);
         assert_eq!(tail.first(), None);

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Small files and tails, so that tests meet their ends; no prefill, so that they start at once.
+/// Small files and tails, so that tests reach the limits; no prefill, so that they start at once.
 pub(crate) fn small() -> LogConfig {
     LogConfig {
         file_bytes: 1 << 20,
@@ -20,7 +20,7 @@ pub(crate) fn small() -> LogConfig {
     }
 }
 
-/// A callback that tells.
+/// A flush callback that signals a channel.
 pub(crate) fn signal(tell: tokio::sync::oneshot::Sender<()>) -> Flushed {
     Box::new(move || {
         let _ = tell.send(());
@@ -68,7 +68,7 @@ fn at(term: u64, index: u64) -> LogId {
 const GROUP: GroupId = GroupId(7);
 
 #[tokio::test]
-async fn what_was_flushed_is_there_after_a_restart() {
+async fn flushed_writes_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     {
         let store = LogStore::open(dir.path(), &small()).unwrap();
@@ -91,7 +91,7 @@ async fn what_was_flushed_is_there_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_truncation_survives_with_and_without_entries_behind_it() {
+async fn a_truncation_survives_with_and_without_later_entries() {
     let dir = tempfile::tempdir().unwrap();
     {
         let store = LogStore::open(dir.path(), &small()).unwrap();
@@ -161,7 +161,7 @@ async fn a_dropped_group_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn reads_are_cut_by_bytes_and_never_empty() {
+async fn reads_are_limited_by_bytes_and_never_empty() {
     let dir = tempfile::tempdir().unwrap();
     let store = LogStore::open(dir.path(), &small()).unwrap();
     let log = store.group(GROUP).unwrap();
@@ -193,7 +193,7 @@ async fn groups_share_syncs_and_memory_stays_bounded() {
                 log.append(vec![record(1, index)], done).await;
             }
             append(&log, vec![record(1, APPENDS + 1)]).await;
-            // Everything before it was called back before it.
+            // The callbacks of all earlier appends have run by now.
             assert_eq!(all(&log).await.len() as u64, APPENDS + 1);
         }));
     }
@@ -295,7 +295,7 @@ async fn kill_9_loses_nothing_flushed() {
         }
         child.kill().unwrap(); // SIGKILL
         child.wait().unwrap();
-        // What it still said before it died counts as well.
+        // The lines that the child printed just before it died count as well.
         for line in lines.map_while(Result::ok) {
             if let Some(index) = line.strip_prefix("flushed ").and_then(|i| i.parse().ok()) {
                 last = index;

@@ -28,29 +28,30 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 
-/// How nice the log writer is. Everybody's acknowledgement waits for it, and on a busy machine a thread of
-/// normal priority that was asleep in a sync may wait milliseconds for a processor afterwards. Nearly the
-/// strongest, since it sleeps nearly always.
+/// The log writer's nice value. Every acknowledgement waits for the writer, and on a busy machine a
+/// thread of normal priority may wait milliseconds for a CPU after a sync. The priority can be this
+/// high because the thread nearly always sleeps.
 const NICE: i32 = -15;
 
 /// Largest batch of one write. The engine keeps a buffer of this size for the next one.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
-/// Room in the queue is counted in pieces of this size.
+/// Bytes of queue capacity that one semaphore permit stands for.
 const ROOM_BYTES: usize = 1024;
 
 /// Keys of a group's small values in the engine.
 pub(super) const KEY_VOTE: &[u8] = b"vote";
 /// The position up to which the log is purged.
 pub(super) const KEY_PURGED: &[u8] = b"purged";
-/// Where the log was truncated, until entries follow: the engine itself only overwrites. Then [`NO_CUT`], and never
-/// deleted: see `GroupInner::recover`. Former versions did delete theirs, named `cut`. Nobody can tell which of those
-/// came back, so they are not read: at worst entries come back that were acknowledged to nobody.
+/// The truncation mark, needed because the engine only overwrites entries. The next append sets it
+/// to [`NO_CUT`]; it is never deleted (see `GroupInner::recover`). Earlier versions used the key
+/// `cut` and did delete it. Such a key may have reappeared, so it is ignored: at worst, entries
+/// return that were never acknowledged.
 pub(super) const KEY_CUT: &[u8] = b"end";
 /// The log was not truncated, or entries have followed.
 pub(super) const NO_CUT: u64 = u64::MAX;
 
-/// What is to be done for one group.
+/// One change to a group's log.
 pub(super) enum Work {
     Append { records: Vec<Record>, era: u64 },
     Vote(Bytes),
@@ -59,7 +60,7 @@ pub(super) enum Work {
     Forget,
 }
 
-/// Work, and who waits for it.
+/// A queued change and its flush callback.
 pub(super) struct Job {
     pub(super) group: Arc<GroupInner>,
     pub(super) work: Work,
@@ -76,7 +77,7 @@ impl Job {
 /// Receives the reason why the log cannot be written.
 pub(super) type OnFailure = Box<dyn Fn(&str) + Send + Sync>;
 
-/// What the writer shares with those who feed it.
+/// State shared by the writer, the store and the groups' logs.
 pub(super) struct Shared {
     pub(super) config: LogConfig,
     pub(super) dir: PathBuf,
@@ -92,7 +93,7 @@ pub(super) struct Shared {
     pub(super) kept_bytes: AtomicU64,
     /// See `LogStore::take_in_the_way`.
     pub(super) in_the_way: Mutex<Vec<GroupId>>,
-    /// See `LogStore::call_back_on`. It holds a batch for each append that somebody waits for, at most.
+    /// See `LogStore::call_back_on`. The channel holds at most one batch per pending append.
     pub(super) callbacks: Mutex<Option<mpsc::UnboundedSender<Vec<Flushed>>>>,
     /// See `LogStore::on_failure`.
     pub(super) on_failure: OnceLock<OnFailure>,
@@ -157,8 +158,8 @@ impl Shared {
         }
     }
 
-    /// Waits until the queue has room for `bytes`, and takes it. An append larger than the whole
-    /// queue waits for all of it.
+    /// Waits for queue capacity for `bytes`, and returns the permits taken. An append larger than
+    /// the queue takes all of them.
     pub(super) async fn take_room(&self, bytes: usize) -> u32 {
         let pieces = u32::try_from(bytes.div_ceil(ROOM_BYTES)).unwrap_or(u32::MAX);
         let pieces = pieces.min(self.room_total);
@@ -168,8 +169,8 @@ impl Shared {
         pieces
     }
 
-    /// Hands work to the writer. After the store was closed it is dropped, and with it the
-    /// callback: nobody is told that it became durable.
+    /// Queues a job for the writer. If the store is closed, the job is dropped and its callback
+    /// never runs.
     pub(super) fn enqueue(self: &Arc<Self>, job: Job) {
         let mut queue = self.queue.lock();
         if queue.closed {
@@ -185,9 +186,9 @@ impl Shared {
         }
     }
 
-    /// Wakes the writer when the runtime of this thread, if it is one's, has run what is ready to run: at
-    /// once, it would take the processor from the thread that is about to bring more. That is after Tokio's
-    /// `event_interval` of polls at the latest, and also if the runtime ends before.
+    /// Wakes the writer after this thread's runtime, if any, has run its ready tasks. Woken at
+    /// once, the writer would take the CPU from the thread that is about to queue more. The wake-up
+    /// comes after Tokio's `event_interval` polls at the latest, or when the runtime shuts down.
     fn wake_behind_this_turn(self: &Arc<Self>) {
         let wake = Wake(self.clone());
         if let Ok(runtime) = Handle::try_current() {
@@ -198,7 +199,7 @@ impl Shared {
         }
     }
 
-    /// Has those of one batch called back: by the task for that, or here if there is none any more.
+    /// Passes a batch's callbacks to the callback task, or runs them here if there is none.
     fn call_back(&self, mut batch: Vec<Flushed>) {
         if let Some(task) = self.callbacks.lock().as_ref().filter(|_| !batch.is_empty()) {
             let Err(ended) = task.send(batch) else { return };
@@ -207,13 +208,13 @@ impl Shared {
         batch.into_iter().for_each(|flushed| flushed());
     }
 
-    /// Lets the writer finish what waits and then end.
+    /// Makes the writer exit once it has written the queued jobs.
     pub(super) fn close(&self) {
         self.queue.lock().closed = true;
         self.wake.notify_all();
     }
 
-    /// Ends the process, or reports the failure and returns once the store is closed.
+    /// Aborts the process, or reports the failure and returns once the store is closed.
     fn fail(&self, reason: &str) {
         let Some(report) = self.on_failure.get() else { stop_process(reason) };
         report(reason);
@@ -254,7 +255,7 @@ fn stop_process(reason: &str) -> ! {
     std::process::abort()
 }
 
-/// Body of the thread.
+/// The writer thread's main loop.
 pub(super) fn run(engine: &Engine, shared: &Shared) {
     if !set_nice(NICE) {
         tracing::debug!("the log writer runs at normal priority: raising it was not permitted");
@@ -302,7 +303,7 @@ fn write(engine: &Engine, shared: &Shared, jobs: &mut Vec<Job>) -> Result<(), St
     Ok(())
 }
 
-/// Adds a job to the batch. For an append: its era and last index.
+/// Adds a job to the batch. For an append, returns its truncation epoch and last index.
 fn add(
     batch: &mut LogBatch,
     job: &mut Job,

@@ -42,18 +42,19 @@ use tokio::sync::futures::Notified;
 /// Appends that one stream has in flight, at most.
 const WINDOW_MESSAGES_MAX: usize = 64;
 
-/// Entries that end so far below what is committed are old: the member was away.
+/// An append that ends this far below the commit index is catch-up traffic.
 const OLD_ENTRIES: u64 = 128;
 
-/// Pause before a transfer that did not leave is said again.
+/// Pause before an undelivered leadership transfer request is sent again.
 const TRANSFER_AGAIN_AFTER: Duration = Duration::from_millis(10);
 
-/// Pause after a member was found to be still away; it doubles up to [`AWAY_PAUSE_MAX`].
+/// First pause after a member was found still unreachable; it doubles up to [`AWAY_PAUSE_MAX`].
 const AWAY_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// So late, and the library's own first pause later, a member that is back may be sent its entries.
+/// The longest pause. Together with OpenRaft's first backoff, it bounds how long a returning member
+/// waits for entries.
 const AWAY_PAUSE_MAX: Duration = Duration::from_millis(300);
 
-/// Makes the clients of one group.
+/// Creates the clients of one group.
 pub(crate) struct Links {
     pub(crate) group: GroupId,
     pub(crate) me: ReplicaId,
@@ -112,20 +113,21 @@ pub(crate) struct Link {
     wanted: Arc<Wanted>,
     promises: Promises,
     transfers: Transfers,
-    /// No entries leave before: what left last was old (see [`crate::catch_up_rate::Pace`]), whatever stream it was of.
+    /// The end of the pause that the catch-up rate limit ([`crate::catch_up_rate::Pace`]) has
+    /// imposed. It outlasts the stream that caused it.
     not_before: Option<Instant>,
-    /// The last append could not be delivered: the next pause of [`Link::probe`].
+    /// The backoff of [`Link::probe`], if the last append could not be delivered.
     away: Option<Duration>,
     guesses: Guesses,
 }
 
 fn rpc_error(error: RpcError) -> RPCError<C> {
     match error {
-        // Its stream or task ended without an answer: try again at once, on a new stream.
+        // The receiver's stream or task ended without a response: retry at once, on a new stream.
         RpcError::Refused(RpcRefused { code: RpcRefused::DROPPED, .. })
         | RpcError::Lost(_)
         | RpcError::Timeout => RPCError::Network(NetworkError::from_string(error)),
-        // Nobody there, or it does not want to hear us: wait before the next attempt.
+        // The member is unreachable or rejects us: back off before the next attempt.
         RpcError::Unreachable(_) | RpcError::Refused(_) => {
             RPCError::Unreachable(Unreachable::from_string(error))
         }
@@ -154,8 +156,9 @@ impl Link {
         }
     }
 
-    /// Fails, after a pause, if the member was away and still is. The library would read a mebibyte of entries from
-    /// the disk for each try. An empty message finds out as much: whoever is there refuses it.
+    /// Fails, after a pause, if the member is still unreachable. OpenRaft would read a mebibyte of
+    /// entries from disk for each attempt. An empty message is enough, since a reachable member
+    /// rejects it.
     async fn probe(&mut self) -> Result<(), RpcError> {
         let Some(pause) = self.away else { return Ok(()) };
         let within = Duration::from_millis(self.settings.append_stall_ms);
@@ -169,7 +172,7 @@ impl Link {
         Ok(())
     }
 
-    /// Votes and transfers go over the control connection, whichever client they are asked of.
+    /// Sends a vote request over the control connection, whatever this client's class.
     async fn control(
         &self,
         kind: u16,
@@ -179,8 +182,8 @@ impl Link {
         self.call(Class::Control, kind, payload, within).await.map_err(rpc_error)
     }
 
-    /// What is not of a stream: heartbeats. Who hears one takes its own state for as young as that, if it has all that
-    /// the leader says is committed, so a leader that may have been replaced says nothing of that.
+    /// Sends a heartbeat, outside any stream. A follower that has applied a heartbeat's commit
+    /// index considers its state current, so a leader that may have been replaced omits that index.
     fn append_alone(
         &self,
         mut request: AppendEntriesRequest<C>,
@@ -192,7 +195,7 @@ impl Link {
         self.append((0, 0), request, within).1
     }
 
-    /// Queues an append, the second number's of the first one's stream; its bytes and its answer.
+    /// Queues append number `seq` of `stream`. Returns its size and the future response.
     fn append(
         &self,
         (stream, seq): (u64, u64),
@@ -213,7 +216,7 @@ impl Link {
     }
 }
 
-/// Bytes of an append, whether it was old, and its answer.
+/// The size of an append, whether it was catch-up traffic, and its response.
 type Answered = (usize, bool, Result<Bytes, RpcError>);
 
 type AppendAnswer = Result<StreamAppendResult<C>, RPCError<C>>;
@@ -227,7 +230,7 @@ struct Pipeline<'s, S> {
     in_flight: FuturesOrdered<BoxFuture<'static, Answered>>,
     bytes: usize,
     input_ended: bool,
-    /// The answer that ends the stream, behind one that is told first.
+    /// The response that ends the stream, held until the success before it has been returned.
     end: Option<AppendAnswer>,
     delay: Delay,
 }
@@ -261,7 +264,7 @@ impl Delay {
         }
     }
 
-    /// Ends when the held append may have become due earlier.
+    /// Completes when the held append may have become due earlier.
     fn hastened<'a>(&self, told: &'a Told, wanted: &'a Wanted) -> Option<Notified<'a>> {
         match self {
             Delay::Node(news) => news.due().map(|_| wanted.more()),
@@ -279,7 +282,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         Pipeline {
             link,
             input,
-            // 0 is for appends that stand alone.
+            // Stream 0 is reserved for standalone appends.
             stream: rand::random::<u64>() | 1,
             seq: 0,
             in_flight: FuturesOrdered::new(),
@@ -290,7 +293,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         }
     }
 
-    /// Whether these entries are to be purged, and that has waited for this member for too long.
+    /// Whether the request has entries whose purge has timed out waiting for this member.
     fn lacks_purged(&self, request: &AppendEntriesRequest<C>) -> bool {
         let before = convert::log_id(request.prev_log_id.as_ref()).index;
         !request.entries.is_empty() && before < self.link.transfers.floor()
@@ -321,7 +324,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         }
     }
 
-    /// Old entries may leave again.
+    /// Ends a pause of the catch-up rate limit.
     fn end_pause(&mut self) {
         let due = self.link.not_before.take();
         if let (Some(pace), Some(due)) = (self.link.network.catch_up(), due) {
@@ -329,7 +332,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         }
     }
 
-    /// Settles what an old append cost: nothing, if it never left.
+    /// Accounts for a catch-up append, and refunds it if it was never sent.
     fn sent_old(&mut self, len: usize, answer: &Result<Bytes, RpcError>) {
         if !matches!(answer, Err(RpcError::Unreachable(_))) {
             metrics::counter!("flotilla_raft_catch_up_sent_bytes_total").increment(len as u64);
@@ -351,8 +354,9 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         wire::decode_append_answer(&bytes).map_err(garbage)
     }
 
-    /// Of answers that are here already the last one says what those before it say: the library's core hears of
-    /// one. What ends the stream is told after it.
+    /// Coalesces the responses that have already arrived, so that OpenRaft handles only one: the
+    /// last success implies the earlier ones. A response that ends the stream is kept for the next
+    /// call.
     fn last_of_those_here(&mut self, mut answer: AppendAnswer) -> AppendAnswer {
         while let Ok(Ok(_)) = answer {
             let Some(Some(next)) = self.in_flight.next().now_or_never() else { break };
@@ -367,7 +371,8 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         answer
     }
 
-    /// The next answer; meanwhile sends what there is to send. `None`: input and answers ended.
+    /// Waits for the next response, and sends appends meanwhile. `None` once the input has ended
+    /// and nothing is in flight.
     async fn next(&mut self) -> Option<AppendAnswer> {
         if let Some(end) = self.end.take() {
             return Some(end);
@@ -422,7 +427,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     }
 }
 
-/// Whether a request carries entries that its member should have had long ago.
+/// Whether a request is catch-up traffic: its entries were committed long ago.
 fn is_old(request: &AppendEntriesRequest<C>) -> bool {
     let committed = convert::log_id(request.leader_commit.as_ref()).index;
     request.entries.last().is_some_and(|last| last.log_id.index + OLD_ENTRIES < committed)
@@ -455,7 +460,7 @@ impl RaftNetworkV2<C> for Link {
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
         if self.class == Class::Control {
-            // A heartbeat: one message without entries, on its own way, to no stream's account.
+            // Heartbeats have no entries, use their own connection and belong to no stream.
             let link = &*self;
             let answers = input.then(move |request| {
                 let answer = link.append_alone(request, option.hard_ttl());
@@ -470,7 +475,7 @@ impl RaftNetworkV2<C> for Link {
         let answers = futures::stream::unfold(Some(pipeline), |pipeline| async move {
             let mut pipeline = pipeline?;
             let answer = pipeline.next().await?;
-            // A refusal of any kind ends the stream: what follows it was built upon it.
+            // Any failure ends the stream, because the later appends depend on the failed one.
             let goes_on = matches!(answer, Ok(Ok(_)));
             Some((answer, goes_on.then_some(pipeline)))
         });
@@ -524,8 +529,8 @@ impl RaftNetworkV2<C> for Link {
         req: TransferLeaderRequest<C>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
-        // The library says it once, and takes no more proposals in this term whatever comes of it: what did
-        // not leave is said again for as long as it waits.
+        // OpenRaft sends the request once, and accepts no more proposals in this term even if it
+        // fails. So an undelivered request is retried until OpenRaft's deadline.
         let payload = wire::encode_transfer(&self.address, &req);
         let (kind, end) = (kinds::TRANSFER_LEADER, Instant::now() + option.hard_ttl());
         loop {

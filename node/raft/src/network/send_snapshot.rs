@@ -22,11 +22,12 @@ use std::time::{Duration, Instant};
 /// Chunks in flight, at most.
 const WINDOW_CHUNKS_MAX: usize = 4;
 
-/// How long one part waits for its answer: installing happens within the last one.
+/// How long a message waits for its response. The end message's time includes the installation.
 const PART_DEADLINE: Duration = Duration::from_secs(10);
 const END_DEADLINE: Duration = Duration::from_secs(120);
 
-/// The least share of the rate, however busy the node is: the log behind the snapshot is kept meanwhile.
+/// The minimum share of the rate, however busy the node is, because the log after the snapshot is
+/// retained during the transfer.
 const LEAST_SHARE: f64 = 1.0 / 8.0;
 
 /// Pause before the receiver is asked again.
@@ -64,7 +65,7 @@ struct Transfer<'a> {
     kept: VecDeque<Bytes>,
     oldest: u64,
     sent: u64,
-    /// The next chunk does not leave before.
+    /// The earliest time to send the next chunk.
     due: Instant,
     started: Instant,
     progress: Instant,
@@ -113,8 +114,8 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Asks where the receiver is, and sends from there to the end. The inner error is worth another
-    /// attempt with the same cut; the outer one is not.
+    /// Asks the receiver for its position, and sends the rest. The inner error can be retried with
+    /// the same snapshot; the outer one cannot.
     async fn attempt(&mut self) -> Result<Result<Vote, String>, StreamingError<C>> {
         let begin = SnapshotPart::Begin {
             transfer: self.id,
@@ -146,7 +147,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// Splits failures: what another attempt may mend is the inner error.
+    /// Decodes a response. The inner error can be retried; the outer one cannot.
     fn answer(
         &self,
         answer: Result<Bytes, RpcError>,
@@ -160,7 +161,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// The receiver has everything before `next`.
+    /// Drops the chunks before `next`, which the receiver has.
     fn acknowledge(&mut self, next: u64) -> Result<(), StreamingError<C>> {
         if next < self.oldest || next > self.oldest + self.kept.len() as u64 {
             return Err(give_up(format!(
@@ -177,7 +178,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Sends what is kept, then what the source still has.
+    /// Sends the unacknowledged chunks, then the rest of the source.
     async fn chunks(&mut self) -> Result<Result<(), String>, StreamingError<C>> {
         let mut in_flight = FuturesOrdered::new();
         let mut at = 0; // position in `kept` of the next chunk to send
@@ -232,12 +233,13 @@ impl<'a> Transfer<'a> {
                 Ok(true)
             }
             Ok(None) => Ok(false),
-            // One bad read must not stop the leader: it says so, and tries again with a new cut.
+            // One failed read must not stop the leader, which logs it and retries with a new
+            // snapshot.
             Err(error) => Err(give_up(format!("reading the snapshot: {error}"))),
         }
     }
 
-    /// Waits as long as the rate limit demands: on a busy node a share of it, as for old entries.
+    /// Waits for the rate limit. A busy node uses only a share of it, as for catch-up traffic.
     async fn pace(&mut self, len: usize) {
         metrics::counter!("flotilla_raft_snapshot_sent_bytes_total").increment(len as u64);
         let limit = self.link.settings.snapshot_bytes_per_s;

@@ -8,7 +8,7 @@ const REST: Rest = Rest { term: 3, index: 40 };
 const ME: ReplicaId = ReplicaId(1);
 const OTHERS: [ReplicaId; 2] = [ReplicaId(2), ReplicaId(3)];
 
-/// One replica; the second part tells whether its clock runs.
+/// One replica, and a flag that shows whether its ticks run.
 fn replica() -> (Parking, Arc<AtomicBool>) {
     let runs = Arc::new(AtomicBool::new(true));
     let told = runs.clone();
@@ -58,7 +58,7 @@ impl Leader {
 }
 
 #[test]
-fn a_leader_parks_when_it_rests_and_nobody_asks() {
+fn an_idle_leader_parks() {
     let leader = Leader::new();
     assert!(!leader.round(0, Some(REST)) && !leader.round(2_900, Some(REST)));
     assert!(!leader.parking.note_use(), "a read");
@@ -75,7 +75,7 @@ fn a_leader_parks_when_it_rests_and_nobody_asks() {
 #[test]
 fn a_use_wakes_a_leader_until_a_majority_answers() {
     let leader = Leader::parked();
-    assert!(leader.parking.note_use(), "who asks must wait for a majority");
+    assert!(leader.parking.note_use(), "the caller must wait for a majority");
     assert!(leader.parking.wake_leader() && leader.runs());
     assert!(!leader.parking.wake_leader(), "once");
     assert!(leader.parking.note_use(), "nobody has answered yet");
@@ -86,7 +86,7 @@ fn a_use_wakes_a_leader_until_a_majority_answers() {
 }
 
 #[test]
-fn a_leader_wakes_when_a_majority_is_silent_or_one_knows_better() {
+fn a_leader_wakes_when_a_majority_is_silent_or_a_voter_disagrees() {
     let leader = Leader::parked();
     assert!(!leader.answer(3_300, 0, true) && !leader.answer(3_300, 1, true));
     assert!(leader.round(3_900, Some(REST)));
@@ -97,31 +97,31 @@ fn a_leader_wakes_when_a_majority_is_silent_or_one_knows_better() {
         assert!(!leader.round(ms, Some(REST)), "not again so soon");
     }
     assert!(leader.round(13_501, Some(REST)));
-    assert!(leader.answer(13_550, 1, false) && leader.runs(), "it knows better");
-    assert!(!leader.answer(13_551, 1, false), "told already");
+    assert!(leader.answer(13_550, 1, false) && leader.runs(), "a voter disagrees");
+    assert!(!leader.answer(13_551, 1, false), "already awake");
 
     let leader = Leader::parked();
     let older = Rest { term: 2, ..REST };
     let told = leader.parking.answered(OTHERS[0], (older, false), &leader.settings, leader.start);
-    assert!(!told, "an answer to a former listing");
-    assert!(!leader.round(3_100, None) && leader.runs(), "something is under way");
+    assert!(!told, "a response to an earlier heartbeat");
+    assert!(!leader.round(3_100, None) && leader.runs(), "an entry is in flight");
 }
 
 #[test]
-fn a_leader_that_did_not_run_does_not_hold_its_voters_for_silent() {
+fn a_stalled_leader_does_not_count_its_voters_as_silent() {
     let leader = Leader::parked();
     assert!(!leader.answer(3_200, 0, true) && !leader.answer(3_200, 1, true));
     assert!(leader.late_round(8_200, 4_600 * MS, Some(REST)), "no answer could come for 4.6 s");
     assert!(leader.round(8_400, Some(REST)) && !leader.runs());
     assert!(!leader.round(8_401, Some(REST)) && leader.runs(), "600 ms since it runs again");
-    // Nothing that was heard can lie ahead.
+    // A stall cannot move the time of a response into the future.
     let leader = Leader::parked();
     assert!(leader.late_round(3_100, 60_000 * MS, Some(REST)));
     assert!(!leader.round(3_701, Some(REST)));
 }
 
 #[test]
-fn a_leader_told_never_to_park_does_not() {
+fn parking_can_be_disabled() {
     let mut leader = Leader::new();
     leader.settings.park_after_ms = 0;
     for ms in [0, 1, 3_000, 10_000_000] {
@@ -138,8 +138,8 @@ fn a_follower_stands_for_election_when_its_leader_is_silent() {
     assert!(!parking.listed(ME, false, patience, start) && runs(), "it does not agree");
     assert!(parking.listed(ME, true, patience, start) && !runs());
     assert!(parking.listed(ME, true, patience, start + 200 * MS) && !runs());
-    assert!(!round(1_150, 0) && !runs(), "a lease of 600 ms and its patience");
-    assert!(!round(1_400, 250), "this process did not run: no silence of the leader's");
+    assert!(!round(1_150, 0) && !runs(), "a lease of 600 ms and the election timeout");
+    assert!(!round(1_400, 250), "a local stall does not count as silence");
     assert!(round(1_401, 0) && runs());
     assert!(!round(1_500, 0), "once");
     assert_eq!(parking.parked(), None);
@@ -158,7 +158,7 @@ fn a_follower_votes_against_its_leader_only_when_that_is_silent() {
     assert!(!parking.is_parked());
     assert!(parking.listed(ME, true, 600 * MS, start + 700 * MS));
     assert_eq!(vote(ME, 701), Ballot::Pass, "its leader itself");
-    // What woke it is handled before its clock runs.
+    // The message that woke the follower is handled before its ticks resume.
     assert!(!runs.load(Ordering::SeqCst));
     assert!(!parking.follow(Duration::ZERO, &settings, start + 702 * MS));
     assert!(runs.load(Ordering::SeqCst));
@@ -168,7 +168,7 @@ fn a_follower_votes_against_its_leader_only_when_that_is_silent() {
 }
 
 #[test]
-fn a_message_wakes_either() {
+fn a_message_wakes_a_leader_or_a_follower() {
     let (parking, runs) = replica();
     let settings = Settings::default();
     let start = Instant::now();
@@ -181,13 +181,13 @@ fn a_message_wakes_either() {
     let leader = Leader::parked();
     leader.parking.hear();
     assert!(leader.runs() && !leader.parking.is_parked());
-    // Another one leads now.
+    // Another replica leads now.
     let leader = Leader::parked();
     assert!(!leader.parking.follow(Duration::ZERO, &settings, start) && leader.runs());
 }
 
 #[test]
-fn a_parked_follower_that_is_made_leader_and_used_within_a_round_has_its_clock_back() {
+fn ticks_resume_when_a_parked_follower_is_elected_and_used_within_a_round() {
     let (parking, runs) = replica();
     assert!(parking.listed(OTHERS[0], true, MS, Instant::now()));
     parking.hear();

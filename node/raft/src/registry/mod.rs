@@ -19,27 +19,27 @@ pub struct RaftGroups {
 }
 
 impl RaftGroups {
-    /// Adds a group; messages reach it from now on. Gives the one that it replaces.
+    /// Adds a group, which receives messages from now on. Returns the group that it replaces.
     pub fn insert(&self, group: RaftGroup) -> Option<RaftGroup> {
         self.groups.write().insert(group.group(), group)
     }
 
-    /// Takes a group out; messages for it are refused from now on.
+    /// Removes a group; messages for it are refused from now on.
     pub fn remove(&self, group: GroupId) -> Option<RaftGroup> {
         self.groups.write().remove(&group)
     }
 
-    /// The group of that number, if it is here.
+    /// The local replica of a group, if there is one.
     pub fn get(&self, group: GroupId) -> Option<RaftGroup> {
         self.groups.read().get(&group).cloned()
     }
 
-    /// All groups here.
+    /// All local replicas.
     pub fn all(&self) -> Vec<RaftGroup> {
         self.groups.read().values().cloned().collect()
     }
 
-    /// Takes a message of another process. Never blocks; to be called in the order of arrival.
+    /// Handles a message from another process. Never blocks. Call it in arrival order.
     pub fn handle(&self, kind: u16, payload: &Bytes, reply: ReplyTo) {
         if kind == kinds::RAFT_PARKED {
             return self.take_listing(payload, reply);

@@ -23,20 +23,21 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// Between two listings of a parked group: a third of the shortest lease, so that two may be lost.
+/// Interval of coalesced heartbeats: a third of the shortest lease, so that two may be lost.
 pub(crate) const ROUND: Duration = Duration::from_millis(200);
 
-/// Groups in one message. More take several.
+/// Groups per coalesced heartbeat. More are split over several messages.
 const LISTED_MAX: usize = 16 << 10;
 
-/// One parked group, as its leader lists it to a voter.
+/// One parked group in a coalesced heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Listed {
     pub(crate) address: Address,
     pub(crate) rest: Rest,
 }
 
-/// A listing: the version, how many, and of each group, receiver, sender, term and last index.
+/// Encodes a coalesced heartbeat: version, count, and for each group its id, receiver, sender, term
+/// and last index.
 pub(crate) fn encode_listing(listed: impl ExactSizeIterator<Item = Listed>) -> Bytes {
     let mut out = Encoder::with_capacity(16 + listed.len() * 16);
     out.put_u8(wire::VERSION);
@@ -66,7 +67,7 @@ pub(crate) fn decode_listing(bytes: &Bytes) -> Result<Vec<Listed>, DecodeError> 
     Ok(listed)
 }
 
-/// The answer: the version, how many, and the groups to which the receiver does not agree.
+/// Encodes the response: version, count, and the groups that the receiver refuses to park.
 pub(crate) fn encode_disagreed(groups: &[GroupId]) -> Bytes {
     let mut out = Encoder::with_capacity(16 + groups.len() * 5);
     out.put_u8(wire::VERSION);
@@ -86,14 +87,14 @@ pub(crate) fn decode_disagreed(bytes: &Bytes) -> Result<Vec<GroupId>, DecodeErro
     Ok(groups)
 }
 
-/// What goes to one process in one round.
+/// The coalesced heartbeat for one process in one round.
 struct Listing {
     first: (RaftGroup, ReplicaId),
     listed: Vec<(RaftGroup, Listed)>,
 }
 
 impl RaftGroup {
-    /// What is due once a round; what to list to whom if it leads and is parked.
+    /// This replica's step in each round. A parked leader adds itself to the heartbeats in `to`.
     fn round(&self, late: Duration, to: &mut BTreeMap<Member, Listing>) -> Option<Parked> {
         self.mind_majority();
         let (parking, settings, now) = (self.parking(), self.settings(), Instant::now());
@@ -132,7 +133,8 @@ impl RaftGroup {
         Some(Parked::Leads)
     }
 
-    /// A leader lists this replica; whether it is parked now.
+    /// Handles this group's part of a coalesced heartbeat. Returns whether the replica is now
+    /// parked.
     fn listed(&self, listed: Listed) -> bool {
         let Listed { address, rest } = listed;
         let agrees = self.me() == address.to && self.reader().agrees(address.from, rest);
@@ -149,7 +151,7 @@ fn patience(settings: &Settings) -> Duration {
 }
 
 impl RaftGroups {
-    /// Parks and wakes the groups here until `stop`, on `runtime`.
+    /// Spawns a task on `runtime` that parks and wakes these groups until `stop`.
     pub fn park_idle(&self, runtime: &Handle, stop: CancellationToken) {
         let groups = self.clone();
         runtime.spawn(async move {
@@ -186,7 +188,7 @@ impl RaftGroups {
                 let rest = listed.split_off(listed.len().min(LISTED_MAX));
                 let part = std::mem::replace(&mut listed, rest);
                 let payload = encode_listing(part.iter().map(|(_, listed)| *listed));
-                // An answer that takes longer is no agreement.
+                // A later response does not count as agreement.
                 let within = group.settings().lease();
                 let answer = peer.call(Class::Control, kinds::RAFT_PARKED, payload, within);
                 tokio::spawn(async move { conclude(&part, answer.await) });
@@ -194,7 +196,7 @@ impl RaftGroups {
         }
     }
 
-    /// Takes another process's listing.
+    /// Handles another process's coalesced heartbeat.
     pub(crate) fn take_listing(&self, payload: &Bytes, reply: ReplyTo) {
         let listed = match decode_listing(payload) {
             Ok(listed) => listed,
@@ -211,14 +213,16 @@ impl RaftGroups {
     }
 }
 
-/// The groups that an answer does not agree to have parked. Without one, time tells.
+/// The groups that the receiver refuses to park. `None` if it did not respond, which is left to the
+/// leader's timeout.
 fn disagreed(
     listed: &[(RaftGroup, Listed)],
     answer: Result<Bytes, RpcError>,
 ) -> Option<BTreeSet<GroupId>> {
     match answer.map(|bytes| decode_disagreed(&bytes)) {
         Ok(Ok(groups)) => Some(groups.into_iter().collect()),
-        // A process that takes no listings goes on with its elections, so its groups need heartbeats.
+        // A process that rejects coalesced heartbeats still runs its election timers, so its groups
+        // need ordinary heartbeats.
         Ok(Err(_)) | Err(RpcError::Refused(_)) => {
             Some(listed.iter().map(|(group, _)| group.group()).collect())
         }

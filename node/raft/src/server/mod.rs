@@ -34,19 +34,19 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-/// Appends of one stream that wait to be taken by the library: a sender's whole window.
+/// Appends of one stream that may be queued for OpenRaft: enough for a sender's whole window.
 const APPENDS_WAITING_MAX: usize = 128;
 
 type Raft = openraft::Raft<C, Machine>;
 
-/// Code of every refusal by Raft: the sender does the same whatever the reason.
+/// The code of every Raft refusal: the sender reacts alike to all reasons.
 const REFUSED: u16 = RpcRefused::FIRST_FREE;
 
 pub(crate) fn refused(reason: impl ToString) -> RpcRefused {
     RpcRefused::new(REFUSED, reason.to_string())
 }
 
-/// Takes the messages of one group.
+/// Handles the incoming messages of one group.
 pub(crate) struct Door {
     group: GroupId,
     me: ReplicaId,
@@ -58,18 +58,19 @@ pub(crate) struct Door {
     gate: Gate,
 }
 
-/// What stands before the library where votes are asked for.
+/// The checks that a vote request must pass before it reaches OpenRaft.
 pub(crate) struct Gate {
     settings: Settings,
     parking: Arc<Parking>,
     grants: Grants,
-    /// Until then it gives no votes.
+    /// No vote is granted before this time.
     silent_until: Instant,
     expelled: Expelled,
 }
 
 impl Gate {
-    /// Gives no votes for `silence`, none against a leader whose group is parked, and none during its read leases.
+    /// Refuses votes for the time `silence`, and against a parked leader. Delays them while a read
+    /// lease is valid.
     pub(crate) fn new(
         settings: Settings,
         parking: Arc<Parking>,
@@ -113,7 +114,7 @@ impl Door {
         Door { group, me, raft, runtime, stream: Mutex::default(), snapshots, freshness, gate }
     }
 
-    /// Takes one message. Never blocks.
+    /// Handles one message. Never blocks.
     pub(crate) fn handle(&self, kind: u16, payload: &Bytes, reply: ReplyTo) {
         let mut input = Decoder::shared(payload);
         let address = match Address::take(&mut input) {
@@ -198,7 +199,7 @@ impl Door {
         Ok(())
     }
 
-    /// Why a vote is refused before the library hears of it. Refusing one is always safe.
+    /// The reason to refuse a vote without asking OpenRaft, if any. Refusing is always safe.
     fn refusal(&self, from: ReplicaId, transfer: bool) -> Option<&'static str> {
         let Gate { settings, parking, silent_until, .. } = &self.gate;
         if transfer {
@@ -254,7 +255,7 @@ impl Door {
         sent.map_err(|error| (error.into_inner().1, "this append stream has ended".to_owned()))
     }
 
-    /// Has the library answer an append that is of no stream here.
+    /// Passes a standalone append to OpenRaft, and sends the response.
     fn append_alone(&self, request: AppendEntriesRequest<C>, reply: ReplyTo) {
         let raft = self.raft.clone();
         self.runtime.spawn(async move {
@@ -278,8 +279,8 @@ impl Door {
     }
 }
 
-/// Feeds a stream into the library and gives its answers, in order. Ends with the first refusal;
-/// who still waits then hears that there is no answer, and the library gets no more.
+/// Feeds a stream to OpenRaft and sends its responses, in order. The first refusal ends the stream:
+/// OpenRaft gets no more appends, and the pending ones are reported as dropped.
 async fn run_stream(raft: Raft, waiting: mpsc::Receiver<(AppendEntriesRequest<C>, ReplyTo)>) {
     let replies: Arc<Mutex<VecDeque<ReplyTo>>> = Arc::default();
     let taken = replies.clone();
@@ -288,7 +289,7 @@ async fn run_stream(raft: Raft, waiting: mpsc::Receiver<(AppendEntriesRequest<C>
         taken.lock().push_back(reply);
         Some((request, (waiting, taken)))
     });
-    // The library waits for more as long as the sender may send it, whatever it has answered.
+    // Even after a refusal, OpenRaft would wait for input for as long as the sender exists.
     let (_running, ended) = oneshot::channel::<Infallible>();
     let input = input.take_until(ended);
     let mut answers = std::pin::pin!(raft.stream_append(input));

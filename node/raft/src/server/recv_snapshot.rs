@@ -20,15 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Parts that wait, at most: more than a sender's window.
+/// Limit on queued snapshot messages: more than a sender's window.
 pub(crate) const PARTS_WAITING_MAX: usize = 16;
 
-/// A transfer that is silent for so long is dropped, and what it had collected with it.
+/// A transfer that is idle for this long is dropped, with the data received so far.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 type Raft = openraft::Raft<C, Machine>;
 
-/// A part and who waits for the answer.
+/// A snapshot message and the handle for its response.
 pub(crate) type Part = (SnapshotPart, ReplyTo);
 
 struct Incoming {
@@ -42,11 +42,11 @@ struct Receiver {
     raft: Raft,
     target: Arc<dyn SnapshotReceiver>,
     incoming: Option<Incoming>,
-    /// The last transfer that ended, in case its answer got lost.
+    /// The last completed transfer, in case its response was lost.
     done: Option<(u64, Vote)>,
 }
 
-/// Body of the task.
+/// The receiving task's main loop.
 pub(crate) async fn run(
     raft: Raft,
     target: Arc<dyn SnapshotReceiver>,
@@ -102,7 +102,7 @@ impl Receiver {
         {
             return Ok(SnapshotAnswer::Done(vote));
         }
-        // A deposed leader hears so before it sends gigabytes.
+        // A deposed leader learns of the newer vote before it sends gigabytes.
         let newer = self
             .raft
             .with_raft_state(move |state| {

@@ -25,7 +25,7 @@ async fn proposals_are_applied_in_order_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_entry_ends_as_what_it_was() {
+async fn each_proposal_reports_its_outcome() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     let fenced = Bytes::from_static(b"fenced");
@@ -38,7 +38,7 @@ async fn an_entry_ends_as_what_it_was() {
         })
         .collect();
     assert_eq!(outcomes, [Outcome::TookEffect, Outcome::Fenced, Outcome::TookEffect]);
-    // An evaluator of a former term is refused at the door, and so is whoever does not lead.
+    // A proposal evaluated in an earlier term is refused, and so is one made on a follower.
     let term = cluster.status(leader).term;
     let node = cluster.nodes.get_mut(&leader).unwrap();
     node.raft.propose(payload(3), term - 1, 7).await.unwrap();
@@ -84,20 +84,20 @@ async fn no_entries_are_read_for_a_member_that_is_still_away() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_was_away_is_sent_old_entries_at_a_pace() {
+async fn a_returning_member_catches_up_at_the_rate_limit() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     let away = [1, 2, 3].map(id).into_iter().find(|node| *node != leader).unwrap();
     cluster.stop(away).await;
     cluster.write(leader, 0..12_000).await;
     let bytes: usize = (0..12_000).map(|n| payload(n).len()).sum();
-    cluster.net.catch_up_at(Pace::new(bytes as u64 * 4)); // begins with an eighth of it a second
+    cluster.net.catch_up_at(Pace::new(bytes as u64 * 4)); // starts at an eighth of this rate
     let start = Instant::now();
     cluster.start(away).await;
-    cluster.write(leader, 12_000..12_010).await; // not held up by what is old
+    cluster.write(leader, 12_000..12_010).await; // not delayed by the catch-up
     cluster.settle(leader, &[away]).await;
-    // Two seconds' worth, less a burst and the last message, a MiB at most, which is not old; each of the six
-    // messages raises the rate by a twentieth.
+    // The backlog takes two seconds, less a burst and the last message (up to 1 MiB), which is not
+    // limited. Each of the six messages raises the rate by a twentieth.
     assert!(start.elapsed() > Duration::from_secs(1), "{:?}", start.elapsed());
     assert_eq!(cluster.books[&away].payloads(), (0..12_010).map(payload).collect::<Vec<_>>());
 }
@@ -111,7 +111,7 @@ async fn reads_need_a_leader_that_a_majority_answers() {
     let at = cluster.raft(old).read_index().await.unwrap();
     assert!(at.index >= cluster.raft(old).applied().index);
     until("the leader has a lease", || cluster.raft(old).leased_index().is_some()).await;
-    // Whatever the others know of is at or below what a read waits for.
+    // The read index covers everything that the followers have applied.
     cluster.settle(old, &others).await;
     let known = others.iter().map(|other| cluster.raft(*other).applied().index).max();
     assert!(cluster.raft(old).leased_index() >= known);
@@ -122,7 +122,7 @@ async fn reads_need_a_leader_that_a_majority_answers() {
 
     cluster.net.isolate(old, &others);
     let new = cluster.leader_among(&others).await;
-    // The new one leads, so the lease of the old one is over.
+    // There is a new leader, so the old leader's lease has expired.
     assert_eq!(cluster.raft(old).leased_index(), None);
     let refused = cluster.raft(old).read_index().await.unwrap_err();
     assert_eq!(refused.leader, None);
@@ -138,7 +138,7 @@ async fn reads_need_a_leader_that_a_majority_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_votes_alone_has_a_lease_and_loses_it_to_others() {
+async fn a_sole_voter_keeps_its_lease_until_voters_are_added() {
     let mut cluster = Cluster::of_three().await;
     let alone = cluster.leader().await;
     let others: Vec<_> = [1, 2, 3].map(id).into_iter().filter(|node| *node != alone).collect();
@@ -167,7 +167,7 @@ async fn who_votes_alone_has_a_lease_and_loses_it_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_in_flight_at_a_cut_is_unknown() {
+async fn proposals_in_flight_at_a_partition_are_unknown() {
     let mut cluster = Cluster::of_three().await;
     let old = cluster.leader().await;
     let others: Vec<_> = [1, 2, 3].map(id).into_iter().filter(|node| *node != old).collect();
@@ -190,7 +190,7 @@ async fn what_was_in_flight_at_a_cut_is_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_is_handed_over() {
+async fn leadership_is_transferred() {
     let mut cluster = Cluster::of_three().await;
     let old = cluster.leader().await;
     cluster.write(old, 0..100).await;
@@ -203,7 +203,7 @@ async fn leadership_is_handed_over() {
     cluster.raft(old).transfer_leader(target).await.unwrap();
     assert_eq!(cluster.raft(old).leased_index(), None, "another may lead from now on");
     until("the target leads", || cluster.status(target).ready()).await;
-    println!("handed over in {:?}", start.elapsed());
+    println!("transferred in {:?}", start.elapsed());
     cluster.write(target, 100..110).await;
 }
 
@@ -236,13 +236,13 @@ async fn a_new_leader_does_not_search_the_log_for_members_that_are_near_its_end(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_that_does_not_leave_is_said_again() {
+async fn an_undelivered_transfer_request_is_retried() {
     let mut cluster = Cluster::of_three().await;
     let old = cluster.leader().await;
     cluster.write(old, 0..10).await;
     let target = cluster.follower_with_all(old).await;
     let term = cluster.status(old).term;
-    // One for each of the other two, and one of them once more.
+    // Drops the request to each follower, and one retry.
     cluster.net.hold_transfers(3);
     cluster.raft(old).transfer_leader(target).await.unwrap();
     until("the target leads", || cluster.status(target).ready()).await;
@@ -272,14 +272,14 @@ async fn a_data_less_learner_streams_from_its_seed() {
         assert_eq!(book.entries.len(), 2500);
         assert_eq!(book.applied.membership.members[&id(9)], Member::syncer("s1"));
     }
-    // It purges what it has applied, and must never vote.
+    // The learner purges what it has applied, and must never vote.
     let applied = cluster.raft(id(9)).applied();
     cluster.raft(id(9)).purge(applied.index).await.unwrap();
     until("the window moves", || cluster.status(id(9)).purged.index == applied.index).await;
     let wanted: BTreeSet<_> = [1, 2, 3, 9].map(id).into();
     let refused = cluster.raft(leader).set_voters(&wanted).await.unwrap_err();
     assert!(refused.to_string().contains("never vote"), "{refused}");
-    // A new tenure takes its place.
+    // The same syncer rejoins under a new replica id.
     let learners = BTreeMap::from([(id(10), Member::syncer("s1"))]);
     cluster.raft(leader).set_learners(&learners).await.unwrap();
     let members: Vec<_> = cluster.status(leader).membership.members.keys().copied().collect();
@@ -287,7 +287,7 @@ async fn a_data_less_learner_streams_from_its_seed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_asks_for_a_change_that_cannot_be_committed_is_told() {
+async fn a_membership_change_that_cannot_commit_times_out() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     cluster.write(leader, 0..10).await;
@@ -296,7 +296,7 @@ async fn who_asks_for_a_change_that_cannot_be_committed_is_told() {
     let change = async |learner| {
         let learners = BTreeMap::from([(id(learner), Member::syncer("s1"))]);
         let change = cluster.raft(leader).set_learners(&learners);
-        tokio::time::timeout(Duration::from_secs(30), change).await.expect("it says so")
+        tokio::time::timeout(Duration::from_secs(30), change).await.expect("the call returns")
     };
     let refused = change(9).await.unwrap_err();
     assert!(refused.to_string().contains("not committed"), "{refused}");

@@ -15,7 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 type Told = oneshot::Receiver<Result<Bytes, RpcRefused>>;
 
-/// A replica that hears nobody, and the term that it knows.
+/// An isolated replica and its term.
 async fn alone() -> (Cluster, ReplicaId, u64) {
     let cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
@@ -26,7 +26,7 @@ async fn alone() -> (Cluster, ReplicaId, u64) {
     (cluster, alone, term)
 }
 
-/// An append without entries, by the leader of that term; stream 0: a heartbeat.
+/// Sends an empty append as the leader of `term`. Stream 0 makes it a heartbeat.
 fn send(
     cluster: &Cluster,
     to: ReplicaId,
@@ -75,13 +75,13 @@ async fn a_former_leader_hears_of_the_newer_one_by_its_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_behind_a_refusal_is_told() {
+async fn appends_queued_after_a_refusal_are_answered() {
     let (cluster, alone, term) = alone().await;
     hear(send(&cluster, alone, (id(9), term + 1), (0, 0))).await.unwrap();
     for stream in 1..200 {
         let burst = [0, 1, 2, 3].map(|seq| send(&cluster, alone, (id(8), term), (stream, seq)));
         for told in burst {
-            let _ = hear(told).await; // the first one hears of the newer leader
+            let _ = hear(told).await; // the first response names the newer leader
         }
     }
 }

@@ -25,13 +25,13 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(super) const GROUP: GroupId = GroupId(1);
 
-/// How long anything that must happen may take on a busy machine.
+/// Timeout for anything that must happen, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// So short that groups park all the time in tests.
 const PARK_AFTER_MS: u64 = 300;
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_so() {
@@ -40,7 +40,7 @@ pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     }
 }
 
-/// What a state machine keeps: it survives the replica, as a disk does.
+/// A state machine's data. It outlives the replica, like a disk.
 #[derive(Clone, Default)]
 pub(super) struct Book {
     state: Arc<Mutex<State>>,
@@ -57,7 +57,7 @@ pub(super) struct State {
 }
 
 impl Book {
-    /// One that begins behind a position, and keeps no data, as a syncer does.
+    /// A state that starts at `applied` and wants no snapshot data, like a syncer's.
     pub(super) fn seeded(applied: Applied) -> Book {
         let book = Book::default();
         *book.state() = State { applied, keeps_no_data: true, ..State::default() };
@@ -199,7 +199,7 @@ pub(super) struct Node {
     pub(super) completions: Completions,
     store: Option<Arc<LogStore>>,
     server: Option<Server>,
-    /// Ends its process' rounds.
+    /// Stops the parking coordinator when dropped.
     _rounds: DropGuard,
 }
 
@@ -212,7 +212,7 @@ pub(super) struct Cluster {
     dir: tempfile::TempDir,
     pub(super) books: BTreeMap<ReplicaId, Book>,
     pub(super) nodes: BTreeMap<ReplicaId, Node>,
-    /// Round trip times for which replicas are set up, unless it is 0.
+    /// The round-trip time that each replica is configured for; 0 by default.
     pub(super) rtts: BTreeMap<ReplicaId, f64>,
 }
 
@@ -246,8 +246,8 @@ impl Cluster {
         Cluster::born(real, 512 << 10).await
     }
 
-    /// As `of_three`, and all logs stay in memory. On a thread that reads for several nodes the log engine takes
-    /// what it read last for one of them for another's, which no process has but this one.
+    /// As `of_three`, with all logs cached in memory. The log engine's read cache is per thread, so
+    /// it can mix up the entries of several nodes in one process.
     pub(super) async fn of_three_in_memory() -> Cluster {
         Cluster::born(None, 1 << 30).await
     }
@@ -278,7 +278,7 @@ impl Cluster {
         LogStore::open(&dir, &log_config(self.tail_bytes)).unwrap()
     }
 
-    /// Of a replica that is stopped: its log has these entries behind `after`, and no others.
+    /// Replaces the entries after `after` in a stopped replica's log with `tail`.
     pub(super) async fn rewrite_log(&self, replica: ReplicaId, after: u64, tail: Vec<Record>) {
         let store = self.store(replica);
         let log = store.group(GROUP).unwrap();
@@ -353,7 +353,7 @@ impl Cluster {
         self.nodes.insert(replica, Node { raft, completions, store, server, _rounds });
     }
 
-    /// Stops a replica. Gives the ends of what was in flight.
+    /// Stops a replica, and returns the outcomes of its proposals in flight.
     pub(super) async fn stop(&mut self, replica: ReplicaId) -> Vec<Completion> {
         self.net.detach(replica);
         let mut node = self.nodes.remove(&replica).unwrap();
@@ -367,7 +367,7 @@ impl Cluster {
             ends.push(end);
         }
         drop(node);
-        // Its tasks let go of the store one after the other.
+        // The replica's tasks release the store asynchronously.
         until("the store is closed", || store.as_ref().is_none_or(|it| it.strong_count() == 0))
             .await;
         ends
@@ -399,7 +399,7 @@ impl Cluster {
         self.ready(among).unwrap()
     }
 
-    /// Proposes through `leader` in its term and waits for all ends, which must come in order.
+    /// Proposes through `leader` in its term and waits for all outcomes, which must come in order.
     pub(super) async fn propose(
         &mut self,
         leader: ReplicaId,
@@ -414,14 +414,14 @@ impl Cluster {
         let mut verdicts = Vec::new();
         while verdicts.len() < count {
             let next = tokio::time::timeout(PATIENCE, node.completions.recv()).await;
-            let completion = next.expect("an end in time").unwrap();
-            assert_eq!(completion.tag, verdicts.len() as u64, "ends come in order");
+            let completion = next.expect("an outcome in time").unwrap();
+            assert_eq!(completion.tag, verdicts.len() as u64, "outcomes come in order");
             verdicts.push(completion.verdict);
         }
         verdicts
     }
 
-    /// As `propose`, of numbered payloads that all must take effect.
+    /// As `propose`, with numbered payloads that must all take effect.
     pub(super) async fn write(&mut self, leader: ReplicaId, range: std::ops::Range<u64>) {
         let payloads = range.map(payload).collect();
         for verdict in self.propose(leader, payloads).await {
@@ -429,7 +429,7 @@ impl Cluster {
         }
     }
 
-    /// One of the others, once `leader` knows that it has all that `leader` has now.
+    /// Picks a follower, and waits until `leader` knows that it has the whole log.
     pub(super) async fn follower_with_all(&self, leader: ReplicaId) -> ReplicaId {
         let follower = *self.nodes.keys().find(|node| **node != leader).unwrap();
         let last = self.status(leader).last_index;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 const ALL: [ReplicaId; 3] = [ReplicaId(1), ReplicaId(2), ReplicaId(3)];
 
-/// How long to hunt; longer by hand, with this variable in seconds (and `SEED` to repeat one).
+/// This variable sets the test's duration in seconds. `SEED` repeats a run.
 const HUNT_VARIABLE: &str = "HUNT_SECONDS";
 const HUNT: Duration = Duration::from_secs(4);
 
@@ -26,7 +26,7 @@ struct Hunt {
 }
 
 impl Hunt {
-    /// Proposes some entries through a replica that thinks it may.
+    /// Proposes some entries through a random replica, if it believes that it leads.
     async fn propose(&mut self) {
         let at = ALL[self.random.random_range(0..3)];
         let status = self.cluster.status(at);
@@ -73,14 +73,14 @@ impl Hunt {
             9..12 => {
                 let raft = self.cluster.raft(victim).clone();
                 let upto = raft.applied().index.saturating_sub(20);
-                // Beside the rest: it waits for the state machine's word.
+                // Runs in the background, because a purge waits for the state machine.
                 tokio::spawn(async move { raft.purge(upto).await });
             }
             _ => self.restart(victim).await,
         }
     }
 
-    /// Everybody holds the same, and every end told the truth.
+    /// Checks that all replicas are equal, and that every reported outcome was true.
     fn check(&self) {
         let entries = self.cluster.books[&id(1)].state().entries.clone();
         for replica in ALL {
@@ -88,7 +88,7 @@ impl Hunt {
         }
         let mut places = HashMap::new();
         for (log_id, bytes) in &entries {
-            assert_eq!(places.insert(bytes.clone(), *log_id), None, "an entry stands twice");
+            assert_eq!(places.insert(bytes.clone(), *log_id), None, "an entry was applied twice");
         }
         let mut counts = [0; 3];
         for (tag, verdict) in &self.ends {
@@ -113,7 +113,7 @@ impl Hunt {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn promises_hold_under_cuts_and_restarts() {
+async fn guarantees_hold_under_partitions_and_restarts() {
     let seed = variable("SEED").unwrap_or_else(rand::random);
     println!("SEED={seed}");
     let random = StdRng::seed_from_u64(seed);

@@ -17,7 +17,7 @@ fn others(than: ReplicaId) -> Vec<ReplicaId> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_counts_on_no_longer_promise_than_voters_with_other_settings_give() {
+async fn a_lease_is_safe_when_voters_have_shorter_timeouts() {
     let mut cluster = Cluster::of_three().await;
     let patient = id(1);
     cluster.stop(patient).await;
@@ -25,7 +25,7 @@ async fn a_leader_counts_on_no_longer_promise_than_voters_with_other_settings_gi
     cluster.start(patient).await;
     let lease = cluster.raft(patient).settings().lease();
     assert!(lease > 2 * Settings::default().lease());
-    tokio::time::sleep(lease).await; // it stands for no election before
+    tokio::time::sleep(lease).await; // it does not campaign until then
     while !cluster.status(patient).ready() {
         let leader = cluster.leader().await;
         if leader != patient {
@@ -36,7 +36,7 @@ async fn a_leader_counts_on_no_longer_promise_than_voters_with_other_settings_gi
     cluster.write(patient, 0..10).await;
     until("it has a lease", || cluster.raft(patient).leased_index().is_some()).await;
     cluster.net.isolate(patient, &others(patient));
-    // It is read all the time, so that it is not parked.
+    // Constant reads keep the leader from parking.
     until("another one leads", || {
         let replaced = others(patient).iter().any(|other| cluster.status(*other).ready());
         let leased = cluster.raft(patient).leased_index();
@@ -47,7 +47,7 @@ async fn a_leader_counts_on_no_longer_promise_than_voters_with_other_settings_gi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_late_answer_is_no_promise_of_today() {
+async fn a_late_response_does_not_extend_the_lease() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     cluster.write(leader, 0..10).await;
@@ -64,8 +64,8 @@ async fn a_late_answer_is_no_promise_of_today() {
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
     }
-    // The first entry is answered and committed after this, and news of that is not delivered. Then the second
-    // one is answered.
+    // After this, the first entry is acknowledged and committed, and the commit-index update is
+    // lost. Then the second entry is acknowledged.
     cluster.net.cut_way(leader, slow);
     let start = Instant::now();
     while start.elapsed() < Duration::from_millis(1500) {
@@ -78,7 +78,7 @@ async fn a_late_answer_is_no_promise_of_today() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_hears_only_a_leader_that_lost_its_majority_gets_older() {
+async fn staleness_grows_under_a_leader_without_a_majority() {
     let mut cluster = Cluster::of_three().await;
     let (leader, learner) = (cluster.leader().await, id(9));
     cluster.write(leader, 0..10).await;
@@ -100,7 +100,7 @@ async fn who_hears_only_a_leader_that_lost_its_majority_gets_older() {
     until("it is up to date again", || young(&cluster)).await;
 }
 
-/// Asks until a read lease is granted; it lasts until then at least.
+/// Asks until a read lease is granted, and returns its earliest possible expiry.
 async fn read_lease(leader: &RaftGroup) -> Instant {
     let mut asked = Instant::now();
     until("a read lease is granted", || {
@@ -125,7 +125,7 @@ async fn writes_changes_of_members_and_transfers_wait_for_a_read_lease() {
     let next = cluster.follower_with_all(leader).await;
     let end = read_lease(&raft).await;
     raft.transfer_leader(next).await.unwrap();
-    assert!(Instant::now() >= end, "handed over");
+    assert!(Instant::now() >= end, "transferred");
 }
 
 #[tokio::test(flavor = "multi_thread")]

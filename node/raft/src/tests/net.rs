@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Messages between replicas: in order per link and class, as the transport has it.
+/// Delivers messages between replicas in order per link and class, like the real transport.
 #[derive(Clone, Default)]
 pub(super) struct TestNet {
     inner: Arc<NetState>,
@@ -29,21 +29,21 @@ struct NetState {
     carried: AtomicUsize,
     /// Bytes delivered on the connections for entries.
     data_bytes: AtomicUsize,
-    /// Of messages that could not be delivered: how many on the connections for entries, and their bytes.
+    /// The number and bytes of undelivered messages on data connections.
     undelivered: Mutex<(usize, usize)>,
     nodes: Mutex<HashMap<ReplicaId, RaftGroups>>,
     cut: Mutex<HashSet<(ReplicaId, ReplicaId)>>,
-    /// Who takes no listings of parked groups.
+    /// Replicas that reject coalesced heartbeats, like an older version.
     older: Mutex<HashSet<ReplicaId>>,
     lanes: Mutex<HashMap<(ReplicaId, ReplicaId, Class), mpsc::UnboundedSender<Delivery>>>,
     bulk: Mutex<BulkFaults>,
-    /// Who takes so many bytes of entries a second, at most.
+    /// Limits on the bytes of entries per second that reach a replica.
     slow: Mutex<HashMap<ReplicaId, f64>>,
-    /// Whose answers to entries take so much longer.
+    /// Extra delays of a replica's append responses.
     late: Mutex<HashMap<ReplicaId, Duration>>,
-    /// So many transfers of leadership are still not delivered.
+    /// How many more leadership transfer requests are dropped.
     transfers_held: AtomicUsize,
-    /// Of old entries, if there is one.
+    /// The catch-up rate limit, if any.
     pace: OnceLock<Pace>,
 }
 
@@ -79,9 +79,9 @@ impl TestNet {
         }
     }
 
-    /// From now on old entries leave at this pace.
+    /// Sets the catch-up rate limit.
     pub(super) fn catch_up_at(&self, pace: Pace) {
-        assert!(self.inner.pace.set(pace).is_ok(), "it has one");
+        assert!(self.inner.pace.set(pace).is_ok(), "a limit is already set");
     }
 
     /// Nothing passes between these two.
@@ -89,12 +89,12 @@ impl TestNet {
         self.isolate(one, &[other]);
     }
 
-    /// Nothing passes from the first to the second one; answers of the first one do neither.
+    /// Drops requests and responses from `from` to `to`.
     pub(super) fn cut_way(&self, from: ReplicaId, to: ReplicaId) {
         self.inner.cut.lock().insert((from, to));
     }
 
-    /// From now on this replica's answers to entries take so much longer, as if its disk were slow.
+    /// Delays this replica's append responses, as a slow disk would.
     pub(super) fn answer_late(&self, replica: ReplicaId, by: Duration) {
         self.inner.late.lock().insert(replica, by);
     }
@@ -103,7 +103,7 @@ impl TestNet {
         self.inner.cut.lock().clear();
     }
 
-    /// How many messages were delivered, without listings of parked groups.
+    /// How many messages were delivered, excluding coalesced heartbeats.
     pub(super) fn carried(&self) -> usize {
         self.inner.carried.load(Ordering::SeqCst)
     }
@@ -113,17 +113,17 @@ impl TestNet {
         self.inner.data_bytes.load(Ordering::SeqCst)
     }
 
-    /// How many messages for entries' connections could not be delivered, and their bytes.
+    /// The number and bytes of undelivered messages on data connections.
     pub(super) fn undelivered(&self) -> (usize, usize) {
         *self.inner.undelivered.lock()
     }
 
-    /// This process knows nothing of parked groups.
+    /// Makes a replica reject coalesced heartbeats.
     pub(super) fn make_older(&self, replica: ReplicaId) {
         self.inner.older.lock().insert(replica);
     }
 
-    /// The next transfers of leadership cannot be delivered, so many.
+    /// Drops the next `n` leadership transfer requests.
     pub(super) fn hold_transfers(&self, n: usize) {
         self.inner.transfers_held.store(n, Ordering::SeqCst);
     }
@@ -141,7 +141,7 @@ impl TestNet {
         self.inner.bulk.lock().lose_every = n;
     }
 
-    /// From now on so many bytes of entries a second reach this replica, at most.
+    /// Limits the bytes of entries per second that reach this replica.
     pub(super) fn slow_down(&self, replica: ReplicaId, bytes_per_s: f64) {
         self.inner.slow.lock().insert(replica, bytes_per_s);
     }

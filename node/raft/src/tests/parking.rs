@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 const ALL: [ReplicaId; 3] = [ReplicaId(1), ReplicaId(2), ReplicaId(3)];
 
-/// What depends on time is tried so often: other work may hold this machine up.
+/// Attempts at a timing check, since other work may stall the machine.
 const TRIES: usize = 4;
 
 async fn parked(cluster: &Cluster) {
@@ -65,7 +65,7 @@ async fn a_read_finds_a_parked_leader() {
         assert!(!cluster.raft(leader).is_parked());
         let awake = || cluster.raft(leader).leased_index().is_some();
         until("the leader has a lease", awake).await;
-        // Who is read does not park.
+        // A leader that serves reads does not park.
         let end = Instant::now() + Duration::from_secs(1);
         while Instant::now() < end {
             assert!(!cluster.raft(leader).is_parked());
@@ -76,7 +76,7 @@ async fn a_read_finds_a_parked_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_parked_leader_that_ends_is_replaced_within_two_seconds() {
+async fn a_failed_parked_leader_is_replaced_within_two_seconds() {
     let mut cluster = Cluster::of_three().await;
     let mut quickest = Duration::MAX;
     for round in 0..TRIES as u64 {
@@ -84,7 +84,7 @@ async fn a_parked_leader_that_ends_is_replaced_within_two_seconds() {
         cluster.write(old, round..round + 1).await;
         parked(&cluster).await;
         let start = Instant::now();
-        // Nobody hears from it any more, and it takes no leave.
+        // The leader goes silent without notice.
         cluster.net.isolate(old, &others(old));
         let new = cluster.leader_among(&others(old)).await;
         quickest = quickest.min(start.elapsed());
@@ -107,7 +107,7 @@ async fn a_parked_leader_that_is_cut_off_answers_no_reads() {
     let raft = cluster.raft(old).clone();
     let asks = tokio::spawn(async move {
         let mut last = None;
-        // A promise that was made before the cut may hold for a lease; then nobody may answer.
+        // A lease from before the partition may still be valid. After it, no read may be served.
         let end = Instant::now() + raft.settings().lease();
         while Instant::now() < end {
             last = raft.leased_index().or(last);
@@ -165,7 +165,7 @@ async fn a_group_parks_without_a_voter_that_is_down() {
     until("it is sent what it lacks", || cluster.books[&down].payloads().len() == 10).await;
     parked(&cluster).await;
     assert_eq!((cluster.leader().await, cluster.status(leader).term), (leader, term));
-    // Without a majority there is nobody to park with.
+    // A leader without a majority does not stay parked.
     cluster.net.isolate(leader, &[there, down]);
     until("it hears of nobody", || !cluster.raft(leader).is_parked()).await;
     cluster.net.heal();
@@ -173,7 +173,7 @@ async fn a_group_parks_without_a_voter_that_is_down() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_comes_back_finds_a_parked_group() {
+async fn a_restarted_follower_rejoins_a_parked_group() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     cluster.write(leader, 0..10).await;
@@ -198,7 +198,7 @@ async fn a_parked_group_changes_its_leader_and_its_members() {
     let start = Instant::now();
     cluster.raft(old).transfer_leader(target).await.unwrap();
     until("the target leads", || cluster.status(target).ready()).await;
-    println!("handed over in {:?}", start.elapsed());
+    println!("transferred in {:?}", start.elapsed());
     parked(&cluster).await;
     cluster.start(id(4)).await;
     let learners = BTreeMap::from([(id(4), member(id(4)))]);
@@ -206,7 +206,7 @@ async fn a_parked_group_changes_its_leader_and_its_members() {
     cluster.settle(target, &[id(4)]).await;
     cluster.write(target, 100..110).await;
     cluster.settle(target, &[id(1), id(2), id(3), id(4)]).await;
-    // A learner is asked by nobody whether it has everything, so its leader does not rest.
+    // Learners get no coalesced heartbeats, so a group with one does not park.
     let end = Instant::now() + Duration::from_secs(2);
     while Instant::now() < end {
         assert!(!cluster.raft(target).is_parked());
@@ -225,7 +225,7 @@ async fn a_group_stays_awake_with_a_process_that_knows_no_parking() {
     let term = cluster.status(leader).term;
     let end = Instant::now() + Duration::from_secs(3);
     while Instant::now() < end {
-        // It parks to ask, and hears at once.
+        // The leader parks to send a coalesced heartbeat, and the refusal wakes it at once.
         since = cluster.raft(leader).is_parked().then(|| since.unwrap_or_else(Instant::now));
         longest = longest.max(since.map_or(Duration::ZERO, |since| since.elapsed()));
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -236,7 +236,7 @@ async fn a_group_stays_awake_with_a_process_that_knows_no_parking() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_who_has_what_its_own_leader_has_agrees_to_be_parked() {
+async fn only_an_up_to_date_follower_of_the_sender_agrees_to_park() {
     let mut cluster = Cluster::of_three().await;
     let old = cluster.leader().await;
     cluster.write(old, 0..10).await;
@@ -255,7 +255,7 @@ async fn only_who_has_what_its_own_leader_has_agrees_to_be_parked() {
     };
     let (now, follower) = (rest(old), others(old)[0]);
     until("it is committed there", || cluster.status(follower).committed.index == now.index).await;
-    // Twice, late or by chance: it is the same.
+    // A duplicate heartbeat gets the same response.
     assert!(list(old, follower, now).await && list(old, follower, now).await);
     let (behind, ahead) =
         (Rest { index: now.index - 1, ..now }, Rest { index: now.index + 1, ..now });
@@ -267,7 +267,7 @@ async fn only_who_has_what_its_own_leader_has_agrees_to_be_parked() {
     let told =
         || cluster.status(old).replication.get(&follower).is_some_and(|at| at.index == now.index);
     until("its leader knows that it has all", told).await;
-    // The former leader's listing comes when another one leads.
+    // The former leader's coalesced heartbeat arrives after the leader has changed.
     cluster.raft(old).transfer_leader(follower).await.unwrap();
     until("the target leads", || cluster.status(follower).ready()).await;
     let (now, third) =

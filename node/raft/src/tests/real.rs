@@ -94,7 +94,7 @@ async fn a_group_works_over_the_real_transport() {
     cluster.settle(leader, &all).await;
     assert!(cluster.raft(leader).read_index().await.is_ok());
 
-    // Behind the purge, over a new port.
+    // A replica falls behind the purged log, and returns on a new port.
     let behind = all.into_iter().find(|it| *it != leader).unwrap();
     cluster.stop(behind).await;
     cluster.write(leader, 3000..4000).await;

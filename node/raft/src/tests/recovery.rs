@@ -18,7 +18,7 @@ async fn a_whole_group_comes_back_from_its_logs() {
     for replica in ALL {
         cluster.stop(replica).await;
     }
-    // One lost everything that it had applied (it never was flushed), one kept it.
+    // One replica loses its applied state, as if that was never flushed.
     cluster.books.insert(id(1), Book::default());
     for replica in ALL {
         cluster.start(replica).await;
@@ -32,7 +32,7 @@ async fn a_whole_group_comes_back_from_its_logs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_has_applied_what_its_log_lost_goes_on() {
+async fn a_replica_recovers_when_its_log_lost_applied_entries() {
     let mut cluster = Cluster::of_three().await;
     let former = cluster.leader().await;
     cluster.write(former, 0..50).await;
@@ -45,7 +45,7 @@ async fn who_has_applied_what_its_log_lost_goes_on() {
     cluster.settle(leader, &ALL).await;
     let unlucky = *ALL.iter().find(|node| **node != leader).unwrap();
     cluster.stop(unlucky).await;
-    // Entries of a former leader were replaced, but not yet on the disk, when the machine stopped.
+    // The machine crashed after a former leader's entries were replaced in memory, but not on disk.
     let applied = cluster.books[&unlucky].applied().index;
     let old = |index| Record {
         id: LogId { term: older, index },
@@ -78,7 +78,7 @@ async fn every_replica_purges_and_restarts() {
     cluster.settle(leader, &ALL).await;
     purge(&cluster, &ALL, 100).await;
     purge(&cluster, &ALL, 250).await;
-    // Further than anything is applied: as far as it is.
+    // A purge beyond the applied index stops there.
     let applied = cluster.raft(leader).applied();
     cluster.raft(leader).purge(u64::MAX).await.unwrap();
     until("all is purged", || cluster.status(leader).purged.index == applied.index).await;
@@ -114,10 +114,10 @@ async fn a_replica_behind_the_purge_gets_a_snapshot_over_a_bad_line() {
     cluster.settle(leader, &[behind]).await;
     let wanted: Vec<Bytes> = (0..3100).map(payload).collect();
     assert!(cluster.books[&behind].payloads() == wanted);
-    until("it needs the log of after", || cluster.raft(leader).lags().snapshot.is_none()).await;
+    until("the transfer is complete", || cluster.raft(leader).lags().snapshot.is_none()).await;
     let opened = cluster.books[&behind].state().sinks_opened;
     assert_eq!(opened, 1, "{} chunks, every 7th message lost: resumed", 3000 / CHUNK_ENTRIES);
-    // It goes on as if it had the log all along.
+    // After a restart, the replica continues from the log without another snapshot.
     cluster.stop(behind).await;
     cluster.start(behind).await;
     cluster.write(leader, 3100..3110).await;
@@ -126,7 +126,7 @@ async fn a_replica_behind_the_purge_gets_a_snapshot_over_a_bad_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_is_slow_for_long_is_sent_a_snapshot_and_the_log_is_purged() {
+async fn a_persistently_slow_member_gets_a_snapshot_and_the_log_is_purged() {
     let mut cluster = Cluster::of_three_in_memory().await;
     let leader = cluster.leader().await;
     let slow = *ALL.iter().find(|node| **node != leader).unwrap();

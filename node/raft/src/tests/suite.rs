@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 impl Default for Member {
-    /// The library's tests want members without a word about them.
+    /// OpenRaft's test suite requires a default member.
     fn default() -> Member {
         Member::node("")
     }
@@ -110,11 +110,11 @@ impl StoreBuilder<C, Storage<MemoryLog>, Machine, ()> for InMemory {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_librarys_suite_over_the_disk() {
+async fn openraft_suite_on_disk() {
     Suite::test_all(OnDisk).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_librarys_suite_in_memory() {
+async fn openraft_suite_in_memory() {
     Suite::test_all(InMemory).await.unwrap();
 }

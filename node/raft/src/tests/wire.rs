@@ -81,7 +81,7 @@ fn golden_bytes_of_version_1() {
     assert_eq!(hex(&chunk[..chunk.len() - 4]), "01050201000000000000000102026162");
 }
 
-/// Reads a message of some kind behind its address; tells whether it was accepted.
+/// Whether the bytes decode as an address and a message of this kind.
 fn accepts(kind: u16, bytes: &Bytes) -> bool {
     let mut input = Decoder::shared(bytes);
     if Address::take(&mut input).is_err() {
@@ -127,7 +127,7 @@ fn messages_are_read_whole_or_not_at_all() {
 }
 
 #[test]
-fn an_append_survives() {
+fn an_append_round_trips() {
     let bytes = append();
     let mut input = Decoder::shared(&bytes);
     assert_eq!(Address::take(&mut input).unwrap(), ADDRESS);
@@ -139,9 +139,9 @@ fn an_append_survives() {
     assert_eq!(back.request.leader_commit, request().leader_commit);
 }
 
-/// Nothing stands behind the last index that there is, and the reader must not count on.
+/// No entry can follow index `u64::MAX`, and the decoder must not overflow.
 #[test]
-fn an_append_behind_the_last_index_is_refused() {
+fn an_append_after_the_highest_index_is_refused() {
     let record = crate::log::Record { id: at(7, u64::MAX), ..Default::default() };
     let request = AppendEntriesRequest {
         prev_log_id: convert::raft_log_id(at(6, u64::MAX)),
@@ -164,7 +164,7 @@ fn an_append_with_a_gap_is_refused() {
 fn a_damaged_chunk_is_refused() {
     let (kind, bytes) = messages().remove(4);
     assert_eq!(kind, kinds::SNAPSHOT_CHUNK);
-    let start = bytes.len() - 5 - 1 - 1 - 8 - 4; // behind the address
+    let start = bytes.len() - 5 - 1 - 1 - 8 - 4; // after the address
     for at in start..bytes.len() {
         let mut bad = bytes.to_vec();
         bad[at] ^= 4;
@@ -173,7 +173,7 @@ fn a_damaged_chunk_is_refused() {
 }
 
 #[test]
-fn answers_survive() {
+fn responses_round_trip() {
     let results: [StreamAppendResult<C>; 4] = [
         Ok(None),
         Ok(convert::raft_log_id(at(3, 4))),
@@ -205,7 +205,7 @@ fn answers_survive() {
 }
 
 #[test]
-fn positions_are_ours_from_1() {
+fn our_indexes_start_at_1() {
     assert_eq!(convert::raft_log_id(LogId::default()), None);
     let first = convert::raft_log_id(at(0, 1)).unwrap();
     assert_eq!(first.index, 0);
@@ -214,7 +214,7 @@ fn positions_are_ours_from_1() {
 }
 
 #[test]
-fn votes_and_members_survive_and_damage_is_noticed() {
+fn votes_and_members_round_trip_and_damage_is_detected() {
     for vote in [vote(), Vote::new(1, 2)] {
         let bytes = convert::encode_vote(&vote);
         assert_eq!(convert::decode_vote(&bytes).unwrap(), vote);

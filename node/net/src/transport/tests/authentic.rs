@@ -22,7 +22,7 @@ async fn stage() -> Stage {
 }
 
 impl Stage {
-    /// A call by someone with that certificate fails, and the reason says why.
+    /// Asserts that a call with this certificate fails, with `why` in the reason.
     async fn refuses(&self, tls: &Tls, expect: Expect, why: &str) {
         let client = Client::new(self.server.local_addr().to_string(), tls, expect);
         match echo(&client, Class::Data, "let me in").await {
@@ -34,14 +34,14 @@ impl Stage {
 }
 
 #[tokio::test]
-async fn strangers_and_the_wrong_roles_are_refused() {
+async fn unknown_peers_and_wrong_roles_are_refused() {
     let stage = stage().await;
     let issue = |cluster, role| stage.authority.tls(identity(cluster, role, "b")).unwrap();
     let told = "may not connect to this port";
     stage.refuses(&issue(2, Role::Node), any_node(), told).await;
     stage.refuses(&issue(1, Role::Client), any_node(), told).await;
     stage.refuses(&issue(1, Role::Syncer), any_node(), told).await;
-    // Another authority: the client does not believe the server, whatever names they use.
+    // With another CA, the client does not trust the server, whatever the CAs' names.
     let other = Authority::create("test", 1).unwrap();
     stage.refuses(&node(&other, "b"), any_node(), "not from the same CA").await;
     let other = Authority::create("another name", 1).unwrap();
@@ -67,7 +67,7 @@ fn a_certificate_of_another_ca_is_refused_at_start() {
 }
 
 #[tokio::test]
-async fn a_client_goes_on_only_with_whom_it_meant() {
+async fn a_client_accepts_only_the_expected_identity() {
     let stage = stage().await;
     let tls = node(&stage.authority, "b");
     let wrong = [
@@ -83,7 +83,7 @@ async fn a_client_goes_on_only_with_whom_it_meant() {
     assert_eq!(echo(&client, Class::Data, "x").await.unwrap(), "x");
 }
 
-/// A TLS client that is not ours.
+/// Connects with a plain rustls client.
 async fn raw(
     stage: &Stage,
     config: rustls::ClientConfig,

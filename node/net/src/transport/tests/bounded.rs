@@ -52,7 +52,7 @@ fn request(id: u64, kind: u16) -> Frame {
 }
 
 #[tokio::test]
-async fn a_server_with_too_much_in_hand_stops_reading() {
+async fn an_overloaded_server_stops_reading() {
     let (authority, probe) = (authority(), Arc::new(Probe::default()));
     let tls = node(&authority, "a");
     let server = Server::bind("127.0.0.1:0", &tls, nodes_of_1, probe.clone()).await.unwrap();
@@ -62,7 +62,7 @@ async fn a_server_with_too_much_in_hand_stops_reading() {
         write_one(&mut stream, &request(id as u64, HOLD)).await.unwrap();
     }
     until("the limit is reached", || probe.held.lock().len() == SERVED_CALLS_MAX).await;
-    // It still pings: a client that waits must not think that it is dead.
+    // The server still pings, so that a waiting client does not consider it dead.
     let mut pings = 0;
     while pings < 2 {
         pings += usize::from(reader.one(&mut stream).await.unwrap().sort == Sort::Ping);
@@ -104,7 +104,7 @@ async fn requests_that_cross_a_goodbye_are_refused_as_undelivered() {
 }
 
 #[tokio::test]
-async fn what_is_not_our_protocol_ends_the_connection() {
+async fn a_protocol_violation_closes_the_connection() {
     let (authority, probe) = (authority(), Arc::new(Probe::default()));
     let tls = node(&authority, "a");
     let server = Server::bind("127.0.0.1:0", &tls, nodes_of_1, probe.clone()).await.unwrap();
@@ -131,7 +131,7 @@ async fn what_is_not_our_protocol_ends_the_connection() {
 }
 
 #[tokio::test]
-async fn a_greeting_must_be_small_and_ours() {
+async fn an_oversized_or_invalid_handshake_is_refused() {
     let (authority, probe) = (authority(), Arc::new(Probe::default()));
     let tls = node(&authority, "a");
     let server = Server::bind("127.0.0.1:0", &tls, nodes_of_1, probe).await.unwrap();
@@ -192,7 +192,7 @@ async fn a_peer_that_is_not_there_fails_calls_at_once() {
 
 proptest! {
     #[test]
-    fn frames_survive_any_cut(payloads: Vec<Vec<u8>>, cuts: Vec<u8>) {
+    fn frames_round_trip_however_they_are_split(payloads: Vec<Vec<u8>>, cuts: Vec<u8>) {
         let frames: Vec<Frame> = payloads.into_iter().enumerate()
             .map(|(i, payload)| Frame { id: i as u64, kind: 7, sort: Sort::Answer, payload: payload.into() })
             .collect();
@@ -225,7 +225,7 @@ proptest! {
     }
 
     #[test]
-    fn refusals_survive(code: u16, message: String) {
+    fn refusals_round_trip(code: u16, message: String) {
         let refused = RpcRefused::new(code, message);
         prop_assert_eq!(RpcRefused::decode(&refused.encode()).unwrap(), refused);
     }

@@ -12,7 +12,7 @@ fn open() -> (TempDir, Arc<LogStore>) {
     (dir, store)
 }
 
-/// The same, and group 1 has twenty entries.
+/// Like `open`, with twenty entries in group 1.
 async fn open_with_twenty() -> (TempDir, Arc<LogStore>) {
     let (dir, store) = open();
     for index in 1..=20 {
@@ -39,7 +39,7 @@ async fn append_at(store: &LogStore, group: u32, id: LogId, len: usize) -> Group
     log
 }
 
-/// Group 2 fills files, and they are reclaimed: what others have in them is copied forward.
+/// Fills files with group 2 and reclaims them, which copies other groups' entries forward.
 async fn pass_files(store: &LogStore) {
     let last = store.group(GroupId(2)).unwrap().state().last.index;
     for index in last + 1..=last + 100 {
@@ -51,7 +51,7 @@ async fn pass_files(store: &LogStore) {
 }
 
 #[tokio::test]
-async fn what_was_purged_stays_so_when_its_files_are_gone() {
+async fn a_purge_survives_reclaiming_its_files() {
     let (dir, store) = open_with_twenty().await;
     pass_files(&store).await;
     append(&store, 1, 21, 10).await.purge(LogId { term: 1, index: 10 });
@@ -67,7 +67,7 @@ async fn what_was_purged_stays_so_when_its_files_are_gone() {
 }
 
 #[tokio::test]
-async fn a_log_goes_on_behind_a_snapshot_when_older_entries_come_back() {
+async fn a_log_continues_after_a_snapshot_when_old_entries_reappear() {
     let (dir, store) = open_with_twenty().await;
     pass_files(&store).await;
     let snapshot = LogId { term: 2, index: 100 };
@@ -80,7 +80,7 @@ async fn a_log_goes_on_behind_a_snapshot_when_older_entries_come_back() {
 }
 
 #[tokio::test]
-async fn a_truncation_of_long_ago_cuts_nothing_off() {
+async fn an_old_truncation_does_not_remove_later_entries() {
     let (dir, store) = open_with_twenty().await;
     store.group(GroupId(1)).unwrap().truncate_after(10);
     pass_files(&store).await;
@@ -94,7 +94,7 @@ async fn a_truncation_of_long_ago_cuts_nothing_off() {
 }
 
 #[tokio::test]
-async fn what_was_overwritten_does_not_come_back_behind_a_purge() {
+async fn overwritten_entries_do_not_reappear_after_a_purge() {
     let (dir, store) = open_with_twenty().await;
     pass_files(&store).await;
     store.group(GroupId(1)).unwrap().truncate_after(10);
@@ -126,7 +126,7 @@ async fn purged_files_are_reclaimed_and_an_idle_group_survives_it() {
 }
 
 #[tokio::test]
-async fn who_holds_old_files_is_named_until_it_is_purged() {
+async fn a_group_that_pins_old_files_is_reported_until_purged() {
     let (_dir, store) = open();
     for index in 1..=100 {
         append(&store, 1, index, 10).await;
@@ -140,14 +140,14 @@ async fn who_holds_old_files_is_named_until_it_is_purged() {
     assert_eq!(store.take_in_the_way(), []);
     assert!(store.disk_bytes() > 8 << 20, "{} of {before}", store.disk_bytes());
     append(&store, 1, 101, 10).await.purge(LogId { term: 1, index: 100 });
-    append(&store, 1, 102, 10).await; // the purge is written when this is
+    append(&store, 1, 102, 10).await; // flushes the purge too
     reclaim(&store.engine, &store.shared);
     assert_eq!(store.take_in_the_way(), []);
     assert!(store.disk_bytes() <= 4 << 20, "{} of {before}", store.disk_bytes());
 }
 
 #[tokio::test]
-async fn what_is_kept_on_purpose_is_not_copied() {
+async fn retained_entries_are_not_copied() {
     let dir = tempfile::tempdir().unwrap();
     // The engine counts whole files: half of this is four.
     let config = LogConfig { reclaim_bytes: 8 << 20, ..small() };
@@ -156,7 +156,7 @@ async fn what_is_kept_on_purpose_is_not_copied() {
         append(&store, 1, index, 100 << 10).await;
     }
     let worth = |store: &LogStore| is_worth_reclaiming(&store.engine, &store.shared);
-    assert!(worth(&store), "nobody said that it is kept");
+    assert!(worth(&store), "nothing is retained");
     store.set_kept(100 * (100 << 10), false);
     assert!(!worth(&store));
     drop(store);
@@ -168,14 +168,14 @@ async fn what_is_kept_on_purpose_is_not_copied() {
 }
 
 #[test]
-fn a_lock_that_is_given_up_soon_is_waited_for_and_another_is_told_of() {
+fn opening_waits_for_the_lock_and_reports_a_timeout() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(LOCK);
     let held = File::create(&path).unwrap();
     held.lock().unwrap();
     let error = wait_until_free(&path, Duration::from_millis(20)).unwrap_err();
     assert!(error.to_string().contains("stop that one first"), "{error}");
-    let inherited = held.try_clone().unwrap(); // as a child has it
+    let inherited = held.try_clone().unwrap(); // like a forked child
     drop(held);
     let child = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(50));
@@ -194,7 +194,7 @@ fn only_a_new_store_fills_files_with_zeros_and_later_starts_keep_them() {
         files_named(dir.path(), SPARE).unwrap().len()
     };
     assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [7; 3]);
-    assert_eq!(unused_behind(0), 0, "the disk has little room");
+    assert_eq!(unused_behind(0), 0, "no spare files without a prefill");
 }
 
 #[test]
