@@ -2,13 +2,13 @@
 //! partitioned.
 
 mod cluster;
-mod door;
 mod force;
 mod harness;
-mod hunt;
+mod inbound;
 mod leases;
 mod net;
 mod parking;
+mod random_faults;
 mod real;
 mod recovery;
 mod suite;
