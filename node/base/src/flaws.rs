@@ -117,7 +117,8 @@ pub fn has(flaw: Flaw) -> bool {
     PRESENT.get() >> flaw as u8 & 1 == 1
 }
 
-/// Always false: without the feature `lab` no bug can be injected, and the compiler removes the checks.
+/// Always false: without the feature `lab` no bug can be injected, and the compiler removes the
+/// checks.
 #[cfg(not(feature = "lab"))]
 #[inline(always)]
 pub const fn has(_: Flaw) -> bool {

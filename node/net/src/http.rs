@@ -40,7 +40,7 @@ const IDLE_MAX: Duration = Duration::from_secs(90);
 const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// How often histograms are emptied into their sums; without it their memory grows between scrapes.
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the log warns of a certificate that expires soon.
 const WARN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -169,8 +169,8 @@ impl Drop for Http {
 }
 
 async fn serve(listener: Limited, router: Router, stop: CancellationToken) {
-    let upkeep = async {
-        let mut ticks = tokio::time::interval(UPKEEP_INTERVAL);
+    let maintenance = async {
+        let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
         // The first warning came when the certificate was read.
         let mut days = tokio::time::interval_at(Instant::now() + WARN_INTERVAL, WARN_INTERVAL);
         loop {
@@ -185,7 +185,7 @@ async fn serve(listener: Limited, router: Router, stop: CancellationToken) {
         ended = serving => if let Err(error) = ended {
             tracing::error!("the HTTP port failed: {error}");
         },
-        () = upkeep => {}
+        () = maintenance => {}
     }
 }
 
@@ -213,15 +213,15 @@ async fn health_json(State(health): State<HealthOf>) -> Response {
 /// files that the data path needs.
 struct Limited {
     listener: TcpListener,
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// See [`IDLE_MAX`].
     idle_max: Duration,
 }
 
 impl Limited {
     fn new(listener: TcpListener) -> Limited {
-        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        Limited { listener, room, idle_max: IDLE_MAX }
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        Limited { listener, permits, idle_max: IDLE_MAX }
     }
 }
 
@@ -230,11 +230,11 @@ impl axum::serve::Listener for Limited {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Admitted, SocketAddr) {
-        let room = self.room.clone().acquire_owned().await;
+        let permit = self.permits.clone().acquire_owned().await;
         // axum's own loop handles errors of accept with a pause.
         let (tcp, addr) = axum::serve::Listener::accept(&mut self.listener).await;
         let idle = Box::pin(tokio::time::sleep(self.idle_max));
-        (Admitted { tcp, idle_max: self.idle_max, idle, _room: room.ok() }, addr)
+        (Admitted { tcp, idle_max: self.idle_max, idle, _permit: permit.ok() }, addr)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -248,7 +248,7 @@ struct Admitted {
     idle_max: Duration,
     /// The idle timer, reset by every read or write.
     idle: Pin<Box<Sleep>>,
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Admitted {
@@ -256,11 +256,11 @@ impl Admitted {
     fn in_time<T>(
         &mut self,
         cx: &mut Context<'_>,
-        said: Poll<io::Result<T>>,
+        polled: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        if said.is_ready() {
+        if polled.is_ready() {
             self.idle.as_mut().reset(Instant::now() + self.idle_max);
-            return said;
+            return polled;
         }
         ready!(self.idle.as_mut().poll(cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
@@ -273,8 +273,8 @@ impl AsyncRead for Admitted {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let said = Pin::new(&mut self.tcp).poll_read(cx, buffer);
-        self.in_time(cx, said)
+        let polled = Pin::new(&mut self.tcp).poll_read(cx, buffer);
+        self.in_time(cx, polled)
     }
 }
 
@@ -284,8 +284,8 @@ impl AsyncWrite for Admitted {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let said = Pin::new(&mut self.tcp).poll_write(cx, bytes);
-        self.in_time(cx, said)
+        let polled = Pin::new(&mut self.tcp).poll_write(cx, bytes);
+        self.in_time(cx, polled)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

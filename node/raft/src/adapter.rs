@@ -48,11 +48,11 @@ impl Progress {
 /// The snapshot data that OpenRaft passes around, on the sender or the receiver.
 pub(crate) enum SnapshotData {
     /// A snapshot of the local state, to be sent.
-    Cut(SnapshotCut),
+    Local(SnapshotCut),
     /// Received completely, to be installed.
     Received(Box<dyn SnapshotSink>),
     /// Marks only how far the log may be purged.
-    Mark,
+    Marker,
 }
 
 /// A [`StateMachine`] as OpenRaft sees it.
@@ -137,7 +137,7 @@ fn entry_bytes((entry, _): &EntryResponder<C>) -> usize {
 
 impl RaftStateMachine<C> for Machine {
     type SnapshotData = SnapshotData;
-    type SnapshotBuilder = Mark;
+    type SnapshotBuilder = MarkerBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<RaftLogId>, StoredMembership), io::Error> {
         let Applied { log_id, membership } = self.call(|inner| inner.applied()).await?;
@@ -170,9 +170,9 @@ impl RaftStateMachine<C> for Machine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Mark {
+    async fn get_snapshot_builder(&mut self) -> MarkerBuilder {
         // Read here, between two applies: the builder runs concurrently with them.
-        Mark(Some(self.call(|inner| inner.durable()).await))
+        MarkerBuilder(Some(self.call(|inner| inner.durable()).await))
     }
 
     async fn install_snapshot(
@@ -182,10 +182,10 @@ impl RaftStateMachine<C> for Machine {
     ) -> Result<(), io::Error> {
         let sink = match snapshot {
             SnapshotData::Received(sink) => sink,
-            SnapshotData::Cut(cut) => {
+            SnapshotData::Local(cut) => {
                 self.call(|inner| pump(cut, inner.receiver().as_ref())).await?
             }
-            SnapshotData::Mark => {
+            SnapshotData::Marker => {
                 return Err(io::Error::other("cannot install a snapshot marker: it holds no data"));
             }
         };
@@ -210,7 +210,7 @@ impl RaftStateMachine<C> for Machine {
         }
         let cut = self.call(|inner| inner.snapshot()).await?;
         let meta = convert::snapshot_meta(&cut.applied)?;
-        Ok(Some(Snapshot { meta, snapshot: SnapshotData::Cut(cut) }))
+        Ok(Some(Snapshot { meta, snapshot: SnapshotData::Local(cut) }))
     }
 }
 
@@ -230,9 +230,9 @@ type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<C>;
 
 /// OpenRaft's snapshot builder. It builds nothing, and only reports how far the state is durable,
 /// which is how far the log may be purged.
-pub(crate) struct Mark(Option<io::Result<Applied>>);
+pub(crate) struct MarkerBuilder(Option<io::Result<Applied>>);
 
-impl RaftSnapshotBuilder<C> for Mark {
+impl RaftSnapshotBuilder<C> for MarkerBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(
@@ -244,6 +244,6 @@ impl RaftSnapshotBuilder<C> for Mark {
             .take()
             .ok_or_else(|| io::Error::other("the snapshot marker was already built"))??;
         let meta = convert::snapshot_meta(&applied)?;
-        Ok(Snapshot { meta, snapshot: SnapshotData::Mark })
+        Ok(Snapshot { meta, snapshot: SnapshotData::Marker })
     }
 }

@@ -18,7 +18,7 @@ const BURST: Duration = Duration::from_millis(50);
 const PER_NEW_BYTE: u32 = 2;
 /// The initial share, which also applies after a period without catch-up traffic.
 const FIRST_SHARE: f64 = 1.0 / 8.0;
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(10);
+const RESET_AFTER: Duration = Duration::from_secs(10);
 /// The least share, however busy the node is.
 const LEAST_SHARE: f64 = 1.0 / 32.0;
 /// A wake-up later than this shows a busy node: it exceeds the timer's resolution.
@@ -102,7 +102,7 @@ impl Pace {
 impl State {
     fn share(&mut self, now: Instant) -> f64 {
         let since = self.changed.map(|at| now.saturating_duration_since(at));
-        if since.is_some_and(|since| since > FORGOTTEN_AFTER) {
+        if since.is_some_and(|since| since > RESET_AFTER) {
             (self.share, self.changed) = (FIRST_SHARE, None);
         }
         self.share
@@ -167,7 +167,7 @@ mod tests {
         pace.woke(soon - SECOND, soon);
         assert_eq!(pace.share(soon), 1.0, "too soon after the last change");
         assert_eq!(pace.old(8000, soon), soon + SECOND - BURST);
-        let later = now + FORGOTTEN_AFTER + SECOND;
+        let later = now + RESET_AFTER + SECOND;
         assert_eq!(pace.share(later), FIRST_SHARE, "the share resets when idle");
     }
 

@@ -3,11 +3,11 @@
 //! OpenRaft notifies every member of every commit, with the next entries or, if there are none,
 //! with an empty append; under load those are half of all appends. A voter needs the commit index
 //! promptly only to serve a read, and such a read first asks the leader for a read index
-//! ([`Told::want`]). So updates are delayed: for [`NEWS_WAIT`] or [`NEWS_BYTES_MAX`], appends
-//! repeat the previous commit index, and the next append then carries the new one. Everything
-//! committed in between is applied in one batch, whereas applying each entry separately costs two
-//! task wake-ups and a write batch. An update gets its own append only if no entries are sent for
-//! [`NEWS_ALONE_WAIT`].
+//! ([`CommitNotifier::want`]). So updates are delayed: for [`UPDATE_DELAY`] or
+//! [`DELAYED_BYTES_MAX`], appends repeat the previous commit index, and the next append then
+//! carries the new one. Everything committed in between is applied in one batch, whereas applying
+//! each entry separately costs two task wake-ups and a write batch. An update gets its own append
+//! only if no entries are sent for [`EMPTY_UPDATE_DELAY`].
 //!
 //! Dropping an empty append is safe, because a response acknowledges everything up to where the
 //! member's log matches. Sending a lower commit index is safe too: Raft only requires that an
@@ -26,14 +26,14 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 /// How long an update is delayed before an append with entries carries it.
-const NEWS_WAIT: Duration = Duration::from_millis(10);
-/// How long an update waits for such an append. With [`NEWS_WAIT`] here, the timer would always
+const UPDATE_DELAY: Duration = Duration::from_millis(10);
+/// How long an update waits for such an append. With [`UPDATE_DELAY`] here, the timer would always
 /// fire first, and each written group would send each voter a hundred more appends a second.
-const NEWS_ALONE_WAIT: Duration = Duration::from_millis(50);
+const EMPTY_UPDATE_DELAY: Duration = Duration::from_millis(50);
 
 /// Bytes of entries after which an update is no longer delayed. The member applies them in one
 /// batch, which occupies its Raft thread.
-const NEWS_BYTES_MAX: usize = 32 << 10;
+const DELAYED_BYTES_MAX: usize = 32 << 10;
 
 type Request = AppendEntriesRequest<C>;
 
@@ -44,23 +44,23 @@ fn committed(request: &Request) -> u64 {
 /// The commit index that this replica has advertised as leader, and the one that each member is
 /// waiting for.
 #[derive(Clone, Default)]
-pub(crate) struct Told(Arc<Shared>);
+pub(crate) struct CommitNotifier(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    told: AtomicU64,
+    advertised: AtomicU64,
     /// Keyed by the name of the member.
     wanted: Mutex<BTreeMap<String, Weak<Wanted>>>,
-    /// See [`Told::note_round`].
+    /// See [`CommitNotifier::note_round`].
     rounds_alone: AtomicU32,
     announced: Announced,
 }
 
-impl Told {
+impl CommitNotifier {
     /// The highest advertised commit index; 0 for none. It is recorded before a message is sent, so
     /// no member knows a higher one.
     pub(crate) fn index(&self) -> u64 {
-        self.0.told.load(Ordering::Acquire)
+        self.0.advertised.load(Ordering::Acquire)
     }
 
     /// The committed entries that syncers must be sent soon.
@@ -69,7 +69,7 @@ impl Told {
     }
 
     pub(crate) fn note(&self, request: &Request) {
-        self.0.told.fetch_max(committed(request), Ordering::AcqRel);
+        self.0.advertised.fetch_max(committed(request), Ordering::AcqRel);
     }
 
     /// Records, once per round, whether this replica leads without a response from a majority for
@@ -94,7 +94,7 @@ impl Told {
         wanted.inspect(|wanted| wanted.raise(index));
     }
 
-    /// Subscribes to [`Told::want`] for one member, until the result is dropped.
+    /// Subscribes to [`CommitNotifier::want`] for one member, until the result is dropped.
     pub(crate) fn wanted_by(&self, member: &str) -> Arc<Wanted> {
         let mut all = self.0.wanted.lock();
         all.retain(|_, wanted| wanted.strong_count() > 0);
@@ -126,16 +126,16 @@ impl Wanted {
 
 /// Delays the commit-index updates of one append stream.
 #[derive(Default)]
-pub(crate) struct News {
+pub(crate) struct CommitUpdates {
     /// The commit index that the stream has advertised; `None` until it has carried entries.
-    told: Option<Option<RaftLogId>>,
+    advertised: Option<Option<RaftLogId>>,
     /// Bytes of entries sent since then.
     bytes: usize,
     /// The empty append with the delayed update, and when the delay began.
     held: Option<(Request, Instant)>,
 }
 
-impl News {
+impl CommitUpdates {
     /// Takes OpenRaft's next append, and returns the one to send now, if any.
     pub(crate) fn pass(
         &mut self,
@@ -145,9 +145,11 @@ impl News {
     ) -> Option<Request> {
         self.bytes += request.entries.iter().map(convert::entry_bytes).sum::<usize>();
         let since = self.held.take().map_or(now, |(_, since)| since);
-        let wait = if request.entries.is_empty() { NEWS_ALONE_WAIT } else { NEWS_WAIT };
-        let may_wait = now < since + wait && self.bytes <= NEWS_BYTES_MAX;
-        let Some(said) = self.told.filter(|said| may_wait && *said < request.leader_commit) else {
+        let wait = if request.entries.is_empty() { EMPTY_UPDATE_DELAY } else { UPDATE_DELAY };
+        let may_wait = now < since + wait && self.bytes <= DELAYED_BYTES_MAX;
+        let Some(previous) =
+            self.advertised.filter(|previous| may_wait && *previous < request.leader_commit)
+        else {
             return Some(self.sent(request));
         };
         if self.is_wanted(wanted) {
@@ -155,9 +157,9 @@ impl News {
         }
         let end = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let (vote, leader_commit) = (request.vote, request.leader_commit);
-        let news = Request { vote, prev_log_id: end, leader_commit, entries: Vec::new() };
-        self.held = Some((news, since));
-        request.leader_commit = said;
+        let updates = Request { vote, prev_log_id: end, leader_commit, entries: Vec::new() };
+        self.held = Some((updates, since));
+        request.leader_commit = previous;
         (!request.entries.is_empty()).then_some(request)
     }
 
@@ -174,17 +176,17 @@ impl News {
 
     /// When the delayed update is due.
     pub(crate) fn due(&self) -> Option<Instant> {
-        self.held.as_ref().map(|(_, since)| *since + NEWS_ALONE_WAIT)
+        self.held.as_ref().map(|(_, since)| *since + EMPTY_UPDATE_DELAY)
     }
 
     fn is_wanted(&self, wanted: &Wanted) -> bool {
         let wanted = wanted.index.load(Ordering::Acquire);
-        self.told.is_some_and(|said| convert::log_id(said.as_ref()).index < wanted)
+        self.advertised.is_some_and(|previous| convert::log_id(previous.as_ref()).index < wanted)
     }
 
     fn sent(&mut self, request: Request) -> Request {
-        if self.told.is_some() || !request.entries.is_empty() {
-            self.told = Some(self.told.flatten().max(request.leader_commit));
+        if self.advertised.is_some() || !request.entries.is_empty() {
+            self.advertised = Some(self.advertised.flatten().max(request.leader_commit));
             self.bytes = 0;
         }
         request
@@ -222,96 +224,108 @@ mod tests {
     }
 
     /// A stream that has advertised commit index 3.
-    fn open(wanted: &Wanted, now: Instant) -> News {
-        let mut news = News::default();
+    fn open(wanted: &Wanted, now: Instant) -> CommitUpdates {
+        let mut updates = CommitUpdates::default();
         assert_eq!(
-            index(news.pass(append(None, 2), wanted, now)),
+            index(updates.pass(append(None, 2), wanted, now)),
             Some(2),
             "no delay before the first entries"
         );
-        assert_eq!(index(news.pass(append(Some(4), 3), wanted, now)), Some(3));
-        news
+        assert_eq!(index(updates.pass(append(Some(4), 3), wanted, now)), Some(3));
+        updates
     }
 
     #[test]
     fn an_update_is_delayed_until_entries_carry_it() {
         let (wanted, now) = (Wanted::default(), Instant::now());
-        let mut news = open(&wanted, now);
-        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
-        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT));
-        let later = now + NEWS_WAIT / 2;
-        let passed = news.pass(append(Some(5), 4), &wanted, later);
+        let mut updates = open(&wanted, now);
+        assert_eq!(index(updates.pass(append(None, 4), &wanted, now)), None);
+        assert_eq!(updates.due(), Some(now + EMPTY_UPDATE_DELAY));
+        let later = now + UPDATE_DELAY / 2;
+        let passed = updates.pass(append(Some(5), 4), &wanted, later);
         assert_eq!(index(passed), Some(3), "entries repeat the previous commit index");
-        assert_eq!(index(news.pass(append(Some(6), 5), &wanted, later)), Some(3));
-        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT), "the update is still delayed");
-        assert_eq!(index(news.pass(append(None, 6), &wanted, now + NEWS_WAIT)), None);
-        assert_eq!(index(news.release(&wanted, now + NEWS_WAIT)), None, "not due without entries");
-        assert_eq!(index(news.pass(append(Some(7), 6), &wanted, now + NEWS_WAIT)), Some(6));
-        assert_eq!((news.due(), index(news.end())), (None, None), "the entries carried the update");
+        assert_eq!(index(updates.pass(append(Some(6), 5), &wanted, later)), Some(3));
+        assert_eq!(updates.due(), Some(now + EMPTY_UPDATE_DELAY), "the update is still delayed");
+        assert_eq!(index(updates.pass(append(None, 6), &wanted, now + UPDATE_DELAY)), None);
+        assert_eq!(
+            index(updates.release(&wanted, now + UPDATE_DELAY)),
+            None,
+            "not due without entries"
+        );
+        assert_eq!(index(updates.pass(append(Some(7), 6), &wanted, now + UPDATE_DELAY)), Some(6));
+        assert_eq!(
+            (updates.due(), index(updates.end())),
+            (None, None),
+            "the entries carried the update"
+        );
     }
 
     #[test]
     fn a_delayed_update_follows_the_last_sent_entry() {
         let (wanted, now) = (Wanted::default(), Instant::now());
-        let mut news = open(&wanted, now);
-        assert_eq!(index(news.pass(append(Some(5), 4), &wanted, now)), Some(3));
-        let news = news.release(&wanted, now + NEWS_ALONE_WAIT).unwrap();
-        assert_eq!((committed(&news), news.entries.len()), (4, 0));
-        assert_eq!(convert::log_id(news.prev_log_id.as_ref()).index, 5);
+        let mut updates = open(&wanted, now);
+        assert_eq!(index(updates.pass(append(Some(5), 4), &wanted, now)), Some(3));
+        let updates = updates.release(&wanted, now + EMPTY_UPDATE_DELAY).unwrap();
+        assert_eq!((committed(&updates), updates.entries.len()), (4, 0));
+        assert_eq!(convert::log_id(updates.prev_log_id.as_ref()).index, 5);
     }
 
     #[test]
     fn the_byte_limit_ends_the_delay() {
         let (wanted, now) = (Wanted::default(), Instant::now());
-        let mut news = open(&wanted, now);
-        let half = || append_of(Some(5), 4, NEWS_BYTES_MAX / 2);
-        for said in [3, 4, 4] {
-            assert_eq!(index(news.pass(half(), &wanted, now)), Some(said));
+        let mut updates = open(&wanted, now);
+        let half = || append_of(Some(5), 4, DELAYED_BYTES_MAX / 2);
+        for previous in [3, 4, 4] {
+            assert_eq!(index(updates.pass(half(), &wanted, now)), Some(previous));
         }
-        assert_eq!(index(news.pass(append(Some(6), 5), &wanted, now)), Some(4));
+        assert_eq!(index(updates.pass(append(Some(6), 5), &wanted, now)), Some(4));
     }
 
     #[test]
     fn an_update_is_sent_when_due_or_when_the_stream_ends() {
         let (wanted, now) = (Wanted::default(), Instant::now());
-        let mut news = open(&wanted, now);
-        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None);
-        let later = now + NEWS_WAIT / 2;
-        assert_eq!(index(news.pass(append(None, 5), &wanted, later)), None);
-        assert_eq!(news.due(), Some(now + NEWS_ALONE_WAIT), "a newer update keeps the deadline");
-        assert_eq!(index(news.release(&wanted, later)), None);
-        assert_eq!(index(news.release(&wanted, now + NEWS_ALONE_WAIT)), Some(5));
-        assert_eq!(index(news.pass(append(None, 6), &wanted, later)), None);
-        assert_eq!(index(news.end()), Some(6));
+        let mut updates = open(&wanted, now);
+        assert_eq!(index(updates.pass(append(None, 4), &wanted, now)), None);
+        let later = now + UPDATE_DELAY / 2;
+        assert_eq!(index(updates.pass(append(None, 5), &wanted, later)), None);
+        assert_eq!(
+            updates.due(),
+            Some(now + EMPTY_UPDATE_DELAY),
+            "a newer update keeps the deadline"
+        );
+        assert_eq!(index(updates.release(&wanted, later)), None);
+        assert_eq!(index(updates.release(&wanted, now + EMPTY_UPDATE_DELAY)), Some(5));
+        assert_eq!(index(updates.pass(append(None, 6), &wanted, later)), None);
+        assert_eq!(index(updates.end()), Some(6));
     }
 
     #[test]
     fn an_awaited_update_is_sent_at_once() {
         let (wanted, now) = (Wanted::default(), Instant::now());
-        let mut news = open(&wanted, now);
+        let mut updates = open(&wanted, now);
         wanted.raise(3);
-        assert_eq!(index(news.pass(append(None, 4), &wanted, now)), None, "3 is known");
+        assert_eq!(index(updates.pass(append(None, 4), &wanted, now)), None, "3 is known");
         wanted.raise(4);
-        assert_eq!(index(news.release(&wanted, now)), Some(4));
+        assert_eq!(index(updates.release(&wanted, now)), Some(4));
         wanted.raise(5);
-        assert_eq!(index(news.pass(append(None, 5), &wanted, now)), Some(5));
-        assert_eq!(index(news.pass(append(None, 6), &wanted, now)), None);
+        assert_eq!(index(updates.pass(append(None, 5), &wanted, now)), Some(5));
+        assert_eq!(index(updates.pass(append(None, 6), &wanted, now)), None);
     }
 
     #[tokio::test]
     async fn a_stream_is_woken_only_by_its_own_member() {
-        let told = Told::default();
-        let (wanted, other) = (told.wanted_by("n2"), told.wanted_by("n3"));
-        drop(told.wanted_by("n2")); // the member's other links share it
-        told.want("n2", 4);
+        let advertised = CommitNotifier::default();
+        let (wanted, other) = (advertised.wanted_by("n2"), advertised.wanted_by("n3"));
+        drop(advertised.wanted_by("n2")); // the member's other links share it
+        advertised.want("n2", 4);
         let mut more = std::pin::pin!(wanted.more());
-        told.want("n2", 4);
-        told.want("n3", 5);
+        advertised.want("n2", 4);
+        advertised.want("n3", 5);
         assert!(futures::poll!(&mut more).is_pending(), "4 was wanted before");
-        told.want("n2", 5);
+        advertised.want("n2", 5);
         assert!(futures::poll!(&mut more).is_ready());
         drop(other);
-        told.wanted_by("n2");
-        assert_eq!(told.0.wanted.lock().len(), 1, "former members are forgotten");
+        advertised.wanted_by("n2");
+        assert_eq!(advertised.0.wanted.lock().len(), 1, "former members are forgotten");
     }
 }

@@ -105,7 +105,7 @@ pub(crate) type AnswerSender = mpsc::UnboundedSender<(u64, Option<ClientWriteRes
 const PAYLOAD_ENTRIES_MAX: u64 = 1 << 48;
 
 /// Translates our settings into OpenRaft's.
-pub(crate) fn library_config(
+pub(crate) fn openraft_config(
     name: String,
     settings: &Settings,
     may_elect: bool,

@@ -3,8 +3,8 @@
 use crate::config::{C, Vote};
 use crate::convert;
 use crate::log::{Record, RecordKind};
-use crate::parking::Rest;
-use crate::registry::parking_coordinator::{self, Listed};
+use crate::parking::ParkPosition;
+use crate::registry::parking_coordinator::{self, ParkedGroup};
 use crate::types::{Applied, Member, Membership};
 use crate::wire::{self, Address, Append, SnapshotAnswer, SnapshotPart};
 use bytes::Bytes;
@@ -26,7 +26,7 @@ pub fn targets() -> Vec<Target> {
     let mut all = requests();
     all.extend(snapshots());
     all.extend(answers());
-    all.extend(listings());
+    all.extend(coalesced_heartbeats());
     all.extend(crate::log::fuzz_targets());
     all
 }
@@ -123,16 +123,17 @@ fn snapshots() -> Vec<Target> {
     ]
 }
 
-fn listings() -> Vec<Target> {
-    let rest = Rest { term: AT.term, index: AT.index };
-    let listed = Listed { address: ADDRESS, rest };
-    let encode = |listed: &Vec<Listed>| parking_coordinator::encode_listing(listed.iter().copied());
+fn coalesced_heartbeats() -> Vec<Target> {
+    let position = ParkPosition { term: AT.term, index: AT.index };
+    let listed = ParkedGroup { address: ADDRESS, position };
+    let encode =
+        |listed: &Vec<ParkedGroup>| parking_coordinator::encode_heartbeat(listed.iter().copied());
     let answers = vec![vec![], vec![GROUP, GROUP]];
     vec![
         Target::new(
             "listing",
             vec![vec![], vec![listed; 2]],
-            parking_coordinator::decode_listing,
+            parking_coordinator::decode_heartbeat,
             encode,
         ),
         Target::new(

@@ -2,8 +2,8 @@
 //! reads without a round trip.
 //!
 //! A voter that responds to a leader's message will not elect another leader for at least
-//! [`PROMISE`] after receiving it. OpenRaft also tracks acknowledgement times, but reads cannot
-//! rely on them:
+//! [`VOTER_LEASE_MIN`] after receiving it. OpenRaft also tracks acknowledgement times, but reads
+//! cannot rely on them:
 //! * It treats a response to entries as acknowledging everything that it has queued after them
 //!   since, although that may be lost, in flight or delayed (see `commit_notify`).
 //! * It assumes this process's lease duration, but other processes may have different settings.
@@ -18,10 +18,10 @@ use std::time::Duration;
 
 /// The shortest time for which a voter refuses to vote after acknowledging a leader, whatever its
 /// settings. It can be raised only once no process with the shorter time is left.
-pub(crate) const PROMISE: Duration = Duration::from_millis(Timing::NEAR.election_max_ms);
+pub(crate) const VOTER_LEASE_MIN: Duration = Duration::from_millis(Timing::NEAR.election_max_ms);
 
-/// How long a leader relies on an acknowledgement, by its own clock: less than [`PROMISE`] by the
-/// margin of [`with_drift`].
+/// How long a leader relies on an acknowledgement, by its own clock: less than [`VOTER_LEASE_MIN`]
+/// by the margin of [`with_drift`].
 pub(crate) const LEASE: Duration = Duration::from_millis(Timing::NEAR.election_max_ms * 5 / 6);
 
 /// The longest that `length` on another machine's clock can take on ours. chrony slews a clock by
@@ -57,19 +57,19 @@ impl Moment {
 
 /// For each member, the term and send time of the newest message that it has acknowledged.
 #[derive(Clone, Default)]
-pub(crate) struct Promises(Arc<RwLock<BTreeMap<u64, (u64, Moment)>>>);
+pub(crate) struct LeaseAcks(Arc<RwLock<BTreeMap<u64, (u64, Moment)>>>);
 
 /// A message from the leader that a member has not acknowledged yet.
-pub(crate) struct Asked {
-    of: Promises,
+pub(crate) struct PendingAck {
+    of: LeaseAcks,
     member: u64,
     left: (u64, Moment),
 }
 
-impl Promises {
+impl LeaseAcks {
     /// Records the send time of a message. Call it before sending.
-    pub(crate) fn ask(&self, member: u64, term: u64) -> Asked {
-        Asked { of: self.clone(), member, left: (term, Moment::now()) }
+    pub(crate) fn sending(&self, member: u64, term: u64) -> PendingAck {
+        PendingAck { of: self.clone(), member, left: (term, Moment::now()) }
     }
 
     /// Whether the leader `me` is a voter, and a majority of each set of voters has acknowledged a
@@ -81,17 +81,17 @@ impl Promises {
             return false;
         }
         let answered = self.0.read();
-        let promised = |voter: &&u64| {
+        let acknowledged = |voter: &&u64| {
             **voter == me
                 || answered.get(voter).is_some_and(|(of, left)| *of == term && *left > since)
         };
-        voters.iter().all(|set| set.iter().filter(promised).count() * 2 > set.len())
+        voters.iter().all(|set| set.iter().filter(acknowledged).count() * 2 > set.len())
     }
 }
 
-impl Asked {
+impl PendingAck {
     /// Records that the member has responded, and knows of no newer leader.
-    pub(crate) fn promised(self) {
+    pub(crate) fn acknowledged(self) {
         let mut answered = self.of.0.write();
         let newest = answered.entry(self.member).or_insert(self.left);
         *newest = self.left.max(*newest);
@@ -108,49 +108,49 @@ mod tests {
 
     #[test]
     fn a_majority_of_each_set_must_have_answered_in_this_term() {
-        let (promises, start) = (Promises::default(), Moment::now());
-        let hold = |voters: &[BTreeSet<u64>], term| promises.hold(voters, 1, term, start);
+        let (lease_acks, start) = (LeaseAcks::default(), Moment::now());
+        let hold = |voters: &[BTreeSet<u64>], term| lease_acks.hold(voters, 1, term, start);
         assert!(hold(&sets([&[1]]), 7), "a sole voter");
         let three = sets([&[1, 2, 3]]);
         assert!(!hold(&three, 7));
-        let (early, late) = (promises.ask(2, 7), promises.ask(2, 7));
+        let (early, late) = (lease_acks.sending(2, 7), lease_acks.sending(2, 7));
         assert!(!hold(&three, 7), "it may be lost");
-        late.promised();
-        let at = promises.0.read()[&2];
-        early.promised();
-        assert_eq!(promises.0.read()[&2], at, "an older acknowledgement is ignored");
+        late.acknowledged();
+        let at = lease_acks.0.read()[&2];
+        early.acknowledged();
+        assert_eq!(lease_acks.0.read()[&2], at, "an older acknowledgement is ignored");
         assert!(hold(&three, 7));
         assert!(!hold(&three, 8), "acknowledged in an earlier term");
         assert!(!hold(&sets([&[1, 2, 3, 4]]), 7));
         assert!(!hold(&sets([&[1, 2, 3], &[1, 4, 5]]), 7));
         assert!(!hold(&sets([&[2, 3]]), 7), "it does not vote itself");
-        assert!(!promises.hold(&three, 1, 7, Moment::now()), "the acknowledgement is too old");
-        promises.ask(2, 8).promised();
-        promises.ask(3, 7).promised();
+        assert!(!lease_acks.hold(&three, 1, 7, Moment::now()), "the acknowledgement is too old");
+        lease_acks.sending(2, 8).acknowledged();
+        lease_acks.sending(3, 7).acknowledged();
         assert!(hold(&three, 8) && hold(&three, 7));
     }
 
     #[test]
     fn a_leader_that_has_removed_itself_has_no_lease() {
-        let (promises, start) = (Promises::default(), Moment::now());
+        let (lease_acks, start) = (LeaseAcks::default(), Moment::now());
         for voter in [2, 3, 4] {
-            promises.ask(voter, 7).promised();
+            lease_acks.sending(voter, 7).acknowledged();
         }
-        assert!(promises.hold(&sets([&[1, 2, 3], &[2, 3, 4]]), 1, 7, start), "it still votes");
-        assert!(!promises.hold(&sets([&[2, 3, 4]]), 1, 7, start));
+        assert!(lease_acks.hold(&sets([&[1, 2, 3], &[2, 3, 4]]), 1, 7, start), "it still votes");
+        assert!(!lease_acks.hold(&sets([&[2, 3, 4]]), 1, 7, start));
     }
 
     #[test]
     fn a_lease_on_the_slowest_clock_expires_before_the_fastest_voter_votes() {
         let slew = 1.0 / 12.0;
-        assert!(LEASE.div_f64(1.0 - slew) < PROMISE.div_f64(1.0 + slew));
+        assert!(LEASE.div_f64(1.0 - slew) < VOTER_LEASE_MIN.div_f64(1.0 + slew));
         assert!(with_drift(LEASE).div_f64(1.0 + slew) > LEASE.div_f64(1.0 - slew));
     }
 
     #[test]
     fn no_settings_give_less_than_the_minimum_voter_lease() {
         for rtt_ms in [0.0, 9.9, 10.1, 25.0, 60.0, 2000.0] {
-            assert!(crate::types::Settings::for_rtt(rtt_ms).lease() >= PROMISE, "{rtt_ms}");
+            assert!(crate::types::Settings::for_rtt(rtt_ms).lease() >= VOTER_LEASE_MIN, "{rtt_ms}");
         }
     }
 

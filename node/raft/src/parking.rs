@@ -12,11 +12,11 @@
 //! ```
 //!
 //! Once per round, a parked leader names its group in a coalesced heartbeat to the other voters
-//! (see `registry::parking_coordinator`). For elections this counts as a heartbeat: a voter that receives it
-//! refuses to vote for one lease period, and starts an election a random time after that. It is not
-//! a read lease: a parked leader serves no read until a majority has acknowledged a real heartbeat.
-//! Safety therefore does not depend on this module: a parked replica merely neither requests nor
-//! grants votes.
+//! (see `registry::parking_coordinator`). For elections this counts as a heartbeat: a voter that
+//! receives it refuses to vote for one lease period, and starts an election a random time after
+//! that. It is not a read lease: a parked leader serves no read until a majority has acknowledged a
+//! real heartbeat. Safety therefore does not depend on this module: a parked replica merely neither
+//! requests nor grants votes.
 
 use crate::types::Settings;
 use flotilla_topology::ids::ReplicaId;
@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 /// The position at which a group parks: the end of the leader's log, committed and applied. A
 /// majority of the voters has it, including every reachable one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rest {
+pub(crate) struct ParkPosition {
     /// The leader's term.
     pub(crate) term: u64,
     /// The last entry's index.
@@ -58,12 +58,12 @@ pub(crate) enum Ballot {
 enum State {
     Awake {
         /// The position at which the leader is idle, and since when.
-        rest: Option<(Rest, Instant)>,
+        position: Option<(ParkPosition, Instant)>,
         /// Earliest time to park again.
         not_before: Option<Instant>,
     },
     Leads {
-        rest: Rest,
+        position: ParkPosition,
         /// When each other voter last agreed.
         heard: BTreeMap<ReplicaId, Instant>,
     },
@@ -72,7 +72,7 @@ enum State {
         /// When the leader's coalesced heartbeat last named this replica.
         heard: Instant,
         /// The election timeout, randomized so that followers do not all campaign at once.
-        patience: Duration,
+        timeout: Duration,
     },
     /// A leader's ticks run again. A follower's resume in the next round, after it has handled the
     /// message that woke it.
@@ -100,7 +100,7 @@ pub(crate) struct Parking {
 impl Parking {
     /// Starts in the awake state.
     pub(crate) fn new(tick: impl Fn(bool) + Send + Sync + 'static) -> Parking {
-        let state = Mutex::new(State::Awake { rest: None, not_before: None });
+        let state = Mutex::new(State::Awake { position: None, not_before: None });
         let (mode, used) = (AtomicU8::new(AWAKE), AtomicBool::new(false));
         Parking { mode, used, state, tick: Box::new(tick) }
     }
@@ -162,16 +162,16 @@ impl Parking {
             // The replica may have woken as a follower, with its ticks still stopped, and been
             // elected since.
             (self.tick)(true);
-            self.set(&mut state, State::Awake { rest: None, not_before: None });
+            self.set(&mut state, State::Awake { position: None, not_before: None });
         }
     }
 
     /// A leader's step in each round. Returns true if it is parked and belongs in the coalesced
-    /// heartbeats to the other `voters`. `rest` is its position if it could park. `late` is how
+    /// heartbeats to the other `voters`. `position` is its position if it could park. `late` is how
     /// long this process was stalled and could receive no responses.
     pub(crate) fn lead(
         &self,
-        rest: Option<Rest>,
+        position: Option<ParkPosition>,
         voters: impl Iterator<Item = ReplicaId>,
         late: Duration,
         settings: &Settings,
@@ -180,14 +180,14 @@ impl Parking {
         let used = self.used.swap(false, Ordering::Relaxed);
         let mut state = self.state.lock();
         match &mut *state {
-            State::Awake { rest: before, not_before } => {
-                let Some(rest) = rest.filter(|_| !used) else {
+            State::Awake { position: before, not_before } => {
+                let Some(position) = position.filter(|_| !used) else {
                     *before = None;
                     return false;
                 };
                 let (_, since) = *before.insert(match *before {
-                    Some((same, since)) if same == rest => (same, since),
-                    _ => (rest, now),
+                    Some((same, since)) if same == position => (same, since),
+                    _ => (position, now),
                 });
                 let may = not_before.is_none_or(|at| now >= at);
                 let parks = settings.park_after_ms > 0 && may;
@@ -196,16 +196,16 @@ impl Parking {
                 }
                 (self.tick)(false);
                 let heard = voters.map(|voter| (voter, now)).collect();
-                self.set(&mut state, State::Leads { rest, heard });
+                self.set(&mut state, State::Leads { position, heard });
                 true
             }
-            State::Leads { rest: agreed, heard } => {
+            State::Leads { position: agreed, heard } => {
                 // A majority, counting this leader, is enough to stay parked while a voter is down.
                 heard.values_mut().for_each(|at| *at = now.min(*at + late));
                 let voters = heard.len() + 1;
                 let there = heard.values().filter(|at| now <= **at + settings.lease()).count() + 1;
                 let silent = there * 2 <= voters;
-                if rest == Some(*agreed) && !silent && !used {
+                if position == Some(*agreed) && !silent && !used {
                     return true;
                 }
                 (self.tick)(true);
@@ -216,7 +216,7 @@ impl Parking {
             State::Waking { not_before } => {
                 let not_before = *not_before;
                 (self.tick)(true);
-                self.set(&mut state, State::Awake { rest: None, not_before });
+                self.set(&mut state, State::Awake { position: None, not_before });
                 false
             }
             // The replica was elected meanwhile.
@@ -233,13 +233,13 @@ impl Parking {
     pub(crate) fn answered(
         &self,
         voter: ReplicaId,
-        (listed, agreed): (Rest, bool),
+        (listed, agreed): (ParkPosition, bool),
         settings: &Settings,
         now: Instant,
     ) -> bool {
         let mut state = self.state.lock();
-        let State::Leads { rest, heard } = &mut *state else { return false };
-        if *rest != listed {
+        let State::Leads { position, heard } = &mut *state else { return false };
+        if *position != listed {
             return false;
         }
         if agreed {
@@ -253,13 +253,13 @@ impl Parking {
     }
 
     /// Handles a coalesced heartbeat, and returns whether the replica is now parked. `agrees` means
-    /// that it follows `leader` and has its whole log. `patience` is the election timeout for
+    /// that it follows `leader` and has its whole log. `timeout` is the election timeout for
     /// [`Parking::follow`].
     pub(crate) fn listed(
         &self,
         leader: ReplicaId,
         agrees: bool,
-        patience: Duration,
+        timeout: Duration,
         now: Instant,
     ) -> bool {
         let mut state = self.state.lock();
@@ -272,7 +272,7 @@ impl Parking {
         if !matches!(*state, State::Follows { .. }) {
             (self.tick)(false);
         }
-        self.set(&mut state, State::Follows { leader, heard: now, patience });
+        self.set(&mut state, State::Follows { leader, heard: now, timeout });
         true
     }
 
@@ -285,9 +285,9 @@ impl Parking {
         }
         let mut state = self.state.lock();
         let silent = match &mut *state {
-            State::Follows { heard, patience, .. } => {
+            State::Follows { heard, timeout, .. } => {
                 *heard = now.min(*heard + late);
-                if now <= *heard + settings.lease() + *patience {
+                if now <= *heard + settings.lease() + *timeout {
                     return false;
                 }
                 true
@@ -297,7 +297,7 @@ impl Parking {
             State::Awake { .. } => return false,
         };
         (self.tick)(true);
-        self.set(&mut state, State::Awake { rest: None, not_before: None });
+        self.set(&mut state, State::Awake { position: None, not_before: None });
         silent
     }
 

@@ -27,8 +27,8 @@ struct Shared {
     snapshots: Mutex<BTreeMap<ReplicaId, u64>>,
     /// The index and time of the last purge request.
     asked: Mutex<Option<(u64, Instant)>>,
-    /// See [`Transfers::floor`].
-    floor: AtomicU64,
+    /// See [`Transfers::forced_purge_index`].
+    forced_purge_index: AtomicU64,
 }
 
 /// A snapshot transfer in flight. Dropping it unfinished releases the log that its receiver needed.
@@ -57,17 +57,17 @@ impl Transfers {
     }
 
     /// Entries up to this index are no longer sent, because their purge has timed out.
-    pub(crate) fn floor(&self) -> u64 {
-        self.0.floor.load(Ordering::Relaxed)
+    pub(crate) fn forced_purge_index(&self) -> u64 {
+        self.0.forced_purge_index.load(Ordering::Relaxed)
     }
 
     /// Whether the last requested purge is still pending, in a log that is purged up to `purged`.
-    /// After `patience`, stops the streams that block it.
-    pub(crate) fn holds_purge(&self, purged: u64, now: Instant, patience: Duration) -> bool {
+    /// After `timeout`, stops the streams that block it.
+    pub(crate) fn holds_purge(&self, purged: u64, now: Instant, timeout: Duration) -> bool {
         let asked = *self.0.asked.lock();
         let Some((upto, since)) = asked.filter(|(upto, _)| purged < *upto) else { return false };
-        if now.saturating_duration_since(since) >= patience {
-            self.0.floor.fetch_max(upto, Ordering::Relaxed);
+        if now.saturating_duration_since(since) >= timeout {
+            self.0.forced_purge_index.fetch_max(upto, Ordering::Relaxed);
         }
         true
     }
@@ -129,17 +129,17 @@ mod tests {
     #[test]
     fn a_purge_waits_for_members_but_not_for_ever() {
         let (transfers, start) = (Transfers::default(), Instant::now());
-        let patience = Duration::from_secs(30);
+        let timeout = Duration::from_secs(30);
         let holds = |purged, seconds| {
-            transfers.holds_purge(purged, start + Duration::from_secs(seconds), patience)
+            transfers.holds_purge(purged, start + Duration::from_secs(seconds), timeout)
         };
         assert!(!holds(0, 0), "none was asked for");
         transfers.ask_purge(100, start);
         assert!(holds(0, 29));
-        assert_eq!(transfers.floor(), 0);
+        assert_eq!(transfers.forced_purge_index(), 0);
         assert!(!holds(100, 29), "it is done");
         assert!(holds(40, 30));
-        assert_eq!(transfers.floor(), 100);
+        assert_eq!(transfers.forced_purge_index(), 100);
     }
 
     #[test]

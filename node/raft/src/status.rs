@@ -3,8 +3,8 @@
 use crate::adapter::{Machine, Progress};
 use crate::config::{C, StoredMembership};
 use crate::convert;
-use crate::leader_lease::{Moment, Promises};
-use crate::parking::Rest;
+use crate::leader_lease::{LeaseAcks, Moment};
+use crate::parking::ParkPosition;
 use crate::types::{Membership, RaftRole, RaftStatus};
 use flotilla_topology::ids::{LogId, ReplicaId};
 use openraft::async_runtime::watch::WatchReceiver;
@@ -22,9 +22,9 @@ use tokio::sync::watch;
 pub(crate) struct Reader {
     metrics: WatchReceiverOf<C, RaftMetrics<C>>,
     progress: Arc<Progress>,
-    promises: Promises,
+    lease_acks: LeaseAcks,
     /// When each voter last agreed to stay parked. For health reports only: this is no lease.
-    agreements: Promises,
+    agreements: LeaseAcks,
     /// When this replica last heard from a leader that had a majority.
     leader_heard: Mutex<Option<Moment>>,
     epoch: Epoch,
@@ -46,13 +46,13 @@ impl Reader {
         let term = metrics.current_term;
         let voters = metrics.membership_config.get_joint_config();
         let leads = role(&metrics) == RaftRole::Leader
-            && self.promises.hold(voters, metrics.id, term, since);
+            && self.lease_acks.hold(voters, metrics.id, term, since);
         leads.then_some(term)
     }
 
     /// Records that a voter has acknowledged the coalesced heartbeat of this parked leader.
     pub(crate) fn note_agreement(&self, voter: ReplicaId, term: u64) {
-        self.agreements.ask(voter.0, term).promised();
+        self.agreements.sending(voter.0, term).acknowledged();
     }
 
     /// A leader has advertised its commit index, which it does only while it has a majority.
@@ -69,8 +69,8 @@ impl Reader {
             RaftRole::Leader => {
                 let (voters, term) =
                     (metrics.membership_config.get_joint_config(), metrics.current_term);
-                let answered = |by: &Promises| by.hold(voters, metrics.id, term, since);
-                self.has_begun(term) && (answered(&self.promises) || answered(&self.agreements))
+                let answered = |by: &LeaseAcks| by.hold(voters, metrics.id, term, since);
+                self.has_begun(term) && (answered(&self.lease_acks) || answered(&self.agreements))
             }
             _ => self.leader_heard.lock().is_some_and(|heard| heard > since),
         }
@@ -109,7 +109,7 @@ impl Reader {
     /// A leader's position and membership, if its group may be parked: nothing is in flight, all
     /// members vote, and a majority has the whole log. A reachable voter that lags refuses to park.
     /// Learners are not asked, so a group with one is never parked.
-    pub(crate) fn rest(&self, me: ReplicaId) -> Option<(Rest, Arc<Membership>)> {
+    pub(crate) fn park_position(&self, me: ReplicaId) -> Option<(ParkPosition, Arc<Membership>)> {
         let metrics = self.metrics.borrow_watched();
         let term = metrics.current_term;
         let leads = role(&metrics) == RaftRole::Leader;
@@ -131,16 +131,16 @@ impl Reader {
             **voter == me || at == Some(index)
         };
         let most = voters.iter().filter(has_all).count() * 2 > voters.len();
-        most.then(|| (Rest { term, index }, members.clone()))
+        most.then(|| (ParkPosition { term, index }, members.clone()))
     }
 
     /// Whether this replica follows `leader` and has its whole log, committed.
-    pub(crate) fn agrees(&self, leader: ReplicaId, rest: Rest) -> bool {
+    pub(crate) fn agrees(&self, leader: ReplicaId, position: ParkPosition) -> bool {
         let metrics = self.metrics.borrow_watched();
         role(&metrics) == RaftRole::Follower
-            && metrics.current_term == rest.term
+            && metrics.current_term == position.term
             && metrics.current_leader == Some(leader.0)
-            && known_log(&metrics) == (rest.index, rest.index)
+            && known_log(&metrics) == (position.index, position.index)
     }
 }
 
@@ -150,16 +150,16 @@ impl Reader {
 pub(crate) fn follow(
     raft: &openraft::Raft<C, Machine>,
     progress: Arc<Progress>,
-    promises: Promises,
+    lease_acks: LeaseAcks,
 ) -> (Arc<Reader>, watch::Receiver<RaftStatus>) {
     let (metrics, mut server) = (raft.metrics(), raft.server_metrics());
     let epoch = Epoch { theirs: TokioInstant::now(), ours: Instant::now() };
     let (all, members) = (metrics.clone(), Mutex::default());
     let (agreements, leader_heard) = Default::default();
     let reader =
-        Reader { metrics: all, progress, promises, agreements, leader_heard, epoch, members };
+        Reader { metrics: all, progress, lease_acks, agreements, leader_heard, epoch, members };
     let reader = Arc::new(reader);
-    let (tell, told) = watch::channel(reader.status());
+    let (sender, receiver) = watch::channel(reader.status());
     reader.progress.note_role(reader.role());
     let follower = reader.clone();
     tokio::spawn(async move {
@@ -173,13 +173,13 @@ pub(crate) fn follow(
             let now = follower.status();
             let role = if open { now.role } else { RaftRole::Stopped };
             follower.progress.note_role(role);
-            tell.send_replace(RaftStatus { role, ..now });
-            if role == RaftRole::Stopped || tell.is_closed() {
+            sender.send_replace(RaftStatus { role, ..now });
+            if role == RaftRole::Stopped || sender.is_closed() {
                 return;
             }
         }
     });
-    (reader, told)
+    (reader, receiver)
 }
 
 /// Waits until the full metrics, which OpenRaft publishes a moment later, agree with the server

@@ -169,12 +169,12 @@ impl<L: Log> RaftLogStorage<C> for Storage<L> {
             self.log.save_vote(convert::encode_vote(vote), Box::new(|| {}));
             return Ok(());
         }
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         let flushed = Box::new(move || {
-            let _ = tell.send(());
+            let _ = sender.send(());
         });
         self.log.save_vote(convert::encode_vote(vote), flushed);
-        told.await.map_err(|_| io::Error::other("the log store was closed"))
+        receiver.await.map_err(|_| io::Error::other("the log store was closed"))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> Result<(), io::Error>

@@ -3,7 +3,7 @@
 //! Nothing here refers to OpenRaft, which is an alpha whose types change between releases.
 //! `convert` is the only module that maps between its types and ours.
 
-use crate::leader_lease::PROMISE;
+use crate::leader_lease::VOTER_LEASE_MIN;
 use bytes::Bytes;
 use flotilla_topology::election::Timing;
 use flotilla_topology::ids::{LogId, ReplicaId, Role};
@@ -298,11 +298,11 @@ impl Settings {
                  ({election_min_ms}): candidates with equal timeouts split the vote forever"
             ));
         }
-        if self.lease() < PROMISE {
+        if self.lease() < VOTER_LEASE_MIN {
             return Err(format!(
                 "election_max_ms ({election_max_ms}) must be at least {}: the leases of leaders \
                  on other nodes depend on it",
-                PROMISE.as_millis()
+                VOTER_LEASE_MIN.as_millis()
             ));
         }
         Ok(())

@@ -175,7 +175,7 @@ pub(crate) fn decode_append_answer(bytes: &Bytes) -> Decoded<StreamAppendResult<
 }
 
 /// Whether an append response accepts the append's sender as leader.
-pub(crate) fn is_followers(answer: &Bytes) -> bool {
+pub(crate) fn accepts_leader(answer: &Bytes) -> bool {
     matches!(decode_append_answer(answer), Ok(Ok(_) | Err(StreamAppendError::Conflict(_))))
 }
 

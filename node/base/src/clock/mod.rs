@@ -83,7 +83,8 @@ fn parse_shift(text: &str) -> i64 {
     })
 }
 
-/// Milliseconds since 1970, shifted, and without a jump ahead that is being ignored. Never negative.
+/// Milliseconds since 1970, shifted, and without a jump ahead that is being ignored. Never
+/// negative.
 pub fn wall_ms() -> u64 {
     // First, because the first call reads the offset file.
     let shift_ms = shift().load(Ordering::Relaxed);

@@ -139,12 +139,12 @@ proptest! {
     }
 
     #[test]
-    fn ids_and_timestamps_round_trip(hlc: u64, cluster: u8, life: u32, term: u64, index: u64, s in 0..SLOT_COUNT) {
+    fn ids_and_timestamps_round_trip(hlc: u64, cluster: u8, number: u32, term: u64, index: u64, s in 0..SLOT_COUNT) {
         let stamp = Stamp { hlc: Hlc(hlc), cluster: ClusterId(cluster) };
         check(&encoded(|out| out.put_stamp(stamp)), &stamp, Decoder::stamp);
         let log_id = LogId { term, index };
         check(&encoded(|out| out.put_log_id(log_id)), &log_id, Decoder::log_id);
-        let origin = Origin { cluster: ClusterId(cluster), incarnation: Incarnation(life) };
+        let origin = Origin { cluster: ClusterId(cluster), incarnation: Incarnation(number) };
         check(&encoded(|out| out.put_origin(origin)), &origin, Decoder::origin);
         let slots = SlotRange { first: Slot(s / 2), last: Slot(s) };
         check(&encoded(|out| out.put_slots(slots)), &slots, Decoder::slots);

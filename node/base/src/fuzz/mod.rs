@@ -19,7 +19,7 @@ pub mod sample;
 
 use crate::codec::{DecodeError, Encoder, SEAL_BYTES};
 use bytes::Bytes;
-use mutate::{Chance, mutated};
+use mutate::{Rng, mutated};
 use std::fmt;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -269,16 +269,16 @@ impl Fuzzer {
     }
 
     fn input(&self, target: &Target, seed: u64, iteration: u64) -> Bytes {
-        let mut chance = Chance::new(seed, iteration);
-        let base = chance.pick(&target.corpus);
+        let mut rng = Rng::new(seed, iteration);
+        let base = rng.pick(&target.corpus);
         // Formats have parts in common, so pieces of other targets' encodings are useful too.
-        let corpus = match chance.one_in(4) {
-            true => &chance.pick(&self.targets).corpus,
+        let corpus = match rng.one_in(4) {
+            true => &rng.pick(&self.targets).corpus,
             false => &target.corpus,
         };
-        let other = chance.pick(corpus);
-        let body = mutated(&mut chance, base, other);
-        if chance.one_in(UNSEALED_ONE_IN) { Bytes::from(body) } else { target.seal(body) }
+        let other = rng.pick(corpus);
+        let body = mutated(&mut rng, base, other);
+        if rng.one_in(UNSEALED_ONE_IN) { Bytes::from(body) } else { target.seal(body) }
     }
 }
 

@@ -7,20 +7,20 @@ const STACK_MAX: usize = 8;
 /// Half of all mutations hit this many leading bytes, which hold versions, kinds and counts.
 const FRONT_BYTES: usize = 24;
 /// The usual limit on the length of an inserted or deleted range.
-const STRETCH_MAX: usize = 32;
+const RANGE_BYTES_MAX: usize = 32;
 /// One in this many inputs is entirely random.
 const NOISE_ONE_IN: usize = 64;
 
 /// A seeded RNG. It is our own, so that no library update changes what a seed produces.
 #[derive(Debug, Clone)]
-pub struct Chance(u64);
+pub struct Rng(u64);
 
-impl Chance {
+impl Rng {
     /// The same arguments give the same sequence.
-    pub fn new(seed: u64, number: u64) -> Chance {
-        let mut chance = Chance(seed);
-        let start = chance.next();
-        Chance(start ^ number.wrapping_mul(0xD1B5_4A32_D192_ED03))
+    pub fn new(seed: u64, number: u64) -> Rng {
+        let mut rng = Rng(seed);
+        let start = rng.next();
+        Rng(start ^ number.wrapping_mul(0xD1B5_4A32_D192_ED03))
     }
 
     /// Splitmix64.
@@ -77,84 +77,84 @@ const EXTREMES: [u64; 20] = [
 ];
 
 /// A mutated copy of `base`, possibly with pieces of `other` spliced in.
-pub fn mutated(chance: &mut Chance, base: &[u8], other: &[u8]) -> Vec<u8> {
-    if chance.one_in(NOISE_ONE_IN) {
-        let len = chance.below(96);
-        return chance.noise(len);
+pub fn mutated(rng: &mut Rng, base: &[u8], other: &[u8]) -> Vec<u8> {
+    if rng.one_in(NOISE_ONE_IN) {
+        let len = rng.below(96);
+        return rng.noise(len);
     }
     let mut bytes = base.to_vec();
-    for _ in 0..=chance.below(STACK_MAX) {
-        mutate(chance, &mut bytes, other);
+    for _ in 0..=rng.below(STACK_MAX) {
+        mutate(rng, &mut bytes, other);
         bytes.truncate(INPUT_BYTES_MAX);
     }
     bytes
 }
 
 /// A random offset in `0..=len`.
-fn place(chance: &mut Chance, len: usize) -> usize {
-    let front = chance.one_in(2);
-    chance.below(if front { len.min(FRONT_BYTES) + 1 } else { len + 1 })
+fn place(rng: &mut Rng, len: usize) -> usize {
+    let front = rng.one_in(2);
+    rng.below(if front { len.min(FRONT_BYTES) + 1 } else { len + 1 })
 }
 
 /// The start and end of a random range within `len` bytes.
-fn stretch(chance: &mut Chance, len: usize) -> (usize, usize) {
-    let start = place(chance, len);
-    let most = (len - start).min(if chance.one_in(8) { len } else { STRETCH_MAX });
-    (start, start + chance.below(most + 1))
+fn range(rng: &mut Rng, len: usize) -> (usize, usize) {
+    let start = place(rng, len);
+    let most = (len - start).min(if rng.one_in(8) { len } else { RANGE_BYTES_MAX });
+    (start, start + rng.below(most + 1))
 }
 
-fn mutate(chance: &mut Chance, bytes: &mut Vec<u8>, other: &[u8]) {
-    let at = place(chance, bytes.len());
-    match chance.below(12) {
+fn mutate(rng: &mut Rng, bytes: &mut Vec<u8>, other: &[u8]) {
+    let at = place(rng, bytes.len());
+    match rng.below(12) {
         0 => {
-            let bit = 1 << chance.below(8);
+            let bit = 1 << rng.below(8);
             set(bytes, at, |byte| byte ^ bit);
         }
         1 => {
-            let to = *chance.pick(&[0, 1, 0x7F, 0x80, 0xFF]);
+            let to = *rng.pick(&[0, 1, 0x7F, 0x80, 0xFF]);
             set(bytes, at, |_| to);
         }
         2 => {
-            let to = chance.next() as u8;
+            let to = rng.next() as u8;
             set(bytes, at, |_| to);
         }
         3 => {
-            let by = *chance.pick(&[1, 0xFF]);
+            let by = *rng.pick(&[1, 0xFF]);
             set(bytes, at, |byte| byte.wrapping_add(by));
         }
         4 => bytes.truncate(at),
         5 => {
-            let len = 1 + chance.below(8);
-            let noise = chance.noise(len);
+            let len = 1 + rng.below(8);
+            let noise = rng.noise(len);
             bytes.splice(at..at, noise);
         }
         6 => {
-            let (start, end) = stretch(chance, bytes.len());
+            let (start, end) = range(rng, bytes.len());
             bytes.drain(start..end);
         }
         7 => {
-            let (start, end) = stretch(chance, bytes.len());
-            let again = bytes[start..end].repeat(1 + chance.below(3));
+            let (start, end) = range(rng, bytes.len());
+            let again = bytes[start..end].repeat(1 + rng.below(3));
             bytes.splice(at..at, again);
         }
         8 => {
-            let (start, end) = stretch(chance, other.len());
+            let (start, end) = range(rng, other.len());
             bytes.splice(at..at, other[start..end].iter().copied());
         }
         9 => {
-            let from = place(chance, other.len());
+            let from = place(rng, other.len());
             bytes.truncate(at);
             bytes.extend_from_slice(&other[from..]);
         }
         10 => {
-            let number = chance.pick(&EXTREMES).to_be_bytes();
-            let width = *chance.pick(&[1, 2, 4, 8]);
+            let number = rng.pick(&EXTREMES).to_be_bytes();
+            let width = *rng.pick(&[1, 2, 4, 8]);
             let end = bytes.len().min(at + width);
             bytes.splice(at..end, number[8 - width..].iter().copied());
         }
         _ => {
             // Replace the varint at this offset with a boundary value.
-            let number = varint(*chance.pick(&EXTREMES));
+            let number = varint(*rng.pick(&EXTREMES));
             let rest = bytes[at..].iter().position(|byte| byte & 0x80 == 0);
             let end = rest.map_or(bytes.len(), |last| at + last + 1);
             bytes.splice(at..end, number);

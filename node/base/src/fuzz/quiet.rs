@@ -6,7 +6,7 @@ use std::sync::Once;
 
 thread_local! {
     /// Whether this thread's panics are being captured.
-    static LOOKED_FOR: Cell<bool> = const { Cell::new(false) };
+    static CAPTURING: Cell<bool> = const { Cell::new(false) };
     static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
@@ -16,18 +16,18 @@ static HOOK: Once = Once::new();
 /// printed as usual.
 pub fn caught<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     HOOK.call_once(|| {
-        let tell = panic::take_hook();
+        let previous = panic::take_hook();
         panic::set_hook(Box::new(move |panic| {
-            if LOOKED_FOR.get() {
+            if CAPTURING.get() {
                 LAST.set(Some(panic.to_string().replace('\n', " ")));
             } else {
-                tell(panic);
+                previous(panic);
             }
         }));
     });
-    LOOKED_FOR.set(true);
+    CAPTURING.set(true);
     // Unwinding is safe: a decoder's partial state is dropped with its input.
     let ended = panic::catch_unwind(AssertUnwindSafe(run));
-    LOOKED_FOR.set(false);
+    CAPTURING.set(false);
     ended.map_err(|_| LAST.take().unwrap_or_default())
 }

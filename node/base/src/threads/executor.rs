@@ -11,8 +11,9 @@
 //! helpers       execute commands meanwhile, and whenever commands have been queued for too long
 //! ```
 //!
-//! However slow or numerous the commands are, the runtime is polled within two [`LOOK`] intervals.
-//! The runtime's own tasks must not block, because no other thread can take over for them.
+//! However slow or numerous the commands are, the runtime is polled within two [`CHECK_INTERVAL`]
+//! intervals. The runtime's own tasks must not block, because no other thread can take over for
+//! them.
 
 use super::RaftThreads;
 use futures::future::BoxFuture;
@@ -35,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 /// helper for the commands that are still queued.
 const SLICE: Duration = Duration::from_micros(300);
 /// How often the stand-in checks that the main thread has returned to the runtime.
-const LOOK: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Helpers while the main thread is stuck in a command. They keep further long commands from
 /// delaying short ones.
 const HELPERS_MAX: usize = 4;
@@ -46,7 +47,7 @@ const BLOCKED_MAX: usize = 256;
 const EVENT_INTERVAL: u32 = 512;
 
 /// The cooperative executor.
-pub(super) struct Turns {
+pub(super) struct Executor {
     pub(super) handle: Handle,
     /// Kept alive by any thread that polls a task, because timers panic once the runtime is gone.
     runtime: Weak<Running>,
@@ -66,7 +67,7 @@ pub(super) struct Turns {
 /// The runtime, for as long as a thread needs it.
 struct Running {
     runtime: RaftThreads,
-    turns: Arc<Turns>,
+    executor: Arc<Executor>,
 }
 
 impl Drop for Running {
@@ -74,12 +75,12 @@ impl Drop for Running {
     /// they wake.
     fn drop(&mut self) {
         self.runtime = RaftThreads(None);
-        self.turns.set_stuck(false);
-        let next = || self.turns.queue.lock().ready.pop_front();
+        self.executor.set_stuck(false);
+        let next = || self.executor.queue.lock().ready.pop_front();
         while let Some(task) = next() {
             drop(task.future.lock().take());
         }
-        self.turns.ended.cancel();
+        self.executor.ended.cancel();
     }
 }
 
@@ -90,7 +91,7 @@ struct Queue {
     /// Tasks that become ready after the runtime has been polled.
     yielded: Vec<Arc<Task>>,
     /// The main thread's waker, while it waits for a task.
-    home: Option<Waker>,
+    main: Option<Waker>,
     helpers: usize,
     /// Threads in [`blocking`].
     blocked: usize,
@@ -99,7 +100,7 @@ struct Queue {
 }
 
 struct Task {
-    turns: Arc<Turns>,
+    executor: Arc<Executor>,
     future: Mutex<Option<BoxFuture<'static, ()>>>,
     /// Wake-ups that no completed poll has handled. Above 0, the task is queued, running or
     /// finished.
@@ -113,7 +114,7 @@ impl Wake for Task {
 
     fn wake_by_ref(self: &Arc<Task>) {
         if self.wakes.fetch_add(1, SeqCst) == 0 {
-            self.turns.push(self.clone(), false);
+            self.executor.push(self.clone(), false);
         }
     }
 }
@@ -128,7 +129,7 @@ impl Task {
         if let Ok(Poll::Pending) = catch_unwind(AssertUnwindSafe(poll)) {
             *self.future.lock() = Some(future);
             if self.wakes.fetch_sub(wakes, SeqCst) > wakes {
-                self.turns.push(self.clone(), true);
+                self.executor.push(self.clone(), true);
             }
         }
     }
@@ -136,27 +137,27 @@ impl Task {
 
 thread_local! {
     /// The executor whose commands this thread runs, or ran last.
-    static CURRENT: RefCell<Weak<Turns>> = const { RefCell::new(Weak::new()) };
+    static CURRENT: RefCell<Weak<Executor>> = const { RefCell::new(Weak::new()) };
 }
 
 /// Runs work that may wait for the disk. One more helper is allowed meanwhile, so that other
 /// commands continue.
 pub(super) fn blocking<T>(what: impl FnOnce() -> T) -> T {
-    let Some(turns) = CURRENT.with_borrow(Weak::upgrade) else { return what() };
-    turns.queue.lock().blocked += 1;
+    let Some(executor) = CURRENT.with_borrow(Weak::upgrade) else { return what() };
+    executor.queue.lock().blocked += 1;
     let done = what();
-    turns.queue.lock().blocked -= 1;
+    executor.queue.lock().blocked -= 1;
     done
 }
 
-impl Turns {
-    /// Starts the main thread and its stand-in, which run until [`Turns::close`].
-    pub(super) fn start(threads: usize) -> io::Result<Arc<Turns>> {
+impl Executor {
+    /// Starts the main thread and its stand-in, which run until [`Executor::close`].
+    pub(super) fn start(threads: usize) -> io::Result<Arc<Executor>> {
         let mut builder = Builder::new_current_thread();
         builder.event_interval(EVENT_INTERVAL).thread_name("flotilla-help").enable_all();
         let runtime = RaftThreads(Some(builder.build()?));
         let running = Arc::new_cyclic(|running| {
-            let turns = Arc::new(Turns {
+            let executor = Arc::new(Executor {
                 handle: runtime.handle(),
                 runtime: running.clone(),
                 threads,
@@ -167,32 +168,32 @@ impl Turns {
                 closed: AtomicBool::new(false),
                 ended: CancellationToken::new(),
             });
-            Running { runtime, turns }
+            Running { runtime, executor }
         });
-        let turns = running.turns.clone();
-        let start = |name: &str, body: fn(&Arc<Turns>, &Runtime)| {
-            let (turns, running) = (turns.clone(), running.clone());
+        let executor = running.executor.clone();
+        let start = |name: &str, body: fn(&Arc<Executor>, &Runtime)| {
+            let (executor, running) = (executor.clone(), running.clone());
             std::thread::Builder::new()
                 .name(name.to_owned())
-                .spawn(move || body(&turns, running.runtime.runtime()))
+                .spawn(move || body(&executor, running.runtime.runtime()))
         };
-        let stand_in = start("flotilla-stand", Turns::stand_by)?;
-        turns.stand_in.get_or_init(|| stand_in.thread().clone());
-        start("flotilla-home", Turns::take_turns).inspect_err(|_| turns.close())?;
-        Ok(turns)
+        let stand_in = start("flotilla-stand", Executor::stand_by)?;
+        executor.stand_in.get_or_init(|| stand_in.thread().clone());
+        start("flotilla-home", Executor::run_main).inspect_err(|_| executor.close())?;
+        Ok(executor)
     }
 
     /// Spawns a task that executes commands.
-    pub(super) fn spawn(self: &Arc<Turns>, future: BoxFuture<'static, ()>) {
+    pub(super) fn spawn(self: &Arc<Executor>, future: BoxFuture<'static, ()>) {
         let (future, wakes) = (Mutex::new(Some(future)), AtomicUsize::new(1));
-        self.push(Arc::new(Task { turns: self.clone(), future, wakes }), false);
+        self.push(Arc::new(Task { executor: self.clone(), future, wakes }), false);
     }
 
     /// Makes the threads exit after their current commands. The last one drops the runtime.
     pub(super) fn close(&self) {
         self.closed.store(true, SeqCst);
-        let home = self.queue.lock().home.take();
-        home.into_iter().for_each(Waker::wake);
+        let main = self.queue.lock().main.take();
+        main.into_iter().for_each(Waker::wake);
         self.wake_stand_in();
     }
 
@@ -200,23 +201,23 @@ impl Turns {
         self.stand_in.get().into_iter().for_each(Thread::unpark);
     }
 
-    fn push(self: &Arc<Turns>, task: Arc<Task>, yielded: bool) {
+    fn push(self: &Arc<Executor>, task: Arc<Task>, yielded: bool) {
         let mut queue = self.queue.lock();
-        let (home, stuck) = (queue.home.take(), queue.stuck);
+        let (main, stuck) = (queue.main.take(), queue.stuck);
         match yielded && !stuck {
             true => queue.yielded.push(task),
             false => queue.ready.push_back(task),
         }
         drop(queue);
-        match home {
-            Some(home) => home.wake(),
+        match main {
+            Some(main) => main.wake(),
             None if stuck => self.call_helper(),
             None => {}
         }
     }
 
     /// The main thread's loop.
-    fn take_turns(self: &Arc<Turns>, runtime: &Runtime) {
+    fn run_main(self: &Arc<Executor>, runtime: &Runtime) {
         let _inside = self.handle.enter();
         CURRENT.set(Arc::downgrade(self));
         while !self.closed.load(SeqCst) {
@@ -240,13 +241,13 @@ impl Turns {
         let queue = &mut *self.queue.lock();
         queue.ready.extend(queue.yielded.drain(..));
         if queue.ready.is_empty() && !self.closed.load(SeqCst) {
-            queue.home = Some(cx.waker().clone());
+            queue.main = Some(cx.waker().clone());
             return Poll::Pending;
         }
         Poll::Ready(())
     }
 
-    fn run_slice(self: &Arc<Turns>) {
+    fn run_slice(self: &Arc<Executor>) {
         let end = Instant::now() + SLICE;
         while Instant::now() < end {
             let Some(task) = self.queue.lock().ready.pop_front() else { return };
@@ -264,18 +265,18 @@ impl Turns {
     }
 
     /// Starts a helper if the limit allows. It runs until no task is ready or the limit drops.
-    fn call_helper(self: &Arc<Turns>) {
+    fn call_helper(self: &Arc<Executor>) {
         let mut queue = self.queue.lock();
         if queue.helpers >= self.helpers_max(&queue) || queue.ready.is_empty() {
             return;
         }
         queue.helpers += 1;
         drop(queue);
-        let turns = self.clone();
+        let executor = self.clone();
         self.handle.spawn_blocking(move || {
-            let Some(_runtime) = turns.runtime.upgrade() else { return };
-            CURRENT.set(Arc::downgrade(&turns));
-            while let Some(task) = turns.next_for_helper() {
+            let Some(_runtime) = executor.runtime.upgrade() else { return };
+            CURRENT.set(Arc::downgrade(&executor));
+            while let Some(task) = executor.next_for_helper() {
                 task.poll();
             }
         });
@@ -290,11 +291,11 @@ impl Turns {
     }
 
     /// The stand-in thread's loop. It sleeps while there are no commands.
-    fn stand_by(self: &Arc<Turns>, runtime: &Runtime) {
+    fn stand_by(self: &Arc<Executor>, runtime: &Runtime) {
         while !self.closed.load(SeqCst) {
             let seen = self.moves.load(SeqCst);
             let stays = || self.moves.load(SeqCst) == seen && !self.closed.load(SeqCst);
-            std::thread::sleep(LOOK);
+            std::thread::sleep(CHECK_INTERVAL);
             if seen.is_multiple_of(2) {
                 self.stand_in_sleeps.store(true, SeqCst);
                 while stays() {
@@ -327,25 +328,25 @@ mod tests {
     use crate::threads::NodeThreads;
     use std::sync::mpsc;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
 
     /// Spawns a command that blocks its thread until the sender is dropped. The receiver signals
     /// its start.
     fn long_command(threads: &NodeThreads) -> (mpsc::Sender<()>, mpsc::Receiver<()>) {
-        let ((hold, held), (tell, begun)) = (mpsc::channel(), mpsc::channel());
+        let ((hold, held), (sender, begun)) = (mpsc::channel(), mpsc::channel());
         threads.workers().spawn(async move {
-            let _ = (tell.send(()), held.recv());
+            let _ = (sender.send(()), held.recv());
         });
         (hold, begun)
     }
 
     fn assert_raft_runs(threads: &NodeThreads) {
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         threads.raft().spawn(async move {
-            tokio::time::sleep(3 * LOOK).await;
-            tell.send(())
+            tokio::time::sleep(3 * CHECK_INTERVAL).await;
+            sender.send(())
         });
-        told.recv_timeout(PATIENCE).expect("a timer of the runtime");
+        receiver.recv_timeout(TIMEOUT).expect("a timer of the runtime");
     }
 
     #[test]
@@ -356,14 +357,14 @@ mod tests {
             let mut held = Vec::new();
             for _ in 0..=HELPERS_MAX {
                 let (hold, begun) = long_command(&threads);
-                begun.recv_timeout(PATIENCE).expect("a thread for it");
+                begun.recv_timeout(TIMEOUT).expect("a thread for it");
                 held.push(hold);
             }
             let (_hold, begun) = long_command(&threads);
             assert_raft_runs(&threads);
             assert!(begun.try_recv().is_err(), "helpers are limited");
             drop(held);
-            begun.recv_timeout(PATIENCE).unwrap();
+            begun.recv_timeout(TIMEOUT).unwrap();
         }
     }
 
@@ -374,35 +375,35 @@ mod tests {
         for disk in vec![disk.clone(); 5 * HELPERS_MAX] {
             threads.workers().spawn(async move { drop(crate::threads::lock_patiently(&disk)) });
         }
-        long_command(&threads).1.recv_timeout(PATIENCE).expect("a thread for it");
+        long_command(&threads).1.recv_timeout(TIMEOUT).expect("a thread for it");
     }
 
     #[test]
     fn busy_commands_neither_starve_raft_nor_lose_wake_ups() {
         let threads = NodeThreads::start(2).unwrap();
-        let (stop, (tell, told)) = (Arc::new(AtomicBool::new(false)), mpsc::channel());
+        let (stop, (sender, receiver)) = (Arc::new(AtomicBool::new(false)), mpsc::channel());
         let shared = Arc::new(tokio::sync::Semaphore::new(10));
         for _ in 0..100 {
-            let (stop, tell, shared) = (stop.clone(), tell.clone(), shared.clone());
+            let (stop, sender, shared) = (stop.clone(), sender.clone(), shared.clone());
             threads.workers().spawn(async move {
                 while !stop.load(SeqCst) {
                     let _permit = shared.acquire().await;
                     std::thread::sleep(SLICE / 5);
                     tokio::task::yield_now().await;
                 }
-                tell.send(()).unwrap();
+                sender.send(()).unwrap();
             });
         }
         (0..10).for_each(|_| assert_raft_runs(&threads));
         stop.store(true, SeqCst);
-        (0..100).for_each(|_| told.recv_timeout(PATIENCE).unwrap());
+        (0..100).for_each(|_| receiver.recv_timeout(TIMEOUT).unwrap());
     }
 
     #[test]
     fn a_panic_ends_its_task_and_the_owner_ends_all() {
         let threads = NodeThreads::start(1).unwrap();
         threads.workers().spawn(async { panic!("on purpose") });
-        long_command(&threads).1.recv_timeout(PATIENCE).unwrap();
+        long_command(&threads).1.recv_timeout(TIMEOUT).unwrap();
         let (held, dropped) = mpsc::channel::<()>();
         let endless = threads.raft().spawn(std::future::pending::<()>());
         threads.workers().spawn(async move {
@@ -410,6 +411,6 @@ mod tests {
             let _ = endless.await;
         });
         drop(threads);
-        assert_eq!(dropped.recv_timeout(PATIENCE), Err(mpsc::RecvTimeoutError::Disconnected));
+        assert_eq!(dropped.recv_timeout(TIMEOUT), Err(mpsc::RecvTimeoutError::Disconnected));
     }
 }

@@ -2,7 +2,7 @@
 
 mod executor;
 
-use executor::Turns;
+use executor::Executor;
 use parking_lot::{Mutex, MutexGuard};
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const STOP_WAIT: Duration = Duration::from_secs(1);
 pub struct NodeThreads(Layout);
 
 enum Layout {
-    Turns(Arc<Turns>),
+    Executor(Arc<Executor>),
     /// Commands run on the runtime that started the node.
     Apart(RaftThreads, Handle),
     /// The runtimes for Raft and for commands belong to the caller.
@@ -31,7 +31,7 @@ impl NodeThreads {
     /// Starts the threads of a node that has `threads` command threads.
     pub fn start(threads: usize) -> io::Result<NodeThreads> {
         Ok(NodeThreads(match threads {
-            ..=TURNS_THREADS_MAX => Layout::Turns(Turns::start(threads.max(1))?),
+            ..=TURNS_THREADS_MAX => Layout::Executor(Executor::start(threads.max(1))?),
             _ => Layout::Apart(
                 RaftThreads::start((threads / 2).min(RAFT_THREADS_MAX))?,
                 Handle::current(),
@@ -48,7 +48,7 @@ impl NodeThreads {
     /// The runtime for Raft. Its tasks must not block.
     pub fn raft(&self) -> Handle {
         match &self.0 {
-            Layout::Turns(turns) => turns.handle.clone(),
+            Layout::Executor(executor) => executor.handle.clone(),
             Layout::Apart(raft, _) => raft.handle(),
             Layout::Borrowed(raft, _) => raft.clone(),
         }
@@ -57,20 +57,20 @@ impl NodeThreads {
     /// Stops the threads, and waits briefly for their tasks to be dropped, so that the stores are
     /// not being closed while the process exits.
     pub async fn stop(&self) {
-        if let Layout::Turns(turns) = &self.0 {
-            turns.close();
-            let _ = tokio::time::timeout(STOP_WAIT, turns.ended.cancelled()).await;
+        if let Layout::Executor(executor) = &self.0 {
+            executor.close();
+            let _ = tokio::time::timeout(STOP_WAIT, executor.ended.cancelled()).await;
         }
     }
 
     /// The workers that execute commands.
     pub fn workers(&self) -> Workers {
         match &self.0 {
-            Layout::Turns(turns) => {
-                Workers { runtime: turns.handle.clone(), turns: Some(turns.clone()) }
+            Layout::Executor(executor) => {
+                Workers { runtime: executor.handle.clone(), executor: Some(executor.clone()) }
             }
             Layout::Apart(_, runtime) | Layout::Borrowed(_, runtime) => {
-                Workers { runtime: runtime.clone(), turns: None }
+                Workers { runtime: runtime.clone(), executor: None }
             }
         }
     }
@@ -78,8 +78,8 @@ impl NodeThreads {
 
 impl Drop for NodeThreads {
     fn drop(&mut self) {
-        if let Layout::Turns(turns) = &self.0 {
-            turns.close();
+        if let Layout::Executor(executor) = &self.0 {
+            executor.close();
         }
     }
 }
@@ -89,7 +89,7 @@ impl Drop for NodeThreads {
 #[derive(Clone)]
 pub struct Workers {
     runtime: Handle,
-    turns: Option<Arc<Turns>>,
+    executor: Option<Arc<Executor>>,
 }
 
 impl Workers {
@@ -98,7 +98,7 @@ impl Workers {
     /// # Panics
     /// Outside of a Tokio runtime.
     pub fn current() -> Workers {
-        Workers { runtime: Handle::current(), turns: None }
+        Workers { runtime: Handle::current(), executor: None }
     }
 
     /// The runtime for the workers' sockets.
@@ -108,8 +108,8 @@ impl Workers {
 
     /// Runs a task.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        match &self.turns {
-            Some(turns) => turns.spawn(Box::pin(task)),
+        match &self.executor {
+            Some(executor) => executor.spawn(Box::pin(task)),
             None => drop(self.runtime.spawn(task)),
         }
     }
@@ -169,8 +169,8 @@ pub fn lock_patiently<T>(lock: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(target_os = "linux")]
 #[allow(unsafe_code)]
 pub fn schedule_as_batch() -> bool {
-    // SAFETY: both take integers and a pointer to an initialised struct that outlives the call; "thread 0"
-    // is the calling one.
+    // SAFETY: both take integers and a pointer to an initialised struct that outlives the call;
+    // "thread 0" is the calling one.
     unsafe {
         let usual = libc::sched_getscheduler(0) == libc::SCHED_OTHER;
         let parameters = libc::sched_param { sched_priority: 0 };
@@ -203,8 +203,8 @@ pub(crate) fn set_nice(_nice: i32) -> bool {
 /// A field of a thread's `stat`, from the third on, by its number in proc_pid_stat(5).
 #[cfg(all(any(test, feature = "testing"), target_os = "linux"))]
 pub fn stat_field(stat: &str, number: usize) -> &str {
-    let (_, behind_the_name) = stat.rsplit_once(") ").unwrap();
-    behind_the_name.split(' ').nth(number - 3).unwrap()
+    let (_, after_name) = stat.rsplit_once(") ").unwrap();
+    after_name.split(' ').nth(number - 3).unwrap()
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -214,11 +214,11 @@ mod tests {
     #[test]
     fn threads_started_later_are_batch_too() {
         let policy = || std::fs::read_to_string("/proc/thread-self/stat").unwrap();
-        let told = |stat: String| stat_field(&stat, 41).to_owned();
+        let policy_of = |stat: String| stat_field(&stat, 41).to_owned();
         std::thread::spawn(move || {
             assert!(super::schedule_as_batch());
-            let child = std::thread::spawn(move || told(policy())).join().unwrap();
-            assert_eq!((told(policy()), child), ("3".into(), "3".into()));
+            let child = std::thread::spawn(move || policy_of(policy())).join().unwrap();
+            assert_eq!((policy_of(policy()), child), ("3".into(), "3".into()));
         })
         .join()
         .unwrap();

@@ -46,7 +46,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Addresses kept from redirects, besides the configured ones: the leader and its predecessor.
 /// Older ones are useless where PDs get a new address at each start.
-const POINTED_MAX: usize = 2;
+const REDIRECTS_MAX: usize = 2;
 
 /// How the reason of [`PdError::Refused`] begins if PD is older than the request.
 pub const UNKNOWN_REQUEST: &str = "PD cannot read the request";
@@ -102,14 +102,14 @@ struct Core {
     map_file: Option<PathBuf>,
     /// The version of the map in the file. Locked during a write, so that an older map cannot
     /// overwrite a newer one.
-    kept: tokio::sync::Mutex<Option<Told>>,
+    kept: tokio::sync::Mutex<Option<MapVersion>>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
 }
 
 /// Orders saved maps: the epoch, then the next group id.
-type Told = (Epoch, GroupId);
+type MapVersion = (Epoch, GroupId);
 
-fn told(map: &ClusterMap) -> Told {
+fn version_of(map: &ClusterMap) -> MapVersion {
     (map.epoch, map.next_group)
 }
 
@@ -147,7 +147,7 @@ impl PdClient {
         let core = Arc::get_mut(&mut self.core).expect("the map file is set before cloning");
         match read_map(&file) {
             Ok(map) if map.cluster == core.tls.identity().cluster => {
-                *core.kept.get_mut() = Some(told(&map));
+                *core.kept.get_mut() = Some(version_of(&map));
                 core.map.send_replace(Some(Arc::new(map)));
             }
             Ok(map) => tracing::error!(
@@ -251,7 +251,7 @@ impl Core {
             // and must not use up another PD's attempt.
             let mut tried = Vec::new();
             let mut behind = None;
-            while let Some(client) = self.first_but(&tried) {
+            while let Some(client) = self.first_untried(&tried) {
                 match self.try_at(&client, class, payload.clone(), try_deadline).await {
                     Try::Answer(answer) => {
                         self.prefer(client.addr());
@@ -334,10 +334,11 @@ impl Core {
     /// first: the process exits on seeing it, and would otherwise restart in the old incarnation
     /// and exit again.
     async fn offer(&self, map: &ClusterMap) {
-        let former =
-            |known: &Arc<ClusterMap>| known.incarnation < map.incarnation && !forgets(map, known);
-        let begins_another_life = self.map.borrow().as_ref().is_some_and(former);
-        if begins_another_life {
+        let former = |known: &Arc<ClusterMap>| {
+            known.incarnation < map.incarnation && !lacks_groups(map, known)
+        };
+        let is_new_incarnation = self.map.borrow().as_ref().is_some_and(former);
+        if is_new_incarnation {
             self.keep(map).await;
         }
         self.map.send_if_modified(|known| {
@@ -346,7 +347,7 @@ impl Core {
             let version = |map: &ClusterMap| (map.epoch, map.revision);
             let newer = known
                 .as_ref()
-                .is_none_or(|known| version(map) > version(known) && !forgets(map, known));
+                .is_none_or(|known| version(map) > version(known) && !lacks_groups(map, known));
             if newer {
                 *known = Some(Arc::new(map.clone()));
             }
@@ -355,7 +356,7 @@ impl Core {
     }
 
     /// The first PD that was not tried yet.
-    fn first_but(&self, tried: &[String]) -> Option<Client> {
+    fn first_untried(&self, tried: &[String]) -> Option<Client> {
         let pds = self.pds.lock();
         pds.clients.iter().find(|client| !tried.iter().any(|addr| addr == client.addr())).cloned()
     }
@@ -373,7 +374,7 @@ impl Core {
         clients.retain(|client| {
             let configured = configured.iter().any(|addr| addr == client.addr());
             pointed += usize::from(!configured);
-            configured || pointed <= POINTED_MAX
+            configured || pointed <= REDIRECTS_MAX
         });
     }
 
@@ -388,7 +389,7 @@ impl Core {
                         tracing::info!("PD is available again, map epoch {}", map.epoch);
                     }
                     serving = true;
-                    self.look_back(&map);
+                    self.report_outdated(&map);
                     revision = map.revision;
                     // Save the published map, since the response may have been ignored.
                     let newest = self.map.borrow().clone();
@@ -412,9 +413,9 @@ impl Core {
     }
 
     /// Logs an error if PD's map is older than one that this process has seen.
-    fn look_back(&self, map: &ClusterMap) {
+    fn report_outdated(&self, map: &ClusterMap) {
         let Some(known) = self.map.borrow().clone() else { return };
-        if map.epoch < known.epoch || forgets(map, &known) {
+        if map.epoch < known.epoch || lacks_groups(map, &known) {
             tracing::error!(
                 "PD's map has epoch {} and {} groups ever created, but this process has seen \
                  epoch {} and {} groups: PD's store was lost or is an old copy. Its map is \
@@ -432,13 +433,13 @@ impl Core {
     async fn keep(&self, map: &ClusterMap) {
         let Some(file) = self.map_file.clone() else { return };
         let mut kept = self.kept.lock().await;
-        if kept.is_some_and(|kept| kept >= told(map)) {
+        if kept.is_some_and(|kept| kept >= version_of(map)) {
             return;
         }
         let (map, shown) = (map.clone(), file.display().to_string());
-        let told = told(&map);
+        let version = version_of(&map);
         match tokio::task::spawn_blocking(move || write_map(&file, &map)).await {
-            Ok(Ok(())) => *kept = Some(told),
+            Ok(Ok(())) => *kept = Some(version),
             Ok(Err(error)) => tracing::warn!("cannot save the map to {shown}: {error}"),
             Err(_) => {} // the process is exiting
         }
@@ -447,7 +448,7 @@ impl Core {
 
 /// Whether `map` has allocated fewer group ids than `known`, whatever its epoch. Following it would
 /// drop the newer groups.
-fn forgets(map: &ClusterMap, known: &ClusterMap) -> bool {
+fn lacks_groups(map: &ClusterMap, known: &ClusterMap) -> bool {
     map.next_group != GroupId(0) && map.next_group < known.next_group
 }
 

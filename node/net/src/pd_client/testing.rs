@@ -9,9 +9,9 @@ use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Identity, Role};
 use std::sync::Arc;
 
 /// A service that answers each request with a closure.
-struct Played<F>(F);
+struct MockPd<F>(F);
 
-impl<F: Fn(PdCall) -> PdResponse + Send + Sync + 'static> Service for Played<F> {
+impl<F: Fn(PdCall) -> PdResponse + Send + Sync + 'static> Service for MockPd<F> {
     fn call(&self, _: &Identity, _: u16, payload: Bytes, reply: ReplyTo) {
         let answer = (self.0)(serde_json::from_slice(&payload).unwrap());
         reply.send(Ok(serde_json::to_vec(&answer).unwrap().into()));
@@ -28,7 +28,7 @@ pub async fn play(
     answer: impl Fn(PdCall) -> PdResponse + Send + Sync + 'static,
 ) -> Server {
     let tls = tls(authority, Role::Pd, "pd");
-    Server::bind("127.0.0.1:0", &tls, |_: &Identity| true, Arc::new(Played(answer))).await.unwrap()
+    Server::bind("127.0.0.1:0", &tls, |_: &Identity| true, Arc::new(MockPd(answer))).await.unwrap()
 }
 
 pub fn map(epoch: u64, revision: u64, next_group: u32) -> ClusterMap {

@@ -60,7 +60,7 @@ async fn the_leader_is_found_after_many_stale_redirects() {
     for port in 1..=30 {
         client.core.prefer(&format!("127.0.0.1:{port}"));
     }
-    assert_eq!(client.core.pds.lock().clients.len(), 1 + POINTED_MAX);
+    assert_eq!(client.core.pds.lock().clients.len(), 1 + REDIRECTS_MAX);
     assert_eq!(client.call(PdRequest::Status).await, Ok(PdResponse::Done));
     leader.shutdown().await;
     follower.shutdown().await;

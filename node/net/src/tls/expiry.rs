@@ -42,7 +42,7 @@ pub(super) fn note(file: &Path, chain: &[CertificateDer<'_>], authorities: usize
 }
 
 /// Brings the metrics up to date.
-pub(crate) fn tell() {
+pub(crate) fn update_metrics() {
     if let Some(seconds) = seconds_left() {
         metrics::gauge!("flotilla_certificate_seconds_left").set(seconds as f64);
         let authorities = IN_USE.lock().values().map(|(_, count)| *count).max().unwrap_or(0);

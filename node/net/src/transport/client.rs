@@ -35,16 +35,16 @@ struct Ticket {
 }
 
 impl Ticket {
-    fn give_up(&mut self) -> Option<bool> {
+    fn cancel(&mut self) -> Option<bool> {
         self.waits = false;
-        self.client.lane(self.class).forget(self.id)
+        self.client.lane(self.class).cancel(self.id)
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
         if self.waits {
-            self.give_up();
+            self.cancel();
         }
     }
 }
@@ -144,7 +144,7 @@ async fn finish(
             // The sender is dropped unused only when the runtime shuts down.
             outcome.unwrap_or_else(|_| Err(RpcError::Lost("the runtime shut down".into())))
         }
-        Err(_) => match ticket.give_up() {
+        Err(_) => match ticket.cancel() {
             Some(false) => Err(RpcError::Unreachable("timed out waiting for a connection".into())),
             _ => Err(RpcError::Timeout),
         },

@@ -19,17 +19,17 @@ use tokio::sync::Notify;
 pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
 
 /// Largest payload before the handshake is complete.
-pub(super) const GREETING_BYTES_MAX: usize = 1 << 10;
+pub(super) const HANDSHAKE_BYTES_MAX: usize = 1 << 10;
 
 const HEAD_BYTES: usize = 15;
 const LENGTH_BYTES: usize = 4;
 
 /// Size of a read buffer: several TLS records of 16 KiB.
-const READ_ROOM_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// A buffer is reused until less than this is free. Payloads share it, so with one buffer per read,
 /// every small retained payload would pin a whole buffer.
-const READ_ROOM_BYTES_MIN: usize = 8 << 10;
+const READ_FREE_BYTES_MIN: usize = 8 << 10;
 
 /// Bytes that the writer batches into one write; a single frame may be larger.
 pub(super) const WRITE_BATCH_BYTES: usize = 256 << 10;
@@ -82,7 +82,7 @@ impl Frame {
     }
 
     /// A ping or pong, with the wall clock.
-    pub fn pulse(sort: Sort, id: u64, wall_ms: u64) -> Frame {
+    pub fn with_clock(sort: Sort, id: u64, wall_ms: u64) -> Frame {
         Frame::plain(sort, id, wall_ms.to_be_bytes().to_vec())
     }
 
@@ -111,8 +111,8 @@ pub(super) struct FrameReader {
 
 impl FrameReader {
     /// A reader with the small payload limit of the handshake.
-    pub fn greeting() -> FrameReader {
-        FrameReader { buffer: BytesMut::new(), payload_max: GREETING_BYTES_MAX }
+    pub fn handshake() -> FrameReader {
+        FrameReader { buffer: BytesMut::new(), payload_max: HANDSHAKE_BYTES_MAX }
     }
 
     /// Raises the payload limit, once the handshake has succeeded.
@@ -158,8 +158,8 @@ impl FrameReader {
             _ => 0,
         };
         let free = self.buffer.capacity() - self.buffer.len();
-        if free < missing.max(READ_ROOM_BYTES_MIN) {
-            self.buffer.reserve(missing.max(READ_ROOM_BYTES));
+        if free < missing.max(READ_FREE_BYTES_MIN) {
+            self.buffer.reserve(missing.max(READ_BUFFER_BYTES));
         }
         match input.read_buf(&mut self.buffer).await? {
             0 => {

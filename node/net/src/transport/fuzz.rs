@@ -24,7 +24,8 @@ fn frames() -> Vec<Vec<Frame>> {
         payload: Bytes::from_static(b"payload"),
     };
     let sorts = [Sort::Answer, Sort::Refusal, Sort::Hello, Sort::Welcome, Sort::Goodbye];
-    let mut all = vec![request, Frame::pulse(Sort::Ping, 1, 99), Frame::pulse(Sort::Pong, 1, 99)];
+    let mut all =
+        vec![request, Frame::with_clock(Sort::Ping, 1, 99), Frame::with_clock(Sort::Pong, 1, 99)];
     all.extend(sorts.map(|sort| Frame::plain(sort, u64::MAX, Bytes::new())));
     let mut values: Vec<Vec<Frame>> = all.iter().map(|frame| vec![frame.clone()]).collect();
     values.push(all);
@@ -42,7 +43,7 @@ fn write_frames(frames: &Vec<Frame>) -> Bytes {
 
 /// The frames at the front of the bytes; refused if there is none, or one is wrong.
 fn read_frames(bytes: &Bytes) -> Result<Vec<Frame>, DecodeError> {
-    let mut reader = FrameReader::greeting();
+    let mut reader = FrameReader::handshake();
     reader.widen();
     reader.buffer.extend_from_slice(bytes);
     let mut frames = Vec::new();

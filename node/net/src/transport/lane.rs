@@ -11,7 +11,7 @@ use super::frame::{
     Frame, FrameReader, Sort, Source, WRITE_BATCH_BYTES, first_to_end, hello, invalid,
     write_frames, write_one,
 };
-use super::stats::{CallCounts, Meter, PULSES_MAX, Pulse, count_dial};
+use super::stats::{CallCounts, Meter, PING_FRAMES_MAX, PingTracker, count_dial};
 use super::{
     CONNECT_TIMEOUT, Class, Expect, HANDSHAKE_TIMEOUT, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_CALLS_MAX,
     PAYLOAD_BYTES_MAX, PING_INTERVAL, PeerClock, QUEUED_BYTES_MAX, QUEUED_CALLS_MAX, RECONNECT_MAX,
@@ -65,8 +65,8 @@ enum Phase {
     Up,
     /// The server is shutting down; responses may still arrive.
     Draining(Arc<str>),
-    /// The last dial or connection failed; calls fail until the next dial is due, or the peer is reached
-    /// by another class.
+    /// The last dial or connection failed; calls fail until the next dial is due, or the peer is
+    /// reached by another class.
     Down { since: Instant, until: Instant, reason: Arc<str> },
     /// The last [`super::Client`] is gone.
     Closed,
@@ -86,7 +86,7 @@ struct State {
     queue: VecDeque<Frame>,
     queue_bytes: usize,
     /// Pings and pongs, which bypass the queue and its limits.
-    pulses: VecDeque<Frame>,
+    ping_frames: VecDeque<Frame>,
     in_flight: usize,
     in_flight_bytes: usize,
 }
@@ -98,7 +98,7 @@ pub(super) struct Lane {
     state: Mutex<State>,
     wake: Notify,
     closed: CancellationToken,
-    pulse: Mutex<Arc<Pulse>>,
+    pings: Mutex<Arc<PingTracker>>,
     counts: Arc<CallCounts>,
 }
 
@@ -114,13 +114,13 @@ impl Lane {
                 calls: HashMap::default(),
                 queue: VecDeque::new(),
                 queue_bytes: 0,
-                pulses: VecDeque::new(),
+                ping_frames: VecDeque::new(),
                 in_flight: 0,
                 in_flight_bytes: 0,
             }),
             wake: Notify::new(),
             closed: CancellationToken::new(),
-            pulse: Mutex::new(Arc::new(Pulse::default())),
+            pings: Mutex::new(Arc::new(PingTracker::default())),
             counts: Arc::new(CallCounts::new(class)),
         }
     }
@@ -138,7 +138,7 @@ impl Lane {
     }
 
     pub fn clock(&self) -> Option<PeerClock> {
-        self.pulse.lock().clock(clock::wall_ms())
+        self.pings.lock().clock(clock::wall_ms())
     }
 
     /// Queues a request, and starts a driver if none is running.
@@ -194,7 +194,7 @@ impl Lane {
     }
 
     /// Cancels a call. Returns whether it had been sent, or `None` if it had already completed.
-    pub fn forget(&self, id: u64) -> Option<bool> {
+    pub fn cancel(&self, id: u64) -> Option<bool> {
         self.take_call(id).map(|call| call.sent)
     }
 
@@ -228,7 +228,7 @@ impl Lane {
         }
         state.queue.clear();
         state.queue_bytes = 0;
-        state.pulses.clear();
+        state.ping_frames.clear();
         (state.in_flight, state.in_flight_bytes) = (0, 0);
         let calls = std::mem::take(&mut state.calls);
         drop(state);
@@ -267,10 +267,10 @@ impl Lane {
         self.wake.notify_one();
     }
 
-    fn push_pulse(&self, frame: Frame) {
+    fn push_ping_frame(&self, frame: Frame) {
         let mut state = self.state.lock();
-        if state.pulses.len() < PULSES_MAX {
-            state.pulses.push_back(frame);
+        if state.ping_frames.len() < PING_FRAMES_MAX {
+            state.ping_frames.push_back(frame);
         }
         drop(state);
         self.wake.notify_one();
@@ -281,15 +281,15 @@ impl Source for Lane {
     fn take(&self, out: &mut Vec<Frame>) -> bool {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        out.extend(state.pulses.drain(..));
+        out.extend(state.ping_frames.drain(..));
         let mut taken = 0;
         while taken < WRITE_BATCH_BYTES
             && let Some(next) = state.queue.front()
         {
             let bytes = next.payload.len();
-            let room = state.in_flight < IN_FLIGHT_CALLS_MAX
+            let fits = state.in_flight < IN_FLIGHT_CALLS_MAX
                 && state.in_flight_bytes + bytes <= IN_FLIGHT_BYTES_MAX;
-            if !room && state.in_flight > 0 {
+            if !fits && state.in_flight > 0 {
                 break;
             }
             let Some(frame) = state.queue.pop_front() else { break };
@@ -329,8 +329,8 @@ async fn drive(lane: Arc<Lane>) {
         }
     };
     count_dial("connected");
-    let pulse = Arc::new(Pulse::default());
-    *lane.pulse.lock() = pulse.clone();
+    let pings = Arc::new(PingTracker::default());
+    *lane.pings.lock() = pings.clone();
     {
         let mut state = lane.state.lock();
         if matches!(state.phase, Phase::Closed) {
@@ -343,9 +343,9 @@ async fn drive(lane: Arc<Lane>) {
     let meter = Meter::new(lane.class, "client");
     let (mut input, mut output) = tokio::io::split(stream);
     let ended = first_to_end([
-        read_loop(&lane, &mut input, reader, &pulse, &meter).boxed(),
+        read_loop(&lane, &mut input, reader, &pings, &meter).boxed(),
         write_frames(&mut output, &*lane, &meter).boxed(),
-        ping_loop(&lane, &pulse).boxed(),
+        ping_loop(&lane, &pings).boxed(),
         lane.closed.cancelled().map(Ok).boxed(),
     ])
     .await;
@@ -372,13 +372,13 @@ fn timed_out(what: &'static str) -> io::Error {
 async fn connect(target: &Target, class: Class) -> io::Result<(TlsStream<TcpStream>, FrameReader)> {
     let tcp = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.addr));
     let tcp = tcp.await.map_err(|_| timed_out("the connection attempt timed out"))??;
-    tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(target, class, tcp))
+    tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(target, class, tcp))
         .await
         .map_err(|_| timed_out("the handshake timed out: is this an `rpc` port?"))?
         .map_err(crate::tls::explain::handshake_error)
 }
 
-async fn greet(
+async fn handshake(
     target: &Target,
     class: Class,
     tcp: TcpStream,
@@ -393,7 +393,7 @@ async fn greet(
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, wrong));
     }
     write_one(&mut stream, &Frame::plain(Sort::Hello, 0, hello(class))).await?;
-    let mut reader = FrameReader::greeting();
+    let mut reader = FrameReader::handshake();
     let welcome = reader.one(&mut stream).await?;
     match welcome.sort {
         Sort::Welcome => {
@@ -412,29 +412,29 @@ async fn read_loop(
     lane: &Lane,
     input: &mut (impl AsyncRead + Unpin),
     mut reader: FrameReader,
-    pulse: &Pulse,
+    pings: &PingTracker,
     meter: &Meter,
 ) -> io::Result<()> {
     loop {
         while let Some(frame) = reader.next().map_err(invalid)? {
             meter.received(&frame);
-            handle(lane, pulse, frame)?;
+            handle(lane, pings, frame)?;
         }
         reader.fill(input).await?;
-        pulse.heard();
+        pings.heard();
     }
 }
 
-fn handle(lane: &Lane, pulse: &Pulse, frame: Frame) -> io::Result<()> {
+fn handle(lane: &Lane, pings: &PingTracker, frame: Frame) -> io::Result<()> {
     let outcome = match frame.sort {
         Sort::Answer => Ok(frame.payload),
         Sort::Refusal => Err(refusal(lane, &frame.payload).map_err(invalid)?),
         Sort::Ping => {
-            lane.push_pulse(Frame::pulse(Sort::Pong, frame.id, clock::wall_ms()));
+            lane.push_ping_frame(Frame::with_clock(Sort::Pong, frame.id, clock::wall_ms()));
             return Ok(());
         }
         Sort::Pong => {
-            note_pong(lane, pulse, &frame);
+            note_pong(lane, pings, &frame);
             return Ok(());
         }
         Sort::Goodbye => {
@@ -463,11 +463,11 @@ fn refusal(lane: &Lane, payload: &[u8]) -> Result<RpcError, flotilla_base::codec
     })
 }
 
-fn note_pong(lane: &Lane, pulse: &Pulse, frame: &Frame) {
+fn note_pong(lane: &Lane, pings: &PingTracker, frame: &Frame) {
     let Some(there_ms) = frame.payload.first_chunk().map(|bytes| u64::from_be_bytes(*bytes)) else {
         return;
     };
-    if let Some(clock) = pulse.pong(frame.id, there_ms, clock::wall_ms()) {
+    if let Some(clock) = pings.pong(frame.id, there_ms, clock::wall_ms()) {
         let peer = lane.target.expect.to_string();
         let class = lane.class.as_str();
         let rtt = clock.rtt.as_secs_f64();
@@ -482,13 +482,13 @@ fn note_pong(lane: &Lane, pulse: &Pulse, frame: &Frame) {
     }
 }
 
-async fn ping_loop(lane: &Lane, pulse: &Pulse) -> io::Result<()> {
+async fn ping_loop(lane: &Lane, pings: &PingTracker) -> io::Result<()> {
     let mut ticks = tokio::time::interval(PING_INTERVAL);
     loop {
         ticks.tick().await;
-        if pulse.silent_for() > SILENCE_MAX {
+        if pings.silent_for() > SILENCE_MAX {
             return Err(timed_out("the peer stopped responding"));
         }
-        lane.push_pulse(Frame::pulse(Sort::Ping, pulse.ping(), clock::wall_ms()));
+        lane.push_ping_frame(Frame::with_clock(Sort::Ping, pings.ping(), clock::wall_ms()));
     }
 }

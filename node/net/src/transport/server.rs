@@ -8,10 +8,10 @@
 //!   [`ReplyTo`] is dropped.
 
 use super::frame::{
-    Frame, FrameReader, GREETING_BYTES_MAX, Sort, Source, WRITE_BATCH_BYTES, first_to_end, invalid,
-    read_hello, write_frames, write_one,
+    Frame, FrameReader, HANDSHAKE_BYTES_MAX, Sort, Source, WRITE_BATCH_BYTES, first_to_end,
+    invalid, read_hello, write_frames, write_one,
 };
-use super::stats::{Meter, PULSES_MAX, Pulse, count_rejected};
+use super::stats::{Meter, PING_FRAMES_MAX, PingTracker, count_rejected};
 use super::{
     CONNECTIONS_MAX, Class, DRAIN_MAX, HANDSHAKE_TIMEOUT, PAYLOAD_BYTES_MAX, PING_INTERVAL,
     RpcRefused, SERVED_BYTES_MAX, SERVED_CALLS_MAX, SILENCE_MAX, STALLED_MAX,
@@ -59,11 +59,11 @@ struct Shared {
     tls: TlsAcceptor,
     allow: Box<Allow>,
     service: Arc<dyn Service>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     /// Cancelled to stop accepting, while outstanding responses are still sent.
     drain: CancellationToken,
     /// Cancelled to close connections immediately.
-    cut: CancellationToken,
+    abort: CancellationToken,
 }
 
 impl Server {
@@ -89,9 +89,9 @@ impl Server {
             tls: TlsAcceptor::from(tls.server()),
             allow: Box::new(allow),
             service,
-            room: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            capacity: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             drain: CancellationToken::new(),
-            cut: CancellationToken::new(),
+            abort: CancellationToken::new(),
         });
         let tasks = TaskTracker::new();
         tasks.spawn(accept_loop(listener, shared.clone(), tasks.clone()));
@@ -105,7 +105,7 @@ impl Server {
 
     /// Lowers the limit on connections from [`CONNECTIONS_MAX`] to `max`. Call it once.
     pub fn limit_connections(&self, max: usize) {
-        self.shared.room.forget_permits(CONNECTIONS_MAX.saturating_sub(max));
+        self.shared.capacity.forget_permits(CONNECTIONS_MAX.saturating_sub(max));
     }
 
     /// Stops accepting, notifies every peer, waits up to [`DRAIN_MAX`] for outstanding responses,
@@ -119,7 +119,7 @@ impl Server {
         self.shared.drain.cancel();
         self.tasks.close();
         if tokio::time::timeout(limit, self.tasks.wait()).await.is_err() {
-            self.shared.cut.cancel();
+            self.shared.abort.cancel();
             self.tasks.wait().await;
         }
     }
@@ -127,7 +127,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.shared.cut.cancel();
+        self.shared.abort.cancel();
     }
 }
 
@@ -136,7 +136,7 @@ async fn accept_loop(listener: TcpListener, shared: Arc<Shared>, tasks: TaskTrac
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shared.drain.cancelled() => return,
-            () = shared.cut.cancelled() => return,
+            () = shared.abort.cancelled() => return,
         };
         let (tcp, from) = match accepted {
             Ok(accepted) => accepted,
@@ -146,7 +146,7 @@ async fn accept_loop(listener: TcpListener, shared: Arc<Shared>, tasks: TaskTrac
                 continue;
             }
         };
-        let Ok(room) = shared.room.clone().try_acquire_owned() else {
+        let Ok(capacity) = shared.capacity.clone().try_acquire_owned() else {
             count_rejected("connections");
             tracing::warn!("connection from {from} dropped: too many are open");
             continue;
@@ -154,19 +154,19 @@ async fn accept_loop(listener: TcpListener, shared: Arc<Shared>, tasks: TaskTrac
         let shared = shared.clone();
         tasks.spawn(async move {
             connection(&shared, tcp, from).await;
-            drop(room);
+            drop(capacity);
         });
     }
 }
 
 async fn connection(shared: &Shared, tcp: TcpStream, from: SocketAddr) {
-    let greeted = tokio::select! {
-        greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(shared, tcp)) => greeted,
+    let established = tokio::select! {
+        established = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(shared, tcp)) => established,
         () = shared.drain.cancelled() => return,
-        () = shared.cut.cancelled() => return,
+        () = shared.abort.cancelled() => return,
     };
-    let greeted = match greeted {
-        Ok(Ok(greeted)) => greeted,
+    let established = match established {
+        Ok(Ok(established)) => established,
         Ok(Err(error)) => {
             count_rejected("handshake");
             let error = crate::tls::explain::handshake_error(error);
@@ -177,16 +177,16 @@ async fn connection(shared: &Shared, tcp: TcpStream, from: SocketAddr) {
             return tracing::debug!("connection from {from} dropped: the handshake timed out");
         }
     };
-    let Greeted { stream, reader, peer, class } = greeted;
+    let Established { stream, reader, peer, class } = established;
     let conn = Arc::new(Conn::default());
     let meter = Meter::new(class, "server");
     let (mut input, mut output) = tokio::io::split(stream);
     let ended = first_to_end([
         read_loop(&conn, shared, &peer, &mut input, reader, &meter).boxed(),
         write_frames(&mut output, &*conn, &meter).boxed(),
-        pulse_loop(&conn).boxed(),
+        ping_loop(&conn).boxed(),
         say_goodbye(&conn, shared).boxed(),
-        shared.cut.cancelled().map(Ok).boxed(),
+        shared.abort.cancelled().map(Ok).boxed(),
     ])
     .await;
     conn.close();
@@ -195,14 +195,14 @@ async fn connection(shared: &Shared, tcp: TcpStream, from: SocketAddr) {
     }
 }
 
-struct Greeted {
+struct Established {
     stream: TlsStream<TcpStream>,
     reader: FrameReader,
     peer: Identity,
     class: Class,
 }
 
-async fn greet(shared: &Shared, tcp: TcpStream) -> io::Result<Greeted> {
+async fn handshake(shared: &Shared, tcp: TcpStream) -> io::Result<Established> {
     tcp.set_nodelay(true)?;
     let mut stream = shared.tls.accept(tcp).await?;
     let certs = stream.get_ref().1.peer_certificates().unwrap_or_default();
@@ -210,13 +210,13 @@ async fn greet(shared: &Shared, tcp: TcpStream) -> io::Result<Greeted> {
     if !(shared.allow)(&peer) {
         let reason = format!("{peer} may not connect to this port");
         // Send the reason before closing, which makes a wrong role or address much easier to find.
-        let mut told = reason.clone();
-        told.truncate(GREETING_BYTES_MAX);
-        write_one(&mut stream, &Frame::plain(Sort::Goodbye, 0, told)).await?;
+        let mut message = reason.clone();
+        message.truncate(HANDSHAKE_BYTES_MAX);
+        write_one(&mut stream, &Frame::plain(Sort::Goodbye, 0, message)).await?;
         tokio::io::AsyncWriteExt::shutdown(&mut stream).await?;
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
     }
-    let mut reader = FrameReader::greeting();
+    let mut reader = FrameReader::handshake();
     let hello = reader.one(&mut stream).await?;
     if hello.sort != Sort::Hello {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "expected a hello frame"));
@@ -224,7 +224,7 @@ async fn greet(shared: &Shared, tcp: TcpStream) -> io::Result<Greeted> {
     let class = read_hello(&hello.payload).map_err(invalid)?;
     reader.widen();
     write_one(&mut stream, &Frame::plain(Sort::Welcome, 0, Bytes::new())).await?;
-    Ok(Greeted { stream, reader, peer, class })
+    Ok(Established { stream, reader, peer, class })
 }
 
 /// A connection's outstanding responses.
@@ -234,16 +234,16 @@ struct Conn {
     /// Wakes the writer.
     wake: Notify,
     /// Wakes the reader when the connection is below its limits again.
-    room: Notify,
-    pulse: Pulse,
+    capacity: Notify,
+    pings: PingTracker,
 }
 
 #[derive(Default)]
 struct ConnState {
     out: VecDeque<Frame>,
-    pulses: VecDeque<Frame>,
+    ping_frames: VecDeque<Frame>,
     /// Requests that the service has not answered.
-    owed: usize,
+    outstanding: usize,
     /// Bytes of those requests, and of answers that are not written.
     bytes: usize,
     /// The reader has stopped at the limits, so the peer's silence means nothing.
@@ -262,13 +262,13 @@ impl ConnState {
         if !matches!(frame.sort, Sort::Ping | Sort::Pong) {
             self.bytes += frame.payload.len();
             self.out.push_back(frame);
-        } else if self.pulses.len() < PULSES_MAX {
-            self.pulses.push_back(frame);
+        } else if self.ping_frames.len() < PING_FRAMES_MAX {
+            self.ping_frames.push_back(frame);
         }
     }
 
     fn is_full(&self) -> bool {
-        self.owed + self.out.len() >= SERVED_CALLS_MAX || self.bytes >= SERVED_BYTES_MAX
+        self.outstanding + self.out.len() >= SERVED_CALLS_MAX || self.bytes >= SERVED_BYTES_MAX
     }
 }
 
@@ -279,12 +279,12 @@ impl Conn {
     }
 
     /// Counts a request as outstanding. Returns false during a shutdown, when it must be refused.
-    fn owe(&self, bytes: usize) -> bool {
+    fn begin_request(&self, bytes: usize) -> bool {
         let mut state = self.state.lock();
         if state.draining {
             return false;
         }
-        state.owed += 1;
+        state.outstanding += 1;
         state.bytes += bytes;
         true
     }
@@ -294,15 +294,15 @@ impl Conn {
         // response.
         let mut state = self.state.lock();
         state.moved += 1;
-        state.owed -= 1;
+        state.outstanding -= 1;
         state.bytes -= request_bytes;
         state.push(answer);
         drop(state);
         self.wake.notify_one();
     }
 
-    /// Waits until the connection is below its limits. Fails after `patience` without progress.
-    async fn wait_for_room(&self, patience: Duration) -> io::Result<()> {
+    /// Waits until the connection is below its limits. Fails after `timeout` without progress.
+    async fn wait_for_capacity(&self, timeout: Duration) -> io::Result<()> {
         let mut before = None;
         loop {
             let moved = {
@@ -316,9 +316,9 @@ impl Conn {
             if before == Some(moved) {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, "its requests stalled"));
             }
-            let waited = tokio::time::timeout(patience, self.room.notified()).await;
+            let waited = tokio::time::timeout(timeout, self.capacity.notified()).await;
             before = waited.is_err().then_some(moved);
-            self.pulse.heard();
+            self.pings.heard();
         }
     }
 
@@ -326,7 +326,7 @@ impl Conn {
         let mut state = self.state.lock();
         state.closed = true;
         state.out.clear();
-        state.pulses.clear();
+        state.ping_frames.clear();
     }
 }
 
@@ -334,7 +334,7 @@ impl Source for Conn {
     fn take(&self, out: &mut Vec<Frame>) -> bool {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        out.extend(state.pulses.drain(..));
+        out.extend(state.ping_frames.drain(..));
         let mut taken = 0;
         while taken < WRITE_BATCH_BYTES
             && let Some(frame) = state.out.pop_front()
@@ -345,7 +345,7 @@ impl Source for Conn {
             out.push(frame);
         }
         if state.stalled && !state.is_full() {
-            self.room.notify_one();
+            self.capacity.notify_one();
         }
         true
     }
@@ -368,16 +368,16 @@ async fn read_loop(
             meter.received(&frame);
             match frame.sort {
                 Sort::Request => {
-                    conn.wait_for_room(STALLED_MAX).await?;
+                    conn.wait_for_capacity(STALLED_MAX).await?;
                     serve(conn, shared, peer, frame);
                 }
                 Sort::Ping => {
-                    conn.push(Frame::pulse(Sort::Pong, frame.id, clock::wall_ms()));
+                    conn.push(Frame::with_clock(Sort::Pong, frame.id, clock::wall_ms()));
                 }
                 Sort::Pong => {
                     let there_ms = frame.payload.first_chunk().map(|b| u64::from_be_bytes(*b));
                     let there_ms = there_ms.unwrap_or_default();
-                    conn.pulse.pong(frame.id, there_ms, clock::wall_ms());
+                    conn.pings.pong(frame.id, there_ms, clock::wall_ms());
                 }
                 _ => {
                     return Err(io::Error::new(
@@ -388,13 +388,13 @@ async fn read_loop(
             }
         }
         reader.fill(input).await?;
-        conn.pulse.heard();
+        conn.pings.heard();
     }
 }
 
 fn serve(conn: &Arc<Conn>, shared: &Shared, peer: &Identity, frame: Frame) {
     let bytes = frame.payload.len();
-    if conn.owe(bytes) {
+    if conn.begin_request(bytes) {
         let to = To::Peer { conn: conn.clone(), id: frame.id, bytes };
         shared.service.call(peer, frame.kind, frame.payload, ReplyTo { to: Some(to) });
     } else {
@@ -404,15 +404,15 @@ fn serve(conn: &Arc<Conn>, shared: &Shared, peer: &Identity, frame: Frame) {
 }
 
 /// Sends pings, so that a client still hears from an overloaded server that has stopped reading.
-async fn pulse_loop(conn: &Conn) -> io::Result<()> {
+async fn ping_loop(conn: &Conn) -> io::Result<()> {
     let mut ticks = tokio::time::interval(PING_INTERVAL);
     loop {
         ticks.tick().await;
         let stalled = conn.state.lock().stalled;
-        if !stalled && conn.pulse.silent_for() > SILENCE_MAX {
+        if !stalled && conn.pings.silent_for() > SILENCE_MAX {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
         }
-        conn.push(Frame::pulse(Sort::Ping, conn.pulse.ping(), clock::wall_ms()));
+        conn.push(Frame::with_clock(Sort::Ping, conn.pings.ping(), clock::wall_ms()));
     }
 }
 
@@ -492,24 +492,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_stalled_connection_is_closed_and_a_slow_one_is_not() {
-        let patience = Duration::from_secs(1);
+        let timeout = Duration::from_secs(1);
         let conn = Arc::new(Conn::default());
-        assert!(conn.wait_for_room(patience).await.is_ok());
+        assert!(conn.wait_for_capacity(timeout).await.is_ok());
         for _ in 0..SERVED_CALLS_MAX + 5 {
-            assert!(conn.owe(1));
+            assert!(conn.begin_request(1));
         }
         let slow = conn.clone();
         let answers = tokio::spawn(async move {
             for id in 0..6 {
-                tokio::time::sleep(patience / 4).await;
+                tokio::time::sleep(timeout / 4).await;
                 slow.settle(1, Frame::plain(Sort::Answer, id, Bytes::new()));
                 slow.take(&mut Vec::new());
             }
         });
-        assert!(conn.wait_for_room(patience).await.is_ok(), "one after the other is answered");
+        assert!(conn.wait_for_capacity(timeout).await.is_ok(), "one after the other is answered");
         answers.await.unwrap();
-        assert!(conn.owe(1));
-        let stuck = conn.wait_for_room(patience).await.unwrap_err();
+        assert!(conn.begin_request(1));
+        let stuck = conn.wait_for_capacity(timeout).await.unwrap_err();
         assert_eq!(stuck.kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -11,7 +11,7 @@ const SAMPLES_KEPT: usize = 8;
 
 /// Pings and pongs that may wait for a blocked writer. More are dropped, since their clock readings
 /// would be stale.
-pub(super) const PULSES_MAX: usize = 16;
+pub(super) const PING_FRAMES_MAX: usize = 16;
 
 /// A peer's round-trip time and clock offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,11 +111,11 @@ pub(super) fn count_rejected(reason: &'static str) {
 }
 
 /// The ping state of one connection: when the peer was last heard, and the recent samples.
-pub(super) struct Pulse {
-    state: Mutex<PulseState>,
+pub(super) struct PingTracker {
+    state: Mutex<PingState>,
 }
 
-struct PulseState {
+struct PingState {
     heard: Instant,
     next_id: u64,
     waiting: Option<(u64, Instant)>,
@@ -130,7 +130,7 @@ struct Sample {
     at: Instant,
 }
 
-impl PulseState {
+impl PingState {
     /// The best sample, seen from our wall clock now.
     fn clock(&self, here_ms: u64) -> Option<PeerClock> {
         let Sample { rtt, there_ms, at } = self.samples.iter().min_by_key(|sample| sample.rtt)?;
@@ -141,10 +141,10 @@ impl PulseState {
     }
 }
 
-impl Default for Pulse {
-    fn default() -> Pulse {
-        Pulse {
-            state: Mutex::new(PulseState {
+impl Default for PingTracker {
+    fn default() -> PingTracker {
+        PingTracker {
+            state: Mutex::new(PingState {
                 heard: Instant::now(),
                 next_id: 0,
                 waiting: None,
@@ -154,7 +154,7 @@ impl Default for Pulse {
     }
 }
 
-impl Pulse {
+impl PingTracker {
     /// Records that bytes were received.
     pub fn heard(&self) {
         self.state.lock().heard = Instant::now();
@@ -200,12 +200,12 @@ mod tests {
     /// A sample stays valid until the next one, even if the local clock jumps.
     #[test]
     fn a_jump_of_our_own_clock_shows_at_once() {
-        let pulse = Pulse::default();
-        assert_eq!(pulse.clock(5), None);
-        let id = pulse.ping();
-        let told = pulse.pong(id, 100_000, 100_000).unwrap();
-        assert!(told.offset_ms.abs() < 1_000, "{told:?}");
-        let jumped = pulse.clock(103_000).unwrap();
+        let pings = PingTracker::default();
+        assert_eq!(pings.clock(5), None);
+        let id = pings.ping();
+        let measured = pings.pong(id, 100_000, 100_000).unwrap();
+        assert!(measured.offset_ms.abs() < 1_000, "{measured:?}");
+        let jumped = pings.clock(103_000).unwrap();
         assert!((-3_000..-2_000).contains(&jumped.offset_ms), "{jumped:?}");
     }
 }

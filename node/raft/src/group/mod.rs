@@ -1,7 +1,7 @@
 //! The handle through which the rest of the program uses one replica of one Raft group.
 
 use crate::adapter::{Machine, Progress};
-use crate::commit_notify::Told;
+use crate::commit_notify::CommitNotifier;
 use crate::completions::Completions;
 use crate::config::{Answer, AnswerSender, C, Payload};
 use crate::follower_lease::Grants;
@@ -11,7 +11,7 @@ use crate::machine::StateMachine;
 use crate::parking::Parking;
 use crate::peer::{Network, Peer};
 use crate::purge::Transfers;
-use crate::server::Door;
+use crate::server::Inbound;
 use crate::staleness::Freshness;
 use crate::types::{
     ChangeError, Member, Membership, NotLeader, RaftRole, RaftStatus, Settings, Stopped,
@@ -56,15 +56,15 @@ struct Inner {
     me: ReplicaId,
     settings: Settings,
     raft: Raft,
-    door: Door,
+    inbound: Inbound,
     progress: Arc<Progress>,
     answers: AnswerSender,
     reader: Arc<status::Reader>,
     status: watch::Receiver<RaftStatus>,
     /// The term in which this replica transferred its leadership; 0 for none.
-    handed_over: AtomicU64,
+    transferred_term: AtomicU64,
     grants: Grants,
-    told: Told,
+    advertised: CommitNotifier,
     transfers: Transfers,
     parking: Arc<Parking>,
     freshness: Arc<Freshness>,
@@ -120,7 +120,7 @@ impl RaftGroup {
     /// and do not cancel it: the order of calls is the order in the log.
     pub async fn propose(&self, bytes: Bytes, term: u64, tag: u64) -> Result<(), Stopped> {
         if self.inner.parking.note_use() {
-            self.rise().await;
+            self.wake_and_confirm().await;
         }
         let hold = self.inner.grants.hold().await;
         self.inner
@@ -140,9 +140,9 @@ impl RaftGroup {
 
     /// This replica's current status.
     pub fn status(&self) -> RaftStatus {
-        let told = self.inner.status.borrow();
-        match told.role {
-            RaftRole::Stopped => told.clone(),
+        let watched = self.inner.status.borrow();
+        match watched.role {
+            RaftRole::Stopped => watched.clone(),
             _ => self.inner.reader.status(),
         }
     }
@@ -181,7 +181,7 @@ impl RaftGroup {
         if self.inner.parking.note_use() && self.inner.parking.is_parked() {
             return None;
         }
-        self.leads_until(Moment::now()).then(|| self.inner.told.index())
+        self.leads_until(Moment::now()).then(|| self.inner.advertised.index())
     }
 
     /// Tries to grant another replica a read lease (see `follower_lease`). On success, every write
@@ -200,13 +200,13 @@ impl RaftGroup {
     /// Leader only: sends commit index `index` without delay to the replica on `node`, which is
     /// waiting for it. Otherwise the update goes with later entries, or after some milliseconds.
     pub fn hasten(&self, node: &str, index: u64) {
-        self.inner.told.want(node, index);
+        self.inner.advertised.want(node, index);
     }
 
     /// Leader only: peer clusters wait for the entry at `index`, which was committed `took` after
     /// its proposal. Without this, syncers get it up to 50 ms later.
     pub fn announce(&self, index: u64, took: Duration) {
-        self.inner.told.announced().raise(index, took);
+        self.inner.advertised.announced().raise(index, took);
     }
 
     /// Leader only: how far a replica must have applied to answer a read that begins now. Answered
@@ -243,11 +243,11 @@ impl RaftGroup {
     /// Checks, once per round, whether this replica is an unparked leader that no majority has
     /// answered for one lease period. Its heartbeats must then not reset the staleness of
     /// followers.
-    pub(crate) fn mind_majority(&self) {
+    pub(crate) fn check_quorum(&self) {
         let reader = &self.inner.reader;
         let asks = !self.is_parked() && reader.role() == RaftRole::Leader;
         let since = Moment::now().before(self.inner.settings.lease());
-        self.inner.told.note_round(asks && reader.leads_since(since).is_none());
+        self.inner.advertised.note_round(asks && reader.leads_since(since).is_none());
     }
 
     /// The leader hint, unless it names this replica, which would send the caller in a circle.
@@ -285,7 +285,7 @@ impl RaftGroup {
             .iter()
             // A map from before a forced recovery still names the expelled replicas.
             .filter(|(id, _)| {
-                !current.members.contains_key(id) && !self.inner.door.has_expelled(**id)
+                !current.members.contains_key(id) && !self.inner.inbound.has_expelled(**id)
             })
             .map(|(id, member)| (id.0, member.clone()))
             .collect();
@@ -324,7 +324,7 @@ impl RaftGroup {
 
     async fn change(&self, changes: ChangeMembers<u64, Member>) -> Result<(), ChangeError> {
         if self.inner.parking.note_use() {
-            self.rise().await;
+            self.wake_and_confirm().await;
         }
         let (raft, runtime) = (self.inner.raft.clone(), &self.inner.runtime);
         let hold = self.inner.grants.hold().await;
@@ -352,7 +352,7 @@ impl RaftGroup {
     /// started; watch the status for the result.
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<(), ChangeError> {
         if self.inner.parking.note_use() {
-            self.rise().await;
+            self.wake_and_confirm().await;
         }
         let _hold = self.inner.grants.hold().await;
         // Read after waking the group: its leader or term may have changed meanwhile.
@@ -373,14 +373,14 @@ impl RaftGroup {
             )));
         }
         // From here on the target may be elected although our lease has not expired.
-        self.inner.handed_over.store(status.term, Ordering::Release);
+        self.inner.transferred_term.store(status.term, Ordering::Release);
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|f| stopped(&f).into())
     }
 
     /// Handles a message from another member: see [`flotilla_net::transport::kinds`]. Never blocks.
     /// Each sender's messages must be passed in arrival order.
     pub fn handle(&self, kind: u16, payload: &Bytes, reply: ReplyTo) {
-        self.inner.door.handle(kind, payload, reply);
+        self.inner.inbound.handle(kind, payload, reply);
     }
 
     /// Whether this replica is parked (quiesced): its group is idle, so it neither sends nor
@@ -391,7 +391,7 @@ impl RaftGroup {
 
     /// Wakes the group before a proposal. A leader without a lease refuses proposals, so this waits
     /// for a majority to respond, for one lease period at most.
-    async fn rise(&self) {
+    async fn wake_and_confirm(&self) {
         self.wake();
         // After a failure, the proposal itself is refused.
         let _ = self.confirmed_index().await;
@@ -399,18 +399,18 @@ impl RaftGroup {
 
     fn wake(&self) {
         if self.inner.parking.wake_leader() {
-            self.show_life();
+            self.send_heartbeat();
         }
     }
 
     /// Sends a heartbeat now, which wakes parked followers.
-    pub(crate) fn show_life(&self) {
+    pub(crate) fn send_heartbeat(&self) {
         let raft = self.inner.raft.clone();
         // An error means that the group has stopped.
         self.inner.runtime.spawn(async move { raft.trigger().heartbeat().await });
     }
 
-    pub(crate) fn library(&self) -> &Raft {
+    pub(crate) fn openraft(&self) -> &Raft {
         &self.inner.raft
     }
 
@@ -433,13 +433,13 @@ impl RaftGroup {
     /// Whether this replica led in `term` and has started a leadership transfer. It accepts no more
     /// proposals in that term, even if the transfer fails.
     pub fn has_handed_over(&self, term: u64) -> bool {
-        self.inner.handed_over.load(Ordering::Acquire) == term
+        self.inner.transferred_term.load(Ordering::Acquire) == term
     }
 
     /// If this replica has transferred its leadership: waits until it knows the leader of a later
     /// term, but no longer than `within`.
     pub async fn wait_for_successor(&self, within: Duration) {
-        let term = self.inner.handed_over.load(Ordering::Acquire);
+        let term = self.inner.transferred_term.load(Ordering::Acquire);
         let mut status = self.watch();
         let is_over = |status: &RaftStatus| {
             let has_successor = status.term > term && status.leader.is_some();

@@ -25,9 +25,9 @@ impl RaftGroup {
     /// sent the affected entries. Nothing further is purged meanwhile. Call it periodically: it
     /// also enforces the timeout of that wait.
     pub fn purge_waits(&self) -> bool {
-        let patience = Duration::from_millis(self.settings().purge_patience_ms);
+        let timeout = Duration::from_millis(self.settings().purge_patience_ms);
         self.status().role == RaftRole::Leader
-            && self.transfers().holds_purge(self.purged().index, Instant::now(), patience)
+            && self.transfers().holds_purge(self.purged().index, Instant::now(), timeout)
     }
 
     /// Purges the log up to `upto`, as far as the state machine is durable. Call it periodically on
@@ -40,7 +40,7 @@ impl RaftGroup {
         if self.purge_waits() {
             return Ok(());
         }
-        let raft = self.library();
+        let raft = self.openraft();
         let mut metrics = raft.metrics();
         let marked =
             |metrics: &openraft::RaftMetrics<C>| convert::log_id(metrics.snapshot.as_ref());

@@ -2,18 +2,18 @@
 
 use super::{Inner, Raft, RaftGroup};
 use crate::adapter::Machine;
-use crate::commit_notify::Told;
+use crate::commit_notify::CommitNotifier;
 use crate::completions::Completions;
 use crate::follower_lease::Grants;
 use crate::force::Expelled;
-use crate::leader_lease::Promises;
+use crate::leader_lease::LeaseAcks;
 use crate::log::Log;
 use crate::machine::StateMachine;
 use crate::network::Links;
 use crate::parking::Parking;
 use crate::peer::Network;
 use crate::purge::Transfers;
-use crate::server::{Door, Gate};
+use crate::server::{Inbound, VoteGuard};
 use crate::staleness::Freshness;
 use crate::storage::{self, Storage};
 use crate::types::Settings;
@@ -72,8 +72,9 @@ pub(super) async fn start<L: Log>(
     // leader serves reads from its lease. So the replica stays out of elections for one lease
     // period.
     let silence = log.vote().map(|_| settings.lease());
-    let library = config::library_config(format!("group {group}"), &settings, silence.is_none())
-        .map_err(|reason| StartError::Settings { group, reason })?;
+    let raft_config =
+        config::openraft_config(format!("group {group}"), &settings, silence.is_none())
+            .map_err(|reason| StartError::Settings { group, reason })?;
     let expelled = Expelled::of(&log, me).map_err(|error| storage_error(error.to_string()))?;
     let applied_log = log.clone();
     let (machine, progress, receiver) =
@@ -83,29 +84,30 @@ pub(super) async fn start<L: Log>(
     storage::drop_replaced(&log, applied)
         .await
         .map_err(|error| storage_error(error.to_string()))?;
-    let (told, promises) = (Told::default(), Promises::default());
+    let (advertised, lease_acks) = (CommitNotifier::default(), LeaseAcks::default());
     let (transfers, grants) = (Transfers::default(), Grants::new(network.lease_waits()));
     let links = Links {
         group,
         me,
         settings: settings.clone(),
         network: network.clone(),
-        told: told.clone(),
-        promises: promises.clone(),
+        advertised: advertised.clone(),
+        lease_acks: lease_acks.clone(),
         transfers: transfers.clone(),
         log: Arc::new(log.clone()),
     };
-    let raft = Raft::new(me.0, library, links, Storage::new(log), machine)
+    let raft = Raft::new(me.0, raft_config, links, Storage::new(log), machine)
         .await
         .map_err(|error| storage_error(error.to_string()))?;
     let (answers, queue) = mpsc::unbounded_channel();
-    let (reader, status) = status::follow(&raft, progress.clone(), promises);
+    let (reader, status) = status::follow(&raft, progress.clone(), lease_acks);
     let ticks = raft.clone();
     let parking = Arc::new(Parking::new(move |runs| ticks.runtime_config().tick(runs)));
     let freshness = Arc::new(Freshness::new(reader.clone(), settings.lease()));
-    let gate = Gate::new(settings.clone(), parking.clone(), grants.clone(), silence);
+    let guard = VoteGuard::new(settings.clone(), parking.clone(), grants.clone(), silence);
     let inward = (receiver, freshness.clone());
-    let door = Door::new(group, me, raft.clone(), inward, runtime.clone(), gate.refusing(expelled));
+    let inbound =
+        Inbound::new(group, me, raft.clone(), inward, runtime.clone(), guard.refusing(expelled));
     if let Some(silence) = silence {
         let raft = raft.clone();
         runtime.spawn(async move {
@@ -118,14 +120,14 @@ pub(super) async fn start<L: Log>(
         me,
         settings,
         raft,
-        door,
+        inbound,
         progress,
         answers,
         reader,
         status,
-        handed_over: AtomicU64::new(0),
+        transferred_term: AtomicU64::new(0),
         grants,
-        told,
+        advertised,
         transfers,
         parking,
         freshness,

@@ -14,7 +14,7 @@
 //! direct I/O.
 
 use super::format::{FILE_HEADER_BYTES, FileId, Queue};
-use super::mark::Mark;
+use super::mark::HighWaterMark;
 use super::spares::Spares;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::fs::FallocateFlags;
@@ -51,7 +51,7 @@ pub(super) type Engine = raft_engine::Engine<Files>;
 pub(super) struct Files {
     pauses: AtomicU32,
     pub(super) spares: Spares,
-    pub(super) mark: Option<Arc<Mark>>,
+    pub(super) mark: Option<Arc<HighWaterMark>>,
 }
 
 thread_local! {
@@ -64,7 +64,7 @@ fn is_of_append_queue(path: &Path) -> bool {
 }
 
 impl Files {
-    pub(super) fn new(mark: Option<Mark>) -> Files {
+    pub(super) fn new(mark: Option<HighWaterMark>) -> Files {
         Files { mark: mark.map(Arc::new), ..Files::default() }
     }
 
@@ -96,7 +96,7 @@ pub(super) struct LogFile {
     written: AtomicUsize,
     /// The file is at least this long, unless something else has truncated it.
     len: AtomicUsize,
-    mark: Option<Arc<Mark>>,
+    mark: Option<Arc<HighWaterMark>>,
     /// Whether the file may have changes that are not durable yet.
     unsynced: AtomicBool,
 }
@@ -227,7 +227,7 @@ struct Direct {
     /// One block larger than any write, so that it contains an aligned buffer.
     memory: Vec<u8>,
     /// The file offset whose preceding partial block is cached at the start of that buffer.
-    knows: Option<usize>,
+    cached_at: Option<usize>,
 }
 
 impl Direct {
@@ -236,7 +236,7 @@ impl Direct {
         let file =
             File::options().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(path);
         let memory = vec![0; DIRECT_BYTES_MAX + 3 * BLOCK];
-        Some(Direct { file: file.ok()?, memory, knows: None })
+        Some(Direct { file: file.ok()?, memory, cached_at: None })
     }
 
     /// Durably writes `bytes` at the cursor, padded with zeros up to the block boundary `until`.
@@ -245,14 +245,14 @@ impl Direct {
         let (from, used) = (cursor.at - before, before + bytes.len());
         let aligned = self.memory.as_ptr().align_offset(BLOCK);
         let blocks = &mut self.memory[aligned..][..until - from];
-        if self.knows.take() != Some(cursor.at) {
+        if self.cached_at.take() != Some(cursor.at) {
             cursor.of.file.read_exact_at(&mut blocks[..before], from as u64)?;
         }
         blocks[before..used].copy_from_slice(bytes);
         blocks[used..].fill(0);
         self.file.write_all_at(blocks, from as u64)?;
         blocks.copy_within(used - used % BLOCK..used, 0);
-        self.knows = Some(from + used);
+        self.cached_at = Some(from + used);
         Ok(())
     }
 }
@@ -273,7 +273,7 @@ impl Appender {
         let mut until = (self.cursor.at + bytes.len()).next_multiple_of(BLOCK);
         let Some(direct) = &mut self.direct else { return Ok(false) };
         if bytes.len() > DIRECT_BYTES_MAX || until > self.len {
-            direct.knows = None;
+            direct.cached_at = None;
             return Ok(false);
         }
         if until > self.filled && bytes.len() <= SMALL_BYTES_MAX {
@@ -290,7 +290,7 @@ impl Appender {
 }
 
 /// The engine recognizes a full disk by the word `nospace` in the error.
-fn in_engines_words(error: io::Error) -> io::Error {
+fn tag_disk_full(error: io::Error) -> io::Error {
     match error.kind() {
         kind @ io::ErrorKind::StorageFull => io::Error::new(kind, format!("nospace: {error}")),
         _ => error,
@@ -299,9 +299,9 @@ fn in_engines_words(error: io::Error) -> io::Error {
 
 impl Write for Appender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if !self.write_direct(bytes).map_err(in_engines_words)? {
+        if !self.write_direct(bytes).map_err(tag_disk_full)? {
             let Cursor { of, at } = &self.cursor;
-            of.change(|file| file.write_all_at(bytes, *at as u64)).map_err(in_engines_words)?;
+            of.change(|file| file.write_all_at(bytes, *at as u64)).map_err(tag_disk_full)?;
         }
         self.cursor.at += bytes.len();
         self.cursor.of.written.store(self.cursor.at, Ordering::Relaxed);

@@ -7,7 +7,7 @@
 use super::files::Engine;
 use super::record::{Record, StoredIndex};
 use super::tail::Tail;
-use super::writer::{Job, KEY_CUT, KEY_PURGED, KEY_VOTE, NO_CUT, Shared, Work};
+use super::writer::{Job, KEY_PURGED, KEY_TRUNCATED, KEY_VOTE, NOT_TRUNCATED, Shared, Work};
 use super::{Flushed, Log, LogError, LogState};
 use crate::vote::decode_vote;
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub(super) struct GroupInner {
     shared: Arc<Shared>,
     state: Mutex<State>,
     /// Whether the engine holds a truncation mark for this group. Only the writer uses it.
-    pub(super) cut: AtomicBool,
+    pub(super) truncated: AtomicBool,
 }
 
 struct State {
@@ -87,15 +87,15 @@ impl GroupInner {
             }
             None => LogId::default(),
         };
-        let cut = match engine.get(id, KEY_CUT) {
+        let truncated = match engine.get(id, KEY_TRUNCATED) {
             Some(bytes) => u64::from_be_bytes(
                 bytes.try_into().map_err(|_| damaged("truncation mark: not 8 bytes".into()))?,
             ),
-            None => NO_CUT,
+            None => NOT_TRUNCATED,
         };
         let mut log = LogState::behind(purged);
         if let (Some(first), Some(end)) = (engine.first_index(id), engine.last_index(id)) {
-            let end = cut.min(end);
+            let end = truncated.min(end);
             if end > purged.index {
                 let last = engine
                     .get_entry::<StoredIndex>(id, end)
@@ -123,19 +123,19 @@ impl GroupInner {
             vote: engine.get(id, KEY_VOTE).map(Bytes::from),
             tail: Tail::new(log.last.index),
         };
-        let cut = AtomicBool::new(cut != NO_CUT);
+        let truncated = AtomicBool::new(truncated != NOT_TRUNCATED);
         let engine = Arc::downgrade(engine);
-        Ok(GroupInner { group, engine, shared, state: Mutex::new(state), cut })
+        Ok(GroupInner { group, engine, shared, state: Mutex::new(state), truncated })
     }
 
     pub(super) fn engine_id(&self) -> u64 {
         u64::from(self.group.0)
     }
 
-    /// Records that the engine holds the entries up to `index`, as of truncation epoch `era`.
-    pub(super) fn mark_written(&self, era: u64, index: u64) {
+    /// Records that the engine holds the entries up to `index`, as of this truncation epoch.
+    pub(super) fn mark_written(&self, epoch: u64, index: u64) {
         self.with_tail(|state| {
-            state.tail.mark_written(era, index);
+            state.tail.mark_written(epoch, index);
             self.bound_tail(state);
         });
     }
@@ -273,12 +273,12 @@ impl GroupLog {
         records.last().map(|record| record.id.index + 1)
     }
 
-    fn enqueue(&self, work: Work, flushed: Option<Flushed>, room: u32) {
-        self.inner.shared.enqueue(Job { group: self.inner.clone(), work, flushed, room });
+    fn enqueue(&self, work: Work, flushed: Option<Flushed>, permits: u32) {
+        self.inner.shared.enqueue(Job { group: self.inner.clone(), work, flushed, permits });
     }
 
-    pub(super) fn forget(&self, flushed: Flushed) {
-        self.enqueue(Work::Forget, Some(flushed), 0);
+    pub(super) fn drop_group(&self, flushed: Flushed) {
+        self.enqueue(Work::DropGroup, Some(flushed), 0);
     }
 }
 
@@ -293,16 +293,16 @@ impl Log for GroupLog {
             return;
         }
         let bytes = records.iter().map(Record::bytes).sum();
-        let room = self.inner.shared.take_room(bytes).await;
-        let era = self.inner.with_tail(|state| {
+        let permits = self.inner.shared.take_permits(bytes).await;
+        let epoch = self.inner.with_tail(|state| {
             for record in &records {
                 state.log.append(record.id);
                 state.tail.push(record.clone());
             }
             self.inner.bound_tail(state);
-            state.tail.era()
+            state.tail.epoch()
         });
-        self.enqueue(Work::Append { records, era }, Some(flushed), room);
+        self.enqueue(Work::Append { records, epoch }, Some(flushed), permits);
     }
 
     fn truncate_after(&self, index: u64) {
@@ -337,11 +337,11 @@ impl Log for GroupLog {
 
     fn purge(&self, upto: LogId) {
         let changed = self.inner.with_tail(|state| {
-            let news = state.log.purge(upto);
-            if news {
+            let advanced = state.log.purge(upto);
+            if advanced {
                 state.tail.purge(upto.index);
             }
-            news
+            advanced
         });
         if changed {
             self.enqueue(Work::Purge(upto), None, 0);

@@ -4,8 +4,8 @@
 //! write torn by a crash. Invariants:
 //! * The mark is written after each sync of the log and before that sync is reported. It is never
 //!   ahead of what is durable, and it is exact after the process was killed.
-//! * The mark itself is synced only by [`Mark::sync`], about once a second. After a power cut it
-//!   may be that much behind.
+//! * The mark itself is synced only by [`HighWaterMark::sync`], about once a second. After a power
+//!   cut it may be that much behind.
 //!
 //! Format, version 1: version byte, then 8 bytes each for the file number and offset of each queue,
 //! `full_from` and `full_bytes`, then a CRC-32C. It is overwritten in place, within one sector.
@@ -93,21 +93,25 @@ impl Durable {
 }
 
 /// The open mark of a log.
-pub(super) struct Mark {
+pub(super) struct HighWaterMark {
     file: File,
     state: Mutex<(Durable, Encoder)>,
     unsynced: AtomicBool,
 }
 
-impl Mark {
+impl HighWaterMark {
     /// Opens or creates the file, and writes `durable` to it.
-    pub(super) fn open(path: &Path, durable: Durable) -> io::Result<Mark> {
+    pub(super) fn open(path: &Path, durable: Durable) -> io::Result<HighWaterMark> {
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         let mut out = Encoder::new();
         durable.encode(&mut out);
         file.write_all_at(out.as_slice(), 0)?;
         file.set_len(out.len() as u64)?;
-        Ok(Mark { file, state: Mutex::new((durable, out)), unsynced: AtomicBool::new(true) })
+        Ok(HighWaterMark {
+            file,
+            state: Mutex::new((durable, out)),
+            unsynced: AtomicBool::new(true),
+        })
     }
 
     pub(super) fn durable(&self) -> Durable {

@@ -3,7 +3,7 @@
 use super::files::{Engine, Files};
 use super::format::{FileId, Queue};
 use super::group::GroupLog;
-use super::mark::{Durable, FilePosition, Mark};
+use super::mark::{Durable, FilePosition, HighWaterMark};
 use super::spares::{SPARE, files_named};
 use super::writer::{self, Shared};
 use super::{LogConfig, LogError, check};
@@ -37,7 +37,7 @@ const ZEROS_PAUSE: Duration = Duration::from_millis(20);
 const LOCK: &str = "LOCK";
 /// How long opening waits for another process to unlock the directory, and the polling interval.
 const LOCKED_MAX: Duration = Duration::from_secs(5);
-const LOCKED_LOOK: Duration = Duration::from_millis(2);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The logs of all groups of this process. Dropping the store writes and syncs all queued work.
 pub struct LogStore {
@@ -46,7 +46,7 @@ pub struct LogStore {
     shared: Arc<Shared>,
     groups: Arc<Mutex<HashMap<GroupId, GroupLog>>>,
     writer: Option<JoinHandle<()>>,
-    upkeep: Option<JoinHandle<()>>,
+    maintenance: Option<JoinHandle<()>>,
     stop: Arc<(Mutex<bool>, Condvar)>,
     /// Total size of the files when the store was opened.
     opened_bytes: u64,
@@ -93,7 +93,7 @@ impl LogStore {
             let (engine, shared) = (engine.clone(), shared.clone());
             spawn("flotilla-log", Box::new(move || writer::run(&engine, &shared)))?
         };
-        let upkeep = {
+        let maintenance = {
             let (engine, shared) = (engine.clone(), shared.clone());
             let (groups, stop) = (groups.clone(), stop.clone());
             let (dir, files) = (dir.to_owned(), files.clone());
@@ -101,18 +101,18 @@ impl LogStore {
                 if is_new && let Err(error) = write_zeros_back(&dir, &stop) {
                     tracing::debug!(%error, "cannot flush new log files; leaving writeback to the kernel");
                 }
-                upkeep(&engine, &files, &shared, &groups, &stop);
+                maintenance(&engine, &files, &shared, &groups, &stop);
             };
             spawn("flotilla-upkeep", Box::new(body))?
         };
-        let (writer, upkeep) = (Some(writer), Some(upkeep));
+        let (writer, maintenance) = (Some(writer), Some(maintenance));
         Ok(Arc::new(LogStore {
             engine,
             files,
             shared,
             groups,
             writer,
-            upkeep,
+            maintenance,
             stop,
             opened_bytes,
             opened_end,
@@ -201,11 +201,11 @@ impl LogStore {
     /// must have been stopped.
     pub async fn drop_group(&self, group: GroupId) -> Result<(), LogError> {
         let log = self.group(group)?;
-        let (tell, told) = tokio::sync::oneshot::channel();
-        log.forget(Box::new(move || {
-            let _ = tell.send(());
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        log.drop_group(Box::new(move || {
+            let _ = sender.send(());
         }));
-        let _ = told.await;
+        let _ = receiver.await;
         self.groups.lock().remove(&group);
         Ok(())
     }
@@ -214,7 +214,7 @@ impl LogStore {
     /// Unless they are purged within about 45 s, the engine copies all those entries forward at
     /// once, with an extra sync for every 128 KiB or so.
     pub fn take_in_the_way(&self) -> Vec<GroupId> {
-        std::mem::take(&mut *self.shared.in_the_way.lock())
+        std::mem::take(&mut *self.shared.pinning_groups.lock())
     }
 
     /// Sets the bytes of entries that all groups retain for lagging replicas and clusters. `former`
@@ -248,7 +248,7 @@ impl Drop for LogStore {
         *self.stop.0.lock() = true;
         self.stop.1.notify_all();
         self.files.pace_deletions(0);
-        for thread in [self.writer.take(), self.upkeep.take()].into_iter().flatten() {
+        for thread in [self.writer.take(), self.maintenance.take()].into_iter().flatten() {
             let _ = thread.join();
         }
     }
@@ -256,16 +256,16 @@ impl Drop for LogStore {
 
 /// Waits until the directory's lock is free. Its owner may be about to exit. A child of the owner
 /// also holds the lock from `fork` to `exec`, even if the store was closed meanwhile.
-fn wait_until_free(lock: &Path, patience: Duration) -> io::Result<()> {
+fn wait_until_free(lock: &Path, timeout: Duration) -> io::Result<()> {
     let file = File::options().create(true).truncate(false).write(true).open(lock)?;
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         match file.try_lock() {
             // Closing the file is not enough: a child may have inherited it.
             Ok(()) => return file.unlock(),
             Err(TryLockError::Error(error)) => return Err(error),
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
-                std::thread::sleep(LOCKED_LOOK);
+                std::thread::sleep(LOCK_POLL_INTERVAL);
             }
             Err(TryLockError::WouldBlock) => {
                 return Err(io::Error::other("another process uses it: stop that one first"));
@@ -292,7 +292,7 @@ fn open_engine(
         file.set_len(copied.offset).map_err(io_error)?;
     }
     let resumed = durable.resumed(end, config.file_bytes);
-    let mark = mark.map(|path| Mark::open(path, resumed)).transpose().map_err(io_error)?;
+    let mark = mark.map(|path| HighWaterMark::open(path, resumed)).transpose().map_err(io_error)?;
     let files = Arc::new(Files::new(mark));
     // The engine would delete the files that it kept for reuse in earlier releases.
     files.spares.adopt(dir).map_err(io_error)?;
@@ -370,7 +370,7 @@ fn write_zeros_back(dir: &Path, stop: &(Mutex<bool>, Condvar)) -> io::Result<()>
     Ok(())
 }
 
-fn upkeep(
+fn maintenance(
     engine: &Engine,
     files: &Files,
     shared: &Shared,
@@ -426,7 +426,7 @@ fn reclaim(engine: &Engine, shared: &Shared) {
             if !groups.is_empty() {
                 tracing::debug!(?groups, "groups hold old log files");
             }
-            *shared.in_the_way.lock() = groups.into_iter().filter_map(group_id).collect();
+            *shared.pinning_groups.lock() = groups.into_iter().filter_map(group_id).collect();
         }
         Err(error) => {
             shared.note_error(&error);

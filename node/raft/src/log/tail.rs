@@ -3,7 +3,7 @@
 //! Invariants:
 //! * The entries are consecutive and end at the log's last entry.
 //! * An entry that the engine does not hold yet is never evicted, because this is the only copy.
-//! * `written` never counts a truncated entry: a truncation starts a new epoch (`era`), and writes
+//! * `written` never counts a truncated entry: a truncation starts a new epoch, and writes
 //!   that complete for an older epoch are ignored.
 
 use super::Record;
@@ -16,7 +16,7 @@ pub(super) struct Tail {
     bytes: usize,
     /// Entries up to this index are in the engine.
     written: u64,
-    era: u64,
+    epoch: u64,
     /// Whether entries were appended since the last sweep.
     used: bool,
 }
@@ -31,8 +31,8 @@ impl Tail {
         self.bytes
     }
 
-    pub(super) fn era(&self) -> u64 {
-        self.era
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch
     }
 
     /// Index of the first cached entry.
@@ -83,7 +83,7 @@ impl Tail {
             self.drop_back();
         }
         self.written = self.written.min(index);
-        self.era += 1;
+        self.epoch += 1;
     }
 
     pub(super) fn purge(&mut self, upto: u64) {
@@ -94,9 +94,9 @@ impl Tail {
         self.written = self.written.max(upto);
     }
 
-    /// Records that the engine holds the entries up to `index`, as of truncation epoch `era`.
-    pub(super) fn mark_written(&mut self, era: u64, index: u64) {
-        if era == self.era {
+    /// Records that the engine holds the entries up to `index`, as of this truncation epoch.
+    pub(super) fn mark_written(&mut self, epoch: u64, index: u64) {
+        if epoch == self.epoch {
             self.written = self.written.max(index);
         }
     }
@@ -162,7 +162,7 @@ mod tests {
         tail.push(record(6));
         tail.shrink_to(0);
         assert_eq!(tail.first(), Some(1), "nothing of this epoch is written yet");
-        tail.mark_written(tail.era(), 6);
+        tail.mark_written(tail.epoch(), 6);
         tail.shrink_to(0);
         assert_eq!(tail.first(), None);
     }

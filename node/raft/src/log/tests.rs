@@ -21,9 +21,9 @@ pub(crate) fn small() -> LogConfig {
 }
 
 /// A flush callback that signals a channel.
-pub(crate) fn signal(tell: tokio::sync::oneshot::Sender<()>) -> Flushed {
+pub(crate) fn signal(sender: tokio::sync::oneshot::Sender<()>) -> Flushed {
     Box::new(move || {
-        let _ = tell.send(());
+        let _ = sender.send(());
     })
 }
 
@@ -37,15 +37,15 @@ fn records(term: u64, range: std::ops::RangeInclusive<u64>) -> Vec<Record> {
 }
 
 async fn append(log: &impl Log, records: Vec<Record>) {
-    let (tell, told) = tokio::sync::oneshot::channel();
-    log.append(records, signal(tell)).await;
-    told.await.unwrap();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    log.append(records, signal(sender)).await;
+    receiver.await.unwrap();
 }
 
 async fn save_vote(log: &impl Log, vote: &'static [u8]) {
-    let (tell, told) = tokio::sync::oneshot::channel();
-    log.save_vote(Bytes::from_static(vote), signal(tell));
-    told.await.unwrap();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    log.save_vote(Bytes::from_static(vote), signal(sender));
+    receiver.await.unwrap();
 }
 
 async fn all(log: &impl Log) -> Vec<Record> {
@@ -106,11 +106,11 @@ async fn a_truncation_survives_with_and_without_later_entries() {
         save_vote(&store.group(GROUP).unwrap(), b"later").await;
     }
     let store = LogStore::open(dir.path(), &small()).unwrap();
-    let (cut, grown) = (store.group(GROUP).unwrap(), store.group(GroupId(8)).unwrap());
-    assert_eq!(all(&cut).await, records(1, 1..=20));
+    let (truncated, grown) = (store.group(GROUP).unwrap(), store.group(GroupId(8)).unwrap());
+    assert_eq!(all(&truncated).await, records(1, 1..=20));
     assert_eq!(grown.state().last, at(3, 22));
-    append(&cut, records(4, 21..=21)).await;
-    assert_eq!(all(&cut).await.last(), Some(&record(4, 21)));
+    append(&truncated, records(4, 21..=21)).await;
+    assert_eq!(all(&truncated).await.last(), Some(&record(4, 21)));
     assert_eq!(all(&grown).await[19..], [record(1, 20), record(3, 21), record(3, 22)]);
 }
 
@@ -266,8 +266,8 @@ async fn child_that_writes_until_it_is_killed() {
     let store = LogStore::open(Path::new(&dir), &small()).unwrap();
     let log = store.group(GROUP).unwrap();
     for index in log.state().last.index + 1.. {
-        let told = move || println!("flushed {index}");
-        log.append(vec![record(1, index)], Box::new(told)).await;
+        let report = move || println!("flushed {index}");
+        log.append(vec![record(1, index)], Box::new(report)).await;
         if index % 50 == 0 {
             log.purge(at(1, index - 40));
         }

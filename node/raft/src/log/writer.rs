@@ -37,27 +37,27 @@ const NICE: i32 = -15;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// Bytes of queue capacity that one semaphore permit stands for.
-const ROOM_BYTES: usize = 1024;
+const PERMIT_BYTES: usize = 1024;
 
 /// Keys of a group's small values in the engine.
 pub(super) const KEY_VOTE: &[u8] = b"vote";
 /// The position up to which the log is purged.
 pub(super) const KEY_PURGED: &[u8] = b"purged";
 /// The truncation mark, needed because the engine only overwrites entries. The next append sets it
-/// to [`NO_CUT`]; it is never deleted (see `GroupInner::recover`). Earlier versions used the key
-/// `cut` and did delete it. Such a key may have reappeared, so it is ignored: at worst, entries
+/// to [`NOT_TRUNCATED`]; it is never deleted (see `GroupInner::recover`). Earlier versions used the
+/// key `cut` and did delete it. Such a key may have reappeared, so it is ignored: at worst, entries
 /// return that were never acknowledged.
-pub(super) const KEY_CUT: &[u8] = b"end";
+pub(super) const KEY_TRUNCATED: &[u8] = b"end";
 /// The log was not truncated, or entries have followed.
-pub(super) const NO_CUT: u64 = u64::MAX;
+pub(super) const NOT_TRUNCATED: u64 = u64::MAX;
 
 /// One change to a group's log.
 pub(super) enum Work {
-    Append { records: Vec<Record>, era: u64 },
+    Append { records: Vec<Record>, epoch: u64 },
     Vote(Bytes),
     Truncate { after: u64 },
     Purge(LogId),
-    Forget,
+    DropGroup,
 }
 
 /// A queued change and its flush callback.
@@ -65,12 +65,12 @@ pub(super) struct Job {
     pub(super) group: Arc<GroupInner>,
     pub(super) work: Work,
     pub(super) flushed: Option<Flushed>,
-    pub(super) room: u32,
+    pub(super) permits: u32,
 }
 
 impl Job {
     fn bytes(&self) -> usize {
-        self.room as usize * ROOM_BYTES + 64
+        self.permits as usize * PERMIT_BYTES + 64
     }
 }
 
@@ -92,15 +92,15 @@ pub(super) struct Shared {
     /// See `LogStore::set_kept`.
     pub(super) kept_bytes: AtomicU64,
     /// See `LogStore::take_in_the_way`.
-    pub(super) in_the_way: Mutex<Vec<GroupId>>,
+    pub(super) pinning_groups: Mutex<Vec<GroupId>>,
     /// See `LogStore::call_back_on`. The channel holds at most one batch per pending append.
     pub(super) callbacks: Mutex<Option<mpsc::UnboundedSender<Vec<Flushed>>>>,
     /// See `LogStore::on_failure`.
     pub(super) on_failure: OnceLock<OnFailure>,
     queue: Mutex<Queue>,
     wake: Condvar,
-    room: Semaphore,
-    room_total: u32,
+    permits: Semaphore,
+    permits_total: u32,
 }
 
 /// Wakes the writer when it is dropped.
@@ -120,7 +120,8 @@ struct Queue {
 
 impl Shared {
     pub(super) fn new(dir: &Path, config: LogConfig) -> Shared {
-        let room_total = u32::try_from(config.queue_bytes / ROOM_BYTES).unwrap_or(u32::MAX).max(1);
+        let permits_total =
+            u32::try_from(config.queue_bytes / PERMIT_BYTES).unwrap_or(u32::MAX).max(1);
         Shared {
             config,
             dir: dir.to_owned(),
@@ -129,13 +130,13 @@ impl Shared {
             tail_bytes: AtomicUsize::new(0),
             syncs: AtomicU64::new(0),
             kept_bytes: AtomicU64::new(0),
-            in_the_way: Mutex::default(),
+            pinning_groups: Mutex::default(),
             callbacks: Mutex::default(),
             on_failure: OnceLock::new(),
             queue: Mutex::default(),
             wake: Condvar::new(),
-            room: Semaphore::new(room_total as usize),
-            room_total,
+            permits: Semaphore::new(permits_total as usize),
+            permits_total,
         }
     }
 
@@ -160,10 +161,10 @@ impl Shared {
 
     /// Waits for queue capacity for `bytes`, and returns the permits taken. An append larger than
     /// the queue takes all of them.
-    pub(super) async fn take_room(&self, bytes: usize) -> u32 {
-        let pieces = u32::try_from(bytes.div_ceil(ROOM_BYTES)).unwrap_or(u32::MAX);
-        let pieces = pieces.min(self.room_total);
-        if let Ok(permit) = self.room.acquire_many(pieces).await {
+    pub(super) async fn take_permits(&self, bytes: usize) -> u32 {
+        let pieces = u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX);
+        let pieces = pieces.min(self.permits_total);
+        if let Ok(permit) = self.permits.acquire_many(pieces).await {
             permit.forget(); // given back by the writer
         }
         pieces
@@ -175,21 +176,21 @@ impl Shared {
         let mut queue = self.queue.lock();
         if queue.closed {
             drop(queue);
-            self.room.add_permits(job.room as usize);
+            self.permits.add_permits(job.permits as usize);
             return;
         }
         let first = queue.jobs.is_empty();
         queue.jobs.push_back(job);
         drop(queue);
         if first {
-            self.wake_behind_this_turn();
+            self.wake_when_idle();
         }
     }
 
     /// Wakes the writer after this thread's runtime, if any, has run its ready tasks. Woken at
     /// once, the writer would take the CPU from the thread that is about to queue more. The wake-up
     /// comes after Tokio's `event_interval` polls at the latest, or when the runtime shuts down.
-    fn wake_behind_this_turn(self: &Arc<Self>) {
+    fn wake_when_idle(self: &Arc<Self>) {
         let wake = Wake(self.clone());
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {
@@ -293,10 +294,10 @@ fn write(engine: &Engine, shared: &Shared, jobs: &mut Vec<Job>) -> Result<(), St
     metrics::counter!("flotilla_log_bytes_total").increment(bytes as u64);
     let mut callbacks = Vec::with_capacity(jobs.len());
     for (job, written) in jobs.drain(..).zip(written) {
-        if let Some((era, index)) = written {
-            job.group.mark_written(era, index);
+        if let Some((epoch, index)) = written {
+            job.group.mark_written(epoch, index);
         }
-        shared.room.add_permits(job.room as usize);
+        shared.permits.add_permits(job.permits as usize);
         callbacks.extend(job.flushed);
     }
     shared.call_back(callbacks);
@@ -315,7 +316,7 @@ fn add(
         put.map_err(|error| format!("the log engine rejected a key: {error}"))
     };
     match &mut job.work {
-        Work::Append { records, era } => {
+        Work::Append { records, epoch } => {
             let stored: Vec<Stored> =
                 std::mem::take(records).into_iter().map(Stored::from).collect();
             let Some(last) = stored.last().map(|last| last.record.id.index) else {
@@ -324,21 +325,21 @@ fn add(
             *entries += stored.len();
             let added = batch.add_entries::<StoredIndex>(id, &stored);
             added.map_err(|error| format!("the log engine rejected entries: {error}"))?;
-            if job.group.cut.swap(false, Ordering::Relaxed) {
-                put(batch, KEY_CUT, NO_CUT.to_be_bytes().to_vec())?;
+            if job.group.truncated.swap(false, Ordering::Relaxed) {
+                put(batch, KEY_TRUNCATED, NOT_TRUNCATED.to_be_bytes().to_vec())?;
             }
-            return Ok(Some((*era, last)));
+            return Ok(Some((*epoch, last)));
         }
         Work::Vote(vote) => put(batch, KEY_VOTE, vote.to_vec())?,
         Work::Truncate { after } => {
-            job.group.cut.store(true, Ordering::Relaxed);
-            put(batch, KEY_CUT, after.to_be_bytes().to_vec())?;
+            job.group.truncated.store(true, Ordering::Relaxed);
+            put(batch, KEY_TRUNCATED, after.to_be_bytes().to_vec())?;
         }
         Work::Purge(upto) => {
             put(batch, KEY_PURGED, super::group::encode_log_id(*upto))?;
             batch.add_command(id, Command::Compact { index: upto.index + 1 });
         }
-        Work::Forget => batch.add_command(id, Command::Clean),
+        Work::DropGroup => batch.add_command(id, Command::Clean),
     }
     Ok(None)
 }

@@ -9,10 +9,10 @@ pub(crate) mod match_point;
 pub(crate) mod send_snapshot;
 
 use crate::adapter::SnapshotData;
-use crate::commit_notify::{News, Told, Wanted};
+use crate::commit_notify::{CommitNotifier, CommitUpdates, Wanted};
 use crate::config::{C, Vote};
 use crate::convert;
-use crate::leader_lease::Promises;
+use crate::leader_lease::LeaseAcks;
 use crate::learner_batch::LearnerBatch;
 use crate::peer::Network;
 use crate::purge::Transfers;
@@ -60,8 +60,8 @@ pub(crate) struct Links {
     pub(crate) me: ReplicaId,
     pub(crate) settings: Settings,
     pub(crate) network: Arc<dyn Network>,
-    pub(crate) told: Told,
-    pub(crate) promises: Promises,
+    pub(crate) advertised: CommitNotifier,
+    pub(crate) lease_acks: LeaseAcks,
     pub(crate) transfers: Transfers,
     pub(crate) log: Arc<dyn LogEnd>,
 }
@@ -75,9 +75,9 @@ impl Links {
             network: self.network.clone(),
             class,
             settings: self.settings.clone(),
-            told: self.told.clone(),
-            wanted: self.told.wanted_by(&member.name),
-            promises: self.promises.clone(),
+            advertised: self.advertised.clone(),
+            wanted: self.advertised.wanted_by(&member.name),
+            lease_acks: self.lease_acks.clone(),
             transfers: self.transfers.clone(),
             not_before: None,
             away: None,
@@ -109,9 +109,9 @@ pub(crate) struct Link {
     pub(crate) network: Arc<dyn Network>,
     class: Class,
     pub(crate) settings: Settings,
-    told: Told,
+    advertised: CommitNotifier,
     wanted: Arc<Wanted>,
-    promises: Promises,
+    lease_acks: LeaseAcks,
     transfers: Transfers,
     /// The end of the pause that the catch-up rate limit ([`crate::catch_up_rate::Pace`]) has
     /// imposed. It outlasts the stream that caused it.
@@ -189,7 +189,7 @@ impl Link {
         mut request: AppendEntriesRequest<C>,
         within: Duration,
     ) -> impl Future<Output = Result<Bytes, RpcError>> + Send + use<> {
-        if self.told.is_alone() {
+        if self.advertised.is_alone() {
             request.leader_commit = None;
         }
         self.append((0, 0), request, within).1
@@ -202,14 +202,14 @@ impl Link {
         request: AppendEntriesRequest<C>,
         within: Duration,
     ) -> (usize, impl Future<Output = Result<Bytes, RpcError>> + Send + use<>) {
-        self.told.note(&request);
-        let asked = self.promises.ask(self.address.to.0, request.vote.leader_id.term);
+        self.advertised.note(&request);
+        let asked = self.lease_acks.sending(self.address.to.0, request.vote.leader_id.term);
         let payload = Append { stream, seq, request }.encode(&self.address);
         let len = payload.len();
         let answer = self.call(self.class, kinds::RAFT_APPEND, payload, within);
         let answer = answer.inspect(|answer| {
-            if answer.as_ref().is_ok_and(wire::is_followers) {
-                asked.promised();
+            if answer.as_ref().is_ok_and(wire::accepts_leader) {
+                asked.acknowledged();
             }
         });
         (len, answer)
@@ -237,38 +237,48 @@ struct Pipeline<'s, S> {
 
 /// Holds back what a stream's member does not need yet.
 enum Delay {
-    Node(News),
+    Node(CommitUpdates),
     Syncer(LearnerBatch),
 }
 
 impl Delay {
-    fn release(&mut self, told: &Told, wanted: &Wanted) -> Option<AppendEntriesRequest<C>> {
+    fn release(
+        &mut self,
+        advertised: &CommitNotifier,
+        wanted: &Wanted,
+    ) -> Option<AppendEntriesRequest<C>> {
         let wall = || SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         match self {
-            Delay::Node(news) => news.release(wanted, Instant::now()),
-            Delay::Syncer(batch) => batch.release(told.announced(), Instant::now(), wall),
+            Delay::Node(updates) => updates.release(wanted, Instant::now()),
+            Delay::Syncer(batch) => batch.release(advertised.announced(), Instant::now(), wall),
         }
     }
 
     fn flush(&mut self) -> Option<AppendEntriesRequest<C>> {
         match self {
-            Delay::Node(news) => news.end(),
+            Delay::Node(updates) => updates.end(),
             Delay::Syncer(batch) => batch.flush(),
         }
     }
 
     fn due(&self) -> Option<Instant> {
         match self {
-            Delay::Node(news) => news.due(),
+            Delay::Node(updates) => updates.due(),
             Delay::Syncer(batch) => batch.due(),
         }
     }
 
     /// Completes when the held append may have become due earlier.
-    fn hastened<'a>(&self, told: &'a Told, wanted: &'a Wanted) -> Option<Notified<'a>> {
+    fn hastened<'a>(
+        &self,
+        advertised: &'a CommitNotifier,
+        wanted: &'a Wanted,
+    ) -> Option<Notified<'a>> {
         match self {
-            Delay::Node(news) => news.due().map(|_| wanted.more()),
-            Delay::Syncer(batch) => batch.awaits_announcement().then(|| told.announced().next()),
+            Delay::Node(updates) => updates.due().map(|_| wanted.more()),
+            Delay::Syncer(batch) => {
+                batch.awaits_announcement().then(|| advertised.announced().next())
+            }
         }
     }
 }
@@ -276,7 +286,7 @@ impl Delay {
 impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     fn new(link: &'s mut Link, input: S) -> Pipeline<'s, S> {
         let delay = match link.member.role {
-            Role::Node => Delay::Node(News::default()),
+            Role::Node => Delay::Node(CommitUpdates::default()),
             _ => Delay::Syncer(LearnerBatch::default()),
         };
         Pipeline {
@@ -296,12 +306,14 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     /// Whether the request has entries whose purge has timed out waiting for this member.
     fn lacks_purged(&self, request: &AppendEntriesRequest<C>) -> bool {
         let before = convert::log_id(request.prev_log_id.as_ref()).index;
-        !request.entries.is_empty() && before < self.link.transfers.floor()
+        !request.entries.is_empty() && before < self.link.transfers.forced_purge_index()
     }
 
     fn take(&mut self, request: AppendEntriesRequest<C>) {
         let ready = match &mut self.delay {
-            Delay::Node(news) => [news.pass(request, &self.link.wanted, Instant::now()), None],
+            Delay::Node(updates) => {
+                [updates.pass(request, &self.link.wanted, Instant::now()), None]
+            }
             Delay::Syncer(batch) => batch.push(request, Instant::now()),
         };
         ready.into_iter().flatten().for_each(|request| self.send(request));
@@ -357,7 +369,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
     /// Coalesces the responses that have already arrived, so that OpenRaft handles only one: the
     /// last success implies the earlier ones. A response that ends the stream is kept for the next
     /// call.
-    fn last_of_those_here(&mut self, mut answer: AppendAnswer) -> AppendAnswer {
+    fn coalesce_ready(&mut self, mut answer: AppendAnswer) -> AppendAnswer {
         while let Ok(Ok(_)) = answer {
             let Some(Some(next)) = self.in_flight.next().now_or_never() else { break };
             match self.settle(next) {
@@ -381,29 +393,29 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             return Some(Err(rpc_error(error)));
         }
         loop {
-            let room = self.in_flight.len() < WINDOW_MESSAGES_MAX
+            let has_window = self.in_flight.len() < WINDOW_MESSAGES_MAX
                 && self.bytes < self.link.settings.append_window_bytes
                 && !self.input_ended;
-            let (told, wanted) = (self.link.told.clone(), self.link.wanted.clone());
+            let (advertised, wanted) = (self.link.advertised.clone(), self.link.wanted.clone());
             // Taken before the release, so that no notification is missed.
-            let more_wanted = self.delay.hastened(&told, &wanted);
-            if let Some(request) = self.delay.release(&told, &wanted) {
+            let more_wanted = self.delay.hastened(&advertised, &wanted);
+            if let Some(request) = self.delay.release(&advertised, &wanted) {
                 self.send(request);
                 continue;
             }
-            let news_due = self.delay.due().map(|due| tokio::time::sleep_until(due.into()));
+            let update_due = self.delay.due().map(|due| tokio::time::sleep_until(due.into()));
             let due = self.link.not_before.map(|due| tokio::time::sleep_until(due.into()));
             let held = due.is_some();
             tokio::select! {
                 biased;
                 Some(answered) = self.in_flight.next() => {
                     let first = self.settle(answered);
-                    return Some(self.last_of_those_here(first));
+                    return Some(self.coalesce_ready(first));
                 }
-                Some(()) = OptionFuture::from(due), if room => self.end_pause(),
+                Some(()) = OptionFuture::from(due), if has_window => self.end_pause(),
                 Some(()) = OptionFuture::from(more_wanted) => {}
-                Some(()) = OptionFuture::from(news_due) => {}
-                request = self.input.next(), if room && !held => match request {
+                Some(()) = OptionFuture::from(update_due) => {}
+                request = self.input.next(), if has_window && !held => match request {
                     Some(mut request) => {
                         if self.link.guesses.applies_to(&request) {
                             request = Box::pin(self.link.guesses.replace(request)).await;

@@ -38,7 +38,7 @@ pub(crate) async fn send(
     vote: Vote,
     data: SnapshotData,
 ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-    let SnapshotData::Cut(cut) = data else {
+    let SnapshotData::Local(cut) = data else {
         return Err(give_up("only a snapshot of the local state can be sent"));
     };
     let mut transfer = Transfer::new(link, vote, cut);

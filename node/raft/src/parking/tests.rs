@@ -4,15 +4,15 @@ use super::*;
 use std::sync::Arc;
 
 const MS: Duration = Duration::from_millis(1);
-const REST: Rest = Rest { term: 3, index: 40 };
+const POSITION: ParkPosition = ParkPosition { term: 3, index: 40 };
 const ME: ReplicaId = ReplicaId(1);
 const OTHERS: [ReplicaId; 2] = [ReplicaId(2), ReplicaId(3)];
 
 /// One replica, and a flag that shows whether its ticks run.
 fn replica() -> (Parking, Arc<AtomicBool>) {
     let runs = Arc::new(AtomicBool::new(true));
-    let told = runs.clone();
-    (Parking::new(move |on| told.store(on, Ordering::SeqCst)), runs)
+    let flag = runs.clone();
+    (Parking::new(move |on| flag.store(on, Ordering::SeqCst)), runs)
 }
 
 struct Leader {
@@ -32,17 +32,17 @@ impl Leader {
         self.start + ms * MS
     }
 
-    fn round(&self, ms: u32, rest: Option<Rest>) -> bool {
-        self.late_round(ms, Duration::ZERO, rest)
+    fn round(&self, ms: u32, position: Option<ParkPosition>) -> bool {
+        self.late_round(ms, Duration::ZERO, position)
     }
 
-    fn late_round(&self, ms: u32, late: Duration, rest: Option<Rest>) -> bool {
-        self.parking.lead(rest, OTHERS.into_iter(), late, &self.settings, self.at(ms))
+    fn late_round(&self, ms: u32, late: Duration, position: Option<ParkPosition>) -> bool {
+        self.parking.lead(position, OTHERS.into_iter(), late, &self.settings, self.at(ms))
     }
 
     fn answer(&self, ms: u32, voter: usize, agreed: bool) -> bool {
         let at = self.at(ms);
-        self.parking.answered(OTHERS[voter], (REST, agreed), &self.settings, at)
+        self.parking.answered(OTHERS[voter], (POSITION, agreed), &self.settings, at)
     }
 
     fn runs(&self) -> bool {
@@ -51,8 +51,8 @@ impl Leader {
 
     fn parked() -> Leader {
         let leader = Leader::new();
-        assert!(!leader.round(0, Some(REST)));
-        assert!(leader.round(3_000, Some(REST)) && !leader.runs());
+        assert!(!leader.round(0, Some(POSITION)));
+        assert!(leader.round(3_000, Some(POSITION)) && !leader.runs());
         leader
     }
 }
@@ -60,11 +60,11 @@ impl Leader {
 #[test]
 fn an_idle_leader_parks() {
     let leader = Leader::new();
-    assert!(!leader.round(0, Some(REST)) && !leader.round(2_900, Some(REST)));
+    assert!(!leader.round(0, Some(POSITION)) && !leader.round(2_900, Some(POSITION)));
     assert!(!leader.parking.note_use(), "a read");
-    assert!(!leader.round(3_100, Some(REST)), "it is used");
-    assert!(!leader.round(3_300, Some(REST)) && !leader.round(6_200, Some(REST)));
-    let newer = Rest { index: 41, ..REST };
+    assert!(!leader.round(3_100, Some(POSITION)), "it is used");
+    assert!(!leader.round(3_300, Some(POSITION)) && !leader.round(6_200, Some(POSITION)));
+    let newer = ParkPosition { index: 41, ..POSITION };
     assert!(!leader.round(6_250, Some(newer)), "an entry came");
     assert!(!leader.round(6_260, None) && !leader.round(6_270, Some(newer)), "it has work");
     assert!(!leader.round(9_200, Some(newer)) && leader.runs());
@@ -81,29 +81,32 @@ fn a_use_wakes_a_leader_until_a_majority_answers() {
     assert!(leader.parking.note_use(), "nobody has answered yet");
     leader.parking.woken();
     assert!(!leader.parking.note_use());
-    assert!(!leader.round(3_200, Some(REST)) && !leader.round(3_300, Some(REST)));
-    assert!(leader.round(6_300, Some(REST)), "idle again");
+    assert!(!leader.round(3_200, Some(POSITION)) && !leader.round(3_300, Some(POSITION)));
+    assert!(leader.round(6_300, Some(POSITION)), "idle again");
 }
 
 #[test]
 fn a_leader_wakes_when_a_majority_is_silent_or_a_voter_disagrees() {
     let leader = Leader::parked();
     assert!(!leader.answer(3_300, 0, true) && !leader.answer(3_300, 1, true));
-    assert!(leader.round(3_900, Some(REST)));
+    assert!(leader.round(3_900, Some(POSITION)));
     assert!(!leader.answer(3_900, 0, true));
-    assert!(leader.round(4_500, Some(REST)), "the second one is silent, two of three are there");
-    assert!(!leader.round(4_501, Some(REST)) && leader.runs(), "nobody is there");
+    assert!(
+        leader.round(4_500, Some(POSITION)),
+        "the second one is silent, two of three are there"
+    );
+    assert!(!leader.round(4_501, Some(POSITION)) && leader.runs(), "nobody is there");
     for ms in [4_700, 4_900, 13_000, 13_500] {
-        assert!(!leader.round(ms, Some(REST)), "not again so soon");
+        assert!(!leader.round(ms, Some(POSITION)), "not again so soon");
     }
-    assert!(leader.round(13_501, Some(REST)));
+    assert!(leader.round(13_501, Some(POSITION)));
     assert!(leader.answer(13_550, 1, false) && leader.runs(), "a voter disagrees");
     assert!(!leader.answer(13_551, 1, false), "already awake");
 
     let leader = Leader::parked();
-    let older = Rest { term: 2, ..REST };
-    let told = leader.parking.answered(OTHERS[0], (older, false), &leader.settings, leader.start);
-    assert!(!told, "a response to an earlier heartbeat");
+    let older = ParkPosition { term: 2, ..POSITION };
+    let flag = leader.parking.answered(OTHERS[0], (older, false), &leader.settings, leader.start);
+    assert!(!flag, "a response to an earlier heartbeat");
     assert!(!leader.round(3_100, None) && leader.runs(), "an entry is in flight");
 }
 
@@ -111,13 +114,13 @@ fn a_leader_wakes_when_a_majority_is_silent_or_a_voter_disagrees() {
 fn a_stalled_leader_does_not_count_its_voters_as_silent() {
     let leader = Leader::parked();
     assert!(!leader.answer(3_200, 0, true) && !leader.answer(3_200, 1, true));
-    assert!(leader.late_round(8_200, 4_600 * MS, Some(REST)), "no answer could come for 4.6 s");
-    assert!(leader.round(8_400, Some(REST)) && !leader.runs());
-    assert!(!leader.round(8_401, Some(REST)) && leader.runs(), "600 ms since it runs again");
+    assert!(leader.late_round(8_200, 4_600 * MS, Some(POSITION)), "no answer could come for 4.6 s");
+    assert!(leader.round(8_400, Some(POSITION)) && !leader.runs());
+    assert!(!leader.round(8_401, Some(POSITION)) && leader.runs(), "600 ms since it runs again");
     // A stall cannot move the time of a response into the future.
     let leader = Leader::parked();
-    assert!(leader.late_round(3_100, 60_000 * MS, Some(REST)));
-    assert!(!leader.round(3_701, Some(REST)));
+    assert!(leader.late_round(3_100, 60_000 * MS, Some(POSITION)));
+    assert!(!leader.round(3_701, Some(POSITION)));
 }
 
 #[test]
@@ -125,19 +128,19 @@ fn parking_can_be_disabled() {
     let mut leader = Leader::new();
     leader.settings.park_after_ms = 0;
     for ms in [0, 1, 3_000, 10_000_000] {
-        assert!(!leader.round(ms, Some(REST)) && leader.runs());
+        assert!(!leader.round(ms, Some(POSITION)) && leader.runs());
     }
 }
 
 #[test]
 fn a_follower_stands_for_election_when_its_leader_is_silent() {
     let ((parking, runs), settings) = (replica(), Settings::default());
-    let (start, patience) = (Instant::now(), 350 * MS);
+    let (start, timeout) = (Instant::now(), 350 * MS);
     let runs = || runs.load(Ordering::SeqCst);
     let round = |ms, late| parking.follow(late * MS, &settings, start + ms * MS);
-    assert!(!parking.listed(ME, false, patience, start) && runs(), "it does not agree");
-    assert!(parking.listed(ME, true, patience, start) && !runs());
-    assert!(parking.listed(ME, true, patience, start + 200 * MS) && !runs());
+    assert!(!parking.listed(ME, false, timeout, start) && runs(), "it does not agree");
+    assert!(parking.listed(ME, true, timeout, start) && !runs());
+    assert!(parking.listed(ME, true, timeout, start + 200 * MS) && !runs());
     assert!(!round(1_150, 0) && !runs(), "a lease of 600 ms and the election timeout");
     assert!(!round(1_400, 250), "a local stall does not count as silence");
     assert!(round(1_401, 0) && runs());

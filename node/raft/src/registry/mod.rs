@@ -42,7 +42,7 @@ impl RaftGroups {
     /// Handles a message from another process. Never blocks. Call it in arrival order.
     pub fn handle(&self, kind: u16, payload: &Bytes, reply: ReplyTo) {
         if kind == kinds::RAFT_PARKED {
-            return self.take_listing(payload, reply);
+            return self.handle_coalesced_heartbeat(payload, reply);
         }
         let group = match wire::group_of(payload) {
             Ok(group) => group,

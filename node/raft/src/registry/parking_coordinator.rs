@@ -1,16 +1,16 @@
 //! Parking coordinator: parks (quiesces) the idle groups of one process and wakes them. See
 //! `parking`.
 //!
-//! Once per round, the process sends each other process one coalesced heartbeat (a `Listing`) in
-//! place of a heartbeat per group. It names the parked groups that this process leads and that have
-//! a voter on the receiver. The response names the groups where the receiver disagrees, because it
-//! is ahead of or behind the leader; those are woken. A replica that is no longer named, because
-//! its leader woke, was replaced, exited or is unreachable, starts an election as if heartbeats had
-//! stopped.
+//! Once per round, the process sends each other process one coalesced heartbeat (a
+//! `CoalescedHeartbeat`) in place of a heartbeat per group. It names the parked groups that this
+//! process leads and that have a voter on the receiver. The response names the groups where the
+//! receiver disagrees, because it is ahead of or behind the leader; those are woken. A replica that
+//! is no longer named, because its leader woke, was replaced, exited or is unreachable, starts an
+//! election as if heartbeats had stopped.
 
 use super::RaftGroups;
 use crate::group::RaftGroup;
-use crate::parking::{Parked, Rest};
+use crate::parking::{ParkPosition, Parked};
 use crate::server::refused;
 use crate::types::{Member, RaftRole, Settings};
 use crate::wire::{self, Address};
@@ -27,41 +27,43 @@ use tokio_util::sync::CancellationToken;
 pub(crate) const ROUND: Duration = Duration::from_millis(200);
 
 /// Groups per coalesced heartbeat. More are split over several messages.
-const LISTED_MAX: usize = 16 << 10;
+const GROUPS_MAX: usize = 16 << 10;
 
 /// One parked group in a coalesced heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ParkedGroup {
     pub(crate) address: Address,
-    pub(crate) rest: Rest,
+    pub(crate) position: ParkPosition,
 }
 
 /// Encodes a coalesced heartbeat: version, count, and for each group its id, receiver, sender, term
 /// and last index.
-pub(crate) fn encode_listing(listed: impl ExactSizeIterator<Item = Listed>) -> Bytes {
+pub(crate) fn encode_heartbeat(listed: impl ExactSizeIterator<Item = ParkedGroup>) -> Bytes {
     let mut out = Encoder::with_capacity(16 + listed.len() * 16);
     out.put_u8(wire::VERSION);
     out.put_varint(listed.len() as u64);
-    for Listed { address, rest } in listed {
+    for ParkedGroup { address, position } in listed {
         out.put_group(address.group);
         out.put_replica(address.to);
         out.put_replica(address.from);
-        out.put_varint(rest.term);
-        out.put_varint(rest.index);
+        out.put_varint(position.term);
+        out.put_varint(position.index);
     }
     out.into_bytes()
 }
 
-pub(crate) fn decode_listing(bytes: &Bytes) -> Result<Vec<Listed>, DecodeError> {
+pub(crate) fn decode_heartbeat(bytes: &Bytes) -> Result<Vec<ParkedGroup>, DecodeError> {
     let mut input = Decoder::shared(bytes);
     input.version(wire::VERSION)?;
-    let count = input.count(LISTED_MAX, 5)?;
+    let count = input.count(GROUPS_MAX, 5)?;
     let mut listed = Vec::with_capacity(count);
     for _ in 0..count {
         let (group, to, from) = (input.group()?, input.replica()?, input.replica()?);
         let address = Address { group, to, from };
-        listed
-            .push(Listed { address, rest: Rest { term: input.varint()?, index: input.varint()? } });
+        listed.push(ParkedGroup {
+            address,
+            position: ParkPosition { term: input.varint()?, index: input.varint()? },
+        });
     }
     input.finish()?;
     Ok(listed)
@@ -81,22 +83,26 @@ pub(crate) fn encode_disagreed(groups: &[GroupId]) -> Bytes {
 pub(crate) fn decode_disagreed(bytes: &Bytes) -> Result<Vec<GroupId>, DecodeError> {
     let mut input = Decoder::shared(bytes);
     input.version(wire::VERSION)?;
-    let count = input.count(LISTED_MAX, 1)?;
+    let count = input.count(GROUPS_MAX, 1)?;
     let groups = (0..count).map(|_| input.group()).collect::<Result<_, _>>()?;
     input.finish()?;
     Ok(groups)
 }
 
 /// The coalesced heartbeat for one process in one round.
-struct Listing {
+struct CoalescedHeartbeat {
     first: (RaftGroup, ReplicaId),
-    listed: Vec<(RaftGroup, Listed)>,
+    listed: Vec<(RaftGroup, ParkedGroup)>,
 }
 
 impl RaftGroup {
     /// This replica's step in each round. A parked leader adds itself to the heartbeats in `to`.
-    fn round(&self, late: Duration, to: &mut BTreeMap<Member, Listing>) -> Option<Parked> {
-        self.mind_majority();
+    fn round(
+        &self,
+        late: Duration,
+        to: &mut BTreeMap<Member, CoalescedHeartbeat>,
+    ) -> Option<Parked> {
+        self.check_quorum();
         let (parking, settings, now) = (self.parking(), self.settings(), Instant::now());
         if self.reader().role() != RaftRole::Leader {
             if parking.follow(late, settings, now) {
@@ -105,28 +111,28 @@ impl RaftGroup {
             return parking.parked();
         }
         let me = self.me();
-        let standing = self.reader().rest(me);
-        let standing = standing.filter(|(rest, _)| !self.has_handed_over(rest.term));
-        let (rest, members) = standing.unzip();
+        let idle = self.reader().park_position(me);
+        let idle = idle.filter(|(position, _)| !self.has_handed_over(position.term));
+        let (position, members) = idle.unzip();
         let voters = members.iter().flat_map(|members| members.configs.first()).flatten();
         let others = voters.copied().filter(|voter| *voter != me);
         let was_parked = parking.is_parked();
-        if !parking.lead(rest, others.clone(), late, settings, now) {
+        if !parking.lead(position, others.clone(), late, settings, now) {
             if was_parked {
-                self.show_life();
+                self.send_heartbeat();
             }
             return None;
         }
-        let (rest, members) = (rest?, members.as_ref()?);
+        let (position, members) = (position?, members.as_ref()?);
         for voter in others {
             let Some(member) = members.members.get(&voter) else { continue };
             let address = Address { group: self.group(), to: voter, from: me };
-            let listed = (self.clone(), Listed { address, rest });
+            let listed = (self.clone(), ParkedGroup { address, position });
             match to.get_mut(member) {
-                Some(listing) => listing.listed.push(listed),
+                Some(heartbeat) => heartbeat.listed.push(listed),
                 None => {
                     let first = (self.clone(), voter);
-                    to.insert(member.clone(), Listing { first, listed: vec![listed] });
+                    to.insert(member.clone(), CoalescedHeartbeat { first, listed: vec![listed] });
                 }
             }
         }
@@ -135,17 +141,22 @@ impl RaftGroup {
 
     /// Handles this group's part of a coalesced heartbeat. Returns whether the replica is now
     /// parked.
-    fn listed(&self, listed: Listed) -> bool {
-        let Listed { address, rest } = listed;
-        let agrees = self.me() == address.to && self.reader().agrees(address.from, rest);
+    fn listed(&self, listed: ParkedGroup) -> bool {
+        let ParkedGroup { address, position } = listed;
+        let agrees = self.me() == address.to && self.reader().agrees(address.from, position);
         if agrees {
-            self.freshness().hear(rest.term, rest.index);
+            self.freshness().hear(position.term, position.index);
         }
-        self.parking().listed(address.from, agrees, patience(self.settings()), Instant::now())
+        self.parking().listed(
+            address.from,
+            agrees,
+            election_timeout(self.settings()),
+            Instant::now(),
+        )
     }
 }
 
-fn patience(settings: &Settings) -> Duration {
+fn election_timeout(settings: &Settings) -> Duration {
     let (from, to) = (settings.election_min_ms, settings.election_max_ms);
     Duration::from_millis(rand::random_range(from..=to))
 }
@@ -182,12 +193,12 @@ impl RaftGroups {
         }
         metrics::gauge!("flotilla_groups_parked", "as" => "leader").set(f64::from(leads));
         metrics::gauge!("flotilla_groups_parked", "as" => "follower").set(f64::from(follows));
-        for (member, Listing { first: (group, replica), mut listed }) in to {
+        for (member, CoalescedHeartbeat { first: (group, replica), mut listed }) in to {
             let Some(peer) = group.peer(replica, &member) else { continue };
             while !listed.is_empty() {
-                let rest = listed.split_off(listed.len().min(LISTED_MAX));
-                let part = std::mem::replace(&mut listed, rest);
-                let payload = encode_listing(part.iter().map(|(_, listed)| *listed));
+                let remaining = listed.split_off(listed.len().min(GROUPS_MAX));
+                let part = std::mem::replace(&mut listed, remaining);
+                let payload = encode_heartbeat(part.iter().map(|(_, listed)| *listed));
                 // A later response does not count as agreement.
                 let within = group.settings().lease();
                 let answer = peer.call(Class::Control, kinds::RAFT_PARKED, payload, within);
@@ -197,8 +208,8 @@ impl RaftGroups {
     }
 
     /// Handles another process's coalesced heartbeat.
-    pub(crate) fn take_listing(&self, payload: &Bytes, reply: ReplyTo) {
-        let listed = match decode_listing(payload) {
+    pub(crate) fn handle_coalesced_heartbeat(&self, payload: &Bytes, reply: ReplyTo) {
+        let listed = match decode_heartbeat(payload) {
             Ok(listed) => listed,
             Err(error) => return reply.send(Err(refused(error))),
         };
@@ -216,7 +227,7 @@ impl RaftGroups {
 /// The groups that the receiver refuses to park. `None` if it did not respond, which is left to the
 /// leader's timeout.
 fn disagreed(
-    listed: &[(RaftGroup, Listed)],
+    listed: &[(RaftGroup, ParkedGroup)],
     answer: Result<Bytes, RpcError>,
 ) -> Option<BTreeSet<GroupId>> {
     match answer.map(|bytes| decode_disagreed(&bytes)) {
@@ -230,17 +241,17 @@ fn disagreed(
     }
 }
 
-fn conclude(listed: &[(RaftGroup, Listed)], answer: Result<Bytes, RpcError>) {
+fn conclude(listed: &[(RaftGroup, ParkedGroup)], answer: Result<Bytes, RpcError>) {
     let Some(disagreed) = disagreed(listed, answer) else { return };
     let now = Instant::now();
-    for (group, Listed { address, rest }) in listed {
+    for (group, ParkedGroup { address, position }) in listed {
         let agreed = !disagreed.contains(&address.group);
         if agreed {
-            group.reader().note_agreement(address.to, rest.term);
+            group.reader().note_agreement(address.to, position.term);
         }
-        let told = (*rest, agreed);
-        if group.parking().answered(address.to, told, group.settings(), now) {
-            group.show_life();
+        let response = (*position, agreed);
+        if group.parking().answered(address.to, response, group.settings(), now) {
+            group.send_heartbeat();
         }
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn refused(reason: impl ToString) -> RpcRefused {
 }
 
 /// Handles the incoming messages of one group.
-pub(crate) struct Door {
+pub(crate) struct Inbound {
     group: GroupId,
     me: ReplicaId,
     raft: Raft,
@@ -55,11 +55,11 @@ pub(crate) struct Door {
     stream: Mutex<Option<AppendStream>>,
     snapshots: mpsc::Sender<Part>,
     freshness: Arc<Freshness>,
-    gate: Gate,
+    guard: VoteGuard,
 }
 
 /// The checks that a vote request must pass before it reaches OpenRaft.
-pub(crate) struct Gate {
+pub(crate) struct VoteGuard {
     settings: Settings,
     parking: Arc<Parking>,
     grants: Grants,
@@ -68,7 +68,7 @@ pub(crate) struct Gate {
     expelled: Expelled,
 }
 
-impl Gate {
+impl VoteGuard {
     /// Refuses votes for the time `silence`, and against a parked leader. Delays them while a read
     /// lease is valid.
     pub(crate) fn new(
@@ -76,8 +76,8 @@ impl Gate {
         parking: Arc<Parking>,
         grants: Grants,
         silence: Option<Duration>,
-    ) -> Gate {
-        Gate {
+    ) -> VoteGuard {
+        VoteGuard {
             settings,
             parking,
             grants,
@@ -87,8 +87,8 @@ impl Gate {
     }
 
     /// Refuses all messages of these replicas.
-    pub(crate) fn refusing(self, expelled: Expelled) -> Gate {
-        Gate { expelled, ..self }
+    pub(crate) fn refusing(self, expelled: Expelled) -> VoteGuard {
+        VoteGuard { expelled, ..self }
     }
 }
 
@@ -100,18 +100,18 @@ struct AppendStream {
     queue: mpsc::Sender<(AppendEntriesRequest<C>, ReplyTo)>,
 }
 
-impl Door {
+impl Inbound {
     pub(crate) fn new(
         group: GroupId,
         me: ReplicaId,
         raft: Raft,
         (receiver, freshness): (Arc<dyn SnapshotReceiver>, Arc<Freshness>),
         runtime: Handle,
-        gate: Gate,
-    ) -> Door {
+        guard: VoteGuard,
+    ) -> Inbound {
         let (snapshots, parts) = mpsc::channel(recv_snapshot::PARTS_WAITING_MAX);
         runtime.spawn(recv_snapshot::run(raft.clone(), receiver, parts));
-        Door { group, me, raft, runtime, stream: Mutex::default(), snapshots, freshness, gate }
+        Inbound { group, me, raft, runtime, stream: Mutex::default(), snapshots, freshness, guard }
     }
 
     /// Handles one message. Never blocks.
@@ -136,7 +136,7 @@ impl Door {
     }
 
     pub(crate) fn has_expelled(&self, replica: ReplicaId) -> bool {
-        self.gate.expelled.contains(replica) && replica != self.me
+        self.guard.expelled.contains(replica) && replica != self.me
     }
 
     fn dispatch(
@@ -156,7 +156,7 @@ impl Door {
         }
         let raft = self.raft.clone();
         if !matches!(kind, kinds::RAFT_VOTE | kinds::RAFT_PRE_VOTE) {
-            self.gate.parking.hear();
+            self.guard.parking.hear();
         }
         match kind {
             kinds::RAFT_APPEND => {
@@ -168,7 +168,7 @@ impl Door {
                 if let Some(reason) = self.refusal(address.from, request.leadership_transfer) {
                     return Err((reply, reason.to_owned()));
                 }
-                let grants = self.gate.grants.clone();
+                let grants = self.guard.grants.clone();
                 self.runtime.spawn(async move {
                     let response = match kind {
                         kinds::RAFT_VOTE => {
@@ -201,7 +201,7 @@ impl Door {
 
     /// The reason to refuse a vote without asking OpenRaft, if any. Refusing is always safe.
     fn refusal(&self, from: ReplicaId, transfer: bool) -> Option<&'static str> {
-        let Gate { settings, parking, silent_until, .. } = &self.gate;
+        let VoteGuard { settings, parking, silent_until, .. } = &self.guard;
         if transfer {
             parking.hear();
             return None;

@@ -1,6 +1,6 @@
 //! Tests of elections, proposals, reads and membership changes.
 
-use super::harness::{Book, Cluster, id, member, payload, until};
+use super::harness::{Cluster, Disk, id, member, payload, until};
 use crate::catch_up_rate::Pace;
 use crate::types::{ChangeError, Member, Membership, Outcome, RaftRole, Settings, Verdict};
 use bytes::Bytes;
@@ -14,8 +14,8 @@ async fn proposals_are_applied_in_order_everywhere() {
     cluster.write(leader, 0..3000).await;
     cluster.settle(leader, &[id(1), id(2), id(3)]).await;
     let wanted: Vec<Bytes> = (0..3000).map(payload).collect();
-    for book in cluster.books.values() {
-        assert!(book.payloads() == wanted);
+    for disk in cluster.disks.values() {
+        assert!(disk.payloads() == wanted);
     }
     let status = cluster.status(leader);
     assert_eq!(status.leader, Some((leader, member(leader))));
@@ -62,7 +62,7 @@ async fn a_group_outlives_its_leader() {
     cluster.start(first).await;
     cluster.settle(second, &[id(1), id(2), id(3)]).await;
     let wanted: Vec<Bytes> = (0..200).map(payload).collect();
-    assert!(cluster.books.values().all(|book| book.payloads() == wanted));
+    assert!(cluster.disks.values().all(|disk| disk.payloads() == wanted));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,7 +80,7 @@ async fn no_entries_are_read_for_a_member_that_is_still_away() {
     assert_eq!(after_more_tries().await, after_more_tries().await);
     cluster.start(away).await;
     cluster.settle(leader, &[away]).await;
-    assert_eq!(cluster.books[&away].payloads(), (0..1000).map(payload).collect::<Vec<_>>());
+    assert_eq!(cluster.disks[&away].payloads(), (0..1000).map(payload).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -99,7 +99,7 @@ async fn a_returning_member_catches_up_at_the_rate_limit() {
     // The backlog takes two seconds, less a burst and the last message (up to 1 MiB), which is not
     // limited. Each of the six messages raises the rate by a twentieth.
     assert!(start.elapsed() > Duration::from_secs(1), "{:?}", start.elapsed());
-    assert_eq!(cluster.books[&away].payloads(), (0..12_010).map(payload).collect::<Vec<_>>());
+    assert_eq!(cluster.disks[&away].payloads(), (0..12_010).map(payload).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,7 +134,7 @@ async fn reads_need_a_leader_that_a_majority_answers() {
     cluster.net.heal();
     cluster.settle(new, &[old]).await;
     until("the old leader follows", || cluster.status(old).role == RaftRole::Follower).await;
-    assert_eq!(cluster.books[&old].payloads(), (0..20).map(payload).collect::<Vec<_>>());
+    assert_eq!(cluster.disks[&old].payloads(), (0..20).map(payload).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -186,7 +186,7 @@ async fn proposals_in_flight_at_a_partition_are_unknown() {
         assert_eq!((end.tag, end.verdict), (tag, Verdict::Unknown));
     }
     cluster.settle(new, &[old]).await;
-    assert_eq!(cluster.books[&old].payloads(), (0..20).map(payload).collect::<Vec<_>>());
+    assert_eq!(cluster.disks[&old].payloads(), (0..20).map(payload).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -232,7 +232,7 @@ async fn a_new_leader_does_not_search_the_log_for_members_that_are_near_its_end(
     cluster.write(target, 6010..6020).await;
     cluster.settle(target, &all).await;
     let wanted: Vec<Bytes> = (0..6020).map(payload).collect();
-    assert!(cluster.books.values().all(|book| book.payloads() == wanted));
+    assert!(cluster.disks.values().all(|disk| disk.payloads() == wanted));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,21 +256,21 @@ async fn a_data_less_learner_streams_from_its_seed() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     cluster.write(leader, 0..500).await;
-    let mut seed = cluster.books[&leader].state().applied.clone();
+    let mut seed = cluster.disks[&leader].state().applied.clone();
     cluster.write(leader, 500..2500).await;
     seed.membership = Membership::default(); // a syncer need not know the members of the past
-    cluster.start_in_memory(id(9), Book::seeded(seed.clone())).await;
+    cluster.start_in_memory(id(9), Disk::seeded(seed.clone())).await;
     let learners = BTreeMap::from([(id(9), Member::syncer("s1"))]);
     cluster.raft(leader).set_learners(&learners).await.unwrap();
     cluster.settle(leader, &[id(9)]).await;
     cluster.write(leader, 2500..3000).await;
     cluster.settle(leader, &[id(9)]).await;
     {
-        let book = cluster.books[&id(9)].state();
-        assert_eq!((book.installs, book.sinks_opened), (0, 0), "no snapshot was needed");
-        assert_eq!(book.entries[0].0.index, seed.log_id.index + 1);
-        assert_eq!(book.entries.len(), 2500);
-        assert_eq!(book.applied.membership.members[&id(9)], Member::syncer("s1"));
+        let disk = cluster.disks[&id(9)].state();
+        assert_eq!((disk.installs, disk.sinks_opened), (0, 0), "no snapshot was needed");
+        assert_eq!(disk.entries[0].0.index, seed.log_id.index + 1);
+        assert_eq!(disk.entries.len(), 2500);
+        assert_eq!(disk.applied.membership.members[&id(9)], Member::syncer("s1"));
     }
     // The learner purges what it has applied, and must never vote.
     let applied = cluster.raft(id(9)).applied();
@@ -323,24 +323,24 @@ async fn a_replica_is_replaced() {
     assert!(!membership.members.contains_key(&gone));
     cluster.write(leader, 200..300).await;
     cluster.settle(leader, &[id(4)]).await;
-    assert_eq!(cluster.books[&id(4)].payloads().len(), 300);
+    assert_eq!(cluster.disks[&id(4)].payloads().len(), 300);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_throttled_follower_keeps_entries_in_its_log_until_it_leads() {
     let mut cluster = Cluster::of_three().await;
     let first = cluster.leader().await;
-    cluster.books.values().for_each(|book| book.state().throttled = true);
+    cluster.disks.values().for_each(|disk| disk.state().throttled = true);
     cluster.write(first, 0..100).await;
     let last = cluster.raft(first).applied();
-    for replica in cluster.books.keys().filter(|replica| **replica != first) {
+    for replica in cluster.disks.keys().filter(|replica| **replica != first) {
         until("it knows them committed", || cluster.status(*replica).committed >= last).await;
-        assert!(cluster.books[replica].payloads().is_empty());
+        assert!(cluster.disks[replica].payloads().is_empty());
     }
     cluster.stop(first).await;
     let next = cluster.leader().await;
-    assert_eq!(cluster.books[&next].payloads().len(), 100);
+    assert_eq!(cluster.disks[&next].payloads().len(), 100);
     let third = *cluster.nodes.keys().find(|replica| **replica != next).unwrap();
-    cluster.books[&third].state().throttled = false;
+    cluster.disks[&third].state().throttled = false;
     cluster.settle(next, &[third]).await;
 }

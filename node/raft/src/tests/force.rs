@@ -47,7 +47,7 @@ async fn a_survivor_continues_alone_and_the_old_majority_cannot_overwrite_it() {
     cluster.write(survivor, 60..70).await;
     let wanted: Vec<Bytes> = (0..70).map(payload).collect();
     until("both have the new history", || {
-        [survivor, id(4)].iter().all(|it| cluster.books[it].payloads() == wanted)
+        [survivor, id(4)].iter().all(|it| cluster.disks[it].payloads() == wanted)
     })
     .await;
     assert!(lost.iter().all(|it| cluster.status(*it).term < last.term), "they never saw the term");
@@ -64,5 +64,5 @@ async fn an_empty_replica_can_found_its_group_again() {
     cluster.leader().await;
     cluster.write(id(4), 0..10).await;
     grow(&mut cluster, id(4), id(5)).await;
-    until("the new replica has all", || cluster.books[&id(5)].payloads().len() == 10).await;
+    until("the new replica has all", || cluster.disks[&id(5)].payloads().len() == 10).await;
 }

@@ -26,7 +26,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 pub(super) const GROUP: GroupId = GroupId(1);
 
 /// Timeout for anything that must happen, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// So short that groups park all the time in tests.
 const PARK_AFTER_MS: u64 = 300;
@@ -35,14 +35,14 @@ const PARK_AFTER_MS: u64 = 300;
 pub(super) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let start = Instant::now();
     while !is_so() {
-        assert!(start.elapsed() < PATIENCE, "still not: {what}");
+        assert!(start.elapsed() < TIMEOUT, "still not: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// A state machine's data. It outlives the replica, like a disk.
 #[derive(Clone, Default)]
-pub(super) struct Book {
+pub(super) struct Disk {
     state: Arc<Mutex<State>>,
 }
 
@@ -56,12 +56,12 @@ pub(super) struct State {
     pub(super) throttled: bool,
 }
 
-impl Book {
+impl Disk {
     /// A state that starts at `applied` and wants no snapshot data, like a syncer's.
-    pub(super) fn seeded(applied: Applied) -> Book {
-        let book = Book::default();
-        *book.state() = State { applied, keeps_no_data: true, ..State::default() };
-        book
+    pub(super) fn seeded(applied: Applied) -> Disk {
+        let disk = Disk::default();
+        *disk.state() = State { applied, keeps_no_data: true, ..State::default() };
+        disk
     }
 
     pub(super) fn state(&self) -> parking_lot::MutexGuard<'_, State> {
@@ -78,16 +78,16 @@ impl Book {
 }
 
 struct TestMachine {
-    book: Book,
+    disk: Disk,
 }
 
 impl StateMachine for TestMachine {
     fn applied(&mut self) -> io::Result<Applied> {
-        Ok(self.book.state().applied.clone())
+        Ok(self.disk.state().applied.clone())
     }
 
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>> {
-        let mut state = self.book.state();
+        let mut state = self.disk.state();
         let mut outcomes = Vec::new();
         for Committed { log_id, body } in entries {
             assert_eq!(log_id.index, state.applied.log_id.index + 1, "no gap, none twice");
@@ -109,7 +109,7 @@ impl StateMachine for TestMachine {
     }
 
     fn admit(&mut self, _bytes: usize) -> bool {
-        !self.book.state().throttled
+        !self.disk.state().throttled
     }
 
     fn durable(&mut self) -> io::Result<Applied> {
@@ -117,13 +117,13 @@ impl StateMachine for TestMachine {
     }
 
     fn snapshot(&mut self) -> io::Result<SnapshotCut> {
-        let state = self.book.state();
+        let state = self.disk.state();
         let source = TestSource { entries: state.entries.clone(), at: 0 };
         Ok(SnapshotCut { applied: state.applied.clone(), source: Box::new(source) })
     }
 
     fn receiver(&self) -> Arc<dyn SnapshotReceiver> {
-        Arc::new(TestReceiver { book: self.book.clone() })
+        Arc::new(TestReceiver { disk: self.disk.clone() })
     }
 
     fn install(&mut self, applied: Applied, sink: Box<dyn SnapshotSink>) -> io::Result<()> {
@@ -155,22 +155,22 @@ impl SnapshotSource for TestSource {
 }
 
 struct TestReceiver {
-    book: Book,
+    disk: Disk,
 }
 
 impl SnapshotReceiver for TestReceiver {
     fn wants_data(&self) -> bool {
-        !self.book.state().keeps_no_data
+        !self.disk.state().keeps_no_data
     }
 
     fn open(&self, _applied: &Applied) -> io::Result<Box<dyn SnapshotSink>> {
-        self.book.state().sinks_opened += 1;
-        Ok(Box::new(TestSink { book: self.book.clone(), entries: Vec::new() }))
+        self.disk.state().sinks_opened += 1;
+        Ok(Box::new(TestSink { disk: self.disk.clone(), entries: Vec::new() }))
     }
 }
 
 struct TestSink {
-    book: Book,
+    disk: Disk,
     entries: Vec<(LogId, Bytes)>,
 }
 
@@ -185,7 +185,7 @@ impl SnapshotSink for TestSink {
     }
 
     fn finish(self: Box<Self>, applied: &Applied) -> io::Result<()> {
-        let mut state = self.book.state();
+        let mut state = self.disk.state();
         state.applied = applied.clone();
         state.entries = self.entries;
         state.installs += 1;
@@ -210,7 +210,7 @@ pub(super) struct Cluster {
     pub(super) net: TestNet,
     real: Option<RealNet>,
     dir: tempfile::TempDir,
-    pub(super) books: BTreeMap<ReplicaId, Book>,
+    pub(super) disks: BTreeMap<ReplicaId, Disk>,
     pub(super) nodes: BTreeMap<ReplicaId, Node>,
     /// The round-trip time that each replica is configured for; 0 by default.
     pub(super) rtts: BTreeMap<ReplicaId, f64>,
@@ -243,22 +243,22 @@ impl Cluster {
 
     /// As `of_three`, over real sockets if given.
     pub(super) async fn of_three_over(real: Option<RealNet>) -> Cluster {
-        Cluster::born(real, 512 << 10).await
+        Cluster::bootstrap(real, 512 << 10).await
     }
 
     /// As `of_three`, with all logs cached in memory. The log engine's read cache is per thread, so
     /// it can mix up the entries of several nodes in one process.
     pub(super) async fn of_three_in_memory() -> Cluster {
-        Cluster::born(None, 1 << 30).await
+        Cluster::bootstrap(None, 1 << 30).await
     }
 
-    async fn born(real: Option<RealNet>, tail_bytes: usize) -> Cluster {
+    async fn bootstrap(real: Option<RealNet>, tail_bytes: usize) -> Cluster {
         let mut cluster = Cluster {
             tail_bytes,
             net: TestNet::default(),
             real,
             dir: tempfile::tempdir().unwrap(),
-            books: BTreeMap::new(),
+            disks: BTreeMap::new(),
             nodes: BTreeMap::new(),
             rtts: BTreeMap::new(),
         };
@@ -282,17 +282,17 @@ impl Cluster {
     pub(super) async fn rewrite_log(&self, replica: ReplicaId, after: u64, tail: Vec<Record>) {
         let store = self.store(replica);
         let log = store.group(GROUP).unwrap();
-        let (tell, told) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         log.truncate_after(after);
-        log.append(tail, crate::log::tests::signal(tell)).await;
-        told.await.unwrap();
+        log.append(tail, crate::log::tests::signal(sender)).await;
+        receiver.await.unwrap();
     }
 
     /// Makes a stopped replica the only voter, and returns the end of its log.
     pub(super) async fn force(&self, replica: ReplicaId, barrier: ReplicaId) -> LogId {
         let store = self.store(replica);
         let log = store.group(GROUP).unwrap();
-        let applied = self.books.get(&replica).map(Book::applied).unwrap_or_default();
+        let applied = self.disks.get(&replica).map(Disk::applied).unwrap_or_default();
         let order = flotilla_topology::api::ForcedRecovery { group: GROUP, replica, barrier };
         crate::force_sole_voter(&log, applied, &order, member(replica)).await.unwrap();
         log.state().last
@@ -301,17 +301,17 @@ impl Cluster {
     pub(super) async fn start(&mut self, replica: ReplicaId) {
         let store = self.store(replica);
         let log = store.group(GROUP).unwrap();
-        let book = self.books.entry(replica).or_default().clone();
-        let machine = Box::new(TestMachine { book });
+        let disk = self.disks.entry(replica).or_default().clone();
+        let machine = Box::new(TestMachine { disk });
         let started = RaftGroup::start(self.options(replica), log, machine).await;
         self.join(replica, started.unwrap(), Some(store)).await;
     }
 
     /// A learner whose log is in memory only.
-    pub(super) async fn start_in_memory(&mut self, replica: ReplicaId, book: Book) {
-        let log = MemoryLog::seeded(book.applied());
-        self.books.insert(replica, book.clone());
-        let machine = Box::new(TestMachine { book });
+    pub(super) async fn start_in_memory(&mut self, replica: ReplicaId, disk: Disk) {
+        let log = MemoryLog::seeded(disk.applied());
+        self.disks.insert(replica, disk.clone());
+        let machine = Box::new(TestMachine { disk });
         let started = RaftGroup::start(self.options(replica), log, machine).await;
         self.join(replica, started.unwrap(), None).await;
     }
@@ -413,7 +413,7 @@ impl Cluster {
         }
         let mut verdicts = Vec::new();
         while verdicts.len() < count {
-            let next = tokio::time::timeout(PATIENCE, node.completions.recv()).await;
+            let next = tokio::time::timeout(TIMEOUT, node.completions.recv()).await;
             let completion = next.expect("an outcome in time").unwrap();
             assert_eq!(completion.tag, verdicts.len() as u64, "outcomes come in order");
             verdicts.push(completion.verdict);
@@ -441,7 +441,7 @@ impl Cluster {
     pub(super) async fn settle(&self, leader: ReplicaId, replicas: &[ReplicaId]) {
         let goal = self.raft(leader).applied();
         for replica in replicas {
-            let reached = || self.books[replica].applied().index >= goal.index;
+            let reached = || self.disks[replica].applied().index >= goal.index;
             until(&format!("{replica} has applied {goal}"), reached).await;
         }
     }

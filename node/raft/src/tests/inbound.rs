@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// How long an answer may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-type Told = oneshot::Receiver<Result<Bytes, RpcRefused>>;
+type PendingReply = oneshot::Receiver<Result<Bytes, RpcRefused>>;
 
 /// An isolated replica and its term.
 async fn alone() -> (Cluster, ReplicaId, u64) {
@@ -32,19 +32,19 @@ fn send(
     to: ReplicaId,
     (from, term): (ReplicaId, u64),
     (stream, seq): (u64, u64),
-) -> Told {
+) -> PendingReply {
     let vote = Vote::new_committed(term, from.0);
     let request =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     let address = Address { group: GROUP, to, from };
-    let (reply, told) = ReplyTo::local();
+    let (reply, receiver) = ReplyTo::local();
     let payload = Append { stream, seq, request }.encode(&address);
     cluster.raft(to).handle(kinds::RAFT_APPEND, &payload, reply);
-    told
+    receiver
 }
 
-async fn hear(told: Told) -> Result<Bytes, RpcRefused> {
-    tokio::time::timeout(PATIENCE, told).await.expect("it is answered or dropped").unwrap()
+async fn response(receiver: PendingReply) -> Result<Bytes, RpcRefused> {
+    tokio::time::timeout(TIMEOUT, receiver).await.expect("it is answered or dropped").unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,7 +53,7 @@ async fn any_number_of_leaders_may_follow_each_other() {
     for n in 1..=40 {
         let leader = (id(100 + n), term + n);
         for seq in 0..3 {
-            hear(send(&cluster, alone, leader, (n, seq))).await.unwrap();
+            response(send(&cluster, alone, leader, (n, seq))).await.unwrap();
         }
     }
     until("it follows the last one", || cluster.status(alone).term == term + 40).await;
@@ -63,25 +63,25 @@ async fn any_number_of_leaders_may_follow_each_other() {
 async fn a_former_leader_hears_of_the_newer_one_by_its_stream() {
     let (cluster, alone, term) = alone().await;
     let (former, newer) = ((id(8), term + 1), (id(9), term + 2));
-    hear(send(&cluster, alone, newer, (1, 0))).await.unwrap();
+    response(send(&cluster, alone, newer, (1, 0))).await.unwrap();
     for stream in 2..5 {
-        let told = hear(send(&cluster, alone, former, (stream, 0))).await.unwrap();
-        let answer = wire::decode_append_answer(&told).unwrap();
+        let receiver = response(send(&cluster, alone, former, (stream, 0))).await.unwrap();
+        let answer = wire::decode_append_answer(&receiver).unwrap();
         let Err(StreamAppendError::HigherVote(vote)) = answer else { panic!("{answer:?}") };
         assert_eq!(vote, Vote::new_committed(newer.1, newer.0.0));
-        assert!(hear(send(&cluster, alone, former, (stream, 1))).await.is_err());
+        assert!(response(send(&cluster, alone, former, (stream, 1))).await.is_err());
     }
-    hear(send(&cluster, alone, newer, (1, 1))).await.expect("the newer one's stream goes on");
+    response(send(&cluster, alone, newer, (1, 1))).await.expect("the newer one's stream goes on");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_queued_after_a_refusal_are_answered() {
     let (cluster, alone, term) = alone().await;
-    hear(send(&cluster, alone, (id(9), term + 1), (0, 0))).await.unwrap();
+    response(send(&cluster, alone, (id(9), term + 1), (0, 0))).await.unwrap();
     for stream in 1..200 {
         let burst = [0, 1, 2, 3].map(|seq| send(&cluster, alone, (id(8), term), (stream, seq)));
-        for told in burst {
-            let _ = hear(told).await; // the first response names the newer leader
+        for receiver in burst {
+            let _ = response(receiver).await; // the first response names the newer leader
         }
     }
 }

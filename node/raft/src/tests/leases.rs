@@ -1,6 +1,6 @@
 //! Tests of lease reads and staleness bounds.
 
-use super::harness::{Book, Cluster, id, member, payload, until};
+use super::harness::{Cluster, Disk, id, member, payload, until};
 use crate::config::Vote;
 use crate::follower_lease::READ_LEASE_MAX;
 use crate::group::RaftGroup;
@@ -82,8 +82,8 @@ async fn staleness_grows_under_a_leader_without_a_majority() {
     let mut cluster = Cluster::of_three().await;
     let (leader, learner) = (cluster.leader().await, id(9));
     cluster.write(leader, 0..10).await;
-    let seed = cluster.books[&leader].state().applied.clone();
-    cluster.start_in_memory(learner, Book::seeded(seed)).await;
+    let seed = cluster.disks[&leader].state().applied.clone();
+    cluster.start_in_memory(learner, Disk::seeded(seed)).await;
     let learners = BTreeMap::from([(learner, Member::syncer("s1"))]);
     cluster.raft(leader).set_learners(&learners).await.unwrap();
     let age = |cluster: &Cluster| cluster.raft(learner).age();

@@ -212,7 +212,7 @@ impl TestNet {
         if class == Class::Data {
             self.inner.data_bytes.fetch_add(payload.len(), Ordering::SeqCst);
         }
-        let (reply, told) = ReplyTo::local();
+        let (reply, receiver) = ReplyTo::local();
         if kind != kinds::RAFT_PARKED {
             self.inner.carried.fetch_add(1, Ordering::SeqCst);
         } else if self.inner.older.lock().contains(&to) {
@@ -223,7 +223,7 @@ impl TestNet {
         let late = self.inner.late.lock().get(&to).copied().filter(|_| class == Class::Data);
         let net = self.clone();
         tokio::spawn(async move {
-            let result = match tokio::time::timeout(deadline, told).await {
+            let result = match tokio::time::timeout(deadline, receiver).await {
                 Err(_) => Err(RpcError::Timeout),
                 Ok(Err(_)) => Err(RpcRefused::new(RpcRefused::DROPPED, "dropped").into()),
                 Ok(Ok(result)) => result.map_err(RpcError::from),
@@ -252,10 +252,11 @@ impl Peer for TestPeer {
         payload: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, RpcError>> {
-        let (answer, told) = oneshot::channel();
+        let (answer, receiver) = oneshot::channel();
         let delivery = Delivery { kind, payload, deadline, answer };
         let _ = self.net.lane(self.from, self.to, class).send(delivery);
-        async move { told.await.unwrap_or_else(|_| Err(RpcError::Lost("dropped".into()))) }.boxed()
+        async move { receiver.await.unwrap_or_else(|_| Err(RpcError::Lost("dropped".into()))) }
+            .boxed()
     }
 }
 

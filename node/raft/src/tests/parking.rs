@@ -2,9 +2,9 @@
 
 use super::harness::{Cluster, GROUP, id, member, payload, until};
 use super::net::NodeNet;
-use crate::parking::Rest;
+use crate::parking::ParkPosition;
 use crate::peer::Network;
-use crate::registry::parking_coordinator::{self, Listed};
+use crate::registry::parking_coordinator::{self, ParkedGroup};
 use crate::types::{RaftRole, Settings};
 use crate::wire::Address;
 use flotilla_net::transport::{Class, kinds};
@@ -128,7 +128,7 @@ async fn a_parked_leader_that_is_cut_off_answers_no_reads() {
     until("the old leader follows", || cluster.status(old).role == RaftRole::Follower).await;
     parked(&cluster).await;
     assert_eq!(cluster.leader().await, new);
-    assert_eq!(cluster.books[&old].payloads(), (0..20).map(payload).collect::<Vec<_>>());
+    assert_eq!(cluster.disks[&old].payloads(), (0..20).map(payload).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -162,7 +162,7 @@ async fn a_group_parks_without_a_voter_that_is_down() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(two());
     cluster.start(down).await;
-    until("it is sent what it lacks", || cluster.books[&down].payloads().len() == 10).await;
+    until("it is sent what it lacks", || cluster.disks[&down].payloads().len() == 10).await;
     parked(&cluster).await;
     assert_eq!((cluster.leader().await, cluster.status(leader).term), (leader, term));
     // A leader without a majority does not stay parked.
@@ -241,39 +241,41 @@ async fn only_an_up_to_date_follower_of_the_sender_agrees_to_park() {
     let old = cluster.leader().await;
     cluster.write(old, 0..10).await;
     cluster.settle(old, &ALL).await;
-    let list = async |from: ReplicaId, to: ReplicaId, rest: Rest| {
-        let listed = Listed { address: Address { group: GROUP, to, from }, rest };
+    let list = async |from: ReplicaId, to: ReplicaId, position: ParkPosition| {
+        let listed = ParkedGroup { address: Address { group: GROUP, to, from }, position };
         let net = NodeNet { net: cluster.net.clone(), me: from };
-        let payload = parking_coordinator::encode_listing([listed].into_iter());
+        let payload = parking_coordinator::encode_heartbeat([listed].into_iter());
         let peer = net.peer(to, &member(to)).unwrap();
         let answer = peer.call(Class::Control, kinds::RAFT_PARKED, payload, Duration::from_secs(9));
         parking_coordinator::decode_disagreed(&answer.await.unwrap()).unwrap().is_empty()
     };
-    let rest = |leader| {
+    let position = |leader| {
         let status = cluster.status(leader);
-        Rest { term: status.term, index: status.last_index }
+        ParkPosition { term: status.term, index: status.last_index }
     };
-    let (now, follower) = (rest(old), others(old)[0]);
+    let (now, follower) = (position(old), others(old)[0]);
     until("it is committed there", || cluster.status(follower).committed.index == now.index).await;
     // A duplicate heartbeat gets the same response.
     assert!(list(old, follower, now).await && list(old, follower, now).await);
-    let (behind, ahead) =
-        (Rest { index: now.index - 1, ..now }, Rest { index: now.index + 1, ..now });
+    let (behind, ahead) = (
+        ParkPosition { index: now.index - 1, ..now },
+        ParkPosition { index: now.index + 1, ..now },
+    );
     assert!(!list(old, follower, behind).await && !list(old, follower, ahead).await);
     assert!(!list(old, old, now).await, "it leads");
     assert!(!list(others(old)[1], follower, now).await, "it follows another one");
-    let newer = Rest { term: now.term + 1, ..now };
+    let newer = ParkPosition { term: now.term + 1, ..now };
     assert!(!list(old, follower, newer).await);
-    let told =
+    let is_matched =
         || cluster.status(old).replication.get(&follower).is_some_and(|at| at.index == now.index);
-    until("its leader knows that it has all", told).await;
+    until("its leader knows that it has all", is_matched).await;
     // The former leader's coalesced heartbeat arrives after the leader has changed.
     cluster.raft(old).transfer_leader(follower).await.unwrap();
     until("the target leads", || cluster.status(follower).ready()).await;
     let (now, third) =
-        (rest(follower), others(old).into_iter().find(|it| *it != follower).unwrap());
+        (position(follower), others(old).into_iter().find(|it| *it != follower).unwrap());
     until("all is known", || cluster.status(third).committed.index == now.index).await;
-    let late = Rest { term: now.term - 1, ..now };
+    let late = ParkPosition { term: now.term - 1, ..now };
     assert!(!list(old, third, late).await && !list(old, follower, late).await);
     assert!(list(follower, third, now).await);
 }

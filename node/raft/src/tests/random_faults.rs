@@ -11,21 +11,21 @@ use std::time::{Duration, Instant};
 const ALL: [ReplicaId; 3] = [ReplicaId(1), ReplicaId(2), ReplicaId(3)];
 
 /// This variable sets the test's duration in seconds. `SEED` repeats a run.
-const HUNT_VARIABLE: &str = "HUNT_SECONDS";
-const HUNT: Duration = Duration::from_secs(4);
+const DURATION_VARIABLE: &str = "HUNT_SECONDS";
+const DURATION: Duration = Duration::from_secs(4);
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
-struct Hunt {
+struct FaultRun {
     cluster: Cluster,
     random: StdRng,
     next: u64,
-    ends: BTreeMap<u64, Verdict>,
+    outcomes: BTreeMap<u64, Verdict>,
 }
 
-impl Hunt {
+impl FaultRun {
     /// Proposes some entries through a random replica, if it believes that it leads.
     async fn propose(&mut self) {
         let at = ALL[self.random.random_range(0..3)];
@@ -41,7 +41,7 @@ impl Hunt {
     }
 
     fn note(&mut self, end: Completion) {
-        let twice = self.ends.insert(end.tag, end.verdict);
+        let twice = self.outcomes.insert(end.tag, end.verdict);
         assert_eq!(twice, None, "proposal {} ended twice", end.tag);
     }
 
@@ -82,16 +82,16 @@ impl Hunt {
 
     /// Checks that all replicas are equal, and that every reported outcome was true.
     fn check(&self) {
-        let entries = self.cluster.books[&id(1)].state().entries.clone();
+        let entries = self.cluster.disks[&id(1)].state().entries.clone();
         for replica in ALL {
-            assert!(self.cluster.books[&replica].state().entries == entries, "{replica} differs");
+            assert!(self.cluster.disks[&replica].state().entries == entries, "{replica} differs");
         }
         let mut places = HashMap::new();
         for (log_id, bytes) in &entries {
             assert_eq!(places.insert(bytes.clone(), *log_id), None, "an entry was applied twice");
         }
         let mut counts = [0; 3];
-        for (tag, verdict) in &self.ends {
+        for (tag, verdict) in &self.outcomes {
             let place = places.get(&payload(*tag));
             match verdict {
                 Verdict::Applied(log_id, outcome) => {
@@ -106,7 +106,7 @@ impl Hunt {
             }
         }
         let [applied, refused, unknown] = counts;
-        let installs: usize = self.cluster.books.values().map(|book| book.state().installs).sum();
+        let installs: usize = self.cluster.disks.values().map(|disk| disk.state().installs).sum();
         println!("{installs} snapshots; {applied} applied, {refused} refused, {unknown} unknown");
         assert!(applied > 100, "{applied}");
     }
@@ -118,37 +118,37 @@ async fn guarantees_hold_under_partitions_and_restarts() {
     println!("SEED={seed}");
     let random = StdRng::seed_from_u64(seed);
     let cluster = Cluster::of_three().await;
-    let mut hunt = Hunt { cluster, random, next: 0, ends: BTreeMap::new() };
+    let mut run = FaultRun { cluster, random, next: 0, outcomes: BTreeMap::new() };
     let start = Instant::now();
     let mut disturb_at = Instant::now();
-    let hunt_for = variable(HUNT_VARIABLE).map_or(HUNT, Duration::from_secs);
-    while start.elapsed() < hunt_for {
-        hunt.propose().await;
-        hunt.collect();
+    let duration = variable(DURATION_VARIABLE).map_or(DURATION, Duration::from_secs);
+    while start.elapsed() < duration {
+        run.propose().await;
+        run.collect();
         if Instant::now() > disturb_at {
-            hunt.disturb().await;
-            disturb_at = Instant::now() + Duration::from_millis(hunt.random.random_range(50..2000));
+            run.disturb().await;
+            disturb_at = Instant::now() + Duration::from_millis(run.random.random_range(50..2000));
         }
         tokio::time::sleep(Duration::from_millis(3)).await;
     }
-    hunt.cluster.net.heal();
-    let leader = hunt.cluster.leader().await;
-    let last = hunt.next;
-    let term = hunt.cluster.status(leader).term;
-    hunt.cluster.raft(leader).propose(payload(last), term, last).await.unwrap();
-    hunt.next += 1;
+    run.cluster.net.heal();
+    let leader = run.cluster.leader().await;
+    let last = run.next;
+    let term = run.cluster.status(leader).term;
+    run.cluster.raft(leader).propose(payload(last), term, last).await.unwrap();
+    run.next += 1;
     let all_ended = Instant::now();
-    while (hunt.ends.len() as u64) < hunt.next {
+    while (run.outcomes.len() as u64) < run.next {
         assert!(
             all_ended.elapsed() < Duration::from_secs(30),
             "{} of {}",
-            hunt.ends.len(),
-            hunt.next
+            run.outcomes.len(),
+            run.next
         );
-        hunt.collect();
+        run.collect();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let leader = hunt.cluster.leader().await;
-    hunt.cluster.settle(leader, &ALL).await;
-    hunt.check();
+    let leader = run.cluster.leader().await;
+    run.cluster.settle(leader, &ALL).await;
+    run.check();
 }

@@ -103,7 +103,7 @@ async fn a_group_works_over_the_real_transport() {
     until("the log is purged", || cluster.status(leader).purged.index == upto).await;
     cluster.start(behind).await;
     cluster.settle(leader, &[behind]).await;
-    assert_eq!(cluster.books[&behind].state().installs, 1);
+    assert_eq!(cluster.disks[&behind].state().installs, 1);
 
     let start = Instant::now();
     cluster.stop(leader).await;
@@ -112,5 +112,5 @@ async fn a_group_works_over_the_real_transport() {
     cluster.write(leader, 4000..4010).await;
     cluster.settle(leader, &[behind]).await;
     let wanted: Vec<Bytes> = (0..4010).map(payload).collect();
-    assert!(cluster.books[&behind].payloads() == wanted);
+    assert!(cluster.disks[&behind].payloads() == wanted);
 }

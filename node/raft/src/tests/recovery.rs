@@ -1,6 +1,6 @@
 //! Tests of restarts, purges and snapshots.
 
-use super::harness::{Book, CHUNK_ENTRIES, Cluster, id, payload, until};
+use super::harness::{CHUNK_ENTRIES, Cluster, Disk, id, payload, until};
 use crate::log::{Record, RecordKind};
 use bytes::Bytes;
 use flotilla_topology::ids::{LogId, ReplicaId};
@@ -19,7 +19,7 @@ async fn a_whole_group_comes_back_from_its_logs() {
         cluster.stop(replica).await;
     }
     // One replica loses its applied state, as if that was never flushed.
-    cluster.books.insert(id(1), Book::default());
+    cluster.disks.insert(id(1), Disk::default());
     for replica in ALL {
         cluster.start(replica).await;
     }
@@ -28,7 +28,7 @@ async fn a_whole_group_comes_back_from_its_logs() {
     cluster.write(leader, 500..600).await;
     cluster.settle(leader, &ALL).await;
     let wanted: Vec<Bytes> = (0..600).map(payload).collect();
-    assert!(cluster.books.values().all(|book| book.payloads() == wanted));
+    assert!(cluster.disks.values().all(|disk| disk.payloads() == wanted));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -46,7 +46,7 @@ async fn a_replica_recovers_when_its_log_lost_applied_entries() {
     let unlucky = *ALL.iter().find(|node| **node != leader).unwrap();
     cluster.stop(unlucky).await;
     // The machine crashed after a former leader's entries were replaced in memory, but not on disk.
-    let applied = cluster.books[&unlucky].applied().index;
+    let applied = cluster.disks[&unlucky].applied().index;
     let old = |index| Record {
         id: LogId { term: older, index },
         kind: RecordKind::Normal,
@@ -59,7 +59,7 @@ async fn a_replica_recovers_when_its_log_lost_applied_entries() {
     cluster.write(leader, 100..150).await;
     cluster.settle(leader, &ALL).await;
     let wanted: Vec<Bytes> = (0..150).map(payload).collect();
-    assert!(cluster.books.values().all(|book| book.payloads() == wanted));
+    assert!(cluster.disks.values().all(|disk| disk.payloads() == wanted));
 }
 
 async fn purge(cluster: &Cluster, replicas: &[ReplicaId], upto: u64) {
@@ -89,7 +89,7 @@ async fn every_replica_purges_and_restarts() {
     let leader = cluster.leader().await;
     cluster.write(leader, 300..400).await;
     cluster.settle(leader, &ALL).await;
-    assert!(cluster.books.values().all(|book| book.payloads().len() == 400));
+    assert!(cluster.disks.values().all(|disk| disk.payloads().len() == 400));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -109,20 +109,20 @@ async fn a_replica_behind_the_purge_gets_a_snapshot_over_a_bad_line() {
     until("a snapshot is on its way", || cluster.raft(leader).lags().snapshot.is_some()).await;
     let needed = cluster.raft(leader).lags();
     assert!(needed.snapshot >= Some(2900) && needed.log >= needed.snapshot, "{needed:?}");
-    until("a snapshot is installed", || cluster.books[&behind].state().installs > 0).await;
+    until("a snapshot is installed", || cluster.disks[&behind].state().installs > 0).await;
     cluster.write(leader, 3000..3100).await;
     cluster.settle(leader, &[behind]).await;
     let wanted: Vec<Bytes> = (0..3100).map(payload).collect();
-    assert!(cluster.books[&behind].payloads() == wanted);
+    assert!(cluster.disks[&behind].payloads() == wanted);
     until("the transfer is complete", || cluster.raft(leader).lags().snapshot.is_none()).await;
-    let opened = cluster.books[&behind].state().sinks_opened;
+    let opened = cluster.disks[&behind].state().sinks_opened;
     assert_eq!(opened, 1, "{} chunks, every 7th message lost: resumed", 3000 / CHUNK_ENTRIES);
     // After a restart, the replica continues from the log without another snapshot.
     cluster.stop(behind).await;
     cluster.start(behind).await;
     cluster.write(leader, 3100..3110).await;
     cluster.settle(leader, &[behind]).await;
-    assert_eq!(cluster.books[&behind].state().installs, 1);
+    assert_eq!(cluster.disks[&behind].state().installs, 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,7 +132,7 @@ async fn a_persistently_slow_member_gets_a_snapshot_and_the_log_is_purged() {
     let slow = *ALL.iter().find(|node| **node != leader).unwrap();
     cluster.net.slow_down(slow, 500_000.0); // a thousand entries a second, and it answers in time
     let (start, mut written) = (Instant::now(), 0);
-    while cluster.books[&slow].state().installs == 0 {
+    while cluster.disks[&slow].state().installs == 0 {
         let purged = cluster.status(leader).purged.index;
         assert!(start.elapsed() < Duration::from_secs(60), "{purged} of {written} are purged");
         cluster.write(leader, written..written + 500).await;
@@ -144,7 +144,7 @@ async fn a_persistently_slow_member_gets_a_snapshot_and_the_log_is_purged() {
     assert!(cluster.status(leader).purged.index > 0);
     cluster.net.slow_down(slow, f64::INFINITY);
     cluster.settle(leader, &[slow]).await;
-    assert_eq!(cluster.books[&slow].payloads().len() as u64, written);
+    assert_eq!(cluster.disks[&slow].payloads().len() as u64, written);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,16 +152,16 @@ async fn a_data_less_learner_behind_the_purge_hears_of_the_gap() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
     cluster.write(leader, 0..100).await;
-    let seed = cluster.books[&leader].state().applied.clone();
+    let seed = cluster.disks[&leader].state().applied.clone();
     cluster.write(leader, 100..400).await;
     cluster.settle(leader, &ALL).await;
     purge(&cluster, &ALL, 300).await;
-    cluster.start_in_memory(id(9), Book::seeded(seed)).await;
+    cluster.start_in_memory(id(9), Disk::seeded(seed)).await;
     let learners = [(id(9), crate::types::Member::syncer("s1"))].into();
     cluster.raft(leader).set_learners(&learners).await.unwrap();
-    until("the position was installed", || cluster.books[&id(9)].state().installs == 1).await;
+    until("the position was installed", || cluster.disks[&id(9)].state().installs == 1).await;
     cluster.write(leader, 400..410).await;
     cluster.settle(leader, &[id(9)]).await;
-    let book = cluster.books[&id(9)].state();
-    assert!(book.entries.len() <= 10, "no data came with the snapshot");
+    let disk = cluster.disks[&id(9)].state();
+    assert!(disk.entries.len() <= 10, "no data came with the snapshot");
 }

@@ -8,20 +8,20 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-struct Stage {
+struct Fixture {
     authority: Authority,
     probe: Arc<Probe>,
     server: Server,
 }
 
-async fn stage() -> Stage {
+async fn fixture() -> Fixture {
     let (authority, probe) = (authority(), Arc::new(Probe::default()));
     let tls = node(&authority, "a");
     let server = Server::bind("127.0.0.1:0", &tls, nodes_of_1, probe.clone()).await.unwrap();
-    Stage { authority, probe, server }
+    Fixture { authority, probe, server }
 }
 
-impl Stage {
+impl Fixture {
     /// Asserts that a call with this certificate fails, with `why` in the reason.
     async fn refuses(&self, tls: &Tls, expect: Expect, why: &str) {
         let client = Client::new(self.server.local_addr().to_string(), tls, expect);
@@ -35,17 +35,17 @@ impl Stage {
 
 #[tokio::test]
 async fn unknown_peers_and_wrong_roles_are_refused() {
-    let stage = stage().await;
-    let issue = |cluster, role| stage.authority.tls(identity(cluster, role, "b")).unwrap();
-    let told = "may not connect to this port";
-    stage.refuses(&issue(2, Role::Node), any_node(), told).await;
-    stage.refuses(&issue(1, Role::Client), any_node(), told).await;
-    stage.refuses(&issue(1, Role::Syncer), any_node(), told).await;
+    let fixture = fixture().await;
+    let issue = |cluster, role| fixture.authority.tls(identity(cluster, role, "b")).unwrap();
+    let message = "may not connect to this port";
+    fixture.refuses(&issue(2, Role::Node), any_node(), message).await;
+    fixture.refuses(&issue(1, Role::Client), any_node(), message).await;
+    fixture.refuses(&issue(1, Role::Syncer), any_node(), message).await;
     // With another CA, the client does not trust the server, whatever the CAs' names.
     let other = Authority::create("test", 1).unwrap();
-    stage.refuses(&node(&other, "b"), any_node(), "not from the same CA").await;
+    fixture.refuses(&node(&other, "b"), any_node(), "not from the same CA").await;
     let other = Authority::create("another name", 1).unwrap();
-    stage.refuses(&node(&other, "b"), any_node(), "not from the same CA").await;
+    fixture.refuses(&node(&other, "b"), any_node(), "not from the same CA").await;
 }
 
 #[tokio::test]
@@ -68,27 +68,27 @@ fn a_certificate_of_another_ca_is_refused_at_start() {
 
 #[tokio::test]
 async fn a_client_accepts_only_the_expected_identity() {
-    let stage = stage().await;
-    let tls = node(&stage.authority, "b");
+    let fixture = fixture().await;
+    let tls = node(&fixture.authority, "b");
     let wrong = [
         Expect { cluster: ClusterId(2), ..any_node() },
         Expect { role: Role::Pd, ..any_node() },
         Expect { name: Some("c".into()), ..any_node() },
     ];
     for expect in wrong {
-        stage.refuses(&tls, expect, "found flotilla://1/node/a").await;
+        fixture.refuses(&tls, expect, "found flotilla://1/node/a").await;
     }
     let right = Expect { name: Some("a".into()), ..any_node() };
-    let client = Client::new(stage.server.local_addr().to_string(), &tls, right);
+    let client = Client::new(fixture.server.local_addr().to_string(), &tls, right);
     assert_eq!(echo(&client, Class::Data, "x").await.unwrap(), "x");
 }
 
 /// Connects with a plain rustls client.
 async fn raw(
-    stage: &Stage,
+    fixture: &Fixture,
     config: rustls::ClientConfig,
 ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-    let tcp = TcpStream::connect(stage.server.local_addr()).await?;
+    let tcp = TcpStream::connect(fixture.server.local_addr()).await?;
     let name = "localhost".try_into().unwrap();
     TlsConnector::from(Arc::new(config)).connect(name, tcp).await
 }
@@ -114,10 +114,10 @@ async fn is_cut_off(stream: std::io::Result<tokio_rustls::client::TlsStream<TcpS
 
 #[tokio::test]
 async fn a_client_without_certificate_is_cut_off() {
-    let stage = stage().await;
-    let config = stock(stage.authority.cert_pem()).with_no_client_auth();
-    is_cut_off(raw(&stage, config).await).await;
-    assert_eq!(stage.probe.calls.load(Ordering::SeqCst), 0);
+    let fixture = fixture().await;
+    let config = stock(fixture.authority.cert_pem()).with_no_client_auth();
+    is_cut_off(raw(&fixture, config).await).await;
+    assert_eq!(fixture.probe.calls.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
@@ -139,36 +139,36 @@ async fn a_certificate_without_identity_is_cut_off() {
     let probe = Arc::new(Probe::default());
     let tls = node(&authority, "a");
     let server = Server::bind("127.0.0.1:0", &tls, |_| true, probe.clone()).await.unwrap();
-    let stage = Stage { authority, probe, server };
-    let config = stock(stage.authority.cert_pem())
+    let fixture = Fixture { authority, probe, server };
+    let config = stock(fixture.authority.cert_pem())
         .with_client_auth_cert(
             vec![cert.der().clone()],
             PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap(),
         )
         .unwrap();
-    is_cut_off(raw(&stage, config).await).await;
-    assert_eq!(stage.probe.calls.load(Ordering::SeqCst), 0);
+    is_cut_off(raw(&fixture, config).await).await;
+    assert_eq!(fixture.probe.calls.load(Ordering::SeqCst), 0);
 }
 
 #[tokio::test]
 async fn no_session_is_ever_resumed() {
-    let stage = stage().await;
-    let issued = stage.authority.issue(&Request::of(identity(1, Role::Node, "b"))).unwrap();
-    let config = stock(stage.authority.cert_pem())
+    let fixture = fixture().await;
+    let issued = fixture.authority.issue(&Request::of(identity(1, Role::Node, "b"))).unwrap();
+    let config = stock(fixture.authority.cert_pem())
         .with_client_auth_cert(
             vec![CertificateDer::from_pem_slice(issued.cert_pem.as_bytes()).unwrap()],
             PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap(),
         )
         .unwrap(); // with rustls' own defaults: this client would resume if it could
     for _ in 0..2 {
-        let mut stream = raw(&stage, config.clone()).await.unwrap();
+        let mut stream = raw(&fixture, config.clone()).await.unwrap();
         frame::write_one(
             &mut stream,
             &frame::Frame::plain(frame::Sort::Hello, 0, frame::hello(Class::Data)),
         )
         .await
         .unwrap();
-        let welcome = frame::FrameReader::greeting().one(&mut stream).await.unwrap();
+        let welcome = frame::FrameReader::handshake().one(&mut stream).await.unwrap();
         assert_eq!(welcome.sort, frame::Sort::Welcome);
         let kind = stream.get_ref().1.handshake_kind();
         assert_eq!(kind, Some(rustls::HandshakeKind::Full));

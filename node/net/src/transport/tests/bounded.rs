@@ -41,7 +41,7 @@ async fn by_hand(server: &Server, tls: &Tls) -> (TlsStream<TcpStream>, FrameRead
     let connector = TlsConnector::from(tls.client());
     let mut stream = connector.connect(Tls::server_name(), tcp).await.unwrap();
     write_one(&mut stream, &Frame::plain(Sort::Hello, 0, hello(Class::Data))).await.unwrap();
-    let mut reader = FrameReader::greeting();
+    let mut reader = FrameReader::handshake();
     assert_eq!(reader.one(&mut stream).await.unwrap().sort, Sort::Welcome);
     reader.widen();
     (stream, reader)
@@ -136,20 +136,20 @@ async fn an_oversized_or_invalid_handshake_is_refused() {
     let tls = node(&authority, "a");
     let server = Server::bind("127.0.0.1:0", &tls, nodes_of_1, probe).await.unwrap();
     let client_tls = node(&authority, "b");
-    let greetings = [
+    let handshakes = [
         request(1, ECHO),
         Frame::plain(Sort::Hello, 0, vec![0; 1 << 20]),
         Frame::plain(Sort::Hello, 0, "flotilla\x01\x09"),
         Frame::plain(Sort::Hello, 0, "flotilla\x02\x00"),
         Frame::plain(Sort::Hello, 0, "flotilla\x01\x00more"),
     ];
-    for greeting in greetings {
+    for handshake in handshakes {
         let tcp = TcpStream::connect(server.local_addr()).await.unwrap();
         let connector = TlsConnector::from(client_tls.client());
         let mut stream = connector.connect(Tls::server_name(), tcp).await.unwrap();
-        let _ = write_one(&mut stream, &greeting).await;
-        let answer = FrameReader::greeting().one(&mut stream).await;
-        assert!(answer.is_err(), "{answer:?} to {greeting:?}");
+        let _ = write_one(&mut stream, &handshake).await;
+        let answer = FrameReader::handshake().one(&mut stream).await;
+        assert!(answer.is_err(), "{answer:?} to {handshake:?}");
     }
 }
 
@@ -162,7 +162,7 @@ async fn a_peer_that_falls_silent_is_dropped() {
     let mute = tokio::spawn(async move {
         let (tcp, _) = listener.accept().await.unwrap();
         let mut stream = acceptor.accept(tcp).await.unwrap();
-        FrameReader::greeting().one(&mut stream).await.unwrap();
+        FrameReader::handshake().one(&mut stream).await.unwrap();
         write_one(&mut stream, &Frame::plain(Sort::Welcome, 0, Bytes::new())).await.unwrap();
         (stream, listener) // kept open, and never read again
     });
@@ -201,7 +201,7 @@ proptest! {
             frame.put_head(&mut wire);
             wire.extend_from_slice(&frame.payload);
         }
-        let mut reader = FrameReader::greeting();
+        let mut reader = FrameReader::handshake();
         reader.widen();
         let mut read = Vec::new();
         let mut cuts = cuts.into_iter().chain(std::iter::repeat(255));
@@ -217,7 +217,7 @@ proptest! {
 
     #[test]
     fn garbage_never_panics(bytes: Vec<u8>) {
-        let mut reader = FrameReader::greeting();
+        let mut reader = FrameReader::handshake();
         reader.buffer.extend_from_slice(&bytes);
         while let Ok(Some(_)) = reader.next() {}
         let _ = frame::read_hello(&bytes);

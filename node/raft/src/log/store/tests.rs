@@ -32,10 +32,10 @@ async fn append(store: &LogStore, group: u32, index: u64, len: usize) -> GroupLo
 
 async fn append_at(store: &LogStore, group: u32, id: LogId, len: usize) -> GroupLog {
     let record = Record { id, kind: RecordKind::Normal, payload: Bytes::from(vec![7; len]) };
-    let (tell, told) = tokio::sync::oneshot::channel();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     let log = store.group(GroupId(group)).unwrap();
-    log.append(vec![record], signal(tell)).await;
-    told.await.unwrap();
+    log.append(vec![record], signal(sender)).await;
+    receiver.await.unwrap();
     log
 }
 
@@ -188,13 +188,13 @@ fn opening_waits_for_the_lock_and_reports_a_timeout() {
 #[test]
 fn only_a_new_store_fills_files_with_zeros_and_later_starts_keep_them() {
     let dir = tempfile::tempdir().unwrap();
-    let unused_behind = |prefill_bytes| {
+    let spares_after = |prefill_bytes| {
         let config = LogConfig { prefill_bytes, reclaim_bytes: 32 << 20, ..small() };
         drop(LogStore::open(dir.path(), &config).unwrap());
         files_named(dir.path(), SPARE).unwrap().len()
     };
-    assert_eq!([5 << 20, 9 << 20, 1 << 20].map(unused_behind), [7; 3]);
-    assert_eq!(unused_behind(0), 0, "no spare files without a prefill");
+    assert_eq!([5 << 20, 9 << 20, 1 << 20].map(spares_after), [7; 3]);
+    assert_eq!(spares_after(0), 0, "no spare files without a prefill");
 }
 
 #[test]
@@ -203,15 +203,15 @@ fn callbacks_run_in_order_on_the_runtime_for_them_and_on_the_writer_once_that_is
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     store.call_back_on(runtime.handle());
     let (log, here) = (store.group(GroupId(1)).unwrap(), std::thread::current().id());
-    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let vote = |number: u8| {
-        let tell = tell.clone();
-        let flushed = move || tell.send((number, std::thread::current().id() == here)).unwrap();
+        let sender = sender.clone();
+        let flushed = move || sender.send((number, std::thread::current().id() == here)).unwrap();
         log.save_vote(Bytes::from(vec![number]), Box::new(flushed));
     };
     (0..100).for_each(vote);
-    (0..100).for_each(|number| assert_eq!(runtime.block_on(told.recv()), Some((number, true))));
+    (0..100).for_each(|number| assert_eq!(runtime.block_on(receiver.recv()), Some((number, true))));
     drop(runtime);
     vote(100);
-    assert_eq!(told.blocking_recv(), Some((100, false)));
+    assert_eq!(receiver.blocking_recv(), Some((100, false)));
 }
