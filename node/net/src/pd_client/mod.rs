@@ -13,6 +13,7 @@ pub mod testing;
 use crate::tls::Tls;
 use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
 use flotilla_topology::api::{ClusterMap, PdCall, PdRequest, PdResponse};
 use flotilla_topology::ids::{Epoch, GroupId, Role};
@@ -244,7 +245,7 @@ impl Core {
             .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);
         let end = Instant::now() + deadline;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         let mut reason = "no PD address is configured".to_owned();
         loop {
             // Each round tries every known PD and every redirect once. A redirect may lead nowhere,
@@ -268,11 +269,11 @@ impl Core {
             if let Some(why) = behind {
                 return Err(PdError::Unavailable(why));
             }
+            let pause = backoff.next_pause();
             if Instant::now() + pause >= end {
                 return Err(PdError::Unavailable(reason));
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 

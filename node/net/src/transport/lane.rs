@@ -19,6 +19,7 @@ use super::{
 };
 use crate::tls::Tls;
 use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -26,7 +27,7 @@ use quick_cache::DefaultHashBuilder;
 use std::collections::{HashMap, VecDeque};
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::io::{AsyncRead, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
@@ -80,7 +81,7 @@ struct Call {
 
 struct State {
     phase: Phase,
-    backoff: Duration,
+    backoff: Backoff,
     next_id: u64,
     calls: HashMap<u64, Call, DefaultHashBuilder>,
     queue: VecDeque<Frame>,
@@ -109,7 +110,7 @@ impl Lane {
             target,
             state: Mutex::new(State {
                 phase: Phase::Idle,
-                backoff: RECONNECT_MIN,
+                backoff: Backoff::new(RECONNECT_MIN, RECONNECT_MAX),
                 next_id: 0,
                 calls: HashMap::default(),
                 queue: VecDeque::new(),
@@ -243,9 +244,10 @@ impl Lane {
         let reason = error.to_string();
         let wait = {
             let mut state = self.state.lock();
-            let wait = if was_up { RECONNECT_MIN } else { state.backoff };
-            state.backoff = (wait * 2).min(RECONNECT_MAX);
-            wait
+            if was_up {
+                state.backoff.reset();
+            }
+            state.backoff.next_pause()
         };
         let full: Arc<str> = format!("{}: {reason}", self.target.addr).into();
         let since = Instant::now();

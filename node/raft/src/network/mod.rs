@@ -19,6 +19,7 @@ use crate::purge::Transfers;
 use crate::types::{Member, Settings};
 use crate::wire::{self, Address, Append};
 use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
 use flotilla_base::codec::DecodeError;
 use flotilla_net::transport::{Class, RpcError, RpcRefused, kinds};
 use flotilla_topology::ids::{GroupId, ReplicaId, Role};
@@ -117,7 +118,7 @@ pub(crate) struct Link {
     /// imposed. It outlasts the stream that caused it.
     not_before: Option<Instant>,
     /// The backoff of [`Link::probe`], if the last append could not be delivered.
-    away: Option<Duration>,
+    away: Option<Backoff>,
     guesses: Guesses,
 }
 
@@ -160,12 +161,12 @@ impl Link {
     /// entries from disk for each attempt. An empty message is enough, since a reachable member
     /// rejects it.
     async fn probe(&mut self) -> Result<(), RpcError> {
-        let Some(pause) = self.away else { return Ok(()) };
+        let Some(mut backoff) = self.away.clone() else { return Ok(()) };
         let within = Duration::from_millis(self.settings.append_stall_ms);
         let answer = self.call(self.class, kinds::RAFT_APPEND, Bytes::new(), within).await;
         if let Err(error @ RpcError::Unreachable(_)) = answer {
-            tokio::time::sleep(pause).await;
-            self.away = Some((pause * 2).min(AWAY_PAUSE_MAX));
+            tokio::time::sleep(backoff.next_pause()).await;
+            self.away = Some(backoff);
             return Err(error);
         }
         self.away = None;
@@ -360,7 +361,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             self.sent_old(len, &answer);
         }
         if let Err(RpcError::Unreachable(_)) = answer {
-            self.link.away = Some(AWAY_PAUSE_MIN);
+            self.link.away = Some(Backoff::new(AWAY_PAUSE_MIN, AWAY_PAUSE_MAX));
         }
         let bytes = answer.map_err(rpc_error)?;
         wire::decode_append_answer(&bytes).map_err(garbage)
