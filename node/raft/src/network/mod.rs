@@ -135,6 +135,11 @@ fn rpc_error(error: RpcError) -> RPCError<C> {
     }
 }
 
+/// Never 0, which is reserved for standalone appends.
+fn new_stream_id() -> u64 {
+    rand::random::<u64>() | 1
+}
+
 fn garbage(error: DecodeError) -> RPCError<C> {
     RPCError::Unreachable(Unreachable::from_string(format!("cannot decode the response: {error}")))
 }
@@ -293,8 +298,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         Pipeline {
             link,
             input,
-            // Stream 0 is reserved for standalone appends.
-            stream: rand::random::<u64>() | 1,
+            stream: new_stream_id(),
             seq: 0,
             in_flight: FuturesOrdered::new(),
             bytes: 0,
@@ -335,6 +339,25 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             Some(pace) => pace.new_entries(len),
             None => {}
         }
+    }
+
+    /// Tries to answer a request of OpenRaft's search without sending it: see `match_point`.
+    async fn answer_by_guess(&mut self, probe: &AppendEntriesRequest<C>) -> Option<AppendAnswer> {
+        let stall = Duration::from_millis(self.link.settings.append_stall_ms);
+        while let Some(guess) = self.link.guesses.next(probe).await {
+            let blank = guess.entries.last()?.log_id;
+            let (len, response) = self.link.append((new_stream_id(), 0), guess, stall);
+            self.bytes += len;
+            let response = response.await;
+            match self.settle((len, false, response)) {
+                Ok(Ok(Some(matching))) if matching == blank => {
+                    self.link.guesses.accepted(blank, Instant::now());
+                }
+                Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => {}
+                failure => return Some(failure),
+            }
+        }
+        self.link.guesses.answer(probe, Instant::now()).map(|end| Ok(Ok(Some(end))))
     }
 
     /// Ends a pause of the catch-up rate limit.
@@ -417,9 +440,14 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
                 Some(()) = OptionFuture::from(more_wanted) => {}
                 Some(()) = OptionFuture::from(update_due) => {}
                 request = self.input.next(), if has_window && !held => match request {
-                    Some(mut request) => {
-                        if self.link.guesses.applies_to(&request) {
-                            request = Box::pin(self.link.guesses.replace(request)).await;
+                    Some(request) => {
+                        // A guess would replace an open stream at the receiver, and a local
+                        // answer would overtake its responses.
+                        if self.seq == 0
+                            && self.link.guesses.applies_to(&request)
+                            && let Some(answer) = Box::pin(self.answer_by_guess(&request)).await
+                        {
+                            return Some(answer);
                         }
                         if self.lacks_purged(&request) {
                             let reason = "the member is too far behind and will be sent a snapshot";
@@ -490,6 +518,9 @@ impl RaftNetworkV2<C> for Link {
             let answer = pipeline.next().await?;
             // Any failure ends the stream, because the later appends depend on the failed one.
             let goes_on = matches!(answer, Ok(Ok(_)));
+            if !goes_on {
+                pipeline.link.guesses.discard_proof();
+            }
             Some((answer, goes_on.then_some(pipeline)))
         });
         async move { Ok(answers.boxed()) }.boxed()

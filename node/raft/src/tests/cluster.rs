@@ -226,13 +226,29 @@ async fn a_new_leader_does_not_search_the_log_for_members_that_are_near_its_end(
     assert_eq!(cluster.status(old).leader, Some((target, member(target))));
     until("the target leads", || cluster.status(target).ready()).await;
     cluster.settle(target, &all).await;
-    // A search would send each member half of the log, which has 3 MB.
+    // The log has 3 MB, and the lagging member needs only the second guess.
     let sent = cluster.net.data_bytes() - before;
     assert!(sent < 100_000, "{sent} bytes were sent");
     cluster.write(target, 6010..6020).await;
     cluster.settle(target, &all).await;
     let wanted: Vec<Bytes> = (0..6020).map(payload).collect();
     assert!(cluster.disks.values().all(|disk| disk.payloads() == wanted));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_commits_without_a_round_trip_for_each_probe() {
+    let mut cluster = Cluster::of_three_in_memory().await;
+    let (old, all) = (cluster.leader().await, [1, 2, 3].map(id));
+    cluster.write(old, 0..6000).await;
+    cluster.settle(old, &all).await;
+    let target = cluster.follower_with_all(old).await;
+    let before = cluster.net.data_bytes();
+    cluster.raft(old).transfer_leader(target).await.unwrap();
+    until("the target leads", || cluster.status(target).ready()).await;
+    cluster.settle(target, &all).await;
+    // A search takes about ten probes per member, most of them with eight old entries.
+    let sent = cluster.net.data_bytes() - before;
+    assert!(sent < 8 * payload(0).len(), "{sent} bytes were sent");
 }
 
 #[tokio::test(flavor = "multi_thread")]
