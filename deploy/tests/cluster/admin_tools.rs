@@ -2,7 +2,7 @@
 //! and WAIT.
 
 use crate::clients::libraries;
-use crate::harness::{Demo, Process, Redis, alone, eventually, free_ports, said, signal};
+use crate::harness::{Demo, Process, Redis, eventually, free_ports, light, said, signal};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ fn wait_for_three_masters(addresses: &[String]) {
 
 #[test]
 fn cluster_clients_see_each_key_once_and_read_from_replicas_and_wait_counts_them() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "3"]);
     let nodes = demo.cluster("east")["nodes"].clone();
     let address = |node: usize| nodes[node]["cluster_resp"].as_str().unwrap().to_owned();
@@ -105,7 +105,7 @@ fn scrape(address: &str) -> Result<String, String> {
 
 #[test]
 fn the_prometheus_exporter_reads_true_counts() {
-    let _alone = alone();
+    let _machine = light();
     let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(4));
     let data = dir.path().join("data").display().to_string();
     let args = ["node", "--standalone", "--dir", &data, "--port", &port.to_string()];

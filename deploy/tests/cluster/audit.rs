@@ -1,6 +1,6 @@
 //! Syncers compare clusters all the time: they say nothing wrong under load, and find what was lost.
 
-use crate::harness::{Demo, Redis, alone, eventually, metric, said};
+use crate::harness::{Demo, Redis, busy, eventually, metric, said};
 use flotilla_group::messages::sync::{
     Answer, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch, Verdict,
 };
@@ -169,7 +169,7 @@ fn problems(demo: &Demo, cluster: &str) -> Vec<String> {
 
 #[test]
 fn what_was_lost_between_clusters_is_found_under_load_and_mended() {
-    let _alone = alone();
+    let _machine = busy();
     let demo = Demo::start(&["--rtt", "20ms"]);
     compare_often(&demo);
     let load = Load::start(&demo);

@@ -6,7 +6,7 @@ mod data;
 mod export;
 mod s3;
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, said};
+use crate::harness::{Demo, Process, Redis, busy, eventually, flotilla, free_ports, said};
 use data::{Writers, contents, fill, send};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
@@ -15,49 +15,53 @@ use std::time::Instant;
 use tempfile::TempDir;
 
 /// A standalone node in a directory of its own.
-struct Node {
-    process: Process,
-    address: String,
+pub struct Node {
+    pub process: Process,
+    pub address: String,
     dir: TempDir,
 }
 
 impl Node {
     fn start(options: &[&str]) -> Node {
-        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
-        let data = path(&dir, "data");
+        Node::start_in(tempfile::tempdir().unwrap(), "data", options)
+    }
+
+    /// Starts a node on the folder `data` of `dir`.
+    pub fn start_in(dir: TempDir, data: &str, options: &[&str]) -> Node {
+        let (data, port) = (path(&dir, data), free_ports(3).to_string());
         let args = [&["node", "--standalone", "--dir", &data, "--port", &port], options].concat();
         let process = Process::start(&args, &dir.path().join("log"));
         Node { process, address: format!("127.0.0.1:{port}"), dir }
     }
 
-    fn ready() -> Node {
+    pub fn ready() -> Node {
         let node = Node::start(&[]);
         node.database("0").becomes(&["DBSIZE"], "0");
         node
     }
 
-    fn database(&self, name: &str) -> Redis {
+    pub fn database(&self, name: &str) -> Redis {
         select(Redis::new(&self.address), name)
     }
 
-    fn tool(&self, words: &[&str]) -> Output {
+    pub fn tool(&self, words: &[&str]) -> Output {
         flotilla(&[words, &["--node", &self.address, "--json"]].concat())
     }
 }
 
-fn select(mut redis: Redis, namespace: &str) -> Redis {
+pub fn select(mut redis: Redis, namespace: &str) -> Redis {
     redis.becomes(&["SELECT", namespace], "OK");
     eventually("the namespace serves", || redis.try_call(&["DBSIZE"]));
     redis
 }
 
-fn path(dir: &TempDir, name: &str) -> String {
+pub fn path(dir: &TempDir, name: &str) -> String {
     dir.path().join(name).display().to_string()
 }
 
 /// What a command that must succeed prints.
 #[track_caller]
-fn json(output: Output) -> Json {
+pub fn json(output: Output) -> Json {
     assert!(output.status.success(), "{}", said(&output));
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{}", said(&output)))
 }
@@ -79,7 +83,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_backup_under_load_restores_into_a_cluster_with_another_partition_count() {
-    let _alone = alone();
+    let _machine = busy();
     let dir = tempfile::tempdir().unwrap();
     let out = path(&dir, "a backup");
     let source = Demo::start(&["--nodes", "1", "--rtt", "2ms"]);

@@ -34,7 +34,7 @@ fn median(section: &Json, id: &str, column: &str) -> f64 {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn every_benchmark_section_has_its_controls_and_targets() {
-    let _alone = alone();
+    let _machine = alone();
     let (report, sections) = bench("all", "pair");
     let [peers, linked, lag, link_bytes, catch_up, stretched] = &sections[..] else {
         panic!("{sections:?}")
@@ -63,7 +63,7 @@ fn every_benchmark_section_has_its_controls_and_targets() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn benchmark_sections_run_on_large_data_and_on_a_mesh_without_targets() {
-    let _alone = alone();
+    let _machine = alone();
     let (_, sections) = bench("linked,lag,catch-up", "large,mesh");
     let setups: Vec<&str> = sections.iter().filter_map(|one| one["setup"].as_str()).collect();
     assert_eq!(setups, ["large", "large", "large", "mesh", "mesh", "mesh"]);

@@ -1,6 +1,6 @@
 //! Commands that wait, through nodes that do not lead, while leaders die, and between datacenters.
 
-use crate::harness::{Demo, PATIENCE, Redis, alone, eventually, show};
+use crate::harness::{Demo, PATIENCE, Redis, eventually, light, show};
 use flotilla_chaos::resp::Client;
 use std::thread::{JoinHandle, spawn};
 
@@ -49,7 +49,7 @@ pub fn leader_of(demo: &Demo, cluster: &str, key: &str) -> usize {
 
 #[test]
 fn waiting_through_any_node_outlives_leaders() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     demo.wait_for_preferred_leaders(); // a move changes which node answers MOVED
     demo.redis("east", 0).becomes(&["DEL", "q"], "0");
@@ -135,7 +135,7 @@ fn goes_on_when_the_leader_dies(demo: &Demo) {
 
 #[test]
 fn what_is_pushed_in_another_datacenter_wakes() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     let mut east = demo.redis("east", 0);
     assert_eq!(east.call(&["SET", "up", "1"]), "OK");

@@ -1,11 +1,11 @@
 //! A short run of every scenario, as `flotilla chaos` does it.
 
-use crate::harness::{FLOTILLA, Process, alone, eventually, flotilla, said};
+use crate::harness::{Process, alone, binary, busy, eventually, flotilla, said};
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
 fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
-    let _alone = alone();
+    let _machine = busy();
     let mut args = vec!["chaos", "--scenario", "each", "--seed", "1", "--load", "100"];
     // A cluster that returns is sent everything, which takes longer than the rest.
     args.extend(["--fault", "1s", "--long-cut", "3s", "--settle", "90"]);
@@ -16,7 +16,7 @@ fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn linked_clusters_recover_from_every_accident() {
-    let _alone = alone();
+    let _machine = busy();
     let output = flotilla(&["chaos", "--scenario", "accidents", "--seed", "1", "--load", "100"]);
     let told = said(&output);
     assert!(output.status.success(), "{told}");
@@ -26,7 +26,7 @@ fn linked_clusters_recover_from_every_accident() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_stretched_cluster_serves_while_two_datacenters_cannot_reach_each_other() {
-    let _alone = alone();
+    let _machine = busy();
     let mut args = vec!["chaos", "--mode", "stretched", "--scenario", "partial-partition"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
@@ -37,15 +37,16 @@ fn a_stretched_cluster_serves_while_two_datacenters_cannot_reach_each_other() {
 /// These ask for read leases, too, which no other scenario's do.
 #[test]
 fn nodes_of_one_two_and_four_threads_survive_the_loss_of_a_leader_together() {
-    let _alone = alone();
+    let _machine = busy();
     let dir = tempfile::tempdir().unwrap();
     let (program, run) = (dir.path().join("program"), dir.path().join("run"));
     let script = format!(
         r#"#!/bin/sh
 case $3 in *-n1.toml) n=4 ;; *-n2.toml) n=2 ;; *) n=1 ;; esac
 [ "$1" != node ] || grep -q '^threads =' "$3" || sed -i "1i threads = $n\nread_lease_ms = 5" "$3"
-exec '{FLOTILLA}' "$@"
-"#
+exec '{}' "$@"
+"#,
+        binary()
     );
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, PermissionsExt::from_mode(0o755)).unwrap();
@@ -61,7 +62,7 @@ exec '{FLOTILLA}' "$@"
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_stretched_cluster_survives_the_loss_of_a_datacenter() {
-    let _alone = alone();
+    let _machine = busy();
     let mut args = vec!["chaos", "--mode", "stretched", "--scenario", "kill-datacenter"];
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
     let output = flotilla(&args);
@@ -71,7 +72,7 @@ fn a_stretched_cluster_survives_the_loss_of_a_datacenter() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn three_clusters_survive_a_one_way_cut_between_any_two() {
-    let _alone = alone();
+    let _machine = busy();
     let mut args = vec!["chaos", "--datacenters", "a,b,c", "--scenario", "cut-one-way"];
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
     let output = flotilla(&args);
@@ -81,7 +82,7 @@ fn three_clusters_survive_a_one_way_cut_between_any_two() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_syncer_that_sleeps_through_its_tenures_does_no_harm_when_it_wakes_up() {
-    let _alone = alone();
+    let _machine = busy();
     let mut args = vec!["chaos", "--scenario", "pause-syncer", "--syncers", "2"];
     args.extend(["--seed", "1", "--load", "100", "--fault", "1s"]);
     let output = flotilla(&args);
@@ -109,7 +110,7 @@ fn a_scenario_that_would_break_nothing_is_refused_before_anything_starts() {
 
 #[test]
 fn a_run_that_is_told_to_end_has_not_passed() {
-    let _alone = alone();
+    let _machine = busy();
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let mut chaos = Process::start(&["chaos", "--minutes", "5", "--seed", "1"], &log);
@@ -123,7 +124,7 @@ fn a_run_that_is_told_to_end_has_not_passed() {
 
 #[test]
 fn what_was_acknowledged_is_there_after_the_power_of_all_nodes_was_cut() {
-    let _alone = alone();
+    let _machine = busy();
     let mut args = vec!["chaos", "--scenario", "power-cut", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
@@ -135,7 +136,7 @@ fn what_was_acknowledged_is_there_after_the_power_of_all_nodes_was_cut() {
 
 #[test]
 fn a_cluster_joins_under_load_though_syncers_die() {
-    let _alone = alone();
+    let _machine = busy();
     let mut args = vec!["chaos", "--scenario", "join", "--keys", "3000", "--kills", "2"];
     args.extend(["--rate", "1mbit", "--seed", "1", "--load", "50", "--fault", "500ms"]);
     args.extend(["--silence-max", "10s", "--settle", "90"]);
@@ -148,7 +149,7 @@ fn a_cluster_joins_under_load_though_syncers_die() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn another_syncer_takes_over_and_the_time_is_told() {
-    let _alone = alone();
+    let _machine = alone();
     let mut args = vec!["chaos", "--scenario", "syncer-takeover", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);
@@ -160,7 +161,7 @@ fn another_syncer_takes_over_and_the_time_is_told() {
 
 #[test]
 fn other_nodes_lead_the_groups_of_one_that_is_killed_and_the_silence_is_told() {
-    let _alone = alone();
+    let _machine = alone();
     let mut args = vec!["chaos", "--scenario", "failover", "--rounds", "2"];
     args.extend(["--seed", "1", "--load", "100"]);
     let output = flotilla(&args);

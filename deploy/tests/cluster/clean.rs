@@ -1,7 +1,7 @@
 //! `FLOTILLA CLEAN` and `flotilla clean`.
 
 use crate::expiry::{keys_from, pipeline};
-use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, said};
+use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, light, said};
 use crate::pubsub::Listener;
 use serde_json::Value as Json;
 use std::time::Instant;
@@ -22,7 +22,7 @@ fn set_all(address: &str, count: u64, name: impl Fn(u64) -> String) {
 
 #[test]
 fn a_standalone_node_cleans_by_prefix_key_range_and_time() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, port) = (temp.path().join("node").display().to_string(), free_ports(4).to_string());
     let args = ["node", "--standalone", "--partitions", "4", "--dir", &dir, "--port", &port];
@@ -145,7 +145,7 @@ fn a_clean_of_a_million_keys_spares_their_neighbours_and_both_regions_end_equal(
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn only_the_home_cleans_and_a_token_covers_the_deletes() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--nodes", "1", "--rtt", "10ms"]);
     for cluster in ["east", "west"] {
         let options = ["--synced", "--home", "east", "--replicas", "1", "--cluster", cluster];

@@ -1,7 +1,7 @@
 //! Real client libraries against both ports of a node, over RESP2 and RESP3. `make setup-test`
 //! installs them; the scripts stand in `tests/clients`.
 
-use crate::harness::{Demo, alone};
+use crate::harness::{Demo, light};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -42,7 +42,7 @@ fn run(program: &str, script: &str, path_variable: &str, path: &Path, ports: &[S
 
 #[test]
 fn client_libraries_work_on_both_ports_and_over_both_protocols() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     let cluster = demo.cluster("east");
     let node = &cluster["nodes"][1];

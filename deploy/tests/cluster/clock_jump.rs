@@ -5,7 +5,7 @@ use std::path::Path;
 
 #[test]
 fn a_clock_jump_that_returns_parks_no_link_and_expires_no_key() {
-    let _alone = alone();
+    let _machine = alone();
     let demo = Demo::start(&["--rtt", "5ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     west.call(&["SET", "session", "open", "EX", "1800"]);

@@ -1,7 +1,7 @@
 //! Configuration as people type it, `flotilla config check`, and reloading without a restart.
 
 use crate::harness::{
-    Demo, FLOTILLA, Process, alone, eventually, flotilla, free_ports, metric, said, signal,
+    Demo, Process, binary, eventually, flotilla, free_ports, light, metric, said, signal,
 };
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_net::tls::{Tls, TlsFiles};
@@ -31,7 +31,7 @@ fn request(identity: &str, days: u32) -> Request {
 fn check(dir: &Path, text: &str) -> (Option<i32>, Json) {
     std::fs::write(dir.join("a.toml"), text).unwrap();
     let run = |flags: &[&str]| {
-        let mut command = Command::new(FLOTILLA);
+        let mut command = Command::new(binary());
         command.args(["config", "check", "a.toml"]).args(flags);
         let output = command.current_dir(dir).env("HOME", "/home/ops").output().unwrap();
         assert!(!said(&output).contains("S3CRET"), "{}", said(&output));
@@ -143,7 +143,7 @@ fn all_show(servers: &[Json], name: &str, is_so: impl Fn(f64) -> bool) {
 
 #[test]
 fn running_servers_move_to_a_new_authority_and_log_level() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "10ms", "--nodes", "1", "--partitions", "1"]);
     let (servers, files) = demo.servers_and_certificates();
     let identities: Vec<_> =
@@ -176,11 +176,11 @@ fn running_servers_move_to_a_new_authority_and_log_level() {
     east.becomes(&["GET", "from-west"], "2");
     demo.does(&["link", "rewind", "west"]);
 
-    let mut census = Command::new(FLOTILLA);
+    let mut census = Command::new(binary());
     let census = census.args(["census", "--json"]).env("FLOTILLA_STATE", &demo.state).output();
     let census: Json = serde_json::from_slice(&census.unwrap().stdout).expect("JSON");
     assert_eq!((&census[0]["node"], &census[0]["keys"]), (&"east-n1".into(), &2.into()));
-    let mut kill = Command::new(FLOTILLA);
+    let mut kill = Command::new(binary());
     kill.args(["demo-ctl", "kill", "east-pd"]).env("FLOTILLA_STATE", &demo.state);
     let killed = kill.output().unwrap();
     assert!(killed.status.success(), "{}", said(&killed));

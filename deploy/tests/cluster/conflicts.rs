@@ -1,7 +1,7 @@
 //! What clients learn of each other's writes when two clusters could not, and what a node does whose
 //! clock is wrong; and what nodes tell of what they hold.
 
-use crate::harness::{Demo, Redis, alone, eventually, metric, said};
+use crate::harness::{Demo, Redis, eventually, light, metric, said};
 use flotilla_base::clock;
 use flotilla_group::inspect::digest::{DigestCall, KeyPage, KeysRequest, ReplicaState};
 use flotilla_group::messages::sync::{Answer, Outcome};
@@ -94,7 +94,7 @@ fn field(conflict: &str, name: &str) -> Option<String> {
 
 #[test]
 fn both_sides_tell_of_a_conflict() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--nodes", "1", "--rtt", "5ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     assert_eq!(east.call(&["FLOTILLA", "CONFLICTS"]), "");
@@ -124,7 +124,7 @@ fn both_sides_tell_of_a_conflict() {
 
 #[test]
 fn a_leader_whose_clock_is_ahead_is_held_back() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "5ms"]);
     let group = group_of(&demo, "east", "k");
     let leading = node(&demo, "east", &group["leader"]["node"]);

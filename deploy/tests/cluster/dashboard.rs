@@ -2,17 +2,17 @@
 //! `FLOTILLA_SCREENSHOTS` names a directory for a screenshot of each state.
 
 use crate::clients::libraries;
-use crate::harness::{Demo, FLOTILLA, alone, said};
+use crate::harness::{Demo, binary, busy, said};
 use std::process::{Command, Stdio};
 
 fn browse(script: &str, demo_args: &[&str]) {
     let installed = libraries().join("playwright/node_modules");
     assert!(installed.exists(), "{} is missing: run `make setup-test`", installed.display());
-    let _alone = alone();
+    let _machine = busy();
     let demo = Demo::start(&[&["--load"], demo_args].concat());
     let output = Command::new("node")
         .arg(format!("tests/dashboard/{script}"))
-        .envs([("FLOTILLA_BIN", FLOTILLA), ("FLOTILLA_STATE", demo.state.as_str())])
+        .envs([("FLOTILLA_BIN", binary()), ("FLOTILLA_STATE", demo.state.as_str())])
         .env("NODE_PATH", installed)
         .stdin(Stdio::null())
         .output()

@@ -1,6 +1,6 @@
 //! The demo's colocated databases, and namespace options, across two clusters.
 
-use crate::harness::{Demo, Redis, alone, eventually, said};
+use crate::harness::{Demo, Redis, eventually, light, said};
 
 fn select(demo: &Demo, cluster: &str, node: usize, namespace: &str) -> Redis {
     let mut redis = demo.redis(cluster, node);
@@ -10,7 +10,7 @@ fn select(demo: &Demo, cluster: &str, node: usize, namespace: &str) -> Redis {
 
 #[test]
 fn the_demo_replicates_colocated_databases_and_their_flushes() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start_colocated(&["--rtt", "10ms"]);
     let status = demo.does(&["status", "--wait"]);
     let databases = "namespaces 1-15: 1 group of 3 replicas, synced, colocated";
@@ -106,7 +106,7 @@ fn flushes_reach_the_peer_and_spare_named_namespaces(demo: &Demo) {
 
 #[test]
 fn info_counts_the_keys_of_groups_on_other_nodes() {
-    let _alone = alone();
+    let _machine = light();
     // With two nodes, each group has one replica.
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "2"]);
     let mut redis = demo.redis("east", 0);

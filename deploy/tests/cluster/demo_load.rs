@@ -1,10 +1,10 @@
 //! `flotilla demo --load`: clients in each datacenter.
 
-use crate::harness::{Demo, alone, eventually};
+use crate::harness::{Demo, busy, eventually, light};
 
 #[test]
 fn the_load_writes_in_each_datacenter_survives_a_kill_and_can_be_stopped() {
-    let _alone = alone();
+    let _machine = busy();
     let demo = Demo::start(&["--load"]);
     let (mut east, mut west) = (demo.redis("east", 1), demo.redis("west", 1));
     west.becomes(&["EXISTS", "demo:east:0"], "1");
@@ -29,7 +29,7 @@ fn the_load_writes_in_each_datacenter_survives_a_kill_and_can_be_stopped() {
 
 #[test]
 fn without_the_flag_the_demo_has_no_keys_until_the_load_is_turned_on() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
     let mut redis = demo.redis("east", 0);
     assert_eq!(redis.call(&["DBSIZE"]), "0");

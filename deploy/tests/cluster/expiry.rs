@@ -1,7 +1,7 @@
 //! The expiration policies on a cluster: exact reads, Raft traffic, equal replicas and disk space.
 
 use crate::conflicts::digests;
-use crate::harness::{Demo, Redis, alone, eventually, metric};
+use crate::harness::{Demo, Redis, alone, eventually, light, metric};
 use crate::pubsub::Listener;
 use flotilla_base::clock::wall_ms;
 use flotilla_chaos::resp::{Client, Value};
@@ -138,7 +138,7 @@ fn sleep_until(ms: u64) {
 
 #[test]
 fn strings_that_expire_locally_vanish_at_once_and_each_replica_frees_their_space() {
-    let _alone = alone();
+    let _machine = light();
     let series = Series::start("local", "1", "3");
     let mut redis = series.redis(1);
     redis.call(&["SET", "later", "v", "EX", "1000"]);
@@ -202,7 +202,7 @@ fn a_cached_string_is_invalidated_when_it_expires(series: &Series) {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn local_expiry_survives_a_crash_a_snapshot_and_a_restore() {
-    let _alone = alone();
+    let _machine = light();
     let series = Series::start("local", "1", "3");
     let (demo, mut redis) = (&series.demo, series.redis(0));
     let at_ms = wall_ms() + 8000;

@@ -1,12 +1,12 @@
 //! Hash field expiry with real processes: at every replica, in WATCH, and between clusters.
 
-use crate::harness::{Demo, Redis, alone, eventually, said};
+use crate::harness::{Demo, Redis, eventually, light, said};
 
 const FAR: &str = "4000000000000";
 
 #[test]
 fn fields_expire_at_every_replica_and_a_renewal_crosses_a_partition() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "5ms"]);
     let mut east: Vec<Redis> = (0..3).map(|node| demo.redis("east", node)).collect();
     let mut west = demo.redis("west", 0);

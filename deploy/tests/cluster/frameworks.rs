@@ -3,7 +3,7 @@
 
 use crate::blocking::leader_of;
 use crate::clients::libraries;
-use crate::harness::{Demo, alone, eventually};
+use crate::harness::{Demo, busy, eventually};
 use crate::standalone::Standalone;
 use std::fs::File;
 use std::io::Write;
@@ -90,7 +90,7 @@ fn two_nodes(demo: &Demo) -> [String; 2] {
 
 #[test]
 fn frameworks_run_their_jobs_on_a_standalone_node_and_in_the_demo() {
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let demo = Demo::start_colocated(&[]);
     let node = Standalone::start(&temp.path().join("data"), &temp.path().join("log"));
@@ -112,7 +112,7 @@ fn frameworks_run_their_jobs_on_a_standalone_node_and_in_the_demo() {
 
 #[test]
 fn bullmq_loses_no_job_while_its_leader_is_killed() {
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let demo = Demo::start_colocated(&["--datacenters", "east"]);
     let mut program = Program::start(("node", "bullmq_kills.js"), &two_nodes(&demo), temp.path());
@@ -141,7 +141,7 @@ fn bullmq_loses_no_job_while_its_leader_is_killed() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn bullmq_loses_no_job_while_its_home_moves() {
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let demo = Demo::start_colocated(&["--nodes", "1"]);
     demo.moves_home(&["namespace", "home", "default", "east"]);

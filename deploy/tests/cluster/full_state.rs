@@ -1,6 +1,6 @@
 //! What two clusters do about state as a whole: merging it, and forgetting what was deleted.
 
-use crate::harness::{Demo, alone, eventually, metric, said};
+use crate::harness::{Demo, eventually, light, metric, said};
 
 /// Of each cluster of the demo.
 const GROUPS: usize = 4;
@@ -36,7 +36,7 @@ fn merge_into_west(demo: &Demo) {
 /// The log could serve here; that rows travelled in a merge is seen by their number.
 #[test]
 fn a_full_state_merge_brings_what_is_lacking_and_no_more() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     for number in 0..300 {
@@ -79,7 +79,7 @@ fn a_full_state_merge_brings_what_is_lacking_and_no_more() {
 /// After deletes and expiries in both clusters nothing is left of them once all is quiet.
 #[test]
 fn what_was_deleted_or_has_ended_leaves_nothing_behind() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 1));
     for number in 0..100 {

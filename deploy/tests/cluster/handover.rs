@@ -1,6 +1,6 @@
 //! A node that is told to stop hands its groups over while clients write.
 
-use crate::harness::{Demo, alone, eventually, runs, signal};
+use crate::harness::{Demo, busy, eventually, runs, signal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -23,7 +23,7 @@ fn begun(log: &str) -> BTreeMap<String, usize> {
 
 #[test]
 fn a_node_that_is_told_to_stop_leads_once_and_every_write_is_kept() {
-    let _alone = alone();
+    let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east"]);
     let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let writers: Vec<_> = (0..WRITERS)

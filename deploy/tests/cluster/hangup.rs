@@ -1,6 +1,6 @@
 //! SIGHUP stops a server, except under `nohup`.
 
-use crate::harness::{FLOTILLA, Redis, eventually, free_ports, signal};
+use crate::harness::{Redis, binary, eventually, free_ports, signal};
 use std::process::{Child, Command, Stdio};
 
 struct Node(Child);
@@ -22,7 +22,7 @@ fn sighup_stops_a_server_unless_it_runs_under_nohup() {
         let log = dir.path().join("log");
         let child = Command::new(wrapper[0])
             .args(&wrapper[1..])
-            .args([FLOTILLA, "node", "--standalone", "--port", &port.to_string(), "--dir"])
+            .args([binary(), "node", "--standalone", "--port", &port.to_string(), "--dir"])
             .arg(dir.path().join("data"))
             .stdin(Stdio::null())
             .stdout(Stdio::null())

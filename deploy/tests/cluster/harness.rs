@@ -1,28 +1,27 @@
 //! Starts demos and nodes, runs commands, asks Redis questions, waits for conditions.
 
-use flotilla_chaos::process::HeldPort;
+mod machine;
+
+pub use machine::{alone, busy, free_ports, light};
+
 use flotilla_chaos::resp::{Client, Value};
-use rand::Rng;
 use serde_json::Value as Json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// The binary under test.
-pub const FLOTILLA: &str = env!("CARGO_BIN_EXE_flotilla");
 /// How long anything may take on a machine that is busy with other things.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 /// How often a condition is looked at.
 const PERIOD: Duration = Duration::from_millis(25);
 
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
-/// Clusters share two cores with each other badly: one test has them at a time.
-pub fn alone() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner)
+/// The binary under test: `FLOTILLA_BIN`, or the one that Cargo has built with these tests.
+pub fn binary() -> &'static str {
+    static CHOSEN: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("FLOTILLA_BIN").ok());
+    CHOSEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_flotilla"))
 }
 
 /// Waits until `check` gives something; panics with `what` and the last complaint when it does not.
@@ -50,7 +49,7 @@ pub fn metric(process: &Json, name: &str) -> Vec<f64> {
 
 /// Runs `flotilla` to its end.
 pub fn flotilla(args: &[&str]) -> Output {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     // What whoever runs the tests operates is no concern of theirs.
     command.args(args).env_remove("FLOTILLA_STATE").stdin(Stdio::null());
     command.output().expect("flotilla starts")
@@ -60,17 +59,6 @@ pub fn flotilla(args: &[&str]) -> Output {
 pub fn said(output: &Output) -> String {
     let (out, err) = (&output.stdout, &output.stderr);
     format!("{}\n{}{}", output.status, String::from_utf8_lossy(out), String::from_utf8_lossy(err))
-}
-
-/// A first port so that this many from there on are free just now.
-pub fn free_ports(count: u16) -> u16 {
-    let mut random = rand::rng();
-    loop {
-        let first = random.random_range(10_000..31_000 - count);
-        if (first..first + count).all(|port| HeldPort::wanted(port).is_ok()) {
-            return first;
-        }
-    }
 }
 
 /// Sends a signal by the `kill` of the system.
@@ -96,7 +84,7 @@ pub struct Process {
 impl Process {
     /// Starts `flotilla` with its output in a file.
     pub fn start(args: &[&str], log: &Path) -> Process {
-        Process::start_program(Path::new(FLOTILLA), args, log)
+        Process::start_program(Path::new(binary()), args, log)
     }
 
     /// The same with another binary.
@@ -175,7 +163,7 @@ impl Demo {
 
     /// Starts one on the data in the folder `demo` of `dir`.
     pub fn start_in(dir: TempDir, args: &[&str]) -> Demo {
-        Demo::start_program(Path::new(FLOTILLA), dir, args)
+        Demo::start_program(Path::new(binary()), dir, args)
     }
 
     /// The same with another binary.

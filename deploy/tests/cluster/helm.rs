@@ -1,6 +1,6 @@
 //! The Helm chart. No test has Kubernetes, so the chart's configuration files run on loopback.
 
-use crate::harness::{Process, Redis, alone, eventually, flotilla, free_ports, said};
+use crate::harness::{Process, Redis, eventually, flotilla, free_ports, light, said};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -65,7 +65,7 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
 #[test]
 #[ignore = "needs Helm: run by make test-extra"]
 fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
-    let _alone = alone();
+    let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let port = free_ports(4);

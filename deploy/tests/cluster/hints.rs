@@ -1,6 +1,6 @@
 //! Errors name their cause, and the commands that messages suggest work as printed.
 
-use crate::harness::{Demo, FLOTILLA, alone, eventually, flotilla, said};
+use crate::harness::{Demo, binary, eventually, flotilla, light, said};
 use std::process::Command;
 
 /// Runs the first command in `message` that starts with `words`, through a shell and unchanged.
@@ -9,7 +9,7 @@ fn run_suggested(message: &str, words: &str) -> String {
     let command = command.unwrap_or_else(|| panic!("no `{words}` in {message}"));
     let script = format!("flotilla() {{ \"$BINARY\" \"$@\"; }}; {command}");
     let mut shell = Command::new("sh");
-    shell.args(["-c", &script]).env("BINARY", FLOTILLA).env_remove("FLOTILLA_STATE");
+    shell.args(["-c", &script]).env("BINARY", binary()).env_remove("FLOTILLA_STATE");
     let output = shell.output().unwrap();
     assert!(output.status.success(), "{command}: {}", said(&output));
     said(&output)
@@ -17,7 +17,7 @@ fn run_suggested(message: &str, words: &str) -> String {
 
 #[test]
 fn suggested_commands_work_with_two_clusters_in_the_state_file() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "5ms", "--nodes", "1"]);
     let status_with = |words: &str| {
         eventually(words, || {

@@ -1,6 +1,6 @@
 //! Home namespaces: switchover, failover and failback with real clusters.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, runs, said, show};
+use crate::harness::{Demo, Process, Redis, alone, eventually, light, runs, said, show};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -54,7 +54,7 @@ fn assert_read_only(reply: Result<impl std::fmt::Debug, String>, home: &str) {
 
 #[test]
 fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start_colocated(&["--rtt", "10ms", "--nodes", "1"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     west.call(&["SET", "k", "v"]);
@@ -122,7 +122,7 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_new_home_namespace_is_a_problem_until_every_cluster_has_it() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "10ms", "--nodes", "1"]);
     let create = |cluster| {
         let settings = ["--home", "east", "--partitions", "2", "--replicas", "1"];
@@ -173,7 +173,7 @@ fn increment_until(stop: &AtomicBool, mut redis: Redis, key: &str) -> Vec<(u64, 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn switchovers_under_load_lose_no_write_and_never_have_two_writers() {
-    let _alone = alone();
+    let _machine = alone();
     let rounds = std::env::var("FLOTILLA_SWITCHOVERS").map_or(20, |it| it.parse().unwrap());
     let names = ["east", "west", "north"];
     let demo = Demo::start(&["--nodes", "1", "--datacenters", &names.join(",")]);
@@ -282,7 +282,7 @@ fn lose_east_under_load(demo: &Demo, survivors: &[&str]) -> Vec<Written> {
 }
 
 fn a_region_is_lost_and_returns(survivors: &[&str]) {
-    let _alone = alone();
+    let _machine = light();
     let demo =
         Demo::start(&["--nodes", "1", "--datacenters", &format!("east,{}", survivors.join(","))]);
     demo.moves_home(&["namespace", "home", "default", "east"]);
@@ -357,7 +357,6 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
 }
 
 #[test]
-#[ignore = "slow: run by make test-extra"]
 fn a_failover_keeps_what_is_before_the_safe_time_and_a_failback_saves_the_rest() {
     a_region_is_lost_and_returns(&["west"]);
 }

@@ -1,6 +1,6 @@
 //! The HTTP API of real nodes, with curl and with Python's urllib (`tests/clients/http_api.py`).
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, said, signal};
+use crate::harness::{Demo, Process, Redis, eventually, flotilla, free_ports, light, said, signal};
 use serde_json::Value as Json;
 use std::path::Path;
 use std::process::Command;
@@ -51,7 +51,7 @@ impl Demo {
 
 #[test]
 fn a_standalone_node_serves_the_api_and_refuses_bad_input_and_web_pages() {
-    let _alone = alone();
+    let _machine = light();
     let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
     let (mut node, url) = standalone(temp.path(), port, &[]);
     let mut redis = Redis::new(&format!("127.0.0.1:{port}"));
@@ -79,7 +79,7 @@ fn a_standalone_node_serves_the_api_and_refuses_bad_input_and_web_pages() {
 
 #[test]
 fn the_default_api_port_never_keeps_a_standalone_node_from_starting() {
-    let _alone = alone();
+    let _machine = light();
     let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(9));
     // If this fails, the port is taken all the same.
     let taken = format!("127.0.0.1:{}", port + 30_000);
@@ -99,7 +99,7 @@ fn the_default_api_port_never_keeps_a_standalone_node_from_starting() {
 
 #[test]
 fn the_api_has_the_users_and_the_certificate_of_the_client_ports() {
-    let _alone = alone();
+    let _machine = light();
     let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
     let path = |name: &str| temp.path().join(name).display().to_string();
     let succeeds = |args: &[&str]| {
@@ -139,7 +139,7 @@ fn the_api_has_the_users_and_the_certificate_of_the_client_ports() {
 
 #[test]
 fn every_node_of_the_demo_serves_the_api() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     let [first, second, third] = [0, 1, 2].map(|node| demo.api("east", node));
     demo.wait_for_preferred_leaders(); // `/metrics` names no leader during a move
@@ -152,7 +152,7 @@ fn every_node_of_the_demo_serves_the_api() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_node_joins_and_another_one_leaves_through_the_api() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     let [first, second, third] = [0, 1, 2].map(|node| demo.api("east", node));
     python("data", &[&first, &second, &third]);
@@ -165,7 +165,7 @@ fn a_node_joins_and_another_one_leaves_through_the_api() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_drained_node_joins_again_and_slow_api_clients_are_disconnected() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     demo.add_join_and_drain();
     python("rejoin", &[&demo.api("east", 1)]);
@@ -184,7 +184,7 @@ fn a_drained_node_joins_again_and_slow_api_clients_are_disconnected() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn api_writes_that_are_applied_not_applied_or_unknown_have_distinct_statuses() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east,west", "--partitions", "1"]);
     let write = |url: &str, query: &str| {
         let (status, answer) =

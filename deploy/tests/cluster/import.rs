@@ -2,7 +2,9 @@
 
 mod parts;
 
-use crate::harness::{Demo, Process, alone, eventually, flotilla, free_ports, said, signal};
+use crate::harness::{
+    Demo, Process, alone, busy, eventually, flotilla, free_ports, light, said, signal,
+};
 use parts::{
     FAR, Server, Writer, assert_same, cached, caught_up, client, cut_over, encode, every_type,
     follower, import_with, mixed_key, pipe, refused, report, size,
@@ -34,7 +36,7 @@ fn assert_equal(source: &Server, target: &Server, databases: &[u32], field_expir
 
 #[test]
 fn a_file_is_checked_copied_and_compared() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
@@ -84,7 +86,7 @@ fn a_file_is_checked_copied_and_compared() {
 
 #[test]
 fn following_survives_kills_and_a_cut_over_waits_for_the_writers() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let (source, target) = (filled("redis-server", dir, &[]), Server::node(dir, &[]));
@@ -133,7 +135,7 @@ fn following_survives_kills_and_a_cut_over_waits_for_the_writers() {
 
 #[test]
 fn a_gap_in_the_stream_needs_consent_to_copy_again() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let settings = ["--repl-backlog-size", "16kb", "--repl-diskless-sync", "no"];
@@ -155,7 +157,7 @@ fn a_gap_in_the_stream_needs_consent_to_copy_again() {
 
 #[test]
 fn tls_and_passwords_work_and_no_password_is_shown() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let path = |name: &str| dir.join(name).display().to_string();
@@ -208,7 +210,7 @@ fn tls_and_passwords_work_and_no_password_is_shown() {
 
 /// Copies hashes with field expiries from a file, and from the running server with later writes.
 fn imports_from(program: &str, newer_commands: &[&str]) {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path();
     let (source, target) = (filled(cached(program), dir, &[]), Server::node(dir, &[]));
@@ -252,7 +254,7 @@ fn stored(dir: &Path) -> Json {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_partitioned_cluster_loses_nodes_during_an_import_that_is_killed_too() {
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let (dir, keys) = (temp.path(), size("FLOTILLA_IMPORT_FAILOVER_KEYS", 200_000));
     let source = filled("redis-server", dir, &[]);
@@ -290,7 +292,7 @@ fn a_partitioned_cluster_loses_nodes_during_an_import_that_is_killed_too() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn consumer_groups_are_refused_for_a_synced_namespace_before_anything_is_written() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, demo) = (temp.path(), Demo::start_colocated(&["--datacenters", "east,west"]));
     let source = filled("redis-server", dir, &[]);
@@ -325,7 +327,7 @@ fn peak_memory(process: &Process) -> String {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_million_mixed_keys_from_a_redis_under_writes_end_equal() {
-    let _alone = alone();
+    let _machine = alone();
     let temp = tempfile::tempdir().unwrap();
     let (dir, keys) = (temp.path(), size("FLOTILLA_IMPORT_KEYS", 1_000_000));
     let piped = keys as f64 / seconds_of_pipe(dir, keys);

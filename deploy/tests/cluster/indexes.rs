@@ -2,7 +2,7 @@
 //! restores, and the cost of a query.
 
 use crate::clients::libraries;
-use crate::harness::{Demo, Redis, alone, eventually, flotilla, said};
+use crate::harness::{Demo, Redis, alone, eventually, flotilla, light, said};
 use crate::standalone::Standalone;
 use flotilla_chaos::resp::{Client, Value};
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ fn start(dir: &tempfile::TempDir, name: &str) -> (Standalone, String, Redis) {
 
 #[test]
 fn an_index_is_built_on_existing_data_and_survives_a_kill_a_restore_and_a_flush() {
-    let _alone = alone();
+    let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     let (node, address, mut redis) = start(&dir, "source");
     fill(&address, 5000, |key| format!("HSET u:{key} team t{} age {}", key % 50, key % 100));
@@ -194,7 +194,7 @@ fn queries_equal_a_scan(redis: &mut Redis) -> usize {
 
 #[test]
 fn clients_search_and_every_query_equals_a_scan_in_two_regions_after_a_leader_change() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "5ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     for redis in [&mut east, &mut west] {
@@ -240,7 +240,7 @@ fn clients_search_and_every_query_equals_a_scan_in_two_regions_after_a_leader_ch
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_query_on_two_fields_of_a_million_hashes_costs_at_most_twenty_point_reads() {
-    let _alone = alone();
+    let _machine = alone();
     let count = std::env::var("FLOTILLA_INDEX_HASHES").map_or(1_000_000, |it| it.parse().unwrap());
     let tags = (count as f64 / 10.0).sqrt() as usize;
     let (count, dir) = (tags * tags * 10, tempfile::tempdir().unwrap());

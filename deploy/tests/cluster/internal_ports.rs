@@ -1,6 +1,6 @@
 //! `authentic`: nobody without the right certificate gets an answer on an internal port.
 
-use crate::harness::{Demo, alone};
+use crate::harness::{Demo, light};
 use bytes::Bytes;
 use flotilla_net::tls::issue::{Authority, Request};
 use flotilla_net::tls::{Tls, TlsFiles};
@@ -136,7 +136,7 @@ impl ServerCertVerifier for Anybody {
 
 #[test]
 fn wrong_certificates_and_none_are_refused_on_every_internal_port() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--nodes", "1", "--rtt", "1ms"]);
     let east = demo.cluster("east");
     let address = |kind: &str| east[kind][0]["rpc"].as_str().unwrap().to_owned();

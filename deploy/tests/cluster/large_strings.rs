@@ -1,6 +1,6 @@
 //! Large strings with real processes: what small commands on them cost, and how they merge.
 
-use crate::harness::{Demo, Redis, alone, eventually};
+use crate::harness::{Demo, Redis, alone, busy, eventually};
 use crate::standalone::Standalone;
 use flotilla_chaos::resp::Value;
 use std::time::{Duration, Instant};
@@ -85,7 +85,7 @@ fn compare_costs(place: &str, redis: &mut Redis) -> [(&'static str, Vec<u8>); 3]
 
 #[test]
 fn a_standalone_node_changes_a_large_string_at_the_cost_of_a_small_one() {
-    let _alone = alone();
+    let _machine = alone();
     let temp = tempfile::tempdir().unwrap();
     let (dir, log) = (temp.path().join("data"), temp.path().join("log"));
     let connect = |node: &Standalone| Redis::new(&format!("127.0.0.1:{}", node.port));
@@ -117,7 +117,7 @@ fn a_standalone_node_changes_a_large_string_at_the_cost_of_a_small_one() {
 
 #[test]
 fn linked_clusters_change_a_large_string_cheaply_and_keep_one_writers_value() {
-    let _alone = alone();
+    let _machine = busy();
     let demo = Demo::start_colocated(&["--rtt", "5ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     // Chunks are used once the cluster knows that its peer is at format level 2.

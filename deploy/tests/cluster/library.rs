@@ -1,6 +1,6 @@
 //! A project outside the checkout depends on the library by a git URL, and runs its example.
 
-use crate::harness::{FLOTILLA, Process, alone, eventually, free_ports, said};
+use crate::harness::{Process, alone, eventually, free_ports, said};
 use flotilla_net::http_client;
 use serde_json::{Value as Json, json};
 use std::fs;
@@ -47,21 +47,6 @@ fn locked_version(lock: &Path, name: &str) -> String {
     package.unwrap_or_else(|| panic!("{name} is not locked"))["version"].as_str().unwrap().into()
 }
 
-/// The workspace's static library of this version of RocksDB, which takes long to compile.
-fn built_rocksdb(version: &str) -> PathBuf {
-    let builds = fs::read_dir(Path::new(FLOTILLA).with_file_name("build")).unwrap();
-    let is_it = |dir: &PathBuf| {
-        let output = || fs::read_to_string(dir.join("output")).unwrap_or_default();
-        dir.join("out/librocksdb.a").exists()
-            && output().contains(&format!("librocksdb-sys-{version}"))
-    };
-    builds
-        .map(|entry| entry.unwrap().path())
-        .find(is_it)
-        .expect("a built RocksDB")
-        .join("out/librocksdb.a")
-}
-
 /// Builds the example as a project with the manual's dependencies and a new lock file.
 fn build_outside(work: &Path) -> PathBuf {
     let repository = empty_dir(work.join("repository"));
@@ -83,6 +68,7 @@ fn build_outside(work: &Path) -> PathBuf {
         cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
         // The workspace's settings are not the project's.
         cargo.env_remove("CC").env_remove("CXX");
+        cargo.env_remove("ROCKSDB_LIB_DIR").env_remove("ROCKSDB_STATIC");
         cargo
     };
     run(&mut cargo(&["generate-lockfile"]));
@@ -90,22 +76,16 @@ fn build_outside(work: &Path) -> PathBuf {
     for name in ["openraft", "openraft-macros", "openraft-rt", "openraft-rt-tokio"] {
         assert_eq!(locked_version(&theirs, name), locked_version(ours, name), "{name}");
     }
-    let rocksdb = locked_version(ours, "librocksdb-sys");
     for name in ["rocksdb", "librocksdb-sys"] {
         run(&mut cargo(&["update", name, "--precise", &locked_version(ours, name)]));
     }
-    // A copy, because the bindings are generated again whenever this path changes.
-    let library = work.join(format!("rocksdb-{rocksdb}"));
-    if !library.exists() {
-        let partial = empty_dir(work.join("rocksdb-partial"));
-        fs::copy(built_rocksdb(&rocksdb), partial.join("librocksdb.a")).unwrap();
-        fs::rename(partial, &library).unwrap();
-    }
+    let rocksdb = work.join("rocksdb.toml");
+    run(Command::new("../.ci/rocksdb").arg("prebuilt").arg(&rocksdb));
     if fs::read_to_string(work.join("commit")).ok().as_ref() != Some(&commit) {
         remove_own_crates(&target.join("debug/deps"));
         fs::write(work.join("commit"), commit).unwrap();
     }
-    run(cargo(&["build"]).env("ROCKSDB_LIB_DIR", library).env("ROCKSDB_STATIC", "1"));
+    run(cargo(&["build", "--config"]).arg(rocksdb));
     target.join("debug/kv_service")
 }
 
@@ -141,7 +121,7 @@ fn call(address: &str, path: &str, body: Option<Json>) -> Json {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_project_outside_the_checkout_builds_the_library_example_and_runs_three_nodes() {
-    let _alone = alone();
+    let _machine = alone();
     let path = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
     let cache = path("XDG_CACHE_HOME").or_else(|| Some(path("HOME")?.join(".cache")));
     let work = cache.expect("HOME is set").join("flotilla/library-example");

@@ -1,7 +1,7 @@
 //! Limits on memory, open files and time hold against real processes.
 
 use crate::harness::{
-    Demo, FLOTILLA, PATIENCE, Redis, alone, eventually, free_ports, metric, show, signal,
+    Demo, PATIENCE, Redis, alone, binary, busy, eventually, free_ports, light, metric, show, signal,
 };
 use flotilla_chaos::resp::{Client, Value, encode};
 use std::io::{BufRead, BufReader, Write};
@@ -20,7 +20,7 @@ impl Limited {
     fn start(ulimit: &str, args: &[&str]) -> Limited {
         let script = format!("{ulimit} && exec \"$0\" \"$@\"");
         let mut command = Command::new("sh");
-        command.args(["-c", &script, FLOTILLA]).args(args);
+        command.args(["-c", &script, binary()]).args(args);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Limited(command.spawn().expect("sh starts"))
     }
@@ -101,7 +101,7 @@ fn reconfigure(demo: &Demo, edit: impl Fn(&mut toml::Table)) -> Vec<serde_json::
 
 #[test]
 fn replies_beyond_the_limit_are_refused_before_they_take_memory() {
-    let _alone = alone();
+    let _machine = light();
     let node = Standalone::start("true");
     let (mut redis, value) = (Redis::new(&node.address), "v".repeat(MIB));
     // These four keys are in four groups.
@@ -139,7 +139,6 @@ fn replies_beyond_the_limit_are_refused_before_they_take_memory() {
 
 /// `clients` connections each ask for a value of `value_mib` eight times and read nothing.
 fn flood_with_unread_replies(clients: usize, value_mib: usize, budget_mib: usize) {
-    let _alone = alone();
     // With four nodes, each lacks a replica of some group.
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "4"]);
     let nodes = reconfigure(&demo, |config| {
@@ -197,19 +196,21 @@ fn flood_with_unread_replies(clients: usize, value_mib: usize, budget_mib: usize
 
 #[test]
 fn clients_that_never_read_stay_within_their_memory_and_others_are_served() {
+    let _machine = busy();
     flood_with_unread_replies(40, 8, 128);
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_hundred_clients_that_never_read_the_largest_values_stay_within_a_gibibyte() {
+    let _machine = alone();
     flood_with_unread_replies(100, 16, 1024);
 }
 
 #[test]
 fn a_node_raises_its_open_file_limit_and_refuses_clients_beyond_it() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let _alone = alone();
+    let _machine = light();
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
     let node = Standalone::start("ulimit -Sn 256 && ulimit -Hn 1024");
@@ -242,7 +243,7 @@ fn a_node_raises_its_open_file_limit_and_refuses_clients_beyond_it() {
 
 #[test]
 fn pd_and_the_syncer_raise_their_open_file_limit() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--nodes", "1"]);
     let cluster = demo.cluster("east");
     for (server, kind) in [("syncer", "syncers"), ("pd", "pd")] {
@@ -262,7 +263,7 @@ fn pd_and_the_syncer_raise_their_open_file_limit() {
 /// Stopping the process stands for a machine that is too busy to run it.
 #[test]
 fn a_leader_that_takes_long_over_a_large_write_is_waited_for() {
-    let _alone = alone();
+    let _machine = alone();
     let node = Standalone::start("true");
     let sadd: String = (0..100_000).map(|member| format!(" {member}")).collect();
     let geoadd: String = (0..30_000).map(|member| format!(" 1 {} {member}", member % 80)).collect();
@@ -286,7 +287,7 @@ fn a_leader_that_takes_long_over_a_large_write_is_waited_for() {
 #[test]
 fn with_paused_followers_every_command_is_answered_by_the_reply_deadline() {
     const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
-    let _alone = alone();
+    let _machine = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
     let nodes = reconfigure(&demo, |config| {
         config.insert("reply_deadline_ms".to_owned(), 1000.into());

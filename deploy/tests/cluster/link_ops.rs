@@ -1,6 +1,6 @@
 //! What operators do with links, from the command line to what clients see.
 
-use crate::harness::{Demo, alone, said};
+use crate::harness::{Demo, light, said};
 use serde_json::Value as Json;
 
 fn does(demo: &Demo, words: &[&str]) -> String {
@@ -9,7 +9,7 @@ fn does(demo: &Demo, words: &[&str]) -> String {
 
 #[test]
 fn a_link_is_paused_resumed_and_fenced() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
 

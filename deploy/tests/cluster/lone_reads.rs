@@ -4,7 +4,7 @@ use crate::harness::{Demo, alone, eventually, metric};
 
 #[test]
 fn a_read_right_behind_a_write_is_forwarded_and_further_ones_are_not() {
-    let _alone = alone();
+    let _machine = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
     let cluster = demo.cluster("east");
     // Two nodes only read; one of them at least does not lead.

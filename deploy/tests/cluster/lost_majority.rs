@@ -1,6 +1,6 @@
 //! `flotilla member force-recover`, and manual snapshots and purges.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, runs, said};
+use crate::harness::{Demo, Process, Redis, eventually, light, runs, said};
 use serde_json::Value as Json;
 use std::path::Path;
 
@@ -52,9 +52,8 @@ impl Demo {
 }
 
 #[test]
-#[ignore = "slow: run by make test-extra"]
 fn one_node_of_three_continues_and_the_two_others_cannot_serve_their_history() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "3"]);
     assert!(demo.force_recover(&["--yes"]).unwrap_err().contains("is alive"));
     demo.lose_majority(|| ());
@@ -98,7 +97,7 @@ fn one_node_of_three_continues_and_the_two_others_cannot_serve_their_history() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_linked_cluster_notices_the_lost_writes_and_gives_them_back() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "10ms", "--nodes", "3", "--partitions", "2"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     assert_eq!(east.call(&["INCRBY", "count", "1"]), "1");
@@ -139,7 +138,7 @@ fn a_linked_cluster_notices_the_lost_writes_and_gives_them_back() {
 
 #[test]
 fn a_manual_purge_keeps_what_a_linked_cluster_lacks() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "10ms", "--nodes", "1", "--partitions", "1"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     let index = |report: &Json, field: &str| report["replicas"][0][field].as_u64().unwrap();

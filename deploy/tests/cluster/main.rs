@@ -1,5 +1,5 @@
-//! Tests with real processes: the `flotilla` binary as users run it. One executable, one busy cluster at
-//! a time, free ports, temporary directories, waiting by condition only.
+//! Tests with real processes: the `flotilla` binary as users run it. They use free ports and
+//! temporary directories, and wait for conditions. Only one busy cluster runs at a time.
 
 mod admin_tools;
 mod audit;
@@ -63,6 +63,7 @@ mod switched_on;
 mod syncs;
 mod takeover;
 mod transactions;
+mod tutorial;
 mod two_datacenters;
 mod upgrade;
 mod usage;

@@ -1,6 +1,6 @@
 //! The metrics, alert rules and Grafana dashboard, checked with a real Prometheus.
 
-use crate::harness::{Demo, Process, alone, eventually, free_ports, metric, said};
+use crate::harness::{Demo, Process, busy, eventually, free_ports, metric, said};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
@@ -79,12 +79,15 @@ fn alert_rules_pass_their_tests_and_have_runbooks_and_real_metrics() {
     assert!(output.status.success(), "{}", said(&output));
 
     let (rules, tests) = (read("monitoring/alerts.yml"), read("monitoring/alerts_test.yml"));
-    let (runbooks, manual) = (read("../docs/operate/alerts.md"), read("../docs/reference/metrics.md"));
+    let (runbooks, manual) =
+        (read("../docs/operate/alerts.md"), read("../docs/reference/metrics.md"));
     let alerts: BTreeSet<_> = rules.lines().filter_map(|it| it.split("- alert: ").nth(1)).collect();
     let sections: BTreeSet<_> = runbooks.lines().filter_map(|it| it.strip_prefix("### ")).collect();
     assert_eq!(alerts, sections);
     for alert in alerts {
-        assert!(rules.contains(&format!("runbook: docs/operate/alerts.md#{}\n", alert.to_lowercase())));
+        assert!(
+            rules.contains(&format!("runbook: docs/operate/alerts.md#{}\n", alert.to_lowercase()))
+        );
         assert!(tests.contains(&format!("alertname: {alert}\n")), "{alert} has no test");
     }
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
@@ -95,7 +98,7 @@ fn alert_rules_pass_their_tests_and_have_runbooks_and_real_metrics() {
 
 #[test]
 fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
-    let _alone = alone();
+    let _machine = busy();
     let demo = Demo::start(&["--load", "--rtt", "10ms"]);
     let prometheus = Prometheus::scraping(&demo);
     let dashboard: Json = serde_json::from_str(&read("monitoring/grafana.json")).unwrap();

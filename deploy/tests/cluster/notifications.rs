@@ -1,6 +1,6 @@
 //! Keyspace notifications: the same as those of a real Redis, and through other nodes and clusters.
 
-use crate::harness::{Demo, Process, Redis, alone, free_ports};
+use crate::harness::{Demo, Process, Redis, free_ports, light};
 use crate::oracle::servers::{self, Release};
 use crate::pubsub::Listener;
 
@@ -74,7 +74,7 @@ fn transcript(address: &str, commands: &str) -> Vec<String> {
 }
 
 fn events_match(release: &Release, commands: &str) {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let redis = servers::Redis::start(release, temp.path(), &[]);
     let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());
@@ -101,7 +101,7 @@ fn events_of_field_expiry_are_those_of_redis_8() {
 
 #[test]
 fn each_cluster_reports_merged_writes_and_expiry_through_any_node() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "10ms"]);
     demo.redis("west", 0).becomes(&["CONFIG", "SET", "notify-keyspace-events", "E$x"], "OK");
     let setting =

@@ -6,7 +6,7 @@ pub mod servers;
 mod steps;
 mod talk;
 
-use crate::harness::{alone, eventually};
+use crate::harness::{eventually, light};
 use flotilla_protocol::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
 use servers::{Flotilla, Redis, Release};
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,7 +107,7 @@ fn replies_are_those_of_redis() {
 
 /// Runs the files against a node and a release of Redis, and fails if any reply differs.
 fn compare(release: &Release, files: &[File]) {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let redis_cluster = Redis::start_cluster(release, &temp.path().join("redis-cluster"));
     let redis = Redis::start(release, &temp.path().join("redis"), &[]);

@@ -1,13 +1,13 @@
 //! The Ansible playbooks, run over SSH against hosts with systemd: see `tests/playbooks/run.py`.
 
-use crate::harness::{FLOTILLA, alone, flotilla, said};
+use crate::harness::{alone, binary, flotilla, said};
 use serde_json::Value;
 use std::process::{Command, Stdio};
 
 fn run(phases: &[&str]) {
-    let _alone = alone();
+    let _machine = alone();
     let mut command = Command::new("python3");
-    command.args(["-B", "tests/playbooks/run.py", FLOTILLA]).args(phases).stdin(Stdio::null());
+    command.args(["-B", "tests/playbooks/run.py", binary()]).args(phases).stdin(Stdio::null());
     assert!(command.status().expect("python3 starts").success(), "{phases:?}: see the output");
 }
 

@@ -1,6 +1,6 @@
 //! Prefix routing and prefix scans.
 
-use crate::harness::{Demo, Redis, alone, eventually, said, show};
+use crate::harness::{Demo, Redis, alone, eventually, light, said, show};
 use flotilla_chaos::resp::Value;
 use std::time::{Duration, Instant};
 
@@ -60,7 +60,7 @@ fn scan_all(redis: &mut Redis, pattern: &str) -> Vec<String> {
 
 #[test]
 fn a_namespace_that_is_routed_by_prefix_is_scanned_replicated_and_restored() {
-    let _alone = alone();
+    let _machine = light();
     // With two nodes, each group has one replica, so about half of all commands are forwarded.
     let demo = Demo::start(&["--nodes", "2", "--rtt", "2ms", "--partitions", "2"]);
     create(&demo, "east", "ts --route-prefix : --partitions 4 --synced");
@@ -263,7 +263,7 @@ fn series_prefix(series: usize) -> String {
 #[ignore = "slow: run by make test-extra"]
 fn a_prefix_scan_costs_at_most_twice_as_much_with_ten_times_the_keys() {
     const ROUNDS: usize = 1000;
-    let _alone = alone();
+    let _machine = alone();
     let keys = std::env::var("FLOTILLA_PREFIX_KEYS").map_or(1_000_000, |it| it.parse().unwrap());
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1", "--partitions", "1"]);
     let mut sides = [("small", keys / 10), ("large", keys)].map(|(name, keys): (&str, usize)| {

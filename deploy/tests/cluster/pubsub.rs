@@ -1,7 +1,7 @@
 //! Pub/sub, client-side caching and MONITOR: through every node, while leaders die, and between
 //! clusters.
 
-use crate::harness::{Demo, PATIENCE, Process, Redis, alone, eventually, free_ports, show};
+use crate::harness::{Demo, PATIENCE, Process, Redis, eventually, free_ports, light, show};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
@@ -91,7 +91,7 @@ fn info(redis: &mut Redis, field: &str) -> String {
 
 #[test]
 fn messages_and_invalidations_reach_every_node_and_outlive_leaders() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     demo.redis("east", 0).becomes(&["PUBLISH", "news", "early"], "0");
     every_node_and_port_delivers_and_counts(&demo);
@@ -204,7 +204,7 @@ fn nothing_is_lost_or_repeated_while_leaders_die(demo: &Demo) {
 
 #[test]
 fn messages_cross_clusters_only_from_a_mesh_namespace_and_do_not_echo() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&[]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     east.becomes(&["PUBLISH", "c", "early"], "0");
@@ -250,7 +250,7 @@ fn messages_cross_clusters_only_from_a_mesh_namespace_and_do_not_echo() {
 
 #[test]
 fn a_standalone_node_pushes_to_subscribers_caches_and_monitors() {
-    let _alone = alone();
+    let _machine = light();
     let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3).to_string());
     let dir = temp.path().join("data").display().to_string();
     let args = ["node", "--standalone", "--dir", &dir, "--port", &port];

@@ -1,10 +1,10 @@
 //! Random members of a large set, from the replica that reads and from the leader that pops.
 
-use crate::harness::{Demo, alone};
+use crate::harness::{Demo, light};
 
 #[test]
 fn a_member_without_neighbours_is_not_favoured() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
     let mut redis = demo.redis("east", 0);
     let members: Vec<String> = (100_000..=102_000).map(|number| number.to_string()).collect();

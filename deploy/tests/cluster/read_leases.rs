@@ -42,7 +42,7 @@ fn opt_in(demo: &Demo) {
 
 #[test]
 fn a_write_is_read_at_once_at_nodes_that_held_a_lease() {
-    let _alone = alone();
+    let _machine = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
     opt_in(&demo);
     let mut doors: Vec<Redis> = (0..3).map(|node| demo.redis("east", node)).collect();

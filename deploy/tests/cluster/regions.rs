@@ -2,7 +2,7 @@
 //! check.
 
 use crate::clients::libraries;
-use crate::harness::{Demo, Process, Redis, alone, eventually, metric, said, show};
+use crate::harness::{Demo, Process, Redis, alone, eventually, light, metric, said, show};
 use flotilla_base::clock::wall_ms;
 use serde_json::Value as Json;
 use std::io::Write;
@@ -220,7 +220,7 @@ fn bad_requests_are_refused(demo: &Demo) {
 
 #[test]
 fn writes_are_confirmed_by_the_peer_and_read_there_with_a_token() {
-    let _alone = alone();
+    let _machine = alone();
     let demo = Demo::start(&["--rtt", "40ms", "--partitions", "2"]);
     for (cluster, partitions) in [("east", "3"), ("west", "2")] {
         demo.add_namespace_in(cluster, "1", &["--synced", "--colocated"]);
@@ -330,7 +330,7 @@ fn lose_east_under_load(demo: &Demo, confirmations: usize) -> u64 {
 
 #[test]
 fn the_survivor_has_every_confirmed_write_and_all_before_the_safe_time() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     demo.route_answers("west", "/available", 200, "");
     let safe_ms = lose_east_under_load(&demo, 10);
@@ -353,7 +353,7 @@ fn the_survivor_has_every_confirmed_write_and_all_before_the_safe_time() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_safe_time_is_true_when_the_clocks_of_the_lost_region_ran_ahead() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     let clocks = Path::new(&demo.state).with_file_name("demo").join("clocks");
     std::fs::create_dir_all(&clocks).unwrap();
@@ -368,7 +368,7 @@ fn the_safe_time_is_true_when_the_clocks_of_the_lost_region_ran_ahead() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_safe_time_advances_on_an_idle_link_in_both_directions() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     let started_ms = wall_ms();
     for field in ["received_ms", "delivered_ms"] {
@@ -383,7 +383,7 @@ fn the_safe_time_advances_on_an_idle_link_in_both_directions() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn waits_and_tokens_outlast_changes_of_leaders_and_syncers() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms", "--syncers", "2"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     let victims = [("east", "nodes"), ("west", "nodes"), ("east", "syncers"), ("west", "syncers")];
@@ -411,7 +411,7 @@ fn waits_and_tokens_outlast_changes_of_leaders_and_syncers() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_token_from_a_lost_history_or_another_deployment_is_never_accepted() {
-    let _alone = alone();
+    let _machine = light();
     let small = ["--rtt", "10ms", "--nodes", "1"];
     let other = Demo::start(&small);
     let foreign = token(&mut other.redis("east", 0));
@@ -470,7 +470,7 @@ fn a_token_from_a_lost_history_or_another_deployment_is_never_accepted() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_multi_database_client_of_redis_py_leaves_a_lagging_region_and_returns() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     let port = |cluster, kind: &str| {
         let address = demo.cluster(cluster)["nodes"][0][kind].clone();
@@ -512,7 +512,7 @@ fn the_multi_database_client_of_redis_py_leaves_a_lagging_region_and_returns() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn in_a_cut_the_home_stays_available_and_the_other_region_fails_until_it_takes_over() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms", "--nodes", "1"]);
     demo.does(&["namespace", "home", "default", "east"]);
     let check = "/available?max_lag_ms=1500";

@@ -1,6 +1,6 @@
 //! A linked cluster is wiped, restored from an older copy, or creates a namespace again.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, runs, said, signal};
+use crate::harness::{Demo, Process, Redis, eventually, light, runs, said, signal};
 use serde_json::Value as Json;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -106,7 +106,7 @@ fn small(datacenters: &str) -> Demo {
 
 #[test]
 fn a_wiped_cluster_stops_its_links_and_rejoins_with_the_writes_of_both() {
-    let _alone = alone();
+    let _machine = light();
     let demo = small("east,west");
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     set_all(&mut east, "east", 50);
@@ -146,7 +146,7 @@ fn a_wiped_cluster_stops_its_links_and_rejoins_with_the_writes_of_both() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_restored_cluster_with_a_longer_log_brings_no_deleted_key_back() {
-    let _alone = alone();
+    let _machine = light();
     let demo = small("east,west");
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     set_all(&mut west, "deleted", 30);
@@ -189,7 +189,7 @@ fn a_restored_cluster_with_a_longer_log_brings_no_deleted_key_back() {
 
 #[test]
 fn a_counter_adds_up_after_one_cluster_creates_its_namespace_again() {
-    let _alone = alone();
+    let _machine = light();
     let demo = small("east,west");
     let create = |cluster| {
         let spec = ["--synced", "--partitions", "1", "--replicas", "1", "--cluster", cluster];
@@ -221,7 +221,7 @@ fn a_counter_adds_up_after_one_cluster_creates_its_namespace_again() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_cluster_of_three_rejoins_when_it_is_fenced_and_when_it_is_wiped_again() {
-    let _alone = alone();
+    let _machine = light();
     let demo = small("east,west,north");
     let mut west = demo.redis("west", 0);
     west.call(&["INCRBY", "n", "100"]);
@@ -246,7 +246,7 @@ fn a_cluster_of_three_rejoins_when_it_is_fenced_and_when_it_is_wiped_again() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn an_idle_link_has_no_lag_and_a_syncer_without_its_nodes_is_not_ready() {
-    let _alone = alone();
+    let _machine = light();
     let demo = small("east,west");
     let known = |link: &Json| link["lag_seconds"] == 0.0 && link["lag_unknown"] == false;
     demo.links_become("east", "are live", |link| link["state"] == "live" && known(link));
@@ -273,7 +273,7 @@ fn an_idle_link_has_no_lag_and_a_syncer_without_its_nodes_is_not_ready() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_large_value_crosses_a_thin_link_by_log_and_by_full_sync() {
-    let _alone = alone();
+    let _machine = light();
     let demo = small("east,west");
     let (mut east, mut value) = (demo.redis("east", 0), vec![0u8; 8 << 20]);
     rand::fill(&mut value[..]);

@@ -1,12 +1,12 @@
 //! A node is gone for good: others take the place of its replicas, and the next loss costs nothing.
 
-use crate::harness::{Demo, alone, eventually, flotilla, said};
+use crate::harness::{Demo, eventually, flotilla, light, said};
 
 const KEYS: usize = 500;
 
 #[test]
 fn the_replicas_of_a_dead_node_are_replaced_and_another_one_may_die() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "4"]);
     let mut redis = demo.redis("east", 3);
     for n in 0..KEYS {

@@ -1,6 +1,6 @@
 //! A cluster is fenced, both sides go on, and it comes back with its data.
 
-use crate::harness::{Demo, alone, eventually, runs, said};
+use crate::harness::{Demo, eventually, light, runs, said};
 use serde_json::Value as Json;
 
 /// Raises the incarnation in the configuration of a cluster's PD and starts that again. What runs in
@@ -44,7 +44,7 @@ fn links_are(demo: &Demo, state: &str) {
 
 #[test]
 fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
     for number in 0..100 {

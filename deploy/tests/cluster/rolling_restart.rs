@@ -1,6 +1,6 @@
 //! A rolling restart that follows the manual fails no write, however much each node has missed.
 
-use crate::harness::{Demo, Redis, alone, eventually, runs, said, show, signal};
+use crate::harness::{Demo, Redis, alone, busy, eventually, runs, said, show, signal};
 use flotilla_base::clock::wall_ms;
 use flotilla_chaos::resp::Value;
 use rand::RngCore;
@@ -14,12 +14,14 @@ const BULK_WRITERS: usize = 4;
 
 #[test]
 fn a_rolling_restart_under_load_fails_no_write() {
+    let _machine = busy();
     rolling_restart(6_000_000);
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_rolling_restart_with_300_mb_missed_by_each_node_fails_no_write() {
+    let _machine = alone();
     rolling_restart(300_000_000);
 }
 
@@ -33,7 +35,6 @@ impl Drop for StopOnDrop<'_> {
 }
 
 fn rolling_restart(missed_bytes: usize) {
-    let _alone = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
     let (stop, written) = (AtomicBool::new(false), AtomicU64::new(0));
     let clients_write = || {

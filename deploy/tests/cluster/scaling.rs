@@ -1,19 +1,20 @@
 //! Clusters grow, shrink and repair themselves while they serve.
 
-use crate::harness::{Demo, FLOTILLA, PATIENCE, alone, eventually, said};
+use crate::harness::{Demo, PATIENCE, binary, busy, eventually, light, said};
 use flotilla_chaos::checkers::{acked_survives, linearizable};
-use flotilla_chaos::workload::{Config, Load};
+use flotilla_chaos::workload::{Config, Load, Ran};
 use flotilla_topology::api::{ClusterStatus, OperationKind};
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use tokio::runtime::Runtime;
 
 const KEYS: usize = 200;
 /// How long a command may wait for its operation.
 const TIMEOUT: [&str; 2] = ["--timeout", "120s"];
 
 impl Demo {
-    fn status_of(&self, cluster: &str) -> ClusterStatus {
+    pub fn status_of(&self, cluster: &str) -> ClusterStatus {
         let address = self.cluster(cluster)["pd"][0]["http"].as_str().unwrap().to_owned();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         eventually("PD reports its status", || {
@@ -68,16 +69,41 @@ fn assert_even(counts: &BTreeMap<String, usize>, nodes: &[&str]) {
     assert!(counts.values().max().unwrap() - counts.values().min().unwrap() <= 1, "{counts:?}");
 }
 
+fn addresses(demo: &Demo) -> Vec<String> {
+    let nodes = demo.cluster("east")["nodes"].as_array().unwrap().clone();
+    nodes.iter().map(|node| node["resp"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Starts clients that record their history, at all nodes of east.
+fn start_load(runtime: &Runtime, demo: &Demo) -> Load {
+    let pause = Duration::from_millis(5);
+    let config = Config { clients: 4, pause, ..Config::new(38, addresses(demo), "scale") };
+    runtime.block_on(async { Load::start(config) })
+}
+
+/// The history is linearizable, and the nodes at `addresses` return every acknowledged write.
+fn assert_nothing_lost(runtime: &Runtime, ran: Ran, addresses: &[String]) {
+    let finals = runtime.block_on(ran.read_finals(addresses, PATIENCE)).unwrap();
+    let (history, counts) = (ran.history(), ran.counts);
+    let report = linearizable::check(&history);
+    println!("{counts:?}; {} operations on {} keys checked", report.operations, report.keys);
+    assert_eq!(acked_survives::check(&history, &finals), []);
+    assert_eq!((report.violations, report.undecided, ran.unexpected), (vec![], vec![], vec![]));
+}
+
 #[test]
-fn a_node_is_added_and_another_one_is_drained_and_removed() {
-    let _alone = alone();
+fn a_node_is_added_and_another_one_is_drained_under_load_and_removed() {
+    let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east"]);
     demo.write_keys("east", "v");
     let refused = demo.tool(&["member", "drain", "east-n1"]);
     assert_eq!(refused.status.code(), Some(1), "{}", said(&refused));
     assert!(said(&refused).contains("add a node"), "{}", said(&refused));
 
-    let mut add = std::process::Command::new(FLOTILLA);
+    let runtime = Runtime::new().unwrap();
+    let load = start_load(&runtime, &demo);
+    assert!(runtime.block_on(load.more_writes(100, PATIENCE)), "no writes before the drain");
+    let mut add = std::process::Command::new(binary());
     add.args(["demo-ctl", "add-node", "east"]).env("FLOTILLA_STATE", &demo.state);
     let added = add.output().unwrap();
     assert!(added.status.success(), "{}", said(&added));
@@ -90,11 +116,14 @@ fn a_node_is_added_and_another_one_is_drained_and_removed() {
     assert!(demo.operate(&["operations", "transfer-leader", "1", "east-n4"]));
     assert_eq!(demo.status_of("east").map.groups[0].leader.as_ref().unwrap().node, "east-n4");
     assert!(demo.does(&["operations"]).contains("drain node east-n1"));
+    assert!(runtime.block_on(load.more_writes(100, PATIENCE)), "no writes after the drain");
+    let ran = runtime.block_on(load.stop());
 
     // The new replicas must be voters, or the groups would now have no majority.
     demo.ctl(&["kill", "east-n1"]);
     demo.ctl(&["kill", "east-n2"]);
     demo.expect_keys("east", 3, "v");
+    assert_nothing_lost(&runtime, ran, &addresses(&demo)[2..]);
     eventually("the drained node is removed", || {
         let output = demo.tool(&["member", "remove", "east-n1"]);
         output.status.success().then_some(()).ok_or_else(|| said(&output))
@@ -105,18 +134,12 @@ fn a_node_is_added_and_another_one_is_drained_and_removed() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn no_acknowledged_write_is_lost_while_a_cluster_grows_drains_and_loses_a_node() {
-    let _alone = alone();
+    let _machine = busy();
     let groups = std::env::var("FLOTILLA_SCALING_GROUPS").unwrap_or_else(|_| "16".to_owned());
     let demo =
         Demo::start(&["--datacenters", "east", "--partitions", &groups, "--replace-after", "10s"]);
-    let addresses = |demo: &Demo| -> Vec<String> {
-        let nodes = demo.cluster("east")["nodes"].as_array().unwrap().clone();
-        nodes.iter().map(|node| node["resp"].as_str().unwrap().to_owned()).collect()
-    };
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let pause = Duration::from_millis(5);
-    let config = Config { clients: 4, pause, ..Config::new(38, addresses(&demo), "scale") };
-    let load = runtime.block_on(async { Load::start(config) });
+    let runtime = Runtime::new().unwrap();
+    let load = start_load(&runtime, &demo);
     let began = Instant::now();
     let phase = |name: &str| {
         assert!(runtime.block_on(load.more_writes(100, PATIENCE)), "no writes after: {name}");
@@ -166,19 +189,14 @@ fn no_acknowledged_write_is_lost_while_a_cluster_grows_drains_and_loses_a_node()
     // find their leaders without PD.
     let ran = runtime.block_on(load.stop());
     ["east-pd", "east-n3"].into_iter().for_each(|name| drop(demo.ctl(&["kill", name])));
-    let finals = runtime.block_on(ran.read_finals(&addresses(&demo)[..2], PATIENCE)).unwrap();
-    let (history, counts) = (ran.history(), ran.counts);
-    let report = linearizable::check(&history);
-    println!("{counts:?}; {} operations on {} keys checked", report.operations, report.keys);
-    assert_eq!(acked_survives::check(&history, &finals), []);
-    assert_eq!((report.violations, report.undecided, ran.unexpected), (vec![], vec![], vec![]));
+    assert_nothing_lost(&runtime, ran, &addresses(&demo)[..2]);
     demo.stop();
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_paused_link_resumes_without_a_full_sync_after_its_groups_have_moved() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&[]);
     demo.write_keys("east", "first");
     demo.expect_keys("west", 0, "first");
@@ -208,7 +226,7 @@ fn a_paused_link_resumes_without_a_full_sync_after_its_groups_have_moved() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_wiped_node_returns_and_a_namespace_changes_its_replicas_and_datacenters() {
-    let _alone = alone();
+    let _machine = light();
     let layout = ["--mode", "stretched", "--datacenters", "a,b,c", "--rtt", "2ms"];
     let demo = Demo::start(&layout);
     demo.write_keys("demo", "v");

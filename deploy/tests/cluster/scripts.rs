@@ -1,6 +1,6 @@
 //! Scripts and functions in a cluster: the cache across nodes, changes of leader, and the limits.
 
-use crate::harness::{Demo, Redis, alone, eventually};
+use crate::harness::{Demo, Redis, eventually, light};
 use std::time::{Duration, Instant};
 
 /// Keys in all four groups.
@@ -8,7 +8,7 @@ const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 #[test]
 fn scripts_and_functions_work_through_every_node_and_outlive_a_leader() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "4"]);
     let mut nodes: Vec<Redis> = (0..3).map(|node| demo.redis("east", node)).collect();
     // Long enough to be forwarded without its body.

@@ -1,7 +1,7 @@
 //! TLS, passwords and ACL users, with real processes and real clients.
 
 use crate::harness::{
-    Demo, PATIENCE, Process, Redis, alone, eventually, flotilla, free_ports, said,
+    Demo, PATIENCE, Process, Redis, eventually, flotilla, free_ports, light, said,
 };
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -26,7 +26,7 @@ fn redis_cli(port: u16, options: &[&str], command: &str) -> String {
 
 #[test]
 fn a_standalone_node_serves_tls_and_keeps_its_users() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let path = |name: &str| temp.path().join(name).display().to_string();
     let (data, certs, password) = (path("data"), path("certs"), path("password"));
@@ -95,7 +95,7 @@ fn redis_py_works(port: u16, certs: &str) {
 
 #[test]
 fn a_user_of_one_database_cannot_reach_or_watch_the_others() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());
     let args = ["node", "--standalone", "--dir", &dir, "--port", &port];
@@ -164,7 +164,7 @@ fn locked_demo() -> Demo {
 
 #[test]
 fn users_reach_all_nodes_and_an_operator_can_change_them_without_a_login() {
-    let _alone = alone();
+    let _machine = light();
     let demo = locked_demo();
     let mut app = login(&demo, 2, "app");
     assert!(app.try_call(&["GET", "other"]).unwrap_err().starts_with("NOPERM"));
@@ -192,7 +192,7 @@ fn users_reach_all_nodes_and_an_operator_can_change_them_without_a_login() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn users_survive_an_outage_of_pd_and_the_loss_of_its_store() {
-    let _alone = alone();
+    let _machine = light();
     let demo = locked_demo();
     let [n1, n3, pd] = ["east-n1", "east-n3", "east-pd"].map(|name| directory(&demo, name));
     demo.ctl(&["kill", "east-pd"]);

@@ -1,6 +1,6 @@
 //! Deleted data gives its disk space back, and no longer slows scans, without a restart.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, free_ports, show};
+use crate::harness::{Demo, Process, Redis, alone, busy, eventually, free_ports, show};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::resp::Value;
 use std::path::Path;
@@ -123,7 +123,7 @@ fn remove_in_every_way(redis: &mut Redis, count: usize) {
 #[test]
 fn every_way_of_removing_data_frees_its_space() {
     const COUNT: usize = 1000;
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("node/data");
     let (mut node, mut redis) = standalone(temp.path(), &temp.path().join("node"));
@@ -143,7 +143,7 @@ fn every_way_of_removing_data_frees_its_space() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn deleting_all_keys_shrinks_the_whole_directory_to_a_tenth() {
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let (dir, data) = (temp.path().join("node"), temp.path().join("node/data"));
     let (_node, mut redis) = standalone(temp.path(), &dir);
@@ -157,7 +157,7 @@ fn deleting_all_keys_shrinks_the_whole_directory_to_a_tenth() {
 #[ignore = "slow: run by make test-extra"]
 fn synced_and_dropped_namespaces_free_their_space_in_both_clusters() {
     const COUNT: usize = 500;
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().join("demo");
     let demo = Demo::start_in(temp, &["--nodes", "1", "--rtt", "10ms", "--partitions", "4"]);
@@ -195,7 +195,7 @@ fn synced_and_dropped_namespaces_free_their_space_in_both_clusters() {
 #[ignore = "slow: run by make test-extra"]
 fn a_full_disk_takes_writes_again_after_its_keys_are_deleted() {
     const MORE_THAN_FITS: usize = 100_000;
-    let _alone = alone();
+    let _machine = busy();
     let temp = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&temp.path().join("disk"), 1100 << 20).unwrap();
     let (_node, mut redis) = standalone(temp.path(), &disk.path().join("node"));
@@ -223,7 +223,7 @@ fn a_full_disk_takes_writes_again_after_its_keys_are_deleted() {
 fn scans_after_a_mass_delete_are_as_fast_as_on_a_fresh_store() {
     const KEYS: usize = 500_000;
     const MEMBERS: usize = 50_000;
-    let _alone = alone();
+    let _machine = alone();
     let temp = tempfile::tempdir().unwrap();
     let (_node, mut redis) = standalone(temp.path(), &temp.path().join("node"));
     let pair = |prefix| move |number| vec![key(prefix, number), b"v".to_vec()];

@@ -1,6 +1,6 @@
 //! `flotilla node --standalone`: one process that needs nothing else.
 
-use crate::harness::{Process, Redis, alone, eventually, flotilla, free_ports, said};
+use crate::harness::{Process, Redis, eventually, flotilla, free_ports, light, said};
 use std::path::Path;
 use std::process::Command;
 
@@ -31,7 +31,7 @@ impl Standalone {
 
 #[test]
 fn what_was_acknowledged_survives_a_stop_and_a_kill() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, log) = (temp.path().join("data"), temp.path().join("log"));
     let mut first = Standalone::start(&dir, &log);

@@ -1,6 +1,6 @@
 //! `status`, `lag`, `/ready` and the metrics report faults, and nothing else.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, free_ports, metric, said};
+use crate::harness::{Demo, Process, Redis, eventually, flotilla, free_ports, light, metric, said};
 use flotilla_chaos::wan::Relay;
 use flotilla_net::tls::TlsFiles;
 use flotilla_net::tls::issue::{Authority, Request};
@@ -83,7 +83,7 @@ impl Demo {
 
 #[test]
 fn a_lost_quorum_is_reported_although_all_groups_were_parked() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     let east = demo.cluster("east");
     let (survivor, pd) = (&east["nodes"][0], &east["pd"][0]);
@@ -142,7 +142,7 @@ fn a_standalone_node_serves_once_it_is_ready() {
 
 #[test]
 fn leaders_move_to_the_datacenter_that_both_others_reach() {
-    let _alone = alone();
+    let _machine = light();
     let demo =
         Demo::start(&["--mode", "stretched", "--datacenters", "east,west,north", "--rtt", "10ms"]);
     demo.wait_healthy();
@@ -191,7 +191,7 @@ fn put_syncer_behind(relay: &Relay, runtime: &Runtime, demo: &Demo) -> String {
 
 #[test]
 fn the_nodes_know_the_lag_while_the_syncer_is_deaf_or_dead() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--nodes", "1", "--rtt", "2ms"]);
     let runtime = Runtime::new().unwrap();
     let relay = runtime.block_on(async { Relay::new(1) }).unwrap();

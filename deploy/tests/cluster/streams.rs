@@ -1,11 +1,11 @@
 //! Streams with real processes: blocking reads while a leader dies, and two datacenters.
 
 use crate::blocking::{NODES, leader_of, waiter};
-use crate::harness::{Demo, alone, eventually};
+use crate::harness::{Demo, eventually, light};
 
 #[test]
 fn blocked_stream_readers_outlive_their_leader() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     eventually("streams are allowed", || demo.redis("east", 0).try_call(&["XLEN", "s"]));
     let leader = leader_of(&demo, "east", "s");
@@ -28,7 +28,7 @@ fn blocked_stream_readers_outlive_their_leader() {
 
 #[test]
 fn streams_are_united_between_datacenters() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     let [mut east, mut west] = ["east", "west"].map(|cluster| demo.redis(cluster, 0));
     for redis in [&mut east, &mut west] {

@@ -1,6 +1,6 @@
 //! One cluster over three datacenters: the loss of any one is survived, also of the one with PD.
 
-use crate::harness::{Demo, alone, eventually};
+use crate::harness::{Demo, eventually, light};
 use std::time::{Duration, Instant};
 
 /// From the kill to the next acknowledged write; the target is 5 s on a quiet machine.
@@ -8,7 +8,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 #[test]
 fn the_loss_of_the_datacenter_with_pd_loses_nothing() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--mode", "stretched", "--datacenters", "a,b,c", "--rtt", "10ms"]);
     let cluster = demo.cluster("demo");
     let place = |n: usize| cluster["nodes"][n]["datacenter"].as_str().unwrap().to_owned();

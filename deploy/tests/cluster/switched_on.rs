@@ -1,6 +1,6 @@
 //! Sync is switched on for a namespace that has data in two clusters which never knew of each other's.
 
-use crate::harness::{Demo, Redis, alone, eventually, said, show};
+use crate::harness::{Demo, Redis, eventually, light, said, show};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Keys of each kind.
@@ -75,7 +75,7 @@ fn write(mut old: Old, cluster: &str, stop: &AtomicBool, done: &AtomicU64) {
 
 #[test]
 fn two_clusters_with_data_are_kept_in_step_from_now_on() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     for (cluster, partitions) in [("east", "3"), ("west", "2")] {
         let made = ["namespace", "create", "old", "--partitions", partitions, "--cluster", cluster];

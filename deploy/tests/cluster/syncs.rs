@@ -87,7 +87,7 @@ fn now() -> f64 {
 
 #[test]
 fn a_lone_write_is_synced_on_two_nodes_before_its_reply() {
-    let _alone = alone();
+    let _machine = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
     let temp = tempfile::tempdir().unwrap();
     let traces: Vec<Trace> = ["east-n1", "east-n2", "east-n3"]

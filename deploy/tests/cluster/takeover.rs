@@ -193,7 +193,7 @@ impl World {
 
 #[test]
 fn the_other_syncer_takes_over_within_three_seconds() {
-    let _alone = alone();
+    let _machine = alone();
     let mut world = World::start();
     world.settles();
     for name in ["east-s1", "west-s1"] {

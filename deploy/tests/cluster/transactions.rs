@@ -1,10 +1,10 @@
 //! Transactions through nodes that lead and nodes that do not.
 
-use crate::harness::{Demo, Redis, alone};
+use crate::harness::{Demo, Redis, light};
 
 #[test]
 fn transactions_are_all_or_nothing_through_any_node() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--datacenters", "east"]);
     demo.wait_for_preferred_leaders(); // a move between WATCH and EXEC aborts the transaction
     let cluster = demo.cluster("east");

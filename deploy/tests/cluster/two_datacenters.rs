@@ -1,13 +1,13 @@
 //! The demo as a newcomer uses it: two clusters, a link each way, and what breaks them.
 
-use crate::harness::{Demo, alone, eventually, flotilla, runs, said, signal};
+use crate::harness::{Demo, eventually, flotilla, light, runs, said, signal};
 use serde_json::Value as Json;
 
 const INCREMENTS: i64 = 300;
 
 #[test]
 fn writes_travel_both_ways_and_nothing_is_lost_when_processes_die() {
-    let _alone = alone();
+    let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);
     commands_follow(&demo);
     counters_add_up(&demo);

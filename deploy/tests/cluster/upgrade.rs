@@ -1,7 +1,7 @@
 //! A rolling upgrade of two linked clusters from release 0.1.0, under load.
 
 use crate::harness::{
-    Demo, FLOTILLA, Process, Redis, alone, eventually, free_ports, runs, said, show, signal,
+    Demo, Process, Redis, binary, busy, eventually, free_ports, light, runs, said, show, signal,
 };
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
@@ -205,7 +205,7 @@ fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
     install(released, &site.program);
     restart(&nodes[0]);
     restart(pd);
-    install(Path::new(FLOTILLA), &site.program);
+    install(Path::new(binary()), &site.program);
     restart(pd);
     site.status_says(&format!("held back by node `{}`, ", nodes[0]));
 
@@ -220,7 +220,7 @@ fn upgrade_east(site: &Installation, released: &Path, restart: &impl Fn(&str)) {
 #[ignore = "slow: run by make test-extra"]
 fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
     let released = released_binary();
-    let _alone = alone();
+    let _machine = busy();
     let site = Installation::start(&released);
     let demo = &site.demo;
     let writer = |cluster, node| Writer { cluster, node, acknowledged: AtomicU64::new(0) };
@@ -234,7 +234,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
         let stopper = StopOnDrop(&stop);
         let running = writers.each_ref().map(|writer| scope.spawn(|| writer.run(demo, &stop)));
         writers.iter().for_each(Writer::makes_progress);
-        install(Path::new(FLOTILLA), &site.program);
+        install(Path::new(binary()), &site.program);
         upgrade_east(&site, &released, &restart);
 
         site.status_says("cluster `west` is at format level 1");
@@ -282,7 +282,7 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
 #[ignore = "needs the released binary: run by make test-extra"]
 fn a_standalone_node_is_at_level_2_at_once() {
     let released = released_binary();
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let (dir, port) = (temp.path().join("data").display().to_string(), free_ports(3).to_string());
     let args = ["node", "--standalone", "--dir", &dir, "--port", &port];

@@ -1,6 +1,6 @@
 //! What is asked wrongly ends at once, with its exit code and a line that says what to do.
 
-use crate::harness::{FLOTILLA, flotilla, free_ports, said};
+use crate::harness::{binary, flotilla, free_ports, said};
 use flotilla_chaos::process::HeldPort;
 
 #[test]
@@ -138,7 +138,7 @@ fn completions_and_man_pages_cover_the_subcommands() {
 
 #[test]
 fn the_binary_carries_its_allocator_settings() {
-    let mut command = std::process::Command::new(FLOTILLA);
+    let mut command = std::process::Command::new(binary());
     let output = command.arg("--version").env("MALLOC_CONF", "stats_print:true").output().unwrap();
     assert!(said(&output).contains("opt.dirty_decay_ms: 1000 "), "{}", said(&output));
 }

@@ -2,7 +2,7 @@
 
 use super::data::{Writers, assert_same, contents, fill, send};
 use super::{Node, files, json, path, refused, select};
-use crate::harness::{Demo, Process, alone, eventually, flotilla, metric, said};
+use crate::harness::{Demo, Process, eventually, flotilla, light, metric, said};
 use flotilla_backup::parse_time;
 use serde_json::Value as Json;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ pub fn follow(archive: &str, options: &[&str]) -> Process {
 
 #[test]
 fn a_restore_to_just_before_a_flush_has_every_earlier_write() {
-    let _alone = alone();
+    let _machine = light();
     let node = Node::ready();
     let (archive, mut redis) = (path(&node.dir, "archive"), node.database("0"));
     send(&mut node.database("7"), "SET seven 7");
@@ -144,7 +144,7 @@ impl Demo {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn an_archive_survives_failures_and_records_a_gap_beyond_the_backlog_budget() {
-    let _alone = alone();
+    let _machine = light();
     let (demo, dir) = (
         Demo::start(&["--datacenters", "east", "--partitions", "2"]),
         tempfile::tempdir().unwrap(),

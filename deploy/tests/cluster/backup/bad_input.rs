@@ -2,7 +2,7 @@
 
 use super::data::{assert_same, contents, fill, send};
 use super::{Node, files, json, path, refused};
-use crate::harness::{Process, Redis, alone, eventually, flotilla, said};
+use crate::harness::{Process, Redis, eventually, flotilla, light, said};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
@@ -59,7 +59,7 @@ fn assert_hidden(node: &Node, redis: &mut Redis) {
 
 #[test]
 fn a_damaged_backup_is_refused_and_an_interrupted_restore_resumes_or_rolls_back() {
-    let _alone = alone();
+    let _machine = light();
     let mut node = Node::ready();
     let (backup, mut source) = (path(&node.dir, "backup"), node.database("0"));
     let (mut first, mut second) = (node.database("1"), node.database("2"));
@@ -113,7 +113,7 @@ fn a_damaged_backup_is_refused_and_an_interrupted_restore_resumes_or_rolls_back(
 
 #[test]
 fn a_standalone_node_is_backed_up_and_restored_only_by_users_with_the_rights() {
-    let _alone = alone();
+    let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     let [ca, certs, password, wrong, out] =
         ["ca", "certs", "password", "wrong", "out"].map(|it| path(&dir, it));

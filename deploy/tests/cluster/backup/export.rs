@@ -6,7 +6,8 @@ use super::archive::{self, caught_up, moment};
 use super::data::{fill, send};
 use super::{Node, files, json, path, refused};
 use crate::clients::libraries;
-use crate::harness::{Demo, Process, Redis, alone, eventually, flotilla, said, signal};
+use crate::harness::{Demo, Process, Redis, busy, eventually, flotilla, light, said, signal};
+use crate::release::fixture::unpack;
 use load::Load;
 use serde_json::{Value as Json, json};
 use std::path::Path;
@@ -179,7 +180,7 @@ fn survive_kills(
 
 #[test]
 fn the_views_equal_a_node_after_exporters_are_killed_under_load() {
-    let _alone = alone();
+    let _machine = busy();
     let node = Node::ready();
     let options = ["--node", &node.address, "--interval", "100ms"];
     let (_dir, [mut export, _]) = survive_kills(&[&node.address], &options, 5);
@@ -213,7 +214,7 @@ fn the_views_equal_a_node_after_exporters_are_killed_under_load() {
 
 #[test]
 fn a_directory_of_anything_else_is_refused_and_left_alone() {
-    let _alone = alone();
+    let _machine = light();
     let (node, other) = (Node::ready(), Node::ready());
     let export = Export::new(&node.dir, "jsonl");
     let run =
@@ -247,7 +248,7 @@ fn a_directory_of_anything_else_is_refused_and_left_alone() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_views_equal_a_region_after_exporters_are_killed_under_load_from_two() {
-    let _alone = alone();
+    let _machine = busy();
     let (demo, dir) =
         (Demo::start(&["--nodes", "1", "--rtt", "20ms"]), tempfile::tempdir().unwrap());
     let addresses = ["east", "west"].map(|name| demo.cluster(name)["nodes"][0]["resp"].clone());
@@ -271,7 +272,7 @@ fn the_views_equal_a_region_after_exporters_are_killed_under_load_from_two() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn writes_outrun_a_stopped_exporter_which_then_reports_a_gap_and_takes_a_snapshot() {
-    let _alone = alone();
+    let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "2"]);
     let (dir, east) = (tempfile::tempdir().unwrap(), demo.cluster("east"));
     let (mut export, mut redis) = (Export::new(&dir, "parquet"), demo.redis("east", 0));
@@ -321,4 +322,24 @@ fn writes_outrun_a_stopped_exporter_which_then_reports_a_gap_and_takes_a_snapsho
     demo.does(&create);
     refused(flotilla(&args), "of the dropped namespace");
     demo.stop();
+}
+
+#[test]
+fn exports_of_the_second_release_resume_without_a_gap() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let expected: Json = unpack("0.2.0/standalone", temp.path());
+    let node = Node::start_in(temp, "standalone", &[]);
+    node.database("0").call(&["SET", "after the upgrade", "v"]);
+    for format in ["jsonl", "parquet"] {
+        let name = format!("export-{format}");
+        let export = Export { dir: path(&node.dir, &name), format, process: None };
+        let before = export.files();
+        assert_eq!(json!(before), expected["exports"][&name]);
+        assert_eq!(json(node.tool(&["export", "--out", &export.dir]))["gaps"], 0);
+        let files = export.files();
+        let added = files.strip_prefix(&before[..]).expect("the earlier files stay");
+        assert!(added.iter().all(|file| file.contains("changes")), "{added:?}");
+        export.equals(&node.address);
+    }
 }

@@ -3,7 +3,7 @@
 use super::archive::{moment, wait_until_restorable};
 use super::data::{assert_same, contents, fill, send};
 use super::{Node, json, path, refused};
-use crate::harness::{FLOTILLA, Process, alone, eventually, free_ports, said};
+use crate::harness::{Process, binary, eventually, free_ports, light, said};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tempfile::TempDir;
@@ -63,7 +63,7 @@ fn start_server(dir: &TempDir) -> (Server, String) {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn backups_and_archives_are_kept_in_s3() {
-    let _alone = alone();
+    let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     let (server, endpoint) = start_server(&dir);
     let node = Node::ready();
@@ -74,7 +74,7 @@ fn backups_and_archives_are_kept_in_s3() {
         [
             &["-i".to_owned(), format!("AWS_ENDPOINT_URL={endpoint}")],
             &keys[..],
-            &[FLOTILLA.to_owned()],
+            &[binary().to_owned()],
         ]
         .concat()
     };

@@ -2,7 +2,7 @@
 //! latest writes, and followed by the loss and return of the node with the other copy.
 
 use super::{Cluster, KEYS_PER_CALL, files, flip, missing, try_missing, try_write, used};
-use crate::harness::{alone, eventually};
+use crate::harness::{busy, eventually, light};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -101,7 +101,7 @@ fn run(seed: usize, rounds: impl Iterator<Item = usize>) {
 
 #[test]
 fn a_few_flipped_bits_lose_no_acknowledged_write() {
-    let _alone = alone();
+    let _machine = light();
     run(1, [1, 3].into_iter());
 }
 
@@ -109,7 +109,7 @@ fn a_few_flipped_bits_lose_no_acknowledged_write() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn two_hundred_flipped_bits_lose_no_acknowledged_write() {
-    let _alone = alone();
+    let _machine = busy();
     let (flips, seed) = (setting("FLOTILLA_FLIPS", 200), setting("FLOTILLA_SEED", 1));
     let share = flips.div_ceil(CLUSTERS).max(1);
     std::thread::scope(|scope| {

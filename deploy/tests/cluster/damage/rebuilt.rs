@@ -1,7 +1,7 @@
 //! A cluster rebuilds damaged and rolled-back replicas without an operator.
 
 use super::{Cluster, copy, flip, largest_table, missing, newest_log, used, write};
-use crate::harness::{alone, flotilla, said};
+use crate::harness::{flotilla, light, said};
 use std::ops::Range;
 
 impl Cluster {
@@ -37,7 +37,7 @@ impl Cluster {
 
 #[test]
 fn a_replica_with_a_damaged_log_or_an_older_directory_does_not_vote_and_is_rebuilt() {
-    let _alone = alone();
+    let _machine = light();
     let mut cluster = Cluster::start();
     cluster.survives(0..1000, ".raftlog is damaged", |cluster| {
         let log = newest_log(&cluster.dir(1));
@@ -55,7 +55,7 @@ fn a_replica_with_a_damaged_log_or_an_older_directory_does_not_vote_and_is_rebui
 
 #[test]
 fn reads_avoid_a_damaged_table_file_and_its_node_is_rebuilt_in_the_same_process() {
-    let _alone = alone();
+    let _machine = light();
     let mut cluster = Cluster::start();
     write(&mut cluster.redis(1), 0..1000);
     assert_eq!(missing(&mut cluster.redis(1), 0..1000), [0; 0]);
@@ -80,7 +80,7 @@ fn reads_avoid_a_damaged_table_file_and_its_node_is_rebuilt_in_the_same_process(
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_copy_of_a_running_node_waits_for_a_witness_and_moved_directories_keep_working() {
-    let _alone = alone();
+    let _machine = light();
     let mut cluster = Cluster::start();
     let aside = cluster.scratch.path().join("aside");
     let relocate = |cluster: &Cluster, node| {
@@ -108,7 +108,7 @@ fn a_copy_of_a_running_node_waits_for_a_witness_and_moved_directories_keep_worki
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn an_older_directory_that_starts_while_pd_is_down_is_rebuilt_when_pd_is_back() {
-    let _alone = alone();
+    let _machine = light();
     let mut cluster = Cluster::start();
     let older = cluster.scratch.path().join("older");
     cluster.stop(1);
@@ -131,7 +131,7 @@ fn an_older_directory_that_starts_while_pd_is_down_is_rebuilt_when_pd_is_back() 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_damaged_majority_stays_stopped_until_one_node_is_repaired() {
-    let _alone = alone();
+    let _machine = light();
     let mut cluster = Cluster::start();
     write(&mut cluster.redis(3), 0..500);
     assert_eq!(missing(&mut cluster.redis(3), 0..500), [0; 0]);

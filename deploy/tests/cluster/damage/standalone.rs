@@ -1,7 +1,7 @@
 //! A standalone node refuses damaged data, and `flotilla node repair` salvages it.
 
 use super::{copy, files, flip, largest_table, missing, newest_log, used, write};
-use crate::harness::{Process, Redis, alone, eventually, flotilla, free_ports, said};
+use crate::harness::{Process, Redis, eventually, flotilla, free_ports, light, said};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -62,7 +62,7 @@ impl Standalone {
 
 #[test]
 fn a_standalone_node_refuses_a_damaged_log_until_it_is_repaired_but_not_a_torn_one() {
-    let _alone = alone();
+    let _machine = light();
     let node = Standalone::new();
     let mut process = node.start();
     write(&mut node.redis(), 0..KEYS);
@@ -116,7 +116,7 @@ fn a_standalone_node_refuses_a_damaged_log_until_it_is_repaired_but_not_a_torn_o
 
 #[test]
 fn a_standalone_node_stops_on_damaged_rows_and_a_repair_drops_no_more_than_it_must() {
-    let _alone = alone();
+    let _machine = light();
     let node = Standalone::new();
     let mut process = node.start();
     write(&mut node.redis(), 0..KEYS);

@@ -1,7 +1,7 @@
 //! Sources, targets and data for the import tests, and a comparison that shares no code with the
 //! importer's.
 
-use crate::harness::{FLOTILLA, Process, Redis, eventually, free_ports, said, show};
+use crate::harness::{Process, Redis, binary, eventually, free_ports, said, show};
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
 use std::io::{BufRead, BufReader, Write};
@@ -233,7 +233,7 @@ pub fn import(dir: &Path, args: &[&str]) -> Output {
 }
 
 pub fn import_with(dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> Output {
-    let mut command = Command::new(FLOTILLA);
+    let mut command = Command::new(binary());
     command.arg("import").args(args).envs(variables.iter().copied());
     command.current_dir(dir).stdin(Stdio::null()).output().expect("flotilla starts")
 }

@@ -3,7 +3,7 @@
 use super::servers::{Flotilla, Redis, Release};
 use super::talk::{Connection, Reply};
 use super::{check_coverage, compare, steps, supported};
-use crate::harness::alone;
+use crate::harness::light;
 use flotilla_protocol::command::BEYOND_REDIS;
 
 /// Commands that Redis 8 lacks too, with their subcommands.
@@ -52,7 +52,7 @@ fn definition(connection: &mut Connection, name: &str) -> Option<Vec<Reply>> {
 #[test]
 #[ignore = "needs Redis 8: run by make test-extra"]
 fn commands_that_redis_8_adds_have_its_definitions() {
-    let _alone = alone();
+    let _machine = light();
     let temp = tempfile::tempdir().unwrap();
     let redis = Redis::start(&Release::redis8(), &temp.path().join("redis"), &[]);
     let flotilla = Flotilla::start(temp.path());
