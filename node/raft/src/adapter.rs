@@ -95,8 +95,12 @@ impl Machine {
         let mut entries = Vec::with_capacity(chunk.len());
         let mut waiting: Vec<Option<ApplyResponder<C>>> = Vec::with_capacity(chunk.len());
         let mut blank_term = None;
+        let mut previous = self.progress.applied.borrow().index;
         for (entry, responder) in chunk {
             let entry = convert::committed(entry);
+            // Gaps are allowed only because OpenRaft's storage test suite leaves some.
+            assert!(entry.log_id.index > previous, "entries are applied in order, and only once");
+            previous = entry.log_id.index;
             if entry.body == Body::Blank {
                 blank_term = Some(entry.log_id.term);
             }
@@ -191,6 +195,8 @@ impl RaftStateMachine<C> for Machine {
         };
         let applied = convert::applied(meta);
         let log_id = applied.log_id;
+        let previous = self.progress.applied.borrow().index;
+        assert!(log_id.index >= previous, "a snapshot never takes the applied state back");
         self.call(|inner| inner.install(applied, sink)).await?;
         self.progress.applied.send_replace(log_id);
         Ok(())

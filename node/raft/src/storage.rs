@@ -75,6 +75,9 @@ impl<L: Log> Storage<L> {
         if from < to && records.first().is_none_or(|record| record.id.index != from) {
             return Err(io::Error::other(format!("log entry {from} is missing")));
         }
+        if let Some((index, _)) = (from..).zip(&records).find(|(at, it)| it.id.index != *at) {
+            return Err(io::Error::other(format!("log entry {index} is missing")));
+        }
         records.into_iter().map(to_entry).collect()
     }
 }

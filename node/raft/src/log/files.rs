@@ -279,6 +279,8 @@ impl Appender {
         if until > self.filled && bytes.len() <= SMALL_BYTES_MAX {
             until = (self.cursor.at + AHEAD_BYTES).min(self.len) / BLOCK * BLOCK;
         }
+        assert!(until.is_multiple_of(BLOCK), "a direct write covers whole blocks");
+        assert!(until <= self.len, "a direct write never extends the file");
         match direct.write(&self.cursor, bytes, until) {
             Ok(()) => self.filled = self.filled.max(until),
             // The write was rejected as misaligned: this file system has larger blocks.

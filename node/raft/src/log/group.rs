@@ -156,11 +156,13 @@ impl GroupInner {
         let mut state = self.state.lock();
         let before = state.tail.bytes();
         let out = change(&mut state);
+        state.log.assert_consistent(&state.tail);
         let after = state.tail.bytes();
         if after >= before {
             self.shared.tail_bytes.fetch_add(after - before, Ordering::Relaxed);
         } else {
-            self.shared.tail_bytes.fetch_sub(before - after, Ordering::Relaxed);
+            let total = self.shared.tail_bytes.fetch_sub(before - after, Ordering::Relaxed);
+            assert!(total >= before, "the total of all tails includes this group's");
         }
         out
     }

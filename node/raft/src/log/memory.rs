@@ -42,6 +42,7 @@ struct Inner {
 impl Inner {
     /// Takes the callbacks that may run now. The caller runs them after releasing the lock.
     fn due(&mut self) -> Vec<Flushed> {
+        self.state.assert_consistent(&self.tail);
         let mut due = Vec::new();
         // Only reported, unapplied entries count. So an entry that exceeds the limit is held until
         // everything before it is applied, and then passes.

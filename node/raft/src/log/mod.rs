@@ -63,6 +63,20 @@ impl LogState {
         LogState { purged, first: purged.index + 1, last: purged }
     }
 
+    /// Asserts that the positions agree with each other and with the log's cached tail.
+    fn assert_consistent(&self, tail: &tail::Tail) {
+        assert!(self.purged.index < self.first, "a log starts after its purged entries");
+        assert!(self.first - 1 <= self.last.index, "a log never ends before it starts");
+        assert!(
+            tail.last().is_none_or(|record| record.id == self.last),
+            "the tail ends with the log's last entry"
+        );
+        assert!(
+            tail.first().is_none_or(|first| first >= self.first),
+            "the tail holds no purged entry"
+        );
+    }
+
     /// Records an appended entry.
     fn append(&mut self, id: LogId) {
         if self.last.index == 0 {

@@ -96,6 +96,7 @@ impl Tail {
 
     /// Records that the engine holds the entries up to `index`, as of this truncation epoch.
     pub(super) fn mark_written(&mut self, epoch: u64, index: u64) {
+        assert!(epoch <= self.epoch, "a write never belongs to a future truncation epoch");
         if epoch == self.epoch {
             self.written = self.written.max(index);
         }

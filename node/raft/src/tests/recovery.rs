@@ -139,7 +139,7 @@ async fn a_persistently_slow_member_gets_a_snapshot_and_the_log_is_purged() {
         written += 500;
         tokio::time::sleep(Duration::from_millis(50)).await; // ten times as fast as the slow one
         let applied = cluster.raft(leader).applied().index;
-        cluster.raft(leader).purge(applied - 1000).await.unwrap();
+        cluster.raft(leader).purge(applied.saturating_sub(1000)).await.unwrap();
     }
     assert!(cluster.status(leader).purged.index > 0);
     cluster.net.slow_down(slow, f64::INFINITY);
