@@ -19,8 +19,16 @@ BINARY := $(CARGO_TARGET_DIR)/release/flotilla
 PACKAGED := -p flotilla --no-default-features
 # Most tests wait for timers and sockets more than they compute.
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 4)))
+TEST := cargo test $(CHECKED) --workspace --no-fail-fast
+# These tests schedule themselves: see deploy/tests/cluster/harness/machine.rs.
+END_TO_END = $(TEST) --test cluster -- --test-threads 256 $(TEST_ARGS)
+TEST_PROGRAMS := $(notdir $(patsubst %/main.rs,%,$(wildcard */tests/*/main.rs */*/tests/*/main.rs)))
+# Slow tests whose names contain one of these run against the packaged binary: they measure time, or
+# install it on other hosts.
+PACKAGED_TESTS := million costs_at_most as_fast_as playbooks::
 
 BUILD_ARGS ?=
+TEST_ARGS ?=
 DEMO_ARGS ?=
 BENCH_ARGS ?= --rounds 3 --scripts --sections all --setups pair,large,mesh
 MINUTES ?= 30
@@ -34,7 +42,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked check quick package demo test test-extra test-slow bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked check quick package demo test test-extra test-slow test-packaged test-install bench chaos hunt join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -78,18 +86,27 @@ package: rocksdb-source sources ## builds a tarball and a .deb in dist/
 	@.ci/package $(BINARY) dist
 
 test: lint ## checks formatting and lints, and runs all but the slow tests
-	cargo test $(CHECKED) --workspace --no-fail-fast
+	$(TEST) --no-run
+	$(TEST) --lib --bins $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
+	$(TEST) --doc
+	$(END_TO_END)
 
-test-extra: test-slow package ## slow checks: test-slow, and the demo runs from the tarball and from the .deb
+test-extra: test-slow test-packaged test-install ## runs all slow checks
 	cargo clippy $(CHECKED) $(PACKAGED) -- -D warnings
-	.ci/test-package dist
 
 test-slow: setup-test rocksdb-$(ROCKSDB) sources ## the slow end-to-end tests; T=name selects some (some need root)
 	@./.ci/setup-redis8
 	@./.ci/setup-seaweedfs
 	@./.ci/setup-valkey
 	@./.ci/setup-helm
-	cargo test $(CHECKED) --workspace --test cluster -- --ignored $(T)
+	$(END_TO_END) --ignored $(or $(T),$(addprefix --skip ,$(PACKAGED_TESTS)))
+
+test-packaged: setup-test rocksdb-$(ROCKSDB) package ## the demo from each package; timing tests and playbooks (root), or T=name
+	.ci/test-package dist
+	FLOTILLA_BIN=$(BINARY) $(END_TO_END) --ignored $(or $(T),$(PACKAGED_TESTS))
+
+test-install: rocksdb-source ## runs the demo from `cargo install --git` of the last commit
+	.ci/test-install '$(CARGO_TARGET_DIR)'
 
 bench: build ## benchmarks one cluster, links and stretched mode, each beside a control; see BENCH_ARGS
 	@./.ci/setup test
@@ -153,7 +170,7 @@ instructions: build ## counts a node's instructions per SET and GET, by thread (
 	@command -v callgrind_control >/dev/null || .ci/setup valgrind
 	@.ci/instructions $(BINARY)
 
-profile: setup ## records the PGO profile; commit .ci/rustc-*.profdata.gz
+profile: rocksdb-source sources ## records the PGO profile; commit .ci/rustc-*.profdata.gz
 	@.ci/profile measure '$(CARGO_TARGET_DIR)'
 
 fmt: ## formats the code
@@ -163,7 +180,8 @@ lint: setup-test check ## checks formatting, and runs the linters, the type chec
 	cargo fmt --all --check
 	shellcheck .ci/lint-scripts .ci/package .ci/quick .ci/released-binary .ci/setup-frameworks \
 		.ci/setup-helm .ci/setup-redis8 .ci/setup-seaweedfs .ci/setup-valkey .ci/test-package
-	shellcheck .ci/rocksdb .ci/lint-deploy .ci/setup-ansible .ci/setup-sshd deploy/tests/playbooks/boot.sh
+	shellcheck .ci/rocksdb .ci/test-demo .ci/test-install
+	shellcheck .ci/lint-deploy .ci/setup-ansible .ci/setup-sshd deploy/tests/playbooks/boot.sh
 	.ci/lint-scripts
 	.ci/lint-deploy
 	RUSTDOCFLAGS="-D warnings" cargo doc $(CHECKED) --workspace --no-deps
