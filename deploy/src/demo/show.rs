@@ -12,6 +12,13 @@ use std::time::Duration;
 /// Characters of the live line; terminals that are narrower cut it.
 const LIVE_MAX: usize = 160;
 
+/// Which build this is, so that nobody takes the checked build's speed for the product's.
+const BUILD: &str = if cfg!(debug_assertions) {
+    "checked build: assertions slow it down, so measure with `make build`"
+} else {
+    "optimised build"
+};
+
 /// Follows the welcome text while the load runs.
 pub const LOAD_NOTE: &str =
     "A client in each datacenter writes keys demo:*. Type `load off` before you run `verify`.";
@@ -41,7 +48,8 @@ fn write_welcome(
         }
         _ => "one cluster in one datacenter".to_owned(),
     };
-    writeln!(out, "Flotilla demo: {what}; ready in {:.1} s.\n", took.as_secs_f64())?;
+    writeln!(out, "Flotilla demo: {what}; ready in {:.1} s.", took.as_secs_f64())?;
+    writeln!(out, "Version {}, {BUILD}.\n", flotilla_topology::api::VERSION)?;
     for cluster in &layout.clusters {
         for datacenter in &cluster.datacenters {
             datacenter_lines(out, cluster, datacenter)?;
