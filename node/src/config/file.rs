@@ -1,4 +1,5 @@
-//! Loads a node's file, and resolves the values that depend on the machine or on other keys.
+//! Loads a node's configuration file, and resolves the values that depend on the machine or on
+//! other keys.
 
 use super::{Config, ConfigError, available_memory_bytes};
 use flotilla_base::config::{Source, absolute};
@@ -34,7 +35,7 @@ impl Config {
         for key in OF_AVAILABLE_MEMORY {
             source.resolve_percent(key, || Ok(available_memory_bytes()))?;
         }
-        // The full parse reports an error here better: it finds a misspelt `dir` first.
+        // Errors are left to the full parse, which reports a misspelt `dir` as an unknown key.
         if let Ok(Bases { dir, memory }) = source.parse() {
             let memory = memory.unwrap_or_else(|| super::default_memory(available_memory_bytes()));
             for key in OF_MEMORY {
@@ -56,7 +57,7 @@ impl Config {
     }
 }
 
-/// The size of the file system that has `dir`, or will have it.
+/// The size of the file system that contains `dir`, which need not exist yet.
 fn disk_bytes(dir: &Path) -> Result<u64, String> {
     let stat = absolute(dir).ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
     let stat =

@@ -30,9 +30,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Longest key, in bytes. Redis allows 512 MiB; a key is in every row of its collection here.
+/// Longest key, in bytes. Redis allows 512 MiB, but here every row of a collection repeats its key.
 pub const KEY_BYTES_MAX: usize = 64 * 1024;
-/// Longest value or field, in bytes. An entry carries whole values, and a follower needs them whole.
+/// Longest value or field, in bytes. Values are replicated whole, within one Raft entry.
 pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The configuration of a node. Field names are the keys of the file.
@@ -45,7 +45,7 @@ pub struct Config {
     /// Id of the cluster, as in the certificate.
     #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
-    /// The failure domain that it stands in.
+    /// The node's failure domain.
     #[serde(deserialize_with = "lenient::name")]
     pub datacenter: String,
     /// The data directory.
@@ -57,10 +57,10 @@ pub struct Config {
     /// The addresses to listen on.
     #[serde(deserialize_with = "addresses::listen")]
     pub listen: NodeAddresses,
-    /// Addresses that others shall use, when they differ from `listen`.
+    /// Addresses advertised to clients and other processes, if they differ from `listen`.
     #[serde(default, deserialize_with = "addresses::partial")]
     pub advertise: Option<NodeAddresses>,
-    /// The same, for processes in certain datacenters (NAT, VPN).
+    /// Overrides `advertise` for processes in the given datacenters (NAT, VPN).
     #[serde(default, deserialize_with = "addresses::partial_by_datacenter")]
     pub advertise_to: BTreeMap<String, NodeAddresses>,
     /// Certificates of the internal port. Needed unless standalone.
@@ -70,7 +70,7 @@ pub struct Config {
     /// [`available_memory_bytes`].
     #[serde(default, deserialize_with = "lenient::size")]
     pub memory: Option<u64>,
-    /// What store and log are given of that, and of the disk.
+    /// Memory and disk allowances of the data store and the Raft log.
     #[serde(default)]
     pub storage: Storage,
     /// Password of the user `default`.
@@ -91,20 +91,23 @@ pub struct Config {
     /// Limits for clients.
     #[serde(default)]
     pub limits: Limits,
-    /// Raft timing. Default: what suits the largest round trip between voters, as `rtt_ms` says.
+    /// Raft timing, derived from the largest round trip between voters (`rtt_ms`).
     #[serde(default)]
     pub raft: RaftTiming,
-    /// Threads that serve clients. Default: one for each core. Of one or two, Raft shares the first; beside more it has
-    /// its own.
+    /// Threads that serve clients. Default: one per core. With one or two threads, Raft shares the
+    /// first; with more, it runs separately.
     #[serde(default, deserialize_with = "lenient::number")]
     pub threads: Option<usize>,
-    /// How many milliseconds a write may wait for those that left this node before it, so that many leave together;
-    /// 0: not at all. Default: see [`Config::wave_wait_ms`].
+    /// Group commit: how many milliseconds a write may wait for this node's previous write batch to
+    /// finish, so that more writes are sent together. 0 disables the wait. Default: see
+    /// [`Config::wave_wait_ms`].
     #[serde(default, deserialize_with = "lenient::millis")]
     pub wave_wait_ms: Option<u64>,
-    /// Milliseconds of the read leases that this node asks leaders for: so long it answers reads of a group that is
-    /// seldom written without asking, and so long a write to it may wait. 0, the default: none, since a node whose
-    /// clocks were paused with its machine, however briefly, would answer old values until its lease ends.
+    /// Length in milliseconds of the follower read leases that this node requests. During a lease
+    /// it serves reads of a rarely written group without contacting the leader, and a write to that
+    /// group may wait up to this long. The default, 0, disables leases: if the machine and its
+    /// clocks were paused, however briefly, the node would serve stale values until its lease
+    /// expires.
     #[serde(default, deserialize_with = "lenient::millis")]
     pub read_lease_ms: u64,
     /// Milliseconds after which a client gets `-TRYAGAIN` or `-UNKNOWN` in place of a reply that is
@@ -118,11 +121,11 @@ pub struct Config {
     /// Whether this node runs Lua scripts and functions. Default: true.
     #[serde(default = "scripts_by_default", deserialize_with = "lenient::flag")]
     pub scripts: bool,
-    /// How the kernel treats the process's threads.
+    /// The kernel scheduling policy of the process's threads.
     #[serde(default, deserialize_with = "lenient::word")]
     pub scheduling: Scheduling,
-    /// Groups of a standalone node's namespace; `None`: as many as its directory has. Those of a cluster
-    /// are PD's.
+    /// Number of groups in a standalone node's default namespace; `None` uses the number recorded
+    /// in the data directory. In a cluster, PD holds this setting.
     #[serde(skip)]
     pub partitions: Option<u32>,
 }
@@ -131,16 +134,17 @@ fn scripts_by_default() -> bool {
     true
 }
 
-/// How the kernel treats a process's threads.
+/// The kernel scheduling policy of a process's threads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Scheduling {
-    /// A thread that is woken waits until who runs has finished or used its slice up (`SCHED_BATCH`): threads
-    /// of a busy node hand over more at a time and switch less. Where processors idle nothing changes.
+    /// `SCHED_BATCH`: a woken thread waits until the running one blocks or uses up its time slice.
+    /// On a busy node, threads then exchange larger batches with fewer context switches. It has no
+    /// effect while CPUs are idle.
     #[default]
     Batch,
-    /// A thread that is woken may take the processor at once, from whoever runs: for a node that shares a
-    /// machine with processes that compute.
+    /// A woken thread may preempt the running one. Suits a node that shares its machine with
+    /// CPU-bound processes.
     Normal,
 }
 
@@ -168,8 +172,8 @@ pub struct Limits {
     /// each. Default: a quarter of [`available_memory_bytes`], from 32 MiB to 1 GiB.
     #[serde(deserialize_with = "lenient::size")]
     pub clients_memory_max: usize,
-    /// Free bytes on the data directory's disk below which client writes are refused; those that only
-    /// take away are refused below half of it.
+    /// Client writes are refused when the data directory's disk has fewer free bytes than this.
+    /// Writes that only delete data are accepted down to half of it.
     #[serde(deserialize_with = "lenient::size")]
     pub disk_reserve: u64,
 }
@@ -188,13 +192,14 @@ impl Default for Limits {
     }
 }
 
-/// About twice what a wave of fifty writes to a dozen groups takes on two busy processors. A wave that is not waited for
-/// makes the next ones smaller, and so each write dearer, just when the node is busiest.
+/// About twice the time that a batch of fifty writes to a dozen groups takes on two busy CPUs. Not
+/// waiting for a batch makes the next ones smaller, which raises the cost per write just when the
+/// node is busiest.
 const WAVE_WAIT_MS: u64 = 10;
 const WAVE_WAIT_MS_MAX: u64 = 100;
 
-/// Write buffers that `disk_reserve` has room for, at least. A node that was killed and started again while writes
-/// were refused took 35 at most (`flotilla chaos --scenario disk-full`).
+/// The minimum `disk_reserve`, in write buffers. A node that is killed and restarted while it
+/// refuses writes was measured to use up to 35 (`flotilla chaos --scenario disk-full`).
 const RESERVE_BUFFERS: u64 = 60;
 
 /// The smallest `memory`: write buffers and caches are fractions of it.
@@ -202,10 +207,10 @@ const MEMORY_MIN: u64 = 64 << 20;
 
 /// A shorter reply deadline would fail healthy writes whenever a disk sync is slow.
 const REPLY_DEADLINE_MS_MIN: u64 = 100;
-/// No leader is waited for longer anyway.
+/// No request waits longer than this for a leader anyway.
 const REPLY_DEADLINE_MS_MAX: u64 = 60_000;
 
-/// A group parks within a day or never.
+/// Upper limit of `raft.park_after_ms`: one day.
 const PARK_AFTER_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
 /// Raft timing and transfer rate limits: the `[raft]` table.
@@ -215,24 +220,25 @@ pub struct RaftTiming {
     /// Largest round trip between two voters of a group, in milliseconds. 0 inside a datacenter.
     #[serde(deserialize_with = "lenient::fractional_millis")]
     pub rtt_ms: f64,
-    /// A group that this node leads, and that nobody has read or written for so many milliseconds, sends no
-    /// more heartbeats until somebody does. 0: never.
+    /// A group that this node leads is parked (quiesced) after this many milliseconds without reads
+    /// or writes: it sends no heartbeats until the next request. 0 disables parking.
     #[serde(deserialize_with = "lenient::millis")]
     pub park_after_ms: u64,
-    /// Most bytes a second at which this node sends the state of one group to a replica that lacks more than
-    /// the log has; down to an eighth of it while the node is busy. 0: as fast as it goes.
+    /// Rate limit for sending one group's snapshot to a replica that is behind the retained log. A
+    /// busy node lowers it to as little as 1/8. 0 means unlimited.
     #[serde(deserialize_with = "lenient::rate")]
     pub snapshot_bytes_per_second: u64,
-    /// Most bytes a second at which this node sends old entries of all groups together to replicas that
-    /// were away, and twice what it sends of new ones beside; down to a thirty-second of it while the node
-    /// is busy. 0: as fast as it goes.
+    /// Rate limit for sending old log entries to lagging replicas, over all groups. A busy node
+    /// lowers it to as little as 1/32. Twice the rate of new entries is allowed on top. 0 means
+    /// unlimited.
     #[serde(deserialize_with = "lenient::rate")]
     pub catch_up_bytes_per_second: u64,
 }
 
-/// Slower ones would hardly end.
+/// The lowest rate limit: slower transfers would hardly ever finish.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// Half of what one snapshot may take: all groups share it, on the threads that carry their appends.
+/// Half the default rate of one snapshot. All groups share it, and catch-up runs on the threads
+/// that also send their appends.
 const CATCH_UP_BYTES_PER_SECOND: u64 = 32 << 20;
 
 impl RaftTiming {
@@ -255,7 +261,7 @@ impl Default for RaftTiming {
 }
 
 impl Config {
-    /// A node that needs nothing else: one process, one replica of everything, loopback ports.
+    /// The defaults of a standalone node: one process, one replica per group, loopback ports.
     pub fn standalone(dir: PathBuf, resp_port: u16) -> Config {
         let at = |port: u16| format!("127.0.0.1:{port}");
         Config {
@@ -293,7 +299,7 @@ impl Config {
         }
     }
 
-    /// Checks everything; `standalone` says which relations hold.
+    /// Validates all settings. A `standalone` node needs neither `pd` nor `tls`.
     pub fn validate(&self, standalone: bool) -> Result<(), ConfigError> {
         let mut problems = Vec::new();
         let mut check = |ok: bool, problem: &str| {
@@ -408,12 +414,12 @@ impl Config {
         password.map(Some).map_err(|problem| ConfigError::Invalid(vec![problem]))
     }
 
-    /// Addresses that others shall use unless their datacenter has its own.
+    /// The addresses advertised to datacenters that have no entry in `advertise_to`.
     pub fn advertised(&self) -> NodeAddresses {
         self.advertise.clone().unwrap_or_else(|| self.listen.clone())
     }
 
-    /// What CONFIG GET and INFO show of it, by name.
+    /// The settings that CONFIG GET and INFO show, as names and values.
     pub fn settings(&self) -> Vec<(String, String)> {
         let (limits, memory) = (&self.limits, self.memory_bytes());
         let mut all = vec![
@@ -446,8 +452,9 @@ impl Config {
         self.threads.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from))
     }
 
-    /// `wave_wait_ms`, or its default. Waves save CPU for up to a round trip of latency, so they are for nodes with one
-    /// or two threads whose voters are less than a millisecond apart.
+    /// `wave_wait_ms`, or its default. Write batching saves CPU but adds up to a round trip of
+    /// latency, so by default it is on only for nodes with one or two threads whose voters are less
+    /// than a millisecond apart.
     pub fn wave_wait_ms(&self) -> u64 {
         let pays = self.command_threads() <= flotilla_base::threads::TURNS_THREADS_MAX
             && self.raft.is_near();
@@ -483,7 +490,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn standalone_holds_and_names_what_a_cluster_needs() {
+    fn standalone_defaults_are_valid_but_a_cluster_member_needs_pd_and_tls() {
         let config = Config::standalone("/tmp/x".into(), 7000);
         config.validate(true).unwrap();
         let text = config.validate(false).unwrap_err().to_string();
@@ -491,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_of_a_broken_relation_are_named() {
+    fn the_error_names_both_conflicting_settings() {
         let mut config = Config::standalone("/tmp/x".into(), 7000);
         config.limits.output_bytes_max = 10;
         let text = config.validate(true).unwrap_err().to_string();
@@ -499,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_holds_what_a_node_writes_by_itself() {
+    fn the_disk_reserve_must_fit_background_writes() {
         let mut config = Config::standalone("/tmp/x".into(), 7000);
         config.storage.write_buffer_bytes = Some(2 << 20);
         for (reserve, holds) in [(120 << 20, true), ((120 << 20) - 1, false)] {
@@ -512,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn waves_are_for_small_nodes_that_are_near_each_other_unless_told_otherwise() {
+    fn write_batching_defaults_to_on_only_with_few_threads_and_a_low_rtt() {
         let mut config = Config::standalone("/tmp/x".into(), 7000);
         for (threads, rtt_ms, told, wait) in
             [(2, 0.2, None, 10), (8, 0.2, None, 0), (2, 2.0, None, 0), (8, 2.0, Some(101), 101)]
@@ -525,7 +532,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_park_after_three_seconds_unless_told_otherwise() {
+    fn groups_park_after_three_seconds_by_default() {
         let timing = |text: &str| toml::from_str::<RaftTiming>(text).unwrap();
         assert_eq!(timing("rtt_ms = 5.0"), RaftTiming { rtt_ms: 5.0, ..RaftTiming::default() });
         assert_eq!(RaftTiming::default().park_after_ms, 3_000);
@@ -539,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_none_or_at_least_a_mebibyte() {
+    fn rates_are_unlimited_or_at_least_a_mebibyte() {
         let mut config = Config::standalone("/tmp/x".into(), 7000);
         for key in ["snapshot_bytes_per_second", "catch_up_bytes_per_second"] {
             for (rate, holds) in [("0", true), ("1048576", true), ("1048575", false)] {
@@ -552,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn scheduling_is_shown_in_the_words_of_the_file() {
+    fn scheduling_is_shown_as_spelled_in_the_config_file() {
         let mut config = Config::standalone("/tmp/x".into(), 7000);
         for word in ["batch", "normal"] {
             config.scheduling = toml::Value::from(word).try_into().unwrap();

@@ -28,7 +28,7 @@ fn report(failure: &Failure, reason: String) {
     failure.send_modify(|first| _ = first.get_or_insert(reason));
 }
 
-/// How a node ends after a fatal error.
+/// How a node terminates after a fatal error.
 #[derive(Default)]
 pub(super) struct Exit(OnceLock<Failure>);
 
@@ -41,7 +41,7 @@ impl Exit {
     }
 }
 
-/// The surroundings of one node that runs inside another program. Most programs use the crate
+/// The host environment of one node that runs inside another program. Most programs use the crate
 /// `flotilla-embedded`, which is built on this.
 ///
 /// The program gives the node two multi-threaded runtimes of its own. It drops them after
@@ -53,7 +53,7 @@ pub struct Embedding {
     parts: OnceLock<Parts>,
 }
 
-/// None of these keeps a store open once the groups are removed.
+/// Handles to the node's components. None keeps a store open once the groups are removed.
 struct Parts {
     raft: RaftGroups,
     places: Weak<Places>,
@@ -64,13 +64,13 @@ struct Parts {
 }
 
 impl Embedding {
-    /// For a node whose Raft groups run on `raft`.
+    /// Creates the environment for a node whose Raft groups run on `raft`.
     pub fn new(raft: Handle) -> Embedding {
         Embedding { raft, failure: Failure::new(None), parts: OnceLock::new() }
     }
 
-    /// As [`Node::start`], with commands on the current runtime. A client or HTTP port whose address
-    /// is empty stays closed. Call it once.
+    /// Like [`Node::start`], but commands run on the current runtime. A client or HTTP port whose
+    /// address is empty stays closed. Call it once.
     pub async fn start(&self, config: Config, standalone: bool) -> Result<Node, StartError> {
         Node::start_in(config, standalone, Some(self)).await
     }
@@ -122,7 +122,7 @@ impl Embedding {
         NodeThreads::borrowed(self.raft.clone())
     }
 
-    /// Takes over the node's fatal errors, before its first group starts.
+    /// Redirects the node's fatal errors to this embedding. Call it before the first group starts.
     pub(super) fn attach(&self, keeper: &Arc<GroupKeeper>, integrity: &Arc<Integrity>) {
         keeper.exit.0.get_or_init(|| self.failure.clone());
         let failure = self.failure.clone();

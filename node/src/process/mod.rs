@@ -50,14 +50,14 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// How long clients' running commands may take to end when the node stops. What changes something may take until its
-/// leader must have answered ([`FORWARD_DEADLINE`]).
+/// How long commands in flight may take to finish at shutdown. Writes get until the deadline for
+/// their leader's reply ([`FORWARD_DEADLINE`]).
 const CLIENT_GRACE: Duration = Duration::from_secs(2);
 
 /// The address that a node publishes for a port that it has not opened.
 const CLOSED: &str = "0.0.0.0:0";
 
-/// A node cannot start; one line that says what to do.
+/// Why a node cannot start. Each message is one line that says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The configuration is invalid.
@@ -139,8 +139,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a member of a cluster, or a node that needs nothing else. Returns once it listens;
-    /// groups follow as the map names them.
+    /// Starts a cluster member or a standalone node. Returns once its ports are open; groups start
+    /// in the background as the map assigns them.
     pub async fn start(config: Config, standalone: bool) -> Result<Node, StartError> {
         // Before anything counts: handles of metrics that are taken earlier count nowhere.
         flotilla_net::http::install_metrics();
@@ -170,7 +170,7 @@ impl Node {
         let tls = load_tls(&config, standalone)?;
         let client_tls = security::client_tls(&config)?;
         let integrity = open_checked(&config, standalone).await?;
-        // Under the lock of the directory, which keeps `flotilla user --dir` out.
+        // The directory is locked by now, so `flotilla user --dir` cannot run concurrently.
         let users = security::open_users(&config, tls.as_ref()).await?;
         let (engine, logs) = (integrity.engine.clone(), integrity.logs.clone());
         let threads = match embedding {
@@ -233,7 +233,8 @@ impl Node {
         let mut own_pd = None;
         if standalone {
             let mut map = standalone::map(&config, &addresses, identity.partitions());
-            // Exports tell standalone nodes apart by it, as these share one cluster id and name.
+            // Exports identify a standalone node by its directory id, because all such nodes share
+            // one cluster id and name.
             map.directories.insert(config.name.clone(), identity.directory);
             integrity.admit_added(standalone::database_replicas()).map_err(|source| {
                 StartError::Directory { dir: config.dir.display().to_string(), source }
@@ -279,8 +280,8 @@ impl Node {
         self.integrity.halted(&self.keeper.places).await
     }
 
-    /// Leaves in good order: takes no more commands, hands its leaderships over, makes what it
-    /// applied durable, stops.
+    /// Shuts down gracefully: transfers leaderships, stops accepting commands, and flushes the
+    /// applied state to disk.
     pub async fn shutdown(self) {
         self.close_boxed().await;
     }
@@ -295,7 +296,8 @@ impl Node {
         self.keeper.hand_over().await;
         let commands = self.server.shutdown(CLIENT_GRACE, FORWARD_DEADLINE);
         self.access.shutdown(commands, CLIENT_GRACE).await;
-        // A group may have come back meanwhile: to others we are alive, and perhaps preferred.
+        // A leadership may have returned meanwhile: other nodes still see this one as alive, and it
+        // may be the preferred leader.
         self.keeper.hand_over().await;
         self.stop.cancel();
         if let Some(rpc) = self.rpc.take() {
@@ -415,8 +417,8 @@ async fn bind_rpc(
         .map_err(failed)
 }
 
-/// What the node tells PD of itself: advertised addresses, with the ports that the system chose
-/// where the configuration left that open (port 0).
+/// The node's registration with PD: its advertised addresses, with port 0 replaced by the port that
+/// was bound.
 fn node_info(config: &Config, bound: &NodeAddresses) -> NodeInfo {
     let with_ports = |addresses: &NodeAddresses| crate::config::with_bound_ports(addresses, bound);
     NodeInfo {
