@@ -26,7 +26,7 @@ use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// One request to a leader.
+/// The deadline of one request to a leader.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a local group may take to answer, including an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Diverged {
     pub reason: LinkReason,
-    /// What shows it, in a few words.
+    /// A short description of the mismatch.
     pub evidence: String,
 }
 

@@ -64,8 +64,8 @@ pub struct Peer {
     pub number: u64,
     /// The connection to it.
     pub link: watch::Receiver<Connection>,
-    /// PD's current record of the peer: its status, whether it is paused, and the last full sync and
-    /// rewind that an operator requested.
+    /// PD's current record of the peer: its status, whether it is paused, and the last full sync
+    /// and rewind that an operator requested.
     pub told: watch::Receiver<PeerCluster>,
     /// Limits the concurrent full syncs into this peer.
     pub turns: Turns,

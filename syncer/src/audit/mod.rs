@@ -3,7 +3,7 @@
 //!
 //! # When a difference is real
 //!
-//! Two clusters A and B are sampled at a group time `at` (`look` in the group's `inspect::digest`).
+//! Two clusters A and B are sampled at a group time `at` (see the group's `inspect::digest`).
 //! A cell is a slot, or a bucket of a slot's keys. A sample gives, for each cell, what is visible
 //! at `at` and a digest of *all* its rows, and for the group, its clock and its version vector. A
 //! cell is **different** when three samples, each started after the previous one ended, meet these
@@ -68,22 +68,21 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
-/// Questions that a process has under way at one time, over all groups and peers.
+/// The most sample requests that a process has in flight, over all groups and peers.
 const ASKED_MAX: usize = 2;
-/// Questions of peers that a process has its leaders answer at one time.
+/// The most sample requests of peers that a process serves at once.
 const SERVED_MAX: usize = 2;
 
 /// What all audits of a process share.
 #[derive(Clone)]
 pub struct Audits {
-    /// Between the beginnings of two passes over a group. Zero: nothing is compared.
+    /// The interval between the starts of two passes over a group. Zero disables audits.
     pub every: Duration,
     asked: Arc<Semaphore>,
     served: Arc<Semaphore>,
 }
 
 impl Audits {
-    /// A pass over each group so often.
     pub fn new(every: Duration) -> Audits {
         let room = |max| Arc::new(Semaphore::new(max));
         Audits { every, asked: room(ASKED_MAX), served: room(SERVED_MAX) }

@@ -15,27 +15,26 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-/// After a look that took a second nothing is asked for so many, less one.
+/// After each sample, the pass pauses for `PACE - 1` times as long as the sample took.
 const PACE: u32 = 10;
-/// Cells that are looked at again, about; no new ones are begun while there are more.
+/// The approximate limit on cells that await another sample. Above it, no new cells are started.
 const SUSPECTS_MAX: usize = 8192;
-/// Between two looks at a slot, as long as something changes; it doubles while nothing does.
+/// The pause between two samples of a slot that is changing. It doubles while nothing changes.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
-/// Longest wait between two looks at a slot.
+/// The longest pause between two samples of a slot.
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(8);
-/// A slot is undecided after so long and so many looks on one level: a group without writes tells
-/// every half minute how far it is.
+/// A slot is undecided after this long and this many samples on one level. It must allow for idle
+/// groups, which advance their watermark only every 30 s.
 const PATIENCE: Duration = Duration::from_secs(90);
 const PATIENCE_LOOKS: u32 = 4;
 
-/// How closely slots are looked at.
+/// A granularity at which slots are compared.
 pub struct Level {
-    /// Into how many buckets the keys of a slot fall.
+    /// The number of key buckets per slot.
     pub buckets: u16,
-    /// Slots of one question, at most.
+    /// The most slots in one request.
     pub slots: u16,
-    /// A cell that was another one at so many looks never rests: it is cut into smaller ones, or
-    /// left undecided.
+    /// A cell that has changed in this many samples is hot: it is split, or left undecided.
     pub changes: u32,
 }
 
@@ -46,20 +45,20 @@ pub const LEVELS: [Level; 3] = [
     Level { buckets: BUCKETS_MAX, slots: 1, changes: 6 },
 ];
 
-/// What both sides are to be asked.
+/// A sample request for both sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Question {
     pub cells: Cells,
     /// Index into [`LEVELS`].
     level: usize,
-    /// Slots that were not looked at in this pass before.
+    /// The slots are sampled for the first time in this pass.
     fresh: bool,
 }
 
-/// What both sides showed.
+/// The samples of both sides.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// The group time that they were asked for.
+    /// The group time of the samples.
     pub at_ms: u64,
     /// Our group.
     pub ours: Vec<Part>,
@@ -67,14 +66,14 @@ pub struct Seen {
     pub theirs: Vec<Part>,
 }
 
-/// What was found of a slot.
+/// The audit's result for one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Found {
     /// Both sides hold the same.
     Equal,
-    /// They hold different things although nothing is under way.
+    /// The sides differ, and in-flight writes cannot explain it.
     Different,
-    /// It is written too often to tell, or one side has not seen what the other has.
+    /// The slot is written too often to decide, or one side has not received the other's writes.
     Undecided,
 }
 
@@ -89,18 +88,18 @@ pub enum Next {
     Done,
 }
 
-/// A slot that is looked at again.
+/// A slot that needs another sample.
 struct Open {
     level: usize,
-    /// Not looked at on this level yet.
+    /// The slot has not been sampled on this level yet.
     fresh: bool,
-    /// By bucket, those that differed at every look so far.
+    /// The buckets that have differed in every sample so far.
     cells: BTreeMap<u16, Suspect>,
-    /// Some bucket never rests.
+    /// At least one bucket is hot.
     busy: bool,
-    /// Looks on this level, ...
+    /// The number of samples on this level.
     looks: u32,
-    /// ... and how many of the last ones showed nothing new.
+    /// The pause before the next sample, which grows while nothing changes.
     quiet: u32,
     due: Instant,
     began: Instant,
@@ -116,7 +115,7 @@ impl Open {
 /// The state of one pass.
 pub struct Pass {
     clusters: (ClusterId, ClusterId),
-    /// Slots that no stripe has come to yet.
+    /// The slots that no stripe has reached yet.
     left: VecDeque<SlotRange>,
     width: Width,
     open: BTreeMap<Slot, Open>,
@@ -125,8 +124,8 @@ pub struct Pass {
 }
 
 impl Pass {
-    /// Over these slots, by cluster `own` with cluster `peer`. With another seed other keys share a
-    /// bucket.
+    /// A pass that compares `slots` between clusters `own` and `peer`. The seed determines which
+    /// keys share a bucket.
     pub fn new(
         (own, peer): (ClusterId, ClusterId),
         slots: impl IntoIterator<Item = SlotRange>,
@@ -163,7 +162,8 @@ impl Pass {
                 let slots = SlotRange { first: range.first, last: Slot(last) };
                 Next::Ask(Question { cells: Cells::slots(slots), level: 0, fresh: true })
             }
-            // Whatever is open and may be looked at has a time; what may not waits for it to end.
+            // Wait for the first slot that may be sampled. Slots held by the limit wait until those
+            // are decided.
             None => {
                 let waiting = self.open.values().filter(|open| may(open));
                 Next::Wait(waiting.map(|open| open.due).min().unwrap_or(now + LOOK_PAUSE))
@@ -171,7 +171,7 @@ impl Pass {
         }
     }
 
-    /// From this slot to the last one of its level that is due and fits into a question.
+    /// A request from `first` to the last slot on its level that is due and fits.
     fn again(&self, first: Slot, level: usize, now: Instant) -> Question {
         let most = if level == 0 { self.width.slots() } else { LEVELS[level].slots };
         let end = Slot(first.0.saturating_add(most - 1));
@@ -182,8 +182,8 @@ impl Pass {
         Question { cells, level, fresh: false }
     }
 
-    /// Takes what a question was answered, and how long that took. The error says why nothing can be
-    /// concluded from the answer.
+    /// Processes the samples for a request, and returns the slots that they decide. The error says
+    /// why the samples are unusable.
     pub fn answered(
         &mut self,
         question: &Question,
@@ -214,7 +214,7 @@ impl Pass {
         Ok(decided)
     }
 
-    /// The stripe is behind us; the next one is as wide as this one's rows allow.
+    /// Moves past a stripe, and sizes the next one by this one's row count.
     fn walked(&mut self, slots: SlotRange, seen: &Seen) {
         if let Some(range) = self.left.pop_front()
             && slots.last < range.last
@@ -241,7 +241,7 @@ impl Pass {
     }
 }
 
-/// Looks at a slot once more; what was found, if that is decided.
+/// Processes another sample of a slot. Returns the result once the slot is decided.
 fn look(open: &mut Open, slot: Slot, sides: &Sides<'_>, now: Instant) -> Option<Found> {
     let of = |look: &Look, bucket| look.cells.get(&(slot, bucket)).copied().unwrap_or_default();
     let held = |bucket| -> [Cell; 2] { [of(sides.ours.1, bucket), of(sides.theirs.1, bucket)] };
@@ -249,7 +249,7 @@ fn look(open: &mut Open, slot: Slot, sides: &Sides<'_>, now: Instant) -> Option<
     let mut news = open.fresh;
     open.looks += 1;
     if open.fresh {
-        open.began = now; // it may have waited for its turn
+        open.began = now; // time spent queued does not count
     }
     if std::mem::replace(&mut open.fresh, false) {
         let all = (slot, 0)..=(slot, u16::MAX);

@@ -7,18 +7,18 @@ use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeSet;
 
-/// The two sides of a look, as far as they concern one slot.
+/// The samples of the two groups that own one slot.
 pub struct Sides<'a> {
-    /// The group time that both were asked for.
+    /// The group time of both samples.
     pub at_ms: u64,
-    /// This cluster, and what its group showed.
+    /// This cluster and its sample.
     pub ours: (ClusterId, &'a Look),
-    /// The peer, and what its group showed.
+    /// The peer and its sample.
     pub theirs: (ClusterId, &'a Look),
 }
 
 impl Sides<'_> {
-    /// Why nothing can be concluded from this look.
+    /// Why these samples allow no conclusion, if so.
     pub fn unfit(&self) -> Option<String> {
         for (cluster, look) in [self.ours, self.theirs] {
             if let Some(reason) = &look.unsettled {
@@ -35,7 +35,7 @@ impl Sides<'_> {
         self.ours.1.clock.max(self.theirs.1.clock)
     }
 
-    /// Whether both sides have all that was stamped up to `clock`, by anybody.
+    /// Whether both sides have every cluster's writes with timestamps up to `clock`.
     fn covers(&self, clock: Hlc) -> bool {
         let all = clusters(self.ours);
         let has = |(me, look): (ClusterId, &Look)| {
@@ -48,45 +48,45 @@ impl Sides<'_> {
     }
 }
 
-/// All clusters that a side goes by, itself among them.
+/// All clusters that a side tracks, including itself.
 fn clusters((me, look): (ClusterId, &Look)) -> BTreeSet<ClusterId> {
     look.live.iter().copied().chain([me]).collect()
 }
 
-/// What a look says of a cell.
+/// The conclusion from one sample of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     /// Both sides show the same.
     Equal,
-    /// They hold different things, whatever is under way.
+    /// The sides differ, and in-flight writes cannot explain it.
     Different,
-    /// One of them was written since the look before.
+    /// One side was written since the previous sample.
     Changed,
-    /// Nothing has changed, and one of them may still lack what the other had at first.
+    /// Nothing has changed, but one side may still lack what the other had in the first sample.
     Same,
 }
 
-/// A cell that differed at the last look.
+/// A cell that differed in the last sample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Suspect {
-    /// What the two sides held.
+    /// The digests of the two sides.
     held: [Cell; 2],
-    /// The greater clock of the look that showed this first.
+    /// The greater clock of the first sample with these digests.
     since: Hlc,
-    /// The greater clock of the look that covered that one, once one has.
+    /// The greater clock of the covering sample, once there is one.
     covered: Option<Hlc>,
-    /// How often a look showed something else than the one before.
+    /// The number of samples that differed from their predecessor.
     pub changes: u32,
 }
 
 impl Suspect {
-    /// Of a first look at a cell; none if it is equal.
+    /// Starts from a cell's first sample. Returns `None` if both sides are equal.
     pub fn of(held: [Cell; 2], sides: &Sides<'_>) -> Option<Suspect> {
         let suspect = Suspect { held, since: sides.clock(), covered: None, changes: 0 };
         (!shows_equal(&held)).then_some(suspect)
     }
 
-    /// Takes the next look, which must have begun after the one before had ended.
+    /// Processes the next sample, which must have started after the previous one ended.
     pub fn look(&mut self, held: [Cell; 2], sides: &Sides<'_>) -> Verdict {
         if shows_equal(&held) {
             return Verdict::Equal;
@@ -117,7 +117,7 @@ mod tests {
 
     const IDS: [ClusterId; 3] = [ClusterId(1), ClusterId(2), ClusterId(3)];
 
-    /// A group of one of three clusters, at a clock, that has the others up to these times.
+    /// A sample from one of three clusters, with the watermarks `has_ms` of the others.
     fn look(me: usize, clock_ms: u64, has_ms: [u64; 3]) -> Look {
         let others = || (0..3).filter(move |other| *other != me);
         let closed = |of: usize| Stamp { hlc: Hlc::from_ms(has_ms[of]), cluster: IDS[of] };
@@ -133,8 +133,8 @@ mod tests {
         Cell { sum, keys: 1, state, rows: 1 }
     }
 
-    /// What is said of a cell at a look that both sides were asked for at `at_ms`; both have the
-    /// others up to `has_ms`, and their clocks are at `at_ms`.
+    /// The conclusion from a sample at `at_ms`, in which both clocks are at `at_ms` and both sides
+    /// have the watermarks `has_ms`.
     fn say(suspect: &mut Suspect, held: [Cell; 2], at_ms: u64, has_ms: [u64; 3]) -> Verdict {
         let (ours, theirs) = (look(0, at_ms, has_ms), look(1, at_ms, has_ms));
         let sides = Sides { at_ms, ours: (IDS[0], &ours), theirs: (IDS[1], &theirs) };
@@ -152,23 +152,23 @@ mod tests {
         [Cell { sum: 1, keys: 1, state: 1, rows: 1 }, Cell { sum: 0, keys: 0, state: 0, rows: 0 }];
 
     #[test]
-    fn a_difference_is_told_behind_the_look_that_covers_the_first() {
+    fn a_difference_is_reported_after_the_covering_sample() {
         let mut suspect = first(APART);
         assert_eq!(say(&mut suspect, APART, 2000, [1009; 3]), Verdict::Same);
         assert_eq!(say(&mut suspect, APART, 3000, [1010; 3]), Verdict::Same, "it covers the first");
         assert_eq!(say(&mut suspect, APART, 4000, [1010; 3]), Verdict::Different);
     }
 
-    /// The one side was read before it had a delete that the other side had collected when it was
-    /// read: the look that covers the first shows a difference that is none.
+    /// One side was read before it received a delete that the other side had already collected, so
+    /// the covering sample shows a false difference.
     #[test]
-    fn the_look_that_covers_the_first_is_not_the_last() {
+    fn the_covering_sample_alone_proves_no_difference() {
         let mut suspect = first(APART);
         assert_eq!(say(&mut suspect, APART, 2000, [1500; 3]), Verdict::Same);
         assert_eq!(say(&mut suspect, [APART[1]; 2], 3000, [2500; 3]), Verdict::Equal);
     }
 
-    /// What a third cluster wrote may have reached one of the two only.
+    /// A third cluster's write may have reached only one of the two sides.
     #[test]
     fn every_cluster_counts_for_both_sides() {
         for lacks in [[0, 5000, 5000], [5000, 0, 5000], [5000, 5000, 0]] {
@@ -179,9 +179,9 @@ mod tests {
         }
     }
 
-    /// A clock that is ahead of ours: what is written now may be stamped below it.
+    /// If the peer's clock is ahead of ours, new writes may get timestamps below it.
     #[test]
-    fn a_look_at_an_earlier_time_covers_nothing_and_ends_nothing() {
+    fn a_sample_counts_only_if_its_time_is_past_the_earlier_clocks() {
         let mut suspect = first(APART);
         assert_eq!(say(&mut suspect, APART, 1010, [9000; 3]), Verdict::Same);
         assert_eq!(say(&mut suspect, APART, 1011, [9000; 3]), Verdict::Same, "it covers the first");
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_written_begins_it_anew_also_what_nobody_sees() {
+    fn any_write_restarts_the_comparison_even_a_hidden_one() {
         let mut suspect = first(APART);
         assert_eq!(say(&mut suspect, APART, 2000, [1010; 3]), Verdict::Same);
         let hidden = [cell(1, 2), APART[1]];

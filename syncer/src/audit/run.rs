@@ -19,18 +19,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// The first pass of a tenure begins within this: not all groups at one time.
+/// An assignment's first pass starts at a random time within this, to spread out the groups.
 const START_SPREAD: Duration = Duration::from_secs(10);
-/// A question must be answered within this.
+/// The deadline of a sample request.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
-/// Wait while the link is not fit, and after a question that was not answered.
+/// The pause while the link cannot be audited, and after a failed request.
 const HOLD_PAUSE: Duration = Duration::from_secs(1);
-/// A pass in which so many questions in a row were not answered is given up.
+/// A pass is abandoned after this many consecutive failed requests.
 const FAILURES_MAX: u32 = 30;
-/// Wait after a pass that was given up, and how often slots that differ are looked at anew, unless a
-/// whole pass comes sooner.
+/// The pause after an abandoned pass. Also the interval at which differing slots are rechecked,
+/// unless a whole pass is due sooner.
 const AGAIN_PAUSE: Duration = Duration::from_secs(30);
-/// A link that is so far behind is not compared: too much is under way.
+/// A link that lags by more than this is not audited, because too many writes are in flight.
 const LAG_SECONDS_MAX: f64 = 10.0;
 /// How often the metrics are brought up to date.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,13 +40,12 @@ pub struct Audit {
     /// Group and peer.
     pub route: Route,
     pub peer: Peer,
-    /// Speaks to our leader.
     pub leaders: Leaders,
-    /// What all of them share.
+    /// The settings and limits that all audits share.
     pub audits: Audits,
-    /// How the link stands.
+    /// The link's current status.
     pub status: Arc<Mutex<LinkStatus>>,
-    /// Where to put what is found.
+    /// Receives the findings.
     pub shown: Shown,
 }
 
@@ -64,7 +63,7 @@ pub async fn run(audit: Audit) {
     }
 }
 
-/// What is told ends with who tells it.
+/// Publishes the audit's metrics, and clears its findings on drop.
 struct Guard {
     shown: Shown,
     route: Route,
@@ -110,12 +109,12 @@ impl Passes {
                 }
             }
             let left = whole_at.saturating_duration_since(Instant::now());
-            // Whoever failed at once must not try at once.
+            // Pause even if a pass is due, so that a failing one does not spin.
             sleep(if left.is_zero() { HOLD_PAUSE } else { left.min(AGAIN_PAUSE) }).await;
         }
     }
 
-    /// Walks over slots; whether it came to the end.
+    /// Runs one pass over `slots`, and returns whether it completed.
     async fn pass(&mut self, slots: Vec<SlotRange>, whole: bool) -> bool {
         let route = &self.audit.route;
         let clusters = (route.origin.cluster, route.peer);
@@ -174,7 +173,7 @@ impl Passes {
         metrics::counter!("flotilla_link_audited_slots_total", "peer" => route.peer_name.clone())
             .increment(decided.len() as u64);
         let new = self.audit.shown.decided(decided);
-        // PD may ask from now on, and metrics may not say something else.
+        // The status for PD has just changed, and the metrics must agree with it.
         self.audit.shown.publish(&route.peer_name, route.group);
         if let Some(first) = new.first() {
             let (group, peer, slots) = (route.group, &route.peer_name, new.len());
@@ -185,7 +184,7 @@ impl Passes {
         }
     }
 
-    /// Whether the link stands so that comparing makes sense; if not, why.
+    /// Checks that the link's state allows a meaningful comparison.
     fn fit(&self) -> Result<(), String> {
         if self.audit.peer.told.borrow().standing == Standing::Returning {
             return Err("the peer is returning".to_owned());
@@ -200,7 +199,7 @@ impl Passes {
         }
     }
 
-    /// Asks both sides. The error says in one line why there is no answer.
+    /// Samples both sides. The error is a one-line reason.
     async fn ask(&mut self, question: &Question) -> Result<(Seen, Duration), String> {
         let audits = self.audit.audits.clone();
         let Ok(_room) = audits.asked.acquire().await else {
@@ -238,7 +237,7 @@ impl Passes {
     }
 }
 
-/// Waits for the answer to a question.
+/// Waits for the reply to request number `asked`.
 async fn hear(wire: &mut Wire, asked: u64) -> Result<Vec<Part>, String> {
     match wire.next().await.map_err(|error| error.to_string())? {
         Message::Audit(AuditMessage::Holds { number, parts }) if number == asked => Ok(parts),

@@ -16,9 +16,9 @@ use flotilla_topology::slot::SlotRange;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// One question to a leader: it reads all rows of the slots.
+/// The deadline of one request to a leader, which reads all rows of the slots.
 const LOOK_DEADLINE: Duration = Duration::from_secs(20);
-/// A group without a leader for so long cannot be asked now.
+/// A sample fails if the group has no leader for this long.
 const LOOK_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Answers until the stream ends.
@@ -30,7 +30,7 @@ pub async fn run(opened: OpenedAudit, audits: Audits, leaders: Leaders, map: Map
             let reason = "unexpected request on an audit stream".to_owned();
             return wire.close_with(Message::Refused { reason });
         };
-        // Closed only with the process.
+        // The semaphore stays open as long as the process runs.
         let Ok(_room) = audits.served.acquire().await else { return };
         let parts = match owners(&map, &namespace, cells.slots) {
             Ok(found) => parts(&leaders, found, at_ms, cells).await,
@@ -43,7 +43,7 @@ pub async fn run(opened: OpenedAudit, audits: Audits, leaders: Leaders, map: Map
     }
 }
 
-/// One after the other: nobody is in a hurry.
+/// Samples the groups one at a time, since audits are background work.
 async fn parts(
     leaders: &Leaders,
     groups: Vec<(GroupId, SlotRange)>,
@@ -58,7 +58,7 @@ async fn parts(
     Ok(parts)
 }
 
-/// Has a group's leader look. The error is one line.
+/// Requests a digest sample from a group's leader. The error is a one-line reason.
 pub async fn look(leaders: &Leaders, request: LookRequest) -> Result<Look, String> {
     let (group, payload) = (request.group, DigestCall::Look(request).encode());
     let (began, mut pause) = (Instant::now(), RETRY_FIRST);

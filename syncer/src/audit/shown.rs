@@ -12,26 +12,26 @@ use std::time::Instant;
 /// The most differing slots that the status lists.
 const NAMED_MAX: usize = 8;
 
-/// Shared by who finds and who tells.
+/// Written by the audit task, and read for status reports and metrics.
 #[derive(Clone, Default)]
 pub struct Shown {
-    /// None until something is compared.
+    /// `None` until the audit starts.
     findings: Arc<Mutex<Option<Findings>>>,
 }
 
 struct Findings {
     different: BTreeSet<Slot>,
-    /// Of the pass that goes on.
+    /// The slots that the current pass has compared.
     compared: u64,
     undecided: u64,
-    /// Of the last whole one: slots compared, undecided, when it ended.
+    /// The last complete pass: compared slots, undecided slots, and end time.
     last: Option<(u64, u64, Instant)>,
     began: Instant,
     waits_for: Option<String>,
 }
 
 impl Shown {
-    /// Comparing begins.
+    /// Starts with no findings.
     pub fn begin(&self, now: Instant) {
         *self.findings.lock() = Some(Findings {
             different: BTreeSet::new(),
@@ -47,12 +47,12 @@ impl Shown {
         self.findings.lock().as_mut().map(change)
     }
 
-    /// A pass begins.
+    /// Resets the counters for a new pass.
     pub fn pass_begins(&self) {
         self.with(|now| (now.compared, now.undecided) = (0, 0));
     }
 
-    /// Slots were decided. Those that are different and were not before, for the log.
+    /// Records decided slots. Returns those that are newly different, for the log.
     pub fn decided(&self, decided: &[(Slot, Found)]) -> Vec<Slot> {
         let new = self.with(|now| {
             let mut new = Vec::new();
@@ -62,7 +62,7 @@ impl Shown {
                     Found::Equal => drop(now.different.remove(slot)),
                     Found::Different if now.different.insert(*slot) => new.push(*slot),
                     Found::Different => {}
-                    // What was different before stays so until it is seen to be equal.
+                    // A slot that differed stays different until it is seen to be equal.
                     Found::Undecided => now.undecided += 1,
                 }
             }
@@ -82,7 +82,7 @@ impl Shown {
         self.with(|now| now.last = None);
     }
 
-    /// Nothing is compared just now.
+    /// Records why the audit is waiting.
     pub fn waits(&self, reason: String) {
         self.with(|now| now.waits_for = Some(reason));
     }
@@ -123,7 +123,7 @@ impl Shown {
             .set(began.elapsed().as_secs_f64());
     }
 
-    /// Nothing is compared here any more: an alarm may not stay for ever.
+    /// Clears the findings when the audit stops, so that an alert does not fire forever.
     pub fn end(&self, peer: &str, group: GroupId) {
         *self.findings.lock() = None;
         set(peer, group, 0, 0);
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_differed_is_told_until_it_is_seen_to_be_equal() {
+    fn a_differing_slot_is_reported_until_it_is_seen_to_be_equal() {
         let shown = Shown::default();
         assert_eq!(shown.status(), None);
         shown.begin(Instant::now());

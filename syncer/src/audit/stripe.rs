@@ -1,10 +1,10 @@
 //! Stripe sizing: how many slots are compared per request. Enough to be worth a round trip, but no
 //! more than can be read in one go.
 
-/// Slots of the first stripe, ...
+/// The slots of the first stripe.
 const SLOTS_FIRST: u16 = 64;
-/// ... and of any: twice as many as before while a stripe holds few rows, half as many when it holds
-/// more than this.
+/// The most slots of a stripe. The width doubles while stripes hold few rows, and halves when one
+/// holds more than [`ROWS`].
 pub const SLOTS_MAX: u16 = 2048;
 const ROWS: u64 = 32 << 10;
 
@@ -19,12 +19,11 @@ impl Default for Width {
 }
 
 impl Width {
-    /// How many slots.
     pub fn slots(self) -> u16 {
         self.0
     }
 
-    /// After a stripe that held so many rows.
+    /// The width after a stripe that held `rows` rows.
     pub fn after(self, rows: u64) -> Width {
         Width(match rows {
             rows if rows > ROWS => (self.0 / 2).max(1),

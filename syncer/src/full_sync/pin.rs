@@ -1,5 +1,5 @@
 //! Pins the log during a full sync. The entries after the sync snapshot must be retained, and what
-//! retains them is the peer's acknowledged position (link floor), although the peer has none of the
+//! retains them is the peer's acknowledged position, although the peer has none of the
 //! snapshot yet. An assignment that starts before the full sync ends must not mistake that position
 //! for data that the peer has.
 //!
@@ -12,8 +12,8 @@ use flotilla_group::sync::full::import_request::StateCut;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::{Hlc, Stamp};
 
-/// The floor of a peer that had everything up to a time, in milliseconds, when the merge of this cut
-/// into it began.
+/// The position that pins the log at `snapshot`, for a peer that had our writes up to `had_ms` when
+/// the full sync started.
 pub fn floor(cut: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor {
     let own = cut.origin.cluster;
     let mut vector = cut.vector.clone();
@@ -30,8 +30,8 @@ pub fn floor(cut: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor {
     }
 }
 
-/// Up to when the peer of a floor had everything, in milliseconds, if that is not what the floor says:
-/// a merge into it has begun, and did not end.
+/// If an unfinished full sync pinned this position, the time up to which the peer really has our
+/// writes, in milliseconds.
 pub fn had_ms(floor: &LinkFloor, own: ClusterId) -> Option<u64> {
     let told = floor.vector.iter().find(|(cluster, _)| *cluster == own);
     told.map(|(_, stamp)| stamp.hlc.ms())
@@ -45,7 +45,7 @@ mod tests {
     use flotilla_topology::slot::SlotRange;
 
     #[test]
-    fn a_floor_tells_what_a_peer_had_when_its_merge_began() {
+    fn a_pinned_position_records_what_the_peer_had_before_its_full_sync() {
         let stamp = |ms, cluster| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(cluster) };
         let cut = StateCut {
             origin: Origin { cluster: ClusterId(1), incarnation: Incarnation(1) },

@@ -21,15 +21,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// One step at a leader: a commit, or the comparison of a slot range.
+/// The deadline of one step at a leader: a commit, or the comparison of a slot range.
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
-/// A step that no leader takes for so long ends the merge; the sender begins anew.
+/// The full sync is aborted if no leader accepts a step for this long. The sender then restarts it.
 const STEP_PATIENCE: Duration = Duration::from_secs(30);
-/// Shortest and longest wait of a parked chunk. The sender hears of each, and the clock may be
-/// corrected meanwhile.
+/// The shortest and the longest retry pause of a chunk that is parked (held for clock skew). Each
+/// pause is reported to the sender, and the clock may be corrected meanwhile.
 const PARKED_WAIT_MS: (u64, u64) = (100, 1000);
 
-/// Serves a merge until it ends.
+/// Serves a full sync until it ends.
 pub async fn run(opened: OpenedMerge, leaders: Leaders, map: MapWatch, mesh: Mesh) {
     let OpenedMerge { origin, from, namespace, id, cut, shape, wire } = opened;
     let (group, slots) = (cut.group, cut.slots);
@@ -77,7 +77,7 @@ struct Merging {
     targets: Vec<(GroupId, SlotRange)>,
     leaders: Leaders,
     wire: Wire,
-    /// Some targets come back from a fence.
+    /// A target is rejoining after a fence.
     covers: bool,
 }
 
@@ -125,7 +125,7 @@ impl Merging {
         }
     }
 
-    /// Parts them by the groups that own their slots here.
+    /// Partitions items by the local group that owns their slot.
     fn by_owner<T>(
         &self,
         all: Vec<T>,
@@ -143,7 +143,8 @@ impl Merging {
         Ok(parted)
     }
 
-    /// One entry for all that goes to the same group, or as many as it needs to cover.
+    /// Commits the rows in one entry per group. A rejoin, which also drops deleted rows, may need
+    /// several.
     async fn rows(&mut self, rows: Vec<StretchRows>) -> Result<(), Ended> {
         for (target, rows) in self.by_owner(rows, |one| &one.stretch)? {
             let count = rows.iter().map(|one| one.effects.len() as u64).sum();
@@ -173,8 +174,8 @@ impl Merging {
         }
     }
 
-    /// Has a leader commit a step. Taken twice it is as if taken once, so it is sent again until
-    /// somebody answers.
+    /// Has a leader commit a step. Steps are idempotent, so the request is retried until a leader
+    /// answers.
     async fn step(&mut self, target: GroupId, step: StateStep) -> Result<StateVerdict, Ended> {
         let payload = StateRequest { target, id: self.id, step }.encode();
         let slow = Duration::from_secs((payload.len() / COMMIT_BYTES_PER_SECOND) as u64);

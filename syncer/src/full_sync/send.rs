@@ -31,30 +31,30 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// One question to a replica, which reads some tens of thousands of rows from disk.
+/// The deadline of one request to a replica, which reads some tens of thousands of rows from disk.
 const ASK_DEADLINE: Duration = Duration::from_secs(20);
 /// The full sync ends when no byte moves for this long. The peer may have to elect leaders first.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
-/// It is reported as stalled after this long.
+/// The full sync is reported as stalled after this long.
 const STALLED_AFTER: Duration = Duration::from_secs(7);
 /// How often progress is checked while an answer is awaited.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the sync snapshot is touched meanwhile: a replica drops one that is not read.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(CUT_IDLE.as_secs() / 4);
-/// Who refuses so late has looked for the leaders of its groups all the time.
+/// A refusal after this much silence means that the peer's syncer found no leader for its groups.
 const LEADERLESS: Duration = Duration::from_secs(25);
-/// Chunks under way: each is half a mebibyte at most.
+/// The most chunks in flight. Each has at most 512 KiB.
 const CHUNKS_MAX: usize = 8;
-/// How often a replica is looked for that can be cut, and the wait between.
+/// The attempts to find a replica that can take a sync snapshot, and the pause between them.
 const CUT_TRIES: usize = 20;
 const CUT_PAUSE: Duration = Duration::from_millis(250);
 
-/// How far a merge is.
+/// The progress of a full sync.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct MergeProgress {
     /// Share of the slots that are done, 0 to 1.
     pub done: f64,
-    /// Rows that had to travel.
+    /// The rows that were sent.
     pub rows: u64,
     /// Their bytes.
     pub bytes: u64,
@@ -64,11 +64,11 @@ pub struct MergeProgress {
     pub parked_until: Option<Instant>,
 }
 
-/// Merges of this process so far, of which no two that follow each other may be alike.
+/// Counts this process's full syncs, so that consecutive attempts get different ids.
 static ATTEMPTS: AtomicU16 = AtomicU16::new(0);
 
-/// Merges the state of a route's group into its peer, and has the group remember that this request is
-/// carried out. Why it ended before that is in the error; trying again is always right.
+/// Runs a full sync of a route's group to its peer, and records the completed request in the group.
+/// Retrying after any error is safe.
 pub async fn run(
     route: Route,
     link: Arc<Link>,
@@ -103,8 +103,8 @@ pub async fn run(
     Err(Unmerged::here("the peer is ahead of every snapshot taken here".into()))
 }
 
-/// A cut that a replica keeps for this merge. It is dropped there however the merge ends: a replica
-/// keeps few at a time, and by itself it would forget this one after a minute.
+/// A sync snapshot that a replica keeps for this full sync. It is released on drop, because a
+/// replica keeps only a few and would otherwise hold this one for another minute.
 struct KeptCut {
     leaders: Leaders,
     node: String,
@@ -125,7 +125,8 @@ impl Drop for KeptCut {
     }
 }
 
-/// Not for as long as it takes: other groups wait for their turn.
+/// Records a position in the group. The wait is bounded, because other groups need this full sync's
+/// permit.
 async fn write(leaders: &Leaders, floor: &LinkFloor) -> Result<(), String> {
     let (group, payload) = (floor.group, floor.encode());
     let written = leaders.ask_until_answered::<()>(group, kinds::LINK_FLOOR, payload, ASK_DEADLINE);
@@ -133,8 +134,9 @@ async fn write(leaders: &Leaders, floor: &LinkFloor) -> Result<(), String> {
     timeout(ANSWER_DEADLINE, written).await.map_err(nobody)?
 }
 
-/// Cuts a group on a replica that does not lead, if one has come far enough. To keep the cut for a merge each
-/// is asked once: other groups wait for the turn that this one has.
+/// Takes a sync snapshot on a replica that has applied `after`, preferably a follower. With `keep`
+/// (for a full sync), each replica is asked only once, because other groups are waiting for the
+/// permit.
 pub async fn cut(
     leaders: &Leaders,
     route: &Route,
@@ -181,9 +183,9 @@ async fn open(link: &Link, route: &Route) -> Result<Wire, String> {
 }
 
 enum Ended {
-    /// The peer is here already: another cut.
+    /// The peer is already at this position, so a newer snapshot is needed.
     Older(LogId),
-    /// Our own nodes do not go on.
+    /// The failure is in the local nodes.
     Here(String),
     /// The failure is on the peer's side.
     There(String),
@@ -201,11 +203,11 @@ struct Sending<'a> {
     kept: KeptCut,
     wire: Wire,
     progress: &'a watch::Sender<MergeProgress>,
-    /// Chunks that are not merged yet.
+    /// Chunks that the peer has not committed yet.
     under_way: usize,
-    /// The peer's nodes have taken it up, and answer.
+    /// Set while the peer's nodes have accepted the full sync and keep answering.
     taken: Option<served::Merge<'a>>,
-    /// The peer comes back from a fence.
+    /// The peer is rejoining after a fence.
     covers: bool,
     /// When the sync snapshot was last touched.
     touched: Instant,
@@ -220,7 +222,7 @@ impl Sending<'_> {
         self.wire.send(Message::Merge(message));
     }
 
-    /// The next message, if it says more than that a chunk is merged.
+    /// Reads the next message. Handles `Merged` and `Parked` itself, and returns `None` for them.
     async fn next(&mut self) -> Result<Option<MergeMessage>, Ended> {
         let (heard, silence) = self.hear().await?;
         let parked_until = match heard {
@@ -275,7 +277,7 @@ impl Sending<'_> {
         self.link.served.waited_in_vain();
     }
 
-    /// Asks, and hears the answer: there is one question at a time.
+    /// Sends a request and waits for its reply. Only one request is outstanding at a time.
     async fn ask(&mut self, question: MergeMessage) -> Result<MergeMessage, Ended> {
         self.say(question);
         loop {
@@ -285,7 +287,7 @@ impl Sending<'_> {
         }
     }
 
-    /// Waits until few enough chunks are under way.
+    /// Waits until at most `most` chunks are in flight.
     async fn room(&mut self, most: usize) -> Result<(), Ended> {
         while self.under_way > most {
             if let Some(message) = self.next().await? {
@@ -299,7 +301,7 @@ impl Sending<'_> {
         self.kept.ask(request).await.map_err(Ended::Here)
     }
 
-    /// `floor` keeps the log behind the cut until the peer has come past it.
+    /// `acked` pins the log after the snapshot until the peer has passed it.
     async fn run(mut self, state: StateCut, floor: &LinkFloor) -> Result<(), Ended> {
         let slots = state.slots;
         let id = merge_id(self.route.tenure, ATTEMPTS.fetch_add(1, Ordering::Relaxed));
@@ -313,8 +315,8 @@ impl Sending<'_> {
             }
             other => return Err(unexpected(other)),
         }
-        // Not before: of a merge that is not taken, since a later tenure merges, nothing may be left
-        // that lets the log behind that one's cut go.
+        // Pin only after the peer has accepted. If it refuses because a later assignment is running
+        // a full sync, our position could allow the log after that one's snapshot to be purged.
         write(&self.kept.leaders, floor).await.map_err(Ended::Here)?;
         let mut done = 0;
         for part in self.parts(slots) {
@@ -334,8 +336,8 @@ impl Sending<'_> {
         }
     }
 
-    /// The slots in the order in which they are merged. Each cluster begins elsewhere: when several
-    /// merge into one at once, each finds there what the others have brought.
+    /// The slots in the order in which they are synced. Each cluster starts at a different slot, so
+    /// that concurrent full syncs into one peer can skip what the others have already sent.
     fn parts(&self, slots: SlotRange) -> Vec<SlotRange> {
         let map = self.kept.leaders.map();
         let others = map.iter().flat_map(|map| &map.peers).map(|peer| peer.id);
@@ -346,7 +348,7 @@ impl Sending<'_> {
         in_turn(slots, rank.unwrap_or(0), sources.len())
     }
 
-    /// Compares as many rows as are read in one step, and sends what differs; what comes next.
+    /// Compares one read's worth of rows and sends those that differ. Returns where to continue.
     async fn step(
         &mut self,
         slots: SlotRange,
@@ -367,8 +369,8 @@ impl Sending<'_> {
         Ok(next)
     }
 
-    /// What differs: all rows of stretches that the peer has nothing of, or covers; of others those of
-    /// keys that differ.
+    /// Selects the rows to send from the ranges that differ: all of them if the peer's range is
+    /// empty or the peer is rejoining, and otherwise those of the keys that differ.
     async fn wanted(
         &mut self,
         states: Vec<StretchState>,
@@ -399,7 +401,7 @@ impl Sending<'_> {
         Ok(wanted)
     }
 
-    /// Keys of the first of some stretches, of one at least.
+    /// The key digests of a non-empty prefix of `ranges`.
     async fn keys(&self, stretches: &[Stretch]) -> Result<Vec<StretchKeys>, Ended> {
         let request = SourceRequest::Keys { cut: self.kept.cut, stretches: stretches.to_vec() };
         match self.source(request).await? {
@@ -408,9 +410,9 @@ impl Sending<'_> {
         }
     }
 
-    /// Reads and sends rows, answer by answer.
+    /// Reads the wanted rows from the snapshot, and sends each read as one chunk.
     async fn rows(&mut self, mut wanted: Vec<Wanted>) -> Result<(), Ended> {
-        wanted.reverse(); // the next is the last
+        wanted.reverse(); // consumed from the end
         while !wanted.is_empty() {
             let request = SourceRequest::Rows { cut: self.kept.cut, wanted: few(&wanted) };
             let rows = match self.source(request).await? {
@@ -429,7 +431,7 @@ impl Sending<'_> {
         Ok(())
     }
 
-    /// Sends rows once few enough chunks are under way. Each is an entry there, and a sync of disks.
+    /// Sends rows once the window has space. Each chunk costs the peer a log entry and an fsync.
     async fn chunk(&mut self, rows: Vec<StretchRows>) -> Result<(), Ended> {
         let effects = rows.iter().flat_map(|one| &one.effects);
         let (count, bytes) =
@@ -448,7 +450,7 @@ impl Sending<'_> {
     }
 }
 
-/// Slots from the beginning of the part `rank` of `parts` on, and then those before it.
+/// Rotates `slots` so that they start at part `rank` of `parts` equal parts.
 fn in_turn(slots: SlotRange, rank: usize, parts: usize) -> Vec<SlotRange> {
     let total = usize::from(slots.last.0 - slots.first.0) + 1;
     let begin = slots.first.0 + (total * rank / parts) as u16;
@@ -461,7 +463,7 @@ fn in_turn(slots: SlotRange, rank: usize, parts: usize) -> Vec<SlotRange> {
     ]
 }
 
-/// The next of what is wanted, which stands last, and no more than an answer can hold.
+/// Copies as many items from the end of `wanted` as one reply can hold.
 fn few(wanted: &[Wanted]) -> Vec<Wanted> {
     let mut keys = 0;
     let next = wanted.iter().rev().take(PARTS_MAX).take_while(|want| {
@@ -477,7 +479,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_source_begins_elsewhere_and_comes_to_all_slots() {
+    fn each_source_starts_at_a_different_slot_and_visits_all_slots() {
         for (first, last) in [(0, 16383), (5, 5), (7, 9), (8192, 12287)] {
             let slots = SlotRange { first: Slot(first), last: Slot(last) };
             for sources in 1..5 {
@@ -498,11 +500,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_at_once_is_bounded() {
+    fn a_request_for_rows_is_bounded() {
         let stretch = || Stretch::of_slot(Slot(1));
         let of = |keys: usize| Wanted { stretch: stretch(), keys: Some(vec![7; keys]) };
         assert_eq!(few(&[of(1), of(1), of(5000)]).len(), 1, "a large one alone");
-        assert_eq!(few(&[of(5000), of(1), of(1)]).len(), 3, "and the last one begun is finished");
+        assert_eq!(few(&[of(5000), of(1), of(1)]).len(), 3, "the last item may exceed the limit");
         assert_eq!(few(&vec![Wanted::all(stretch()); 2000]).len(), PARTS_MAX);
     }
 }

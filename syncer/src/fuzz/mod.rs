@@ -25,12 +25,12 @@ fn routed_by_prefix() -> crate::wire::Shape {
 
 pub use fuzz::{Finding, Fuzzer, Report, Tally};
 
-/// Over all formats. The error is a valid encoding that is not read as what it is.
+/// A fuzzer for all formats. Fails if a valid sample does not survive a round trip.
 pub fn fuzzer() -> Result<Fuzzer, Finding> {
     fuzzer_with(Vec::new())
 }
 
-/// The same with the targets of crates that the syncer does not use.
+/// Like [`fuzzer`], with additional targets from crates that the syncer does not use.
 pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
     let mut all = vec![messages(), batches(), packed_batches(), merges(), audits()];
     all.extend(more);
@@ -38,12 +38,12 @@ pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
     Fuzzer::new(all)
 }
 
-/// Runs so many iterations from a seed, over all formats.
+/// Fuzzes all formats, starting from a seed.
 pub fn run(seed: u64, iterations: u64) -> Result<Report, Finding> {
     fuzzer()?.run(seed, 0..iterations)
 }
 
-/// Behind the length of a frame, which the stream takes off.
+/// A frame without its length prefix, which the stream reader strips.
 fn encode(message: &Message) -> Bytes {
     message.encode().slice(4..)
 }
@@ -98,7 +98,7 @@ fn batches() -> Target {
     target("batch", sample_batches().into_iter().map(Message::Batch).collect())
 }
 
-/// Each is the first frame of its stream.
+/// Each sample is packed as the first frame of its stream.
 fn packed_batches() -> Target {
     let decode = |frame: &Bytes| Message::decode(&Unpacker::default().unpack(frame)?);
     let encode = |message: &Message| match message {
@@ -111,7 +111,7 @@ fn packed_batches() -> Target {
     Target::new("packed batch", all, decode, encode)
 }
 
-/// With a plain body, with a compressed one, and with none.
+/// Batches with a plain body, with a compressed one, and without effects.
 fn sample_batches() -> Vec<Batch> {
     let effect = |(index, body): (u64, Bytes)| RemoteEffect {
         index,
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_formats_stand_damage() {
+    fn all_decoders_survive_damaged_input() {
         let iterations = 300_000;
         let report = run(2, iterations).unwrap_or_else(|finding| panic!("{finding}"));
         assert_eq!(report.inputs(), iterations);

@@ -27,19 +27,19 @@ use tokio::time::sleep_until;
 /// Bytes of one stream that wait for leaders; above it the stream is not read, and QUIC holds back
 /// the sender.
 pub const PENDING_BYTES_MAX: usize = 32 << 20;
-/// How often a stream looks whether the process has room again.
+/// How often a throttled stream checks whether the memory budget has space again.
 const ROOM_LOOK: Duration = Duration::from_millis(20);
-/// A leader's answer to a sub-batch is waited for so long; then it is sent again.
+/// A sub-batch is resent if its leader has not answered within this time.
 const BATCH_DEADLINE: Duration = Duration::from_secs(5);
-/// It is waited for a second longer for each so many bytes that are queued for the leaders, or a
-/// slow disk would get the same large sub-batches again and again.
+/// The deadline grows by one second per this many bytes queued for the leaders. Otherwise a slow
+/// disk would be sent the same large sub-batches repeatedly.
 pub const COMMIT_BYTES_PER_SECOND: usize = 4 << 20;
-/// A leader's answer to a question for a cursor is waited for so long.
+/// The deadline of a cursor request to a leader.
 const CURSOR_DEADLINE: Duration = Duration::from_secs(2);
-/// Nothing has to be looked at more often than this when nothing happens.
+/// How often an idle stream wakes up.
 const IDLE_LOOK: Duration = Duration::from_secs(1);
 
-/// What all streams of the process may hold for leaders together.
+/// The memory limit for sub-batches that await their leaders, over all streams of the process.
 #[derive(Clone)]
 pub struct Budget {
     used: Arc<AtomicUsize>,
@@ -57,7 +57,7 @@ impl Budget {
     }
 }
 
-/// What one stream has of it; given back when the stream ends, however it ends.
+/// One stream's share of the [`Budget`], released on drop.
 struct Share {
     budget: Budget,
     bytes: usize,
@@ -77,9 +77,9 @@ impl Drop for Share {
     }
 }
 
-/// The groups of this cluster that own slots of a group of another cluster, by the namespace's
-/// name. Refused when some slots have no owner: their effects would be lost. PDs know by the words that there
-/// is no such synced namespace.
+/// The local groups that own the slots of a remote group; namespaces are matched by name. Fails if
+/// a slot has no owner, because its effects would be lost. The sender's PD recognises a missing or
+/// unsynced namespace by the error text.
 fn targets(
     map: &ClusterMap,
     namespace: &str,
@@ -139,7 +139,7 @@ fn check_shape(map: &ClusterMap, namespace: &str, shape: Shape) -> Result<(), St
     ))
 }
 
-/// As [`targets`], by the map of now.
+/// [`targets`] according to the current map.
 pub fn owners(
     map: &MapWatch,
     namespace: &str,
@@ -149,7 +149,7 @@ pub fn owners(
     targets(map.as_ref().ok_or("this syncer has no map yet")?, namespace, slots)
 }
 
-/// The groups of this cluster that take a group of another one, or why they do not.
+/// Admits a remote group. Returns the local groups that receive it, or the reason for refusal.
 pub async fn admit(
     map: &MapWatch,
     leaders: &Leaders,
@@ -165,8 +165,8 @@ pub async fn admit(
     }
 }
 
-/// Serves a stream until it ends. Two streams of one group may be at work at once (a sender that
-/// came back before we noticed that it was gone); leaders skip what they have.
+/// Serves a stream until it ends. A group may have two streams at once, if its sender reconnected
+/// before we noticed the loss of the first; leaders skip duplicates.
 pub async fn run(opened: Opened, leaders: Leaders, map: MapWatch, mesh: Mesh, budget: Budget) {
     let source = (opened.origin, opened.group);
     let wanted = (opened.namespace.as_str(), opened.slots, opened.shape);
@@ -192,7 +192,7 @@ struct Inbound {
     targets: Vec<(GroupId, SlotRange)>,
     wire: Wire,
     leaders: Leaders,
-    /// Bounded by what lanes have under way.
+    /// Bounded by the lanes' in-flight requests.
     answers: mpsc::UnboundedSender<Event>,
     share: Share,
 }
@@ -256,8 +256,8 @@ impl Inbound {
         Ok(Event::Batch(Box::new(batch), now_ms))
     }
 
-    /// A batch must be of the cluster, group and slots that the stream was opened for, and its
-    /// effects of its own stretch of the log: nobody speaks for another.
+    /// Checks that a batch matches the cluster, group and slots of its stream, and that its effects
+    /// lie within its log range, so that no sender can write on behalf of another.
     fn check(&self, batch: &Batch) -> Result<(), LinkError> {
         let (origin, group, slots) = self.source;
         if batch.origin != origin {
@@ -291,7 +291,7 @@ impl Inbound {
         self.wire.close_with(Message::Refused { reason });
     }
 
-    /// Does what the receiver wants; a reason ends the stream.
+    /// Executes an action of the receiver. Returns a reason if the stream must be closed.
     fn carry_out(&self, action: Action) -> Option<String> {
         let group = self.source.1;
         match action {
@@ -337,7 +337,7 @@ impl Inbound {
 
     fn forward(&self, round: u64, batch: &Arc<RemoteBatch>) {
         let target = batch.target;
-        // Queued here and now: lanes count on the order.
+        // Queued before the task is spawned, because lanes depend on the order.
         let asked = self.leaders.ask::<Verdict>(
             target,
             Class::Forward,
@@ -431,8 +431,8 @@ mod tests {
     #[test]
     fn a_stream_without_an_owner_for_every_slot_is_refused() {
         let refused = |synced, name| targets(&map(2, synced), name, SlotRange::ALL).unwrap_err();
-        assert!(refused(true, "other").contains(" here: create it first"), "PDs look for it");
-        assert!(refused(false, "default").contains(" is not synced here"), "and for this");
+        assert!(refused(true, "other").contains(" here: create it first"), "PD matches this text");
+        assert!(refused(false, "default").contains(" is not synced here"), "PD matches this text");
         let mut holed = map(3, true);
         holed.groups.remove(1);
         assert!(targets(&holed, "default", SlotRange::ALL).is_err());

@@ -20,23 +20,19 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Sub-batches that a lane has under way to its leader: enough to fill the time of a commit.
+/// In-flight sub-batches per lane: enough to keep the leader busy during a commit.
 pub const LANE_WINDOW: usize = 32;
-/// Shortest and longest wait of a parked lane before it tries again.
+/// The shortest and the longest retry pause of a lane that is parked (held for clock skew).
 pub const PARKED_WAIT_MS: (u64, u64) = (20, 1000);
 
-/// What a receiver is told.
+/// An input of the receiver.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// The leader of a target told its cursor, or did not.
-    Cursor {
-        target: GroupId,
-        /// The cursor.
-        result: Result<LogId, Failure>,
-    },
+    /// The result of a cursor request to a target's leader.
+    Cursor { target: GroupId, result: Result<LogId, Failure> },
     /// A batch arrived, at this wall clock time.
     Batch(Box<Batch>, u64),
-    /// The leader of a target dealt with a sub-batch, or did not.
+    /// The result of forwarding a sub-batch to a target's leader.
     Answer {
         target: GroupId,
         /// From [`Action::Forward`].
@@ -47,27 +43,26 @@ pub enum Event {
     Tick,
 }
 
-/// What a receiver wants done, in order.
+/// An output of the receiver. Actions must be executed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Ask the leader of a target for its cursor.
     Ask(GroupId),
-    /// Send a sub-batch to the leader of its target, behind all that were sent there before.
+    /// Send a sub-batch to its target's leader, after all earlier ones.
     Forward {
-        /// Which attempt of the lane this is; comes back with the answer.
+        /// The lane's current attempt, which is returned with the answer.
         round: u64,
-        /// What to send.
         batch: Arc<RemoteBatch>,
     },
-    /// Answer the sender's opening.
+    /// Answer the sender's `Open` with this cursor.
     TellCursor(LogId),
-    /// Tell the sender that this much is committed, and when the last of it had arrived.
+    /// Acknowledge everything up to this position, with the arrival time of its last batch.
     TellAck(LogId, u64),
-    /// Tell the sender to go on from here.
+    /// Ask the sender to resend from this position.
     TellGap(LogId),
-    /// Tell the sender that it waits for our clock.
+    /// Report that the sender's timestamps are this many milliseconds ahead of our clock.
     TellParked(u64),
-    /// Tell the sender why and close the stream.
+    /// Send this reason and close the stream.
     Refuse(String),
 }
 
@@ -75,12 +70,13 @@ pub enum Action {
 struct Lane {
     target: GroupId,
     slots: SlotRange,
-    /// What its leader has committed, once known.
+    /// The position that the target's leader has committed, once known.
     cursor: Option<LogId>,
-    /// Not committed yet, in order; the first `sent` of them are under way.
+    /// The uncommitted sub-batches, in order. The first `sent` of them are in flight.
     queue: VecDeque<Arc<RemoteBatch>>,
     sent: usize,
-    /// Rises whenever the lane begins anew; failures of earlier rounds say nothing new.
+    /// Incremented whenever the lane starts over, so that failures of earlier rounds can be
+    /// ignored.
     round: u64,
     retry_at: Option<Instant>,
     backoff: Duration,
@@ -90,9 +86,9 @@ struct Lane {
 #[derive(Debug)]
 pub struct Receiver {
     lanes: Vec<Lane>,
-    /// What the sender was told, once it was.
+    /// The last cursor that was reported to the sender.
     acked: Option<LogId>,
-    /// Where the next batch must begin, or earlier.
+    /// The next batch must start at or before this position.
     position: LogId,
     /// When the batches ending at these positions arrived.
     arrivals: VecDeque<(LogId, u64)>,
@@ -102,10 +98,12 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// For a source group whose slots belong to these groups here. Begins by asking for cursors.
+    /// A receiver for a source group whose slots belong to `targets`. It first requests their
+    /// cursors.
     ///
     /// # Panics
-    /// Without targets: who calls has refused such a stream.
+    ///
+    /// If `targets` is empty. The caller must refuse such a stream.
     pub fn new(targets: &[(GroupId, SlotRange)], actions: &mut Vec<Action>) -> Receiver {
         assert!(!targets.is_empty(), "a source group without targets");
         let lanes = targets.iter().map(|(target, slots)| Lane::new(*target, *slots)).collect();
@@ -121,7 +119,7 @@ impl Receiver {
         }
     }
 
-    /// Takes an event, appends what it leads to.
+    /// Handles an event and appends the resulting actions.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         if self.refused {
             return;
@@ -141,13 +139,14 @@ impl Receiver {
         self.lanes.iter().filter_map(|lane| lane.retry_at).min()
     }
 
-    /// Bytes that wait for leaders; who reads the stream stops while they are too many.
+    /// The bytes that are queued for leaders. The I/O loop stops reading while they exceed its
+    /// limit.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
 
     fn lane(&mut self, target: GroupId) -> &mut Lane {
-        self.lanes.iter_mut().find(|lane| lane.target == target).expect("an answer of a target")
+        self.lanes.iter_mut().find(|lane| lane.target == target).expect("only targets are asked")
     }
 
     fn cursor(
@@ -176,7 +175,7 @@ impl Receiver {
         }
     }
 
-    /// The cursor of the source group: the smallest, once all are known.
+    /// The source group's cursor: the minimum over all lanes, once each is known.
     fn smallest(&self) -> Option<LogId> {
         let cursors: Option<Vec<LogId>> = self.lanes.iter().map(|lane| lane.cursor).collect();
         let cursors = cursors?.into_iter();
@@ -191,8 +190,8 @@ impl Receiver {
             return self.refuse("a batch arrived before the cursor was sent".into(), actions);
         };
         if batch.from.index > self.position.index {
-            // Told once: what was sent before the sender heard of it ends here as well, and
-            // naming it each time would rewind the sender again and again.
+            // Report the gap only once. The batches that are already in flight end up here too, and
+            // each report would rewind the sender again.
             if !std::mem::replace(&mut self.told_gap, true) {
                 actions.push(Action::TellGap(self.position));
             }
@@ -226,7 +225,8 @@ impl Receiver {
         match result {
             Ok(Verdict::Accepted { cursor }) => self.reached(now, target, cursor, actions),
             Ok(Verdict::Gap { cursor }) => {
-                // The cursor is a fact in any round; that the batch was refused only in this one.
+                // The cursor is valid in any round, but the rejection matters only in the current
+                // one.
                 self.reached(now, target, cursor, actions);
                 let lane = self.lane(target);
                 if lane.round != round {
@@ -341,7 +341,7 @@ impl Lane {
         }
     }
 
-    /// Begins anew after a while, with the first sub-batch that is not known to be committed.
+    /// Schedules a retry from the first sub-batch that is not known to be committed.
     fn back_off(&mut self, now: Instant) {
         self.round += 1;
         self.sent = 0;
@@ -361,7 +361,7 @@ impl Lane {
     }
 }
 
-/// What of a batch belongs to the slots of one target.
+/// The sub-batch with the effects that belong to one target's slots.
 fn part_for(batch: &Batch, target: GroupId, slots: &SlotRange) -> RemoteBatch {
     let mine = |effect: &&RemoteEffect| effect.slot.is_none_or(|slot| slots.contains(slot));
     RemoteBatch {
@@ -378,7 +378,7 @@ fn part_for(batch: &Batch, target: GroupId, slots: &SlotRange) -> RemoteBatch {
     }
 }
 
-/// What a sub-batch holds in memory, about.
+/// The approximate memory use of a sub-batch.
 fn size(batch: &RemoteBatch) -> usize {
     256 + batch.effects.iter().map(|effect| 64 + effect.body.len()).sum::<usize>()
 }

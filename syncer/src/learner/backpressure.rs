@@ -17,13 +17,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// Appends that wait at a closed door. A leader that gets no answers gives them up after a while,
-/// opens a new stream and sends again; what it gave up makes room, what comes on top is refused.
+/// The most appends that are held back; further ones are refused. A leader eventually abandons
+/// unanswered appends and resends them on a new stream, so abandoned ones are dropped.
 pub const HELD_MAX: usize = 64;
-/// Bytes that wait at a closed door; one append more may exceed it.
+/// The most bytes that are held back. The last append may exceed the limit.
 pub const HELD_BYTES_MAX: usize = 32 << 20;
 
-/// Counts what one link of a group has not got acknowledged.
+/// Counts the unacknowledged bytes of one link of a group.
 #[derive(Clone, Default)]
 pub struct Gate {
     bytes: Arc<AtomicUsize>,
@@ -31,7 +31,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Another gate of the same door.
+    /// A counter for another link, which wakes the same [`AppendThrottle`].
     pub fn beside(&self) -> Gate {
         Gate { bytes: Arc::default(), moved: Arc::clone(&self.moved) }
     }
@@ -41,13 +41,12 @@ impl Gate {
         self.bytes.fetch_add(bytes, Ordering::AcqRel);
     }
 
-    /// This much is done with.
+    /// Releases bytes that were acknowledged or discarded.
     pub fn sub(&self, bytes: usize) {
         self.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.moved.notify_one(); // kept for the tender if it is busy
+        self.moved.notify_one(); // stores a permit if `release_held` is busy
     }
 
-    /// What is not acknowledged.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Acquire)
     }
@@ -55,20 +54,21 @@ impl Gate {
 
 type Append = (u16, Bytes, ReplyTo);
 
-/// The door of one group's learner.
+/// Holds back the appends of one group's learner while any of its links is at the limit.
 pub struct Door {
     gates: Vec<Gate>,
-    /// Bytes per link above which the door is closed.
+    /// The unacknowledged bytes per link at which appends are held back.
     limit: usize,
-    /// With the time at which each came.
+    /// The held appends, with their arrival times.
     held: Mutex<VecDeque<(Instant, Append)>>,
-    /// Leaders wait so long for an answer.
+    /// How long a leader waits for the reply to an append.
     patience: Duration,
     pass: Box<dyn Fn(Append) + Send + Sync>,
 }
 
 impl Door {
-    /// A door before `pass`, which must not block. All gates are made beside the first.
+    /// A throttle in front of `pass`, which must not block. All counters must be siblings of the
+    /// first.
     pub fn new(
         gates: Vec<Gate>,
         limit: usize,
@@ -104,7 +104,8 @@ impl Door {
         held.push_back((Instant::now(), (kind, payload, reply)));
     }
 
-    /// Lets held appends pass when there is room again. Runs as long as the learner does, once.
+    /// Passes held appends on as the backlogs shrink. Exactly one task runs this, for the learner's
+    /// lifetime.
     pub async fn tend(&self) {
         let Some(gate) = self.gates.first() else { return };
         loop {
@@ -155,7 +156,8 @@ mod tests {
         tender.abort();
     }
 
-    /// An append as nodes write it: of a stream (0: it stands alone), with so many blank entries.
+    /// An append in the nodes' wire format, with `entries` blank entries. Stream 0 means a
+    /// standalone request.
     fn append(stream: u64, entries: u64) -> Bytes {
         let mut out = Encoder::new();
         out.put_u8(1);
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn heartbeats_pass_a_closed_door_and_what_leaders_gave_up_makes_room() {
+    async fn heartbeats_bypass_the_throttle_and_abandoned_appends_are_dropped() {
         let gate = Gate::default();
         let pass = |(_, _, reply): Append| reply.send(Ok(Bytes::new()));
         let mut door = Door::new(vec![gate.clone()], 100, pass);
@@ -191,7 +193,7 @@ mod tests {
         gate.add(100);
         for _ in 0..2 * HELD_MAX {
             let answer = send(&door, append(0, 0)).try_recv();
-            assert!(matches!(answer, Ok(Ok(_))), "it says that the learner is there: {answer:?}");
+            assert!(matches!(answer, Ok(Ok(_))), "a heartbeat must be answered: {answer:?}");
         }
         let mut held: Vec<_> = (0..HELD_MAX).map(|_| send(&door, append(9, 1))).collect();
         assert!(held[0].try_recv().is_err() && send(&door, append(9, 1)).await.unwrap().is_err());

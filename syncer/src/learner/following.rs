@@ -12,14 +12,14 @@ const BEHIND_AFTER: Duration = Duration::from_secs(6);
 /// A leader of an earlier release cannot be asked, but an idle group ticks every 30 s.
 const SILENT_MAX: Duration = Duration::from_secs(34);
 
-/// How a learner stands.
+/// How well a learner keeps up with its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Follows {
-    /// It has everything but the last seconds.
+    /// The learner lags by a few seconds at most.
     Current,
-    /// It has just started, or is reading older entries.
+    /// The learner has just started, or is reading older entries.
     Behind,
-    /// It is behind, or no leader answers, and it receives nothing.
+    /// The learner receives nothing, and either lags or gets no answer from a leader.
     Nothing,
 }
 
@@ -43,7 +43,7 @@ impl Following {
         Following(Arc::new(Mutex::new(Some(seen))))
     }
 
-    /// The leader was at `index` when it was asked; `None` if it is too old to say.
+    /// The leader was at `index` when it was asked; `None` if its release cannot report that.
     pub fn leader_was_at(&self, index: Option<u64>, asked_at: Instant) {
         let Some(seen) = &mut *self.0.lock() else { return };
         match index {
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_idle_group_is_followed_and_one_that_moves_unheard_is_not() {
+    fn an_idle_group_is_distinguished_from_lost_appends() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let following = Following::start(start);

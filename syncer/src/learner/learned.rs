@@ -6,40 +6,41 @@ use flotilla_topology::ids::LogId;
 use flotilla_topology::stamp::Stamp;
 use std::sync::Arc;
 
-/// A place between two entries of a group's log, with all that one needs to know to go on from
-/// there without what stands before it.
+/// A position between two entries of a group's log, with all the state that is needed to resume
+/// there without the earlier entries.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Position {
     /// The last entry before it.
     pub id: LogId,
     /// The sequence guard at this position.
     pub fence: Fence,
-    /// Highest stamp of the group's own entries up to there.
+    /// The watermark: the highest timestamp of the group's own entries up to here.
     pub closed: Stamp,
-    /// What the group has of every other cluster as of there.
+    /// The group's version vector here: its watermark of every other cluster.
     pub vector: Arc<Vector>,
 }
 
-/// A stretch of committed log: one entry, or several that ship nothing.
+/// A range of the committed log: one entry, or several that ship nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Learned {
-    /// Where it begins.
+    /// The last entry before the range.
     pub prev: LogId,
-    /// Where it ends.
+    /// The position after the range.
     pub at: Position,
-    /// What it ships, in order; empty for entries of other clusters, no-ops and ticks.
+    /// The effects to ship, in order; empty for entries of other clusters, no-ops and ticks.
     pub effects: Vec<RemoteEffect>,
     /// Bytes of the effects.
     pub bytes: usize,
-    /// When it was evaluated, by its stamp; 0 if it was not born here.
+    /// When the entry was evaluated, by its timestamp; 0 if it originated in another cluster.
     pub born_ms: u64,
-    /// Whether peers wait for it: effects, or a tick. Everything else travels along with the next
-    /// news, since shipping it by itself would make two clusters answer each other for ever.
+    /// Whether peers wait for this range, because it has effects or a tick. Other ranges are sent
+    /// with the next urgent one: shipping them alone would make two clusters answer each other
+    /// forever.
     pub news: bool,
 }
 
 impl Learned {
-    /// This stretch and the one behind it as one, if neither ships anything.
+    /// Joins this range and the next, if neither has effects.
     pub fn merged(&self, next: &Learned) -> Option<Learned> {
         assert_eq!(self.at.id, next.prev, "the learner must not skip or repeat an entry");
         let silent = self.effects.is_empty() && next.effects.is_empty();

@@ -40,26 +40,25 @@ use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// What the shippers of a group are told.
+/// An event that the learner sends to the shippers of its group.
 #[derive(Debug, Clone)]
 pub enum News {
     /// Newly committed entries.
     Committed(Vec<Arc<Learned>>),
-    /// A snapshot took the place of entries: what stood before this position will never come.
+    /// A Raft snapshot replaced the entries up to this position, so they will never be delivered.
     Jumped(LogId),
 }
 
-/// Where the tap of a group puts what it learns: one queue per peer, each counted by its gate.
+/// The learner's output: one queue per peer, each with a backlog counter.
 #[derive(Clone, Default)]
 pub struct Outlets {
     queues: Arc<Mutex<Vec<Outlet>>>,
 }
 
-/// One peer's queue, and what counts what is in it.
 type Outlet = (mpsc::UnboundedSender<News>, Gate);
 
 impl Outlets {
-    /// Adds a peer. The queue is unbounded; the gate keeps the leader from filling it.
+    /// Adds a peer. The channel is unbounded, but backpressure on `counter` limits its contents.
     pub fn add(&self, gate: Gate) -> mpsc::UnboundedReceiver<News> {
         let (queue, news) = mpsc::unbounded_channel();
         self.queues.lock().push((queue, gate));
@@ -82,7 +81,7 @@ impl Outlets {
 /// The learner's state machine.
 pub struct Tap {
     group: GroupId,
-    /// This cluster: only what was born here is shipped.
+    /// This cluster. Only writes that originated here are shipped.
     own: Origin,
     slots: SlotRange,
     membership: Membership,
@@ -106,9 +105,10 @@ pub fn seed_position(floor: Option<&LinkFloor>) -> Position {
 }
 
 impl Tap {
-    /// Of a learner whose log begins behind `seed`.
+    /// The state machine of a learner whose log starts after `seed`.
     pub fn new(group: GroupId, own: Origin, slots: SlotRange, seed: Position, out: Outlets) -> Tap {
-        // Of its own cluster a floor's vector tells something else: see `merge::pin`.
+        // In an acknowledged position, this cluster's own entry is no watermark: see
+        // `full_sync::pin`.
         let others = seed.vector.iter().copied().filter(|(cluster, _)| *cluster != own.cluster);
         let seed = Position { vector: Arc::new(others.collect()), ..seed };
         Tap {
@@ -155,7 +155,7 @@ impl Tap {
         if own {
             self.at.closed = self.at.closed.max(entry.header.last);
             to.born_ms = entry.header.last.hlc.ms();
-            to.news = entry.ops.is_empty(); // a tick: peers wait for its stamp
+            to.news = entry.ops.is_empty(); // a tick: peers wait for its timestamp
         }
         let mut moved = false;
         for op in &entry.ops {
@@ -195,7 +195,7 @@ impl Tap {
                 let effect = effect_of(entry.header.origin, key, value, Parts(*parts))
                     .map_err(|error| self.unreadable(id, &error))?;
                 if let Some(effect) = effect.map(|effect| portable(id, &effect)) {
-                    // The receiver writes the whole row, however little of it travels: a batch of
+                    // The receiver writes the whole row, however little of it is sent: a batch of
                     // new expiries on large values must still fit into one entry there.
                     to.bytes += effect.body.len().max(value.len()) + 64;
                     to.effects.push(effect);
@@ -209,7 +209,7 @@ impl Tap {
         Ok(Outcome::TookEffect)
     }
 
-    /// What this group has of every other cluster: never less than the seed said.
+    /// The group's version vector, which never falls below the seed's.
     fn vector(&self) -> Vector {
         let mut vector = self.seeded.clone();
         for (cluster, stamp) in cursor::closed_vector(&self.cursors, self.slots) {
@@ -219,7 +219,8 @@ impl Tap {
         vector.into_iter().collect()
     }
 
-    /// Skipping what we cannot read would lose it for good: the learner stops with a reason.
+    /// Stops the learner with a reason, because skipping an unreadable entry would lose it for
+    /// good.
     fn unreadable(&self, id: LogId, error: &dyn std::fmt::Display) -> io::Error {
         let group = self.group;
         tracing::error!(
@@ -252,7 +253,9 @@ impl StateMachine for Tap {
             let (learned, outcome) = self.learn(entry)?;
             outcomes.push(outcome);
             match news.last().and_then(|last| last.merged(&learned)) {
-                Some(merged) => *news.last_mut().expect("just seen") = Arc::new(merged),
+                Some(merged) => {
+                    *news.last_mut().expect("the last entry was just read") = Arc::new(merged)
+                }
                 None => news.push(Arc::new(learned)),
             }
         }
@@ -263,7 +266,7 @@ impl StateMachine for Tap {
     }
 
     fn durable(&mut self) -> io::Result<Applied> {
-        Ok(self.applied_now()) // nothing survives, so the log may forget what was handed on
+        Ok(self.applied_now()) // nothing is persisted, so applied entries may be purged
     }
 
     fn snapshot(&mut self) -> io::Result<SnapshotCut> {
@@ -286,7 +289,7 @@ impl StateMachine for Tap {
     }
 }
 
-/// Snapshots of nothing, and a place where they end.
+/// An empty snapshot source, and a sink that discards snapshots.
 struct Nothing;
 
 impl SnapshotSource for Nothing {

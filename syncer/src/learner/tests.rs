@@ -85,7 +85,7 @@ fn only_own_messages_marked_for_shipping_are_shipped_and_others_are_no_tick() {
 }
 
 #[test]
-fn own_effects_are_handed_on_and_all_else_moves_the_position() {
+fn local_effects_are_shipped_and_other_entries_only_advance_the_position() {
     let (mut tap, mut news, gate) = tap(Position::default());
     let bodies = vec![
         Body::Blank,
@@ -101,7 +101,7 @@ fn own_effects_are_handed_on_and_all_else_moves_the_position() {
     assert_eq!(shape, [(0, 1, 0, false), (1, 2, 1, true), (2, 4, 0, true), (4, 5, 1, true)]);
     assert_eq!(heard[1].effects[0].slot, Some(Slot(5)));
     assert_eq!(heard[1].born_ms, 10);
-    assert_eq!(heard[3].at.closed, stamp(OWN, 13), "only own stamps close our stream");
+    assert_eq!(heard[3].at.closed, stamp(OWN, 13), "only local entries move the watermark");
     assert_eq!(*heard[1].at.vector, vec![]);
     assert_eq!(*heard[2].at.vector, vec![(ClusterId(2), stamp(OTHER, 11))]);
     assert_eq!(heard[3].at.fence, Fence { term: 3, next_seq: 5 });
@@ -109,7 +109,7 @@ fn own_effects_are_handed_on_and_all_else_moves_the_position() {
 }
 
 #[test]
-fn what_the_replicas_fence_ships_nothing() {
+fn an_entry_rejected_by_the_sequence_guard_ships_nothing() {
     let (mut tap, mut news, _) = tap(Position::default());
     let bodies = vec![
         Body::Blank,
@@ -126,14 +126,14 @@ fn what_the_replicas_fence_ships_nothing() {
 }
 
 #[test]
-fn a_seeded_tap_goes_on_with_the_fence_and_the_vector_of_its_seed() {
+fn a_learner_resumes_with_the_sequence_guard_and_version_vector_of_its_seed() {
     let floor = LinkFloor {
         group: GroupId(7),
         peer: ClusterId(2),
         position: LogId { term: 3, index: 40 },
         fence: Fence { term: 3, next_seq: 6 },
         closed: stamp(OWN, 9),
-        // The second one tells of a merge that did not end, and is nobody's business.
+        // The second entry marks an unfinished full sync, and must not be shipped.
         vector: vec![(ClusterId(2), stamp(OTHER, 50)), (OWN.cluster, stamp(OWN, 4))],
         merged: None,
     };
@@ -145,7 +145,7 @@ fn a_seeded_tap_goes_on_with_the_fence_and_the_vector_of_its_seed() {
     let heard = heard(&mut news);
     assert_eq!((heard[0].prev.index, heard[0].effects.len()), (40, 1));
     let vector = &heard[1].at.vector;
-    assert_eq!(**vector, vec![(ClusterId(2), stamp(OTHER, 50))], "it never goes back");
+    assert_eq!(**vector, vec![(ClusterId(2), stamp(OTHER, 50))], "a watermark never decreases");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn an_entry_that_cannot_be_read_stops_the_learner() {
 }
 
 #[test]
-fn after_a_snapshot_nothing_more_is_handed_on() {
+fn nothing_is_shipped_after_a_raft_snapshot() {
     let (mut tap, mut news, _) = tap(Position::default());
     let applied = Applied { log_id: LogId { term: 3, index: 90 }, ..Applied::default() };
     let sink = tap.receiver().open(&applied).unwrap();

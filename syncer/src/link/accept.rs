@@ -20,9 +20,10 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// A stream of one group of another cluster, opened and not answered yet.
+/// A remote group's stream that has been opened but not answered yet.
 pub struct Opened {
-    /// Where its effects must be born: the cluster of the certificate, in the life it greeted with.
+    /// The required origin of its effects: the certificate's cluster, at the incarnation given in
+    /// the handshake.
     pub origin: Origin,
     /// The sending syncer.
     pub from: Identity,
@@ -37,13 +38,13 @@ pub struct Opened {
     pub wire: Wire,
 }
 
-/// What the acceptor needs to know of the rest.
+/// The acceptor's interface to the rest of the process.
 pub trait Host: Send + Sync + 'static {
-    /// What we say of ourselves.
+    /// Our handshake message.
     fn hello(&self) -> Hello;
-    /// The clusters that are peers of this one, and what it says of each.
+    /// This cluster's peers, and the status of each.
     fn knows(&self) -> Vec<(ClusterId, View)>;
-    /// The version of what it knows; 0 is not told.
+    /// The version of that peer list. 0 is not sent.
     fn mesh_version(&self) -> u64 {
         0
     }
@@ -55,11 +56,11 @@ pub trait Host: Send + Sync + 'static {
     fn level(&self) -> FormatLevel {
         FormatLevel::ONE
     }
-    /// Whether a cluster may link with this one, now; if not, why.
+    /// Checks whether a cluster may currently link with this one.
     fn admits(&self, cluster: ClusterId) -> Result<(), String>;
     /// Takes a group's stream; must not block.
     fn opened(&self, stream: Opened);
-    /// Takes the stream of a full-state merge; must not block.
+    /// Takes a full-sync stream; must not block.
     fn merges(&self, merge: OpenedMerge);
     /// Takes the stream of an audit; must not block.
     fn audits(&self, audit: OpenedAudit);
@@ -77,7 +78,7 @@ pub async fn run(endpoint: Endpoint, host: Arc<dyn Host>) {
         let handshake = match doorstep.receive(from.ip(), incoming.remote_address_validated()) {
             Reception::Greet(handshake) => handshake,
             Reception::Prove => {
-                let _ = incoming.retry(); // it can be asked: it has proven nothing yet
+                let _ = incoming.retry(); // cannot fail for an unvalidated address
                 continue;
             }
             Reception::Refuse => {
@@ -107,7 +108,7 @@ async fn take(
 ) -> Result<(), LinkError> {
     let handshake = timeout(GREETING_TIMEOUT, incoming);
     let connection = handshake.await.map_err(LinkError::lost)?.map_err(LinkError::handshake)?;
-    drop(under_way); // it has shown a certificate of ours
+    drop(under_way); // the peer has presented a valid certificate
     let result = serve(&connection, host, room).await;
     if let Err(error) = &result {
         count_refused(match error {
@@ -135,7 +136,7 @@ async fn serve(
     }
     host.admits(peer.cluster).map_err(LinkError::Identity)?;
     let _room = room.try_acquire().map_err(|_| LinkError::Full)?;
-    // The first stream is the control stream; its greeting must come before anything is believed.
+    // The first stream is the control stream. Nothing is accepted before its handshake.
     let greeted = timeout(GREETING_TIMEOUT, greet(connection, &**host, &peer));
     let (theirs, mut control) = greeted.await.map_err(LinkError::lost)??;
     let origin = Origin { cluster: peer.cluster, incarnation: theirs.incarnation };
@@ -145,9 +146,9 @@ async fn serve(
         tokio::select! {
             message = control.next() => match message? {
                 Message::Ping { sent_ms } => {
-                    // A peer that was fenced or removed meanwhile is told at its next ping.
+                    // A peer that was fenced or removed meanwhile is disconnected at its next ping.
                     if let Err(reason) = host.admits(peer.cluster) {
-                        // Before the streams end, so that it is the first thing that they hear.
+                        // Close before the streams end, so that the peer sees this reason first.
                         connection.close(1u32.into(), reason.as_bytes());
                         return Err(LinkError::Identity(reason));
                     }
@@ -196,7 +197,7 @@ async fn greet(
     Ok((theirs, control))
 }
 
-/// Reads what a stream is for. The sender writes that together with opening it.
+/// Dispatches a stream by its first message, which the sender writes when it opens the stream.
 async fn hand_on(
     mut wire: Wire,
     origin: Origin,
@@ -220,7 +221,7 @@ async fn hand_on(
         Ok(Message::AskMarks { namespace }) => host.marks(AskedMarks { namespace, wire }),
         Ok(_) => connection.close(1u32.into(), b"a stream must begin with an open message"),
         Err(LinkError::Protocol(what)) => connection.close(1u32.into(), what.as_bytes()),
-        // Opened and abandoned: the connection goes on.
+        // An abandoned stream does not affect the connection.
         Err(_) => {}
     }
 }
@@ -252,7 +253,7 @@ pub struct OpenedMerge {
     pub namespace: String,
     /// Identifies this attempt.
     pub id: u64,
-    /// What will be merged.
+    /// The metadata of the sync snapshot.
     pub cut: StateCut,
     /// The shape of the namespace in the sending cluster.
     pub shape: Shape,

@@ -37,12 +37,12 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// All of them.
+    /// All acknowledged bytes.
     pub fn acknowledged(&self) -> u64 {
         self.all.load(Ordering::Relaxed)
     }
 
-    /// Those acknowledged while more data was waiting for the path.
+    /// The bytes that were acknowledged while more data was waiting for the path.
     pub fn saturated(&self) -> u64 {
         self.saturated.load(Ordering::Relaxed)
     }
@@ -110,7 +110,7 @@ impl Controller for Capped {
     }
 }
 
-/// Estimates what the path holds, without I/O.
+/// Estimates the path's bandwidth-delay product, without I/O.
 #[derive(Debug, Clone)]
 struct Cap {
     /// The round trip without queueing.
@@ -130,7 +130,7 @@ struct Cap {
 
 #[derive(Debug, Clone, Default)]
 struct Epoch {
-    /// Of the packets that were sent in this epoch.
+    /// The shortest round trip of the packets that were sent in this epoch.
     min_rtt: Option<Duration>,
     peak: u64,
     delivered: u64,
@@ -212,7 +212,7 @@ impl Cap {
         if !saturated || window == CAP_MIN || longer {
             self.base_rtt = epoch.min_rtt.or(self.base_rtt);
         }
-        // Only a saturated path shows that it has become thinner.
+        // Only a saturated path shows that its bandwidth has dropped.
         if saturated && epoch.saturated >= SATURATED_ROUND_TRIPS * epoch.peak {
             self.peak = epoch.peak;
         }

@@ -35,49 +35,49 @@ const PINGS_UNANSWERED_MAX: u32 = 64;
 pub struct Link {
     /// The QUIC connection.
     pub connection: Connection,
-    /// The peer's clock, by pings.
+    /// The offset of the peer's clock, estimated from pings.
     pub clock: Mutex<ClockOffset>,
-    /// Whom the peer knows, and what it says of each, as it told last.
+    /// The peer's own peers and the status of each, from its latest pong.
     pub knows: Mutex<Option<Vec<(ClusterId, View)>>>,
-    /// The peer's mesh version, as it told last; 0 if it did not.
+    /// The peer's mesh version, from its latest pong; 0 if it reports none.
     pub mesh: AtomicU64,
     /// The highest mesh version that all the peer's synced groups have applied.
     pub mesh_applied: AtomicU64,
     /// The peer's format level; valid once `knows` is set.
     pub level: Mutex<FormatLevel>,
-    /// The peer's life when it was greeted.
+    /// The peer's incarnation at the handshake.
     pub life: Incarnation,
     /// The newest wire version that the peer reads.
     pub version: u8,
-    /// What the peer has acknowledged.
+    /// Counts the bytes that the peer has acknowledged.
     pub meter: Arc<Meter>,
-    /// Whether the peer's nodes answer over it.
+    /// Tracks whether the peer's nodes answer over this connection.
     pub served: Served,
 }
 
-/// What is known about the connection to a peer.
+/// The state of the connection to a peer.
 #[derive(Clone)]
 pub enum LinkStatus {
-    /// None stands, for this reason.
+    /// Not connected, for this reason.
     Down(String),
     /// Connected.
     Up(Arc<Link>),
 }
 
-/// What it takes to dial.
+/// Keeps one peer cluster connected.
 pub struct Dialer {
     /// Where to dial from.
     pub endpoint: Endpoint,
     /// Our TLS identity.
     pub tls: Tls,
-    /// What we say of ourselves; asked for every connection, since the map moves on.
+    /// Builds our handshake message. Called for every connection, because the map changes.
     pub hello: Box<dyn Fn() -> Hello + Send + Sync>,
-    /// Whom to dial, followed as the map changes. The cluster stays the same.
+    /// The peer's record in the current map. Its cluster id never changes.
     pub peer: watch::Receiver<PeerCluster>,
 }
 
 impl Dialer {
-    /// Dials for ever; tells what stands.
+    /// Dials and redials forever, and publishes the connection's state.
     pub async fn run(self, status: watch::Sender<LinkStatus>) {
         let _gauges = Gauges(self.peer.borrow().name.clone());
         let mut pause = REDIAL_MIN;
@@ -108,13 +108,13 @@ impl Dialer {
             };
             status.send_replace(LinkStatus::Down(reason));
             turn += 1;
-            // A little chance, so that two ends of a broken path do not dial in step.
+            // Jitter, so that the two ends of a broken path do not dial in lockstep.
             sleep(pause.mul_f64(rand::random_range(0.75..1.25))).await;
             pause = (pause * 2).min(REDIAL_MAX);
         }
     }
 
-    /// Waits until groups want another syncer of the peer, and there is one.
+    /// Resolves when groups get no answers through this syncer and the peer has another one.
     async fn useless(&self, link: &Link) -> LinkError {
         loop {
             link.served.over().await;
@@ -161,7 +161,7 @@ impl Dialer {
             endpoint.connect_with(config, address, "flotilla").map_err(LinkError::lost)?;
         let connection = connecting.await.map_err(LinkError::handshake)?;
         let result = self.greet(peer, &connection).await.map_err(|error| {
-            // The stream only says that it is gone; the connection knows what the other side said.
+            // The stream error has no cause; the connection has the peer's close reason.
             connection.close_reason().map_or(error, LinkError::handshake)
         });
         if let Err(error) = &result {
@@ -215,7 +215,7 @@ impl Dialer {
     }
 }
 
-/// Whether a greeting fits to ours and to the certificate that was shown.
+/// Checks the peer's handshake against ours and against the cluster in its certificate.
 pub fn check_hello(ours: &Hello, theirs: &Hello, cluster: ClusterId) -> Result<(), LinkError> {
     if theirs.cluster != cluster {
         let said = theirs.cluster;
@@ -238,7 +238,7 @@ fn set_connected(peer: &str, up: f64) {
     metrics::gauge!("flotilla_link_connected", "peer" => peer.to_owned()).set(up);
 }
 
-/// Pings until the connection is lost; says why it was.
+/// Pings until the connection is lost, and returns the cause.
 async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
     let mut ticks = interval(PING_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -280,7 +280,7 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
                 Ok(Message::MeshApplied { mesh }) => link.mesh_applied.store(mesh, Ordering::Relaxed),
                 Ok(Message::Refused { reason }) => return LinkError::Identity(reason),
                 Ok(other) => return LinkError::Protocol(format!("unexpected message: {other:?}")),
-                // The stream only says that it is gone.
+                // The stream error has no cause; the connection has the peer's close reason.
                 Err(error) => return link.connection.close_reason().map_or(error, LinkError::lost),
             },
             reason = link.connection.closed() => return LinkError::lost(reason),
@@ -304,7 +304,7 @@ fn set_path(peer: &str, [rtt, window, lost, offset]: [f64; 4]) {
     metrics::gauge!("flotilla_link_clock_offset_seconds", "peer" => name()).set(offset);
 }
 
-/// What is told of a peer ends with who dials it: else one that was removed would stay connected.
+/// Resets a peer's gauges when its dialer stops. Otherwise a removed peer would appear connected.
 struct Gauges(String);
 
 impl Drop for Gauges {

@@ -8,17 +8,17 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
 
-/// Handshakes under way, from whomever.
+/// Pending handshakes from all sources.
 pub const HANDSHAKES_MAX: usize = 256;
-/// Of these, with addresses that are not proven. Above it a proof is asked for, which costs who comes a
-/// round trip, and us nothing to remember.
+/// Pending handshakes from unvalidated addresses. Above this, a QUIC Retry validates the address,
+/// which costs the client a round trip and us no state.
 pub const UNPROVEN_MAX: usize = 64;
-/// And with the same proven address. More than one syncer may be behind it.
+/// Pending handshakes from one validated address, which several syncers may share.
 pub const SAME_ADDRESS_MAX: usize = 16;
 
 const _: () = assert!(UNPROVEN_MAX + SAME_ADDRESS_MAX < HANDSHAKES_MAX);
 
-/// By proven address; those without one together.
+/// Counts by validated address. All unvalidated addresses share the key `None`.
 type UnderWay = HashMap<Option<IpAddr>, usize>;
 
 /// Counts pending handshakes.
@@ -27,24 +27,24 @@ pub struct Doorstep {
     under_way: Arc<Mutex<UnderWay>>,
 }
 
-/// Counts a handshake as long as it lives.
+/// Counts as a pending handshake until it is dropped.
 pub struct Handshake {
     under_way: Arc<Mutex<UnderWay>>,
     from: Option<IpAddr>,
 }
 
-/// What to do with who comes.
+/// The decision about an incoming connection.
 pub enum Reception {
     /// Proceed with the handshake.
     Greet(Handshake),
-    /// Have it prove its address.
+    /// Send a QUIC Retry to validate the address.
     Prove,
     /// The limit is reached.
     Refuse,
 }
 
 impl Doorstep {
-    /// Somebody comes from an address, which may be proven.
+    /// Decides about a connection attempt. `validated` means that its address cannot be spoofed.
     pub fn receive(&self, from: IpAddr, proven: bool) -> Reception {
         let from = proven.then(|| host(from));
         let mut under_way = self.under_way.lock();
@@ -61,7 +61,7 @@ impl Doorstep {
     }
 }
 
-/// Who has one IPv6 address has a network of them.
+/// Treats an IPv6 /64 as one host, because a host usually controls the whole prefix.
 fn host(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_takes_the_room_of_all() {
+    fn no_source_can_take_all_handshake_slots() {
         let doorstep = Doorstep::default();
         let come = |from: &str, proven| doorstep.receive(from.parse().unwrap(), proven);
         let mut inside = Vec::new();

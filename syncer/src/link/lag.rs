@@ -9,11 +9,11 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Pings that are remembered for the clock offset: the fastest of the last minute or so.
+/// The number of recent pings whose fastest gives the clock offset.
 const PINGS_MAX: usize = 32;
 /// How far back percentiles look.
 const WINDOW: Duration = Duration::from_secs(60);
-/// Samples per group and peer; above it every second one is forgotten.
+/// Samples per group and peer. At the limit, every second sample is dropped.
 const SAMPLES_MAX: usize = 2048;
 
 /// Offset between two wall clocks.
@@ -35,8 +35,8 @@ impl ClockOffset {
         self.pings.push_back((rtt_ms, offset));
     }
 
-    /// Milliseconds that their clock is ahead of ours, by the fastest ping: it had the least room
-    /// for an error.
+    /// How far the peer's clock is ahead of ours. Uses the fastest ping, which has the smallest
+    /// error bound.
     pub fn offset_ms(&self) -> i64 {
         self.pings.iter().min_by_key(|(rtt_ms, _)| *rtt_ms).map_or(0, |(_, offset)| *offset)
     }
@@ -55,12 +55,12 @@ pub struct Lag {
 }
 
 impl Lag {
-    /// An effect stamped at `born_ms` by our clock was committed there at `committed_ms` by their
-    /// clock, which is `offset_ms` ahead of ours.
+    /// Records an effect that was evaluated at `evaluated_ms` by our clock and committed at
+    /// `committed_ms` by the peer's, which is `offset_ms` ahead of ours.
     pub fn delivered(&mut self, now: Instant, born_ms: u64, committed_ms: u64, offset_ms: i64) {
         let committed = i64::try_from(committed_ms).unwrap_or(i64::MAX).saturating_sub(offset_ms);
         let born = i64::try_from(born_ms).unwrap_or(i64::MAX);
-        // The offset is an estimate: a lag below zero is a lag too small to be seen.
+        // The offset is an estimate, so a very small lag can come out negative.
         let lag_ms = committed.saturating_sub(born).max(0).unsigned_abs();
         if self.samples.len() >= SAMPLES_MAX {
             let mut keep = false;
@@ -72,7 +72,7 @@ impl Lag {
         self.samples.push_back((now, lag_ms));
     }
 
-    /// Seconds below which this share (0 to 1) of the last minute's lags were.
+    /// The quantile `share` (0 to 1) of the last minute's lags, in seconds.
     pub fn quantile(&mut self, now: Instant, share: f64) -> Option<f64> {
         while self.samples.front().is_some_and(|(at, _)| now.duration_since(*at) > WINDOW) {
             self.samples.pop_front();
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fastest_ping_tells_the_offset() {
+    fn the_fastest_ping_determines_the_offset() {
         let mut clock = ClockOffset::default();
         assert_eq!((clock.offset_ms(), clock.rtt_ms()), (0, None));
         clock.ping(1000, 6100, 1200); // slow one way: says 5000
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn lags_are_corrected_and_forgotten_after_a_minute() {
+    fn lag_samples_are_corrected_for_the_offset_and_expire_after_a_minute() {
         let start = Instant::now();
         let mut lag = Lag::default();
         assert_eq!(lag.quantile(start, 0.5), None);

@@ -28,44 +28,44 @@ use flotilla_topology::ids::{Identity, Role};
 use rustls::pki_types::CertificateDer;
 use std::time::Duration;
 
-/// Something is sent at least this often.
+/// The QUIC keep-alive interval.
 pub const KEEP_ALIVE: Duration = Duration::from_millis(250);
-/// The accepting side takes a connection on which nothing came for so long to be gone. It does not
-/// know the round trip time, and loses nothing by waiting: the dialing side acts first.
+/// The accepting side's idle timeout. That side does not know the round trip time, and loses
+/// nothing by waiting, because the dialing side acts first.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// An answer is waited for at least so long: five pings.
+/// The shortest ping timeout: five ping intervals.
 pub const PATIENCE_MIN: Duration = Duration::from_millis(1250);
-/// And at least so many round trips: a lost packet is sent again after one or two.
+/// The ping timeout in round trips. A lost packet is retransmitted after one or two.
 const PATIENCE_ROUND_TRIPS: f64 = 4.0;
-/// Round trip time of a peer of which the topology file says nothing.
+/// The round trip time that is assumed if the topology file gives none.
 const RTT_MS_UNKNOWN: f64 = 400.0;
-/// Round trip time above which patience ends.
+/// Longer round trips do not raise the ping timeout further.
 const RTT_MS_MAX: f64 = 2_000.0;
-/// The accepting side waits so long for a handshake or a greeting.
+/// How long the accepting side waits for the TLS handshake, and for a stream's first message.
 pub const GREETING_TIMEOUT: Duration = Duration::from_secs(4);
-/// Wait after the first failed dial; it doubles.
+/// The first backoff pause between dials.
 pub const REDIAL_MIN: Duration = Duration::from_millis(50);
-/// Longest wait between dials.
+/// The longest backoff pause between dials.
 pub const REDIAL_MAX: Duration = Duration::from_secs(1);
-/// How often the peer is asked whether it is there, and clocks are compared.
+/// How often a ping checks the peer's liveness and clock.
 pub const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// Priority of the control stream; groups have 0.
 pub const CONTROL_PRIORITY: i32 = 10;
-/// Priority of audits: they take what the others leave.
+/// Priority of audit streams, which get only spare bandwidth.
 pub const AUDIT_PRIORITY: i32 = -10;
 /// Group streams that one connection may have open: a namespace has at most 1024 groups.
 pub const STREAMS_MAX: u32 = 4096;
 /// Links that are accepted at one time, from all peers. Handshakes have limits of their own.
 pub const CONNECTIONS_MAX: usize = 256;
 
-/// How long a peer at this round trip time may leave a ping without an answer. Two syncers of a
-/// cluster take over from each other within three seconds; this is their links' part of it.
+/// How long a peer at this round trip time may leave pings unanswered. This is the links' share of
+/// the three seconds in which one syncer takes over from another.
 pub fn patience(rtt_ms: Option<f64>) -> Duration {
     let rtt_ms = rtt_ms.unwrap_or(RTT_MS_UNKNOWN).clamp(0.0, RTT_MS_MAX);
     PATIENCE_MIN.max(Duration::from_secs_f64(rtt_ms * PATIENCE_ROUND_TRIPS / 1000.0))
 }
 
-/// A dial, with handshake and greeting, must succeed within this.
+/// The time limit of a dial, including the TLS and link handshakes.
 pub fn dial_timeout(rtt_ms: Option<f64>) -> Duration {
     patience(rtt_ms) * 2
 }
@@ -79,16 +79,16 @@ pub enum LinkError {
     /// The certificates cannot be used for QUIC.
     #[error("certificates unusable for QUIC: {0}")]
     Tls(String),
-    /// The other side is not who it should be.
+    /// The other side has the wrong identity or is not admitted.
     #[error("{0}")]
     Identity(String),
     /// The other side could not be reached, or was lost.
     #[error("{0}")]
     Lost(String),
-    /// As many links stand here as may.
+    /// The limit of incoming links is reached.
     #[error("the limit of {CONNECTIONS_MAX} incoming links is reached")]
     Full,
-    /// The other side does not speak as it should.
+    /// The other side has violated the protocol.
     #[error("protocol: {0}")]
     Protocol(String),
 }
@@ -114,7 +114,7 @@ impl LinkError {
     }
 }
 
-/// Who is at the other end, by its verified certificate. Only a syncer may be.
+/// The identity in the other end's verified certificate, which must be a syncer's.
 pub fn peer_of(connection: &quinn::Connection) -> Result<Identity, LinkError> {
     let certs = connection
         .peer_identity()

@@ -1,6 +1,6 @@
 //! Whether the bytes of one outgoing stream move while it waits for an answer.
 //!
-//! On a thin path one frame can take minutes, and reopening the stream would only send it again.
+//! On a slow path one frame can take minutes, and reopening the stream would only send it again.
 //! The receiver therefore reports each second in which a part of a frame arrives. A saturated path
 //! counts as well, because quinn serves streams in turn: for a while with any receiver, since a
 //! stream's turn may not have come yet, and without a limit with a release that sends no reports.
@@ -13,7 +13,7 @@ use crate::wire::HISTORY_VERSION;
 /// thousand groups, and their retransmissions.
 const TURN_BYTES: u64 = 2 << 20;
 
-/// The counters at the last look.
+/// The counters at the last check.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
     /// Bytes read from the stream, reports included.

@@ -6,26 +6,28 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
-/// Idle groups are acknowledged each half minute: without that for so long nobody is served.
+/// Even idle groups are acknowledged every 30 s, so a connection without an answer for this long
+/// serves no group.
 const UNSERVED_AFTER: Duration = Duration::from_secs(40);
-/// A connection that serves some groups is given up for the others at most this often: maybe these have
-/// no leader, whoever is asked. It doubles as long as the next syncer does not help ...
+/// The minimum lifetime of a connection that serves only some groups. The others may have no
+/// leader, in which case no syncer can serve them. It doubles while switching syncers does not
+/// help.
 pub const KEPT_FOR: Duration = Duration::from_secs(300);
-/// ... up to this.
+/// The limit to which [`KEPT_FOR`] doubles.
 const KEPT_FOR_MAX: Duration = Duration::from_secs(4 * 3600);
 
-/// What the groups of a connection say of it.
+/// Tracks whether the groups on a connection get answers from the peer's nodes.
 pub struct Served {
     began: Instant,
-    /// How long it is kept for those whom it serves.
+    /// The connection's minimum lifetime while it serves any group.
     kept_for: Duration,
     last: Mutex<Option<Instant>>,
-    /// How many groups are being merged over it.
+    /// The number of full syncs that are running over the connection.
     merges: AtomicUsize,
     in_vain: Notify,
 }
 
-/// A merge that the peer's nodes have taken up: it would begin anew over the next connection.
+/// Counts a full sync that the peer's nodes have accepted. Switching connections would restart it.
 pub struct Merge<'a>(&'a Served);
 
 impl Drop for Merge<'_> {
@@ -35,19 +37,19 @@ impl Drop for Merge<'_> {
 }
 
 impl Served {
-    /// Of a connection that stands since now. If it serves some groups it is kept for the time given.
+    /// For a connection that was established at `now`.
     pub fn new(now: Instant, kept_for: Duration) -> Served {
         let (last, merges, in_vain) = Default::default();
         Served { began: now, kept_for, last, merges, in_vain }
     }
 
-    /// Counts a merge as long as what is returned lives.
+    /// Counts a full sync until the guard is dropped.
     pub fn merge(&self) -> Merge<'_> {
         self.merges.fetch_add(1, Ordering::Relaxed);
         Merge(self)
     }
 
-    /// How long the next connection is kept, when this one is given up.
+    /// The minimum lifetime of the connection that replaces this one.
     pub fn next_kept_for(&self) -> Duration {
         match self.serves(Instant::now()) {
             true => (self.kept_for * 2).min(KEPT_FOR_MAX),
@@ -55,12 +57,12 @@ impl Served {
         }
     }
 
-    /// The peer's nodes have answered to a group.
+    /// Records that the peer's nodes have answered a group.
     pub fn note(&self) {
         *self.last.lock() = Some(Instant::now());
     }
 
-    /// A group has waited in vain for an answer of the peer's nodes.
+    /// Records that a group has timed out waiting for the peer's nodes.
     pub fn waited_in_vain(&self) {
         if self.is_over(Instant::now()) {
             self.in_vain.notify_one();
@@ -87,26 +89,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_serves_some_groups_is_not_given_up_again_and_again() {
+    fn a_connection_that_serves_some_groups_has_a_minimum_lifetime() {
         let began = Instant::now();
         let after = |seconds| began + Duration::from_secs(seconds);
         let served = Served::new(began, KEPT_FOR);
-        assert!(served.is_over(after(10)), "nobody was ever served");
+        assert!(served.is_over(after(10)), "no group was ever served");
         served.note();
-        assert!(!served.is_over(after(10)), "others are");
-        assert!(served.is_over(after(50)), "others are not any more");
+        assert!(!served.is_over(after(10)), "other groups are served");
+        assert!(served.is_over(after(50)), "no group is served any more");
         *served.last.lock() = Some(after(300));
         assert!(!served.is_over(after(300)));
-        assert!(served.is_over(after(310)), "maybe the next one reaches more");
+        assert!(served.is_over(after(310)), "the next syncer may reach more nodes");
         let merge = served.merge();
-        assert!(!served.is_over(after(310)), "a merge would begin anew");
-        assert!(served.is_over(after(350)), "it gets no answer either");
+        assert!(!served.is_over(after(310)), "the full sync would have to restart");
+        assert!(served.is_over(after(350)), "the full sync gets no answer either");
         drop(merge);
         assert!(served.is_over(after(310)));
     }
 
     #[test]
-    fn who_serves_no_more_than_the_one_before_is_kept_longer() {
+    fn the_minimum_lifetime_doubles_while_switching_syncers_does_not_help() {
         let next = |kept_for, serves: bool| {
             let served = Served::new(Instant::now(), kept_for);
             if serves {
@@ -115,7 +117,7 @@ mod tests {
             served.next_kept_for()
         };
         assert_eq!(next(KEPT_FOR, true), 2 * KEPT_FOR);
-        assert_eq!(next(KEPT_FOR, false), KEPT_FOR, "it was of no use at all");
+        assert_eq!(next(KEPT_FOR, false), KEPT_FOR, "the connection served no group");
         assert_eq!(next(KEPT_FOR_MAX, true), KEPT_FOR_MAX);
     }
 }

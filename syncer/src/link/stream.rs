@@ -18,7 +18,7 @@ use tokio::task::AbortHandle;
 
 /// Messages that were read and wait to be taken: one, while the next is being read.
 const READ_QUEUE: usize = 1;
-/// A frame's room is taken in steps of this size, as bytes arrive, whatever its length says.
+/// A frame's buffer grows in steps of this size as bytes arrive, whatever length was announced.
 const READ_STEP: usize = 256 << 10;
 /// How often a frame that is still arriving is reported to its sender.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,14 +26,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Both directions of a stream. Dropping it resets the stream.
 pub struct Wire {
     queue: mpsc::UnboundedSender<Message>,
-    /// What came, until it ended with an error.
+    /// The received messages. The last item is the error that ended the stream.
     pub incoming: mpsc::Receiver<Result<Message, LinkError>>,
     bytes_read: Arc<AtomicU64>,
     tasks: [AbortHandle; 2],
 }
 
 impl Wire {
-    /// Starts the two tasks. `sent` is told the bytes of each frame.
+    /// Starts the two tasks. `sent` is called with the size of each frame.
     pub fn start(
         send: SendStream,
         receive: RecvStream,
@@ -42,7 +42,8 @@ impl Wire {
         Wire::new(send, receive, sent, false, None)
     }
 
-    /// The same for a stream of batches, which are packed if `packs`.
+    /// Like [`Wire::start`], for a stream of batches. With `packs`, they share a compression
+    /// context.
     pub fn for_batches(
         (send, receive): (SendStream, RecvStream),
         sent: impl Fn(usize) + Send + 'static,
@@ -51,7 +52,8 @@ impl Wire {
         Wire::new(send, receive, sent, false, packs.then(Packer::default))
     }
 
-    /// For a stream that the peer opened. With `reports`, it is told of frames that arrive slowly.
+    /// For a stream that the peer opened. With `reports`, slowly arriving frames are reported to
+    /// the peer.
     pub fn accept(send: SendStream, receive: RecvStream, reports: bool) -> Wire {
         Wire::new(send, receive, |_| {}, reports, None)
     }
@@ -90,7 +92,7 @@ impl Wire {
         }
     }
 
-    /// Queues a message. Nothing is said when the stream is gone: the reader says so.
+    /// Queues a message. If the stream has closed, the reader reports that.
     pub fn send(&self, message: Message) {
         let _ = self.queue.send(message);
     }
@@ -103,7 +105,7 @@ impl Wire {
         }
     }
 
-    /// Sends a last message and lets it travel, without waiting for it.
+    /// Queues a final message, which is delivered in the background.
     pub fn close_with(mut self, message: Message) {
         self.send(message);
         self.tasks[1].abort();
@@ -127,7 +129,7 @@ async fn write_all(
     while let Some(mut message) = outgoing.recv().await {
         let mut packed = None;
         if let Message::Batch(batch) = &mut message {
-            batch.sent_ms = clock::wall_ms(); // what waited in our queue is not the path's time
+            batch.sent_ms = clock::wall_ms(); // our queueing time is not network latency
             packed = packer.as_mut().and_then(|packer| packer.pack(batch));
         }
         if matches!(message, Message::Audit(_)) {
@@ -136,7 +138,7 @@ async fn write_all(
         let frame = packed.unwrap_or_else(|| message.encode());
         sent(frame.len());
         if send.write_chunk(frame).await.is_err() {
-            return; // the reader tells
+            return; // the reader reports the error
         }
     }
     // The stream was closed on purpose; what was written still arrives.

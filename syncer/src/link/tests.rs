@@ -50,7 +50,7 @@ use west::{Node, west};
 const EAST: ClusterId = ClusterId(1);
 const WEST: ClusterId = ClusterId(2);
 
-/// A path for UDP: one direction of it is a queue in which every packet waits for `delay`.
+/// A UDP relay that delays every packet, in both directions.
 struct Path {
     address: SocketAddr,
     cut: Arc<AtomicBool>,
@@ -63,7 +63,7 @@ impl Path {
         Path::shaped(to, delay, loss, None).await
     }
 
-    /// With a bottleneck of so many bits per second on the way there.
+    /// With a bottleneck of `rate` bits per second in the forward direction.
     async fn shaped(to: SocketAddr, delay: Duration, loss: f64, rate: Option<u64>) -> Path {
         let front = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         let back = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
@@ -147,11 +147,11 @@ fn hello(cluster: ClusterId) -> Hello {
     Hello { oldest: 1, newest: LINK_VERSION, cluster, incarnation: Incarnation(1), layout: 1 }
 }
 
-/// Takes streams and counts what comes on them, without any leaders.
+/// Accepts streams and counts their bytes, without any leaders.
 #[derive(Default)]
 struct Sink {
     knows: ClusterId,
-    /// Why nobody is let in, if so.
+    /// If set, every cluster is refused with this reason.
     fenced: Mutex<Option<String>>,
     bytes: Arc<AtomicUsize>,
 }
@@ -186,11 +186,11 @@ impl Host for Sink {
     }
 
     fn merges(&self, _merge: OpenedMerge) {
-        panic!("nobody sends a full state here");
+        panic!("this test runs no full sync");
     }
 
     fn audits(&self, _audit: OpenedAudit) {
-        panic!("nobody compares here");
+        panic!("this test runs no audit");
     }
 
     fn histories(&self, _asked: AskedHistories) {
@@ -247,7 +247,7 @@ async fn refused(link: &mut watch::Receiver<LinkStatus>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_speaks_for_another() {
+async fn a_link_needs_the_right_cluster_role_and_authority() {
     let ca = authority();
     let tls = |cluster, role| ca.tls(identity(cluster, role, "s1")).unwrap();
     let sink = Arc::new(Sink { knows: EAST, ..Sink::default() });
@@ -266,7 +266,7 @@ async fn nobody_speaks_for_another() {
     assert!(why.contains("dialed cluster 2"), "{why}");
 }
 
-/// Incompressible batches on four streams, until as many bytes have arrived.
+/// Sends `bytes` of incompressible batches over four streams, and returns the rate in MB/s.
 async fn throughput(link: &Link, arrived: &AtomicUsize, bytes: usize) -> f64 {
     let before = arrived.load(Ordering::SeqCst);
     let mut noise = vec![0u8; 512 << 10];
@@ -415,7 +415,7 @@ async fn what_was_learned_is_merged_once_over_a_path_that_is_cut_and_heals() {
     println!("p50 {:?} s, p99 {:?} s", status.lag_p50_seconds, status.lag_p99_seconds);
 }
 
-/// Nothing here is ever merged as a whole.
+/// A runner for tests that need no full sync. It always fails.
 fn no_merger() -> crate::outbound::Merger {
     std::sync::Arc::new(|_, _, _, _| {
         Box::pin(async { Err(Unmerged::there("these tests have no state to merge".to_owned())) })

@@ -18,16 +18,16 @@ use std::time::Duration;
 
 /// Flow-control window: the limit on unread bytes per stream.
 pub const STREAM_WINDOW: u32 = 2 << 20;
-/// Unread and unacknowledged bytes per connection, at least.
+/// The smallest connection window: the limit on unread and on unacknowledged bytes.
 pub const CONNECTION_WINDOW_MIN: u32 = 64 << 20;
-/// The same, at most: memory that one peer can make us hold.
+/// The largest connection window, which bounds the memory that one peer can make us hold.
 pub const CONNECTION_WINDOW_MAX: u32 = 256 << 20;
 /// The fastest path that one connection shall fill: 10 Gbit/s.
 const PATH_BYTES_PER_MS: f64 = 1_250_000.0;
 /// Socket buffers: a burst of some milliseconds at full speed. The kernel may give less.
 const SOCKET_BUFFER_BYTES: usize = 8 << 20;
 
-/// Window of a connection over a path with this round trip time: what it can carry meanwhile.
+/// The connection window for this round trip time: the bandwidth-delay product, within limits.
 pub fn connection_window(rtt_ms: Option<f64>) -> u32 {
     let product = (rtt_ms.unwrap_or(0.0).max(0.0) * PATH_BYTES_PER_MS) as u64;
     let product = u32::try_from(product).unwrap_or(u32::MAX);
@@ -37,7 +37,7 @@ pub fn connection_window(rtt_ms: Option<f64>) -> u32 {
 /// Limits and timers of a connection. The shorter idle timeout of the two ends holds.
 pub fn tuning(rtt_ms: Option<f64>, idle: Duration, meter: Arc<Meter>) -> TransportConfig {
     let window = connection_window(rtt_ms);
-    let idle = IdleTimeout::try_from(idle).expect("some seconds fit");
+    let idle = IdleTimeout::try_from(idle).expect("a few seconds are a valid idle timeout");
     let mut config = TransportConfig::default();
     config
         .congestion_controller_factory(Arc::new(CappedBbr(meter)))
@@ -49,12 +49,12 @@ pub fn tuning(rtt_ms: Option<f64>, idle: Duration, meter: Arc<Meter>) -> Transpo
         .datagram_receive_buffer_size(None)
         .keep_alive_interval(Some(KEEP_ALIVE))
         .max_idle_timeout(Some(idle))
-        // Without a better guess, 333 ms: a lost first packet would cost a third of a second.
+        // With the default of 333 ms, a lost first packet would cost a third of a second.
         .initial_rtt(Duration::from_secs_f64(rtt_ms.unwrap_or(100.0).clamp(10.0, 1000.0) / 1000.0));
     config
 }
 
-/// For dialing a peer.
+/// The QUIC configuration for dialing a peer.
 pub fn client_config(
     tls: &Tls,
     rtt_ms: Option<f64>,
@@ -94,7 +94,7 @@ pub fn dialing_endpoint(to: SocketAddr) -> Result<Endpoint, LinkError> {
 
 fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
-    // Best effort: without the right to exceed the system's limit it is that limit.
+    // Best effort: the kernel caps the sizes at the system's limit.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
     if listen.is_ipv6() {

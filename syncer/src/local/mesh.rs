@@ -18,20 +18,20 @@ use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One question to a leader.
+/// The deadline of one request to a leader.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
-/// A peer, and whom it knows.
+/// A peer, and its view of the mesh.
 pub struct Seen {
     pub id: ClusterId,
     pub name: String,
-    /// Whether it counts here, or was given up.
+    /// False if this cluster has fenced the peer.
     pub counts: bool,
-    /// Whom it knows, once it was heard.
+    /// The peer's own peers, once it has answered a ping.
     pub knows: Option<Vec<(ClusterId, View)>>,
-    /// Its life, once it was greeted.
+    /// The peer's incarnation, known after the handshake.
     pub life: Incarnation,
-    /// The version of what it knows; 0 if it did not tell.
+    /// The version of `knows`; 0 if the peer reports none.
     pub mesh: u64,
     /// Whether all its synced groups have applied what it knows. Assumed of a peer whose release
     /// does not report that.
@@ -91,7 +91,7 @@ fn partial(by: &Seen, of: &Seen) -> String {
     )
 }
 
-/// What is missing between a cluster and the others that count, if anything; one line.
+/// Describes a missing link between `cluster` and any other unfenced peer, in one line.
 pub fn gap(seen: &[Seen], cluster: ClusterId) -> Option<String> {
     let new = seen.iter().find(|peer| peer.id == cluster)?;
     let lacks = |who: &Seen, whom: &Seen| {
@@ -103,7 +103,7 @@ pub fn gap(seen: &[Seen], cluster: ClusterId) -> Option<String> {
     there.chain(back).find(|(who, whom)| lacks(who, whom)).map(|(who, whom)| partial(who, whom))
 }
 
-/// Tells of a cluster what is missing between it and the others.
+/// Looks up the missing mesh link of a cluster.
 #[derive(Clone)]
 pub struct Mesh(Arc<dyn Fn(ClusterId) -> Option<String> + Send + Sync>);
 
@@ -113,7 +113,8 @@ impl Mesh {
         Mesh(Arc::new(gap))
     }
 
-    /// Why a group of another cluster is not let in, if it is new to these groups here.
+    /// Why a remote group is refused, if its mesh is incomplete and no target has received from it
+    /// yet.
     pub async fn refuses(
         &self,
         leaders: &Leaders,
@@ -191,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_named_whoever_has_it() {
+    fn a_missing_link_is_reported_in_either_direction() {
         let of = |seen: &[Seen], id: u8| gap(seen, ClusterId(id)).unwrap_or_default();
         let whole = [seen(2, true, Some(&[1, 3])), seen(3, true, Some(&[1, 2]))];
         assert_eq!((of(&whole, 2), of(&whole, 3), of(&whole, 9)), Default::default());
@@ -202,8 +203,8 @@ mod tests {
         assert!(of(&new, 3).contains("`c3` does not know `c2`"), "{}", of(&new, 3));
 
         let silent = [seen(2, true, None), seen(3, true, None)];
-        assert_eq!(of(&silent, 3), "", "nobody is suspected before it was heard");
+        assert_eq!(of(&silent, 3), "", "a peer that has not answered shows no gap");
         let given_up = [seen(2, false, Some(&[1])), seen(3, true, Some(&[1]))];
-        assert_eq!(of(&given_up, 3), "", "who is fenced does not count");
+        assert_eq!(of(&given_up, 3), "", "a fenced peer does not count");
     }
 }

@@ -5,20 +5,20 @@ pub(crate) mod mesh;
 
 use std::time::Duration;
 
-/// First wait after a leader could not be reached; it doubles.
+/// The first backoff pause after a leader could not be reached.
 pub const RETRY_FIRST: Duration = Duration::from_millis(20);
 
-/// Longest wait after a leader could not be reached: elections take about a second.
+/// The longest backoff pause after a leader could not be reached. An election takes about a second.
 pub const RETRY_LAST: Duration = Duration::from_millis(320);
 
 /// The reason of a [`Failure::Refused`] from a node that does not know the kind of request.
 pub const UNSUPPORTED: &str = "the node runs an earlier release";
 
-/// Why a leader did not take something.
+/// Why a request to a leader failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// No leader, or no answer: whether it was taken is not known, and sending again is harmless.
+    /// No leader, or no answer. The outcome is unknown, and resending is harmless.
     Again,
-    /// It will never be taken, for this reason.
+    /// The request was refused for this reason, and retrying will not help.
     Refused(String),
 }

@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
 
-/// How often who waits for its turn looks.
+/// How often a queued full sync checks for a free permit.
 const TURN_PAUSE: Duration = Duration::from_millis(500);
-/// Wait after a merge that failed: whatever was in its way may take a moment to go.
+/// The pause after a failed full sync, which gives the cause time to clear.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
-/// Merges the state of a group over a link; then has the group remember which request that was.
+/// Runs one full sync of a group over a link, then records the completed request in the group.
 pub type Merger = Arc<
     dyn Fn(
             Route,
@@ -38,8 +38,8 @@ pub type Merger = Arc<
         + Sync,
 >;
 
-/// How one group is merged into its peers, how many such merges are under way, and how many peers are
-/// served by what its learner tells.
+/// Shared by the links of one group: the function that runs a full sync, the number of running full
+/// syncs, and the number of peers that are served from the learner.
 #[derive(Clone)]
 pub struct Merges {
     merger: Merger,
@@ -54,18 +54,18 @@ impl Merges {
         Merges { merger, turns: turns(), under_way: Arc::default(), served: Arc::default() }
     }
 
-    /// The same group's, into a peer into which others are merged in turn with it.
+    /// A handle for one peer, whose `permits` are shared with the other groups that ship to it.
     pub fn in_turn(&self, turns: &Turns) -> Merges {
         Merges { turns: Arc::clone(turns), ..self.clone() }
     }
 
-    /// Whether one is under way, to whatever peer.
+    /// Whether a full sync of this group is running, to any peer.
     pub fn any(&self) -> bool {
         self.under_way.load(Ordering::Relaxed) > 0
     }
 }
 
-/// Counts one, as long as it lives.
+/// Adds one to a counter until it is dropped.
 struct Counted(Arc<AtomicUsize>);
 
 impl Counted {
@@ -81,7 +81,7 @@ impl Drop for Counted {
     }
 }
 
-/// One that is under way.
+/// A running full sync.
 struct UnderWay {
     task: JoinHandle<Result<(), Unmerged>>,
     _counted: Counted,
@@ -94,26 +94,26 @@ pub struct Merging {
     under_way: Option<UnderWay>,
     progress: watch::Receiver<MergeProgress>,
     retry_at: Instant,
-    /// What an operator asked for last.
+    /// The number of the latest operator request.
     asked: u64,
-    /// What the one that is under way was begun for.
+    /// The request that was the latest when the running full sync started.
     carries: u64,
-    /// Which request was carried out last.
+    /// The last completed request.
     done: u64,
-    /// One is wanted, whatever the log can do and nobody asked.
+    /// A full sync is required even without an operator request, and even if the log is retained.
     needed: bool,
-    /// One has come to its end here.
+    /// A full sync has completed during this assignment.
     ended: bool,
-    /// Others are merged into the peer, and this one waits.
+    /// Other groups hold all of the peer's permits.
     waits: bool,
-    /// Why the last one failed, until one has come to its end.
+    /// Why the last attempt failed. Cleared by a successful one.
     failed: Option<Unmerged>,
-    /// The peer is served by the log.
+    /// Set while the peer is served from the log.
     served: Option<Counted>,
 }
 
 impl Merging {
-    /// None under way; what an operator asked for last is `asked`, and `done` was carried out.
+    /// `requested` is the latest operator request, and `done` the last completed one.
     pub fn new(merges: Merges, asked: u64, done: u64) -> Merging {
         let (_, progress) = watch::channel(MergeProgress::default());
         Merging {
@@ -132,12 +132,12 @@ impl Merging {
         }
     }
 
-    /// Notes what an operator has asked for.
+    /// Records the number of the latest operator request.
     pub fn asked(&mut self, epoch: u64) {
         self.asked = epoch;
     }
 
-    /// One is needed, though nobody asked for it.
+    /// Requires a full sync without an operator request.
     pub fn need(&mut self) {
         self.needed = true;
     }
@@ -148,17 +148,17 @@ impl Merging {
         self.retry_at = self.retry_at.max(Instant::now() + pause);
     }
 
-    /// Which of those that were asked for was carried out last.
+    /// The last completed operator request.
     pub fn done(&self) -> u64 {
         self.done
     }
 
-    /// Whether one has come to its end since this began.
+    /// Whether a full sync has completed during this assignment.
     pub fn has_ended(&self) -> bool {
         self.ended
     }
 
-    /// Notes whether the peer is served by what the learner tells, and takes it.
+    /// Records whether the peer is served from the learner and keeps up with it.
     pub fn serve(&mut self, served: bool) {
         match served {
             true if self.served.is_some() => {}
@@ -167,22 +167,22 @@ impl Merging {
         }
     }
 
-    /// Whether other peers of the group are.
+    /// Whether any other peer of the group is served from the learner.
     pub fn others_served(&self) -> bool {
         self.merges.served.load(Ordering::Relaxed) > usize::from(self.served.is_some())
     }
 
-    /// Whether one is wanted, whatever the log can do.
+    /// Whether a full sync is pending, even if the log could serve the peer.
     pub fn is_wanted(&self) -> bool {
         self.needed || self.asked != self.done
     }
 
-    /// Whether nothing may be sent before one has come to its end.
+    /// Whether a full sync must complete before any batch is sent.
     pub fn is_needed(&self) -> bool {
         self.needed
     }
 
-    /// What keeps one that is wanted, if anything is known.
+    /// What delays a pending full sync, if that is known.
     pub fn kept_by(&self) -> Option<(LinkState, &str)> {
         if self.waits {
             return Some((LinkState::Merging, "queued behind other groups' full syncs"));
@@ -190,17 +190,17 @@ impl Merging {
         self.failed.as_ref().map(|failed| (failed.state, failed.reason.as_str()))
     }
 
-    /// Whether one is under way to any peer.
+    /// Whether a full sync of this group is running, to any peer.
     pub fn any_active(&self) -> bool {
         self.merges.any()
     }
 
-    /// Whether one is under way.
+    /// Whether a full sync to this peer is running.
     pub fn is_active(&self) -> bool {
         self.under_way.is_some()
     }
 
-    /// The turn of one that may begin now.
+    /// Takes one of the peer's permits, if a full sync may start now.
     fn turn(&mut self) -> Option<OwnedSemaphorePermit> {
         if self.is_active() || Instant::now() < self.retry_at {
             return None;
@@ -218,7 +218,7 @@ impl Merging {
         self.retry_at
     }
 
-    /// Begins one; what the peer has is told.
+    /// Starts a full sync to a peer that has the log up to `after` and our writes up to `had_ms`.
     fn begin(
         &mut self,
         turn: OwnedSemaphorePermit,
@@ -235,7 +235,7 @@ impl Merging {
         self.under_way = Some(UnderWay { task, _counted: counted, _turn: turn });
     }
 
-    /// Waits for the end of the one that is under way.
+    /// Waits for the running full sync to end. Never resolves if none is running.
     pub async fn ended(&mut self) -> Result<(), Unmerged> {
         let Some(under_way) = &mut self.under_way else { return std::future::pending().await };
         let ended = (&mut under_way.task).await;
@@ -252,14 +252,13 @@ impl Merging {
         ended
     }
 
-    /// Gives up the one that is under way.
+    /// Aborts the running full sync.
     pub fn stop(&mut self) {
         if let Some(under_way) = self.under_way.take() {
             under_way.task.abort();
         }
     }
 
-    /// Progress of the full sync.
     pub fn progress(&self) -> MergeProgress {
         self.progress.borrow().clone()
     }
@@ -276,8 +275,8 @@ impl Outbound {
         self.merging.is_wanted() || self.shipper.state().0 == LinkState::NeedsMerge
     }
 
-    /// Whether the log cannot serve the peer before it is merged. One that an operator has asked for, and
-    /// whose turn has not come, keeps nothing up.
+    /// Whether log shipping must wait for a full sync. A queued operator request alone does not
+    /// stop it.
     pub(super) fn waits_for_merge(&self) -> bool {
         if self.diverged.is_some() {
             return false; // a stream is opened first, to check again
@@ -286,8 +285,8 @@ impl Outbound {
         shed || self.merging.is_needed() || self.shipper.state().0 == LinkState::NeedsMerge
     }
 
-    /// When the log cannot serve the peer, or an operator wants it, the full state travels. What is
-    /// learned meanwhile is left to the log.
+    /// Starts a full sync if the log cannot serve the peer or an operator has requested one.
+    /// Entries that are learned meanwhile are not buffered, but re-read from the log afterwards.
     pub(super) fn merge_if_due(&mut self) {
         let may = self.held.is_none() && self.diverged.is_none();
         let Some(link) = self.up.clone().filter(|_| may && self.needs_merge()) else { return };

@@ -43,45 +43,47 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::sleep_until;
 use unsent::Unsent;
 
-/// First wait before a stream is opened anew; it doubles.
+/// The first backoff pause before a stream is reopened.
 const REOPEN_MIN: Duration = Duration::from_millis(50);
-/// Longest wait before a stream is opened anew.
+/// The longest backoff pause before a stream is reopened.
 const REOPEN_MAX: Duration = Duration::from_secs(1);
-/// Wait after the receiver refused, or cannot be served: somebody has to do something first.
+/// The pause after the receiver has refused the stream or cannot be served. An immediate retry
+/// would fail too, because the cause must be removed first.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
-/// How often the status is brought up to date when nothing happens.
+/// How often the status is refreshed.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a peer that the log must be read anew for waits for merges of other peers.
+/// How long a restart of the learner for one peer waits for full syncs to other peers.
 const REWIND_PATIENCE: Duration = Duration::from_secs(30);
 
-/// Where a link begins.
+/// The state of a link at the start of an assignment.
 #[derive(Debug, Clone, Default)]
 pub struct Begin {
-    /// The learner tells what comes behind this.
+    /// The learner delivers the entries after this position.
     pub base: Position,
-    /// What the peer has, if the group remembers anything.
+    /// The peer's acknowledged position, if the group has recorded one.
     pub had: Option<Position>,
-    /// It has less: a merge that would have brought it there did not end. It had everything up to then, in
-    /// milliseconds.
+    /// Set if an unfinished full sync recorded `had`: the peer really has our writes only up to
+    /// this time, in milliseconds.
     pub lacks_since: Option<u64>,
-    /// The merge that an operator asked for and the peer has had.
+    /// The last operator request for a full sync that was completed.
     pub merged: u64,
-    /// It is away, and the learner does not begin where it is: see [`Event::Shed`].
+    /// The peer is unreachable or paused, and the learner starts past its cursor: see
+    /// [`Event::Detach`].
     pub shed: bool,
     /// Whether the group's learner keeps up.
     pub following: Following,
 }
 
-/// What others may look at.
+/// The state of an outgoing link that other tasks can read.
 #[derive(Clone)]
 pub struct Window {
     /// Link status, for PD and operators.
     pub status: Arc<Mutex<LinkStatus>>,
-    /// What the receiver has committed last, for the group to remember.
+    /// The last position that the receiver has committed, to be recorded in the group.
     pub floor: watch::Receiver<Option<Position>>,
     /// The receiving cluster.
     pub peer: ClusterId,
-    /// Up to which timestamp it has acknowledged the group's writes during this assignment.
+    /// The timestamp up to which the peer has acknowledged the group's writes in this assignment.
     pub delivered: watch::Receiver<Option<Hlc>>,
     /// Audit results.
     pub audit: Shown,
@@ -96,17 +98,17 @@ pub struct Outbound {
     gate: Gate,
     news: mpsc::UnboundedReceiver<News>,
     link: watch::Receiver<Connection>,
-    /// The peer, as operators want it.
+    /// PD's record of the peer, which carries the operator's requests.
     told: watch::Receiver<PeerCluster>,
     held: Option<Hold>,
     rewind_epoch: u64,
     up: Option<Arc<Link>>,
-    /// Why there is none, as the dialer said last.
+    /// The dialer's latest reason for having no connection.
     why_down: String,
-    /// The peer is away since then.
+    /// Since when the peer has had no open stream.
     away_since: Option<Instant>,
     patience: Patience,
-    /// The tap has to begin anew, where the peer is; wanted since then.
+    /// Since when this link has needed the learner to restart at the peer's cursor.
     rewind: Option<Instant>,
     merging: Merging,
     wire: Option<Wire>,
@@ -129,7 +131,7 @@ pub struct Outbound {
     traffic: traffic::Traffic,
     /// When the oldest write that is not sent yet reached this syncer, by the wall clock.
     queued_ms: Option<u64>,
-    /// Bytes and log entries that were learned, for their mean.
+    /// Bytes and log entries learned so far, for the mean entry size.
     learned: (usize, u64),
     acknowledged_at: Option<Instant>,
     status: Arc<Mutex<LinkStatus>>,
@@ -139,7 +141,7 @@ pub struct Outbound {
 }
 
 impl Outbound {
-    /// Ships what comes out of `news` to the peer that is `told`.
+    /// Ships the learner's `events` to the peer that `record` describes.
     pub fn new(
         route: Route,
         begin: Begin,
@@ -229,7 +231,7 @@ impl Outbound {
         Outbound { leaders: Some(leaders), ..self }
     }
 
-    /// Runs until the tap is gone, or has to begin anew.
+    /// Runs until the learner has stopped or must be restarted.
     pub async fn run(mut self) {
         let mut publish_at = Instant::now();
         loop {
@@ -265,8 +267,8 @@ impl Outbound {
         }
     }
 
-    /// To begin anew ends the merges of other peers, which then compare all over again: it waits for
-    /// them, for a while.
+    /// Restarting the learner aborts the full syncs to other peers, which then compare everything
+    /// again. The restart therefore waits for them, up to [`REWIND_WAIT_MAX`].
     fn must_rewind(&self) -> bool {
         self.rewind
             .is_some_and(|since| !self.merging.any_active() || since.elapsed() > REWIND_PATIENCE)
@@ -284,10 +286,10 @@ impl Outbound {
         self.shipper.deadline().into_iter().chain(reopen).min().unwrap_or(far)
     }
 
-    /// The cluster is no peer any more. The group's other links go on: what is learned for this one
-    /// is forgotten at once, so that it holds nobody back.
+    /// Runs after the peer was removed. Discards this link's entries as they are learned, so that
+    /// backpressure does not stop the group's other links.
     async fn pour_away(mut self) {
-        // Others that want the log anew would wait for its end.
+        // Links that need the learner restarted would otherwise wait for this full sync.
         self.merging.stop();
         self.gauges = None;
         self.close("the peer was removed".into());
@@ -320,7 +322,8 @@ impl Outbound {
         self.reopen_at = Instant::now();
         self.reopen_pause = REOPEN_MIN;
         if held == Some(Hold::Fenced) {
-            // It holds nothing back, neither memory; when it returns it merges anyway.
+            // A fenced peer must not hold memory or delay the learner. It gets a full sync when it
+            // returns.
             self.step(Event::Shed);
         }
     }
@@ -384,7 +387,7 @@ impl Outbound {
         self.tell_others();
     }
 
-    /// The stream is gone; the connection may still stand.
+    /// Closes a failed stream and schedules its reopening. The connection may still be up.
     fn lost(&mut self, reason: String) {
         self.close(reason);
         let stuck = matches!(self.shipper.state().0, LinkState::Refused | LinkState::NeedsMerge);
@@ -450,7 +453,7 @@ impl Outbound {
         }
     }
 
-    /// The receiver has answered the opening of a stream.
+    /// Handles the cursor with which the receiver answers a new stream.
     fn link_up(&mut self, cursor: LogId) {
         self.served();
         if let Some(diverged) = self.fell_back(cursor) {
@@ -483,7 +486,7 @@ impl Outbound {
         rejoins || self.acknowledged.index > 0
     }
 
-    /// The peer's nodes have answered.
+    /// Records that the peer's nodes have answered over this connection.
     fn served(&self) {
         self.up.iter().for_each(|link| link.served.note());
     }
@@ -537,7 +540,7 @@ impl Outbound {
     }
 }
 
-/// An operator holds the link.
+/// How an operator has stopped the link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Hold {
     Paused,

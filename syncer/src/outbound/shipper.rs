@@ -29,64 +29,65 @@ use crate::wire::BATCH_BYTES_MAX;
 
 /// Unacknowledged batches per group and peer: at 200 ms round trip still 320 batches a second.
 pub const WINDOW_BATCHES: usize = 64;
-/// Unacknowledged bytes per group and peer; a batch begun below the limit is finished. Fills
-/// 160 MB/s at 200 ms round trip with one group.
+/// Unacknowledged bytes per group and peer; the last batch may exceed the limit. Enough for one
+/// group to send 160 MB/s at a round trip of 200 ms.
 pub const WINDOW_BYTES: usize = 32 << 20;
-/// Small batches of one group leave at most this often, so that each carries more when many
-/// commits follow each other. A lone commit never waits.
+/// The minimum interval between small batches of one group, so that commits in quick succession
+/// share a batch. An isolated commit is sent at once.
 pub const PACE: Duration = Duration::from_millis(2);
-/// This many entries without news are worth a batch of their own: it lets the log be purged. Far
-/// more than one, because each batch makes an entry at the other side, which is such an entry for
-/// the way back.
+/// After this many entries with nothing to ship, an empty batch advances the cursor so that the log
+/// can be purged. Must be far above one: each batch creates such an entry in the receiver's log, so
+/// the two clusters would keep answering each other.
 pub const SILENT_ENTRIES_MAX: u64 = 1024;
 /// With data in flight and no byte moving for this long, the stream is reopened.
 pub const STALL_AFTER: Duration = Duration::from_secs(5);
-/// The receiver gets a second more to commit each so many bytes of the oldest batch: up to four.
+/// The stall timeout grows by one second per this many bytes in the oldest batch, by at most four
+/// seconds, to give the receiver time to commit it.
 const COMMIT_BYTES_PER_SECOND: usize = 16 << 20;
-/// Wait after the receiver named a gap, so that one that goes on doing so costs little.
+/// The pause before resending after a gap, which limits the cost of repeated gap reports.
 pub const REWIND_PAUSE: Duration = Duration::from_millis(20);
 
 const _: () = assert!(WINDOW_BYTES >= 2 * BATCH_BYTES_MAX);
 
-/// What a shipper is told.
+/// An input of the shipper.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// The log goes on; each stretch begins where the one before it ended.
+    /// Newly committed entries. Each range starts where the previous one ended.
     Committed(Vec<Arc<Learned>>),
-    /// A snapshot took the place of entries up to here: they will never come.
+    /// A Raft snapshot replaced the entries up to here, so the learner will never deliver them.
     Jumped(LogId),
-    /// Memory is short and the peer is away: forget what it waits for. When it comes back, the
-    /// learner has to begin anew from the log.
+    /// Drop the backlog of a disconnected peer to free memory. When the peer returns, the learner
+    /// must re-read the log.
     Shed,
-    /// The receiver has got the full state: it says where it is when the stream stands again.
+    /// A full sync has completed. The receiver reports its new cursor on the next stream.
     Merged,
-    /// A stream stands, and the receiver has committed everything up to this position.
+    /// A stream is open, and the receiver has committed everything up to this position.
     LinkUp(LogId),
-    /// The stream is gone, and what was under way with it.
+    /// The stream has closed, and its in-flight batches count as lost.
     LinkDown(String),
     /// The receiver has committed everything up to this position.
     Acked(LogId),
     /// Bytes of the stream have moved, although no batch is acknowledged yet.
     Moved,
-    /// A batch began behind what the receiver has, which is this.
+    /// A batch started past the receiver's position, which is given here.
     Gap(LogId),
-    /// The receiver waits until its clock has caught up with our stamps.
+    /// The receiver holds our batches until its clock has caught up with their timestamps.
     Parked {
-        /// By how much our stamps are ahead.
+        /// How far our timestamps are ahead.
         ahead_ms: u64,
     },
-    /// The receiver will not take the stream.
+    /// The receiver has refused the stream.
     Refused(String),
     /// Time has passed.
     Tick,
 }
 
-/// What is to be sent: whole entries. The driver adds names and clocks.
+/// A batch of whole entries. The I/O loop adds the origin, the group and the send time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parcel {
     /// Everything up to here was sent earlier.
     pub from: LogId,
-    /// Where it ends.
+    /// The position after the batch's last entry.
     pub to: Position,
     /// When its oldest effect was evaluated; 0 without effects.
     pub born_ms: u64,
@@ -94,19 +95,19 @@ pub struct Parcel {
     pub effects: Vec<RemoteEffect>,
 }
 
-/// What a shipper wants done, in order.
+/// An output of the shipper. Actions must be executed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send this on the stream.
     Send(Parcel),
-    /// The receiver has committed everything up to here: the group may remember that.
+    /// The receiver has committed everything up to here, which the group may now record.
     Floor(Position),
-    /// Entries evaluated at these times (by their stamps) are committed at the receiver now.
+    /// The receiver has committed the entries that were evaluated at these times, in milliseconds.
     Delivered(Vec<u64>),
-    /// Close the stream and open it anew, for this reason.
+    /// Reopen the stream, for this reason.
     Reset(String),
-    /// What comes next for the peer is not kept here, or will not come: begin anew, with a learner
-    /// that starts at its cursor.
+    /// The peer's next entries are not buffered, and this learner will not deliver them: start a
+    /// new learner at the peer's cursor.
     Rewind,
 }
 
@@ -119,15 +120,16 @@ struct Flight {
 /// The sending state machine for one group and peer.
 #[derive(Debug)]
 pub struct Shipper {
-    /// Everything up to here was dropped: the receiver has it, or it came before the learner.
+    /// No entry up to here is buffered: the receiver has it, it precedes the learner's start, or
+    /// the peer was detached.
     base: Position,
-    /// What was learned behind `base`.
+    /// The learned entries after `base`.
     entries: VecDeque<Arc<Learned>>,
     /// How many of `entries` were sent on this stream.
     next: usize,
     /// Bytes and entries with effects in `entries`.
     backlog: Backlog,
-    /// What the receiver has committed, as it said.
+    /// The last committed position that the receiver reported.
     cursor: LogId,
     /// Where the next batch begins.
     sent: LogId,
@@ -137,7 +139,7 @@ pub struct Shipper {
     stalled: bool,
     /// The last cursor that named an entry which our log does not have.
     foreign: Option<LogId>,
-    /// Highest own stamp, in milliseconds, that the receiver is known to have.
+    /// The latest local timestamp that the receiver is known to have, in milliseconds.
     had_ms: u64,
     flights: VecDeque<Flight>,
     flight_bytes: usize,
@@ -149,7 +151,7 @@ pub struct Shipper {
 }
 
 impl Shipper {
-    /// For a learner that will tell everything behind `base`.
+    /// A shipper whose learner delivers every entry after `base`.
     pub fn new(base: Position, now: Instant) -> Shipper {
         Shipper {
             cursor: base.id,
@@ -173,8 +175,9 @@ impl Shipper {
         }
     }
 
-    /// For a receiver that had everything up to `had` when the group heard of it last; or only up to a
-    /// time, in milliseconds, if a merge did not end that would have brought it there.
+    /// Sets the receiver's acknowledged position, as recorded in the group. If an unfinished full
+    /// sync recorded it, `lacks_since` is the time, in milliseconds, up to which the receiver
+    /// really has our writes.
     pub fn remembering(mut self, had: &Position, lacks_since: Option<u64>) -> Shipper {
         self.had_ms = lacks_since.unwrap_or(had.closed.hlc.ms());
         if had.id.index < self.base.id.index {
@@ -183,7 +186,7 @@ impl Shipper {
         self
     }
 
-    /// Takes an event, appends what it leads to.
+    /// Handles an event and appends the resulting actions.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Committed(entries) => self.committed(entries),
@@ -194,7 +197,7 @@ impl Shipper {
             }
             Event::LinkUp(cursor) => self.link_up(now, cursor, actions),
             Event::LinkDown(detail) => {
-                // A link that must not go on says why until it is told otherwise.
+                // A blocked link keeps its reason, which says more than "disconnected".
                 if !matches!(self.state, LinkState::NeedsMerge | LinkState::Refused) {
                     self.stop(LinkState::Disconnected, detail);
                 }
@@ -253,7 +256,10 @@ impl Shipper {
             }
             let last_unsent = self.entries.len() > self.next;
             match self.entries.back().filter(|_| last_unsent).and_then(|b| b.merged(&entry)) {
-                Some(merged) => *self.entries.back_mut().expect("just seen") = Arc::new(merged),
+                Some(merged) => {
+                    *self.entries.back_mut().expect("the last entry was just read") =
+                        Arc::new(merged)
+                }
                 None => {
                     self.backlog.entries += u64::from(!entry.effects.is_empty());
                     self.backlog.bytes += entry.bytes;
@@ -274,9 +280,10 @@ impl Shipper {
         self.detail = "unreachable for too long: will catch up from the log on return".into();
     }
 
-    /// Nothing that comes now follows on what was sent. The tap knows the fence no more, so even a
-    /// receiver that is ahead of the jump cannot be served by this learner. One that was served until
-    /// now may be by the next: maybe the log went only as far as another peer had come.
+    /// Handles a Raft snapshot that made the learner skip entries. The learner has lost the
+    /// sequence guard, so it cannot serve even a receiver that is past the snapshot. A new learner
+    /// may still serve a connected peer: the log may have been purged only past another peer's
+    /// cursor.
     fn jumped(&mut self, to: LogId, actions: &mut Vec<Action>) {
         let detail =
             format!("the log now starts after {to}, but the receiver is at {}", self.cursor);
@@ -337,7 +344,7 @@ impl Shipper {
 
     fn acked(&mut self, now: Instant, cursor: LogId, actions: &mut Vec<Action>) {
         if !self.up {
-            return; // of a stream that is gone; the next one begins with a cursor
+            return; // from a closed stream; the next one starts with a cursor
         }
         if cursor.index > self.sent.index {
             let sent = self.sent;
@@ -413,7 +420,7 @@ impl Shipper {
         self.detail = detail;
     }
 
-    /// Drops what the receiver has; answers when the entries with effects among it were evaluated.
+    /// Drops the entries up to `cursor`. Returns the evaluation times of those with effects.
     fn drop_behind(&mut self, cursor: LogId, actions: &mut Vec<Action>) -> Vec<u64> {
         let mut born = Vec::new();
         let before = self.base.id;
@@ -427,7 +434,7 @@ impl Shipper {
             }
             self.base = entry.at.clone();
         }
-        // A receiver with another log than ours has nothing that we may forget.
+        // A cursor from a different log acknowledges nothing of ours.
         if self.foreign.is_none() {
             self.had_ms = self.had_ms.max(self.base.closed.hlc.ms());
             if self.base.id != before {
@@ -437,14 +444,14 @@ impl Shipper {
         born
     }
 
-    /// Whether something waits that shall not wait for more.
+    /// Whether the window has space and the unsent entries justify a batch.
     fn waits_to_send(&self) -> bool {
         let room = self.flights.len() < WINDOW_BATCHES && self.flight_bytes < WINDOW_BYTES;
         let silent = self.committed_at().index.saturating_sub(self.sent.index);
         self.up && room && (silent >= SILENT_ENTRIES_MAX || self.unsent().any(|e| e.news))
     }
 
-    /// The time before which a small batch must not leave.
+    /// The earliest time at which a small batch may be sent.
     fn send_after(&self) -> Option<Instant> {
         let paced = self.last_send.map(|at| at + PACE);
         paced.into_iter().chain(self.hold_until).max()
@@ -459,7 +466,7 @@ impl Shipper {
             }
             self.hold_until = None;
             if self.flights.is_empty() {
-                self.last_progress = now; // nobody owed us anything until now
+                self.last_progress = now; // the stall timeout starts with the first batch
             }
             let parcel = self.pack();
             self.last_send = Some(now);
@@ -475,7 +482,7 @@ impl Shipper {
         })
     }
 
-    /// The next whole entries, as many as a batch holds and at least one.
+    /// Builds the next batch from as many whole entries as fit, and at least one.
     fn pack(&mut self) -> Parcel {
         let mut effects = Vec::new();
         let (mut bytes, mut born_ms, mut taken) = (0, 0, 0);
@@ -490,7 +497,7 @@ impl Shipper {
             effects.extend(entry.effects.iter().cloned());
             taken += 1;
         }
-        assert!(taken > 0, "nothing to pack");
+        assert!(taken > 0, "a batch needs at least one unsent entry");
         let to = self.entries[self.next + taken - 1].at.clone();
         let parcel = Parcel { from: self.sent, to, born_ms, effects };
         assert!(parcel.from.index < parcel.to.id.index, "a batch must move the cursor");

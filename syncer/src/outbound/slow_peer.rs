@@ -9,20 +9,21 @@ use flotilla_base::clock;
 use flotilla_topology::api::LinkState;
 use std::time::{Duration, Instant};
 
-/// With other peers waiting for the same learner, one that is away for so long is shed when its
-/// backlog has grown to half of what it may have: it costs them nothing from then on. So is one that is
-/// there, when for so long it is parked or holds back the learner, which is as late by then.
+/// A peer that shares the learner with others is detached when its backlog exceeds half of its
+/// limit and it has been unreachable for this long. So is a connected peer that has been parked for
+/// this long, or has throttled the learner for this long and made it lag by as much.
 pub const SHED_AFTER: Duration = Duration::from_secs(10);
-/// What was not seen for so long has ended: receivers tell at least once a second that they are parked.
+/// A condition has ended if it was not observed for this long. A parked receiver reports at least
+/// once a second.
 const STREAK_GAP: Duration = Duration::from_secs(3);
-/// A learner that began far back, for a peer that was away, gets so long to arrive at the present
-/// before that peer counts as too slow: or it would be shed again and again, and never arrive.
+/// A learner that started far back, for a returning peer, gets this long to catch up before that
+/// peer counts as slow. Otherwise the peer would be detached repeatedly and never catch up.
 const CATCH_UP_PATIENCE: Duration = Duration::from_secs(300);
-/// Wait before the state of a peer is merged that was shed although it is there: a clock must be set, or
-/// writes become fewer.
+/// The pause before the full sync of a peer that was detached while connected. It gives time for a
+/// clock to be corrected or for the write rate to drop.
 const MERGE_PAUSE: Duration = Duration::from_secs(30);
 
-/// Something that was seen again and again: first and last time.
+/// The first and the latest observation of a condition that persists.
 #[derive(Debug, Default)]
 struct Streak(Option<(Instant, Instant)>);
 
@@ -38,14 +39,14 @@ impl Streak {
     }
 }
 
-/// What was seen of a peer that is there.
+/// Detects a connected peer that stays parked or too slow.
 #[derive(Debug)]
 pub(super) struct Patience {
     began: Instant,
-    /// The learner has been at the present.
+    /// The learner has caught up at least once, or [`CATCH_UP_GRACE`] has passed.
     arrived: bool,
     parked: Streak,
-    /// It has all that it may have unacknowledged, and others wait.
+    /// The peer's backlog is at its limit while other peers wait.
     full: Streak,
 }
 
@@ -59,7 +60,8 @@ impl Patience {
         self.parked.seen(now);
     }
 
-    /// Why others shall wait no longer for it, if so. `late`: the learner is behind the present.
+    /// Records an observation, and returns why the peer should be detached, if it should. `late`
+    /// means that the learner lags by more than [`DETACH_AFTER`].
     fn ends(&mut self, now: Instant, late: bool, full: bool) -> Option<(LinkState, &'static str)> {
         self.arrived |= !late || now.duration_since(self.began) > CATCH_UP_PATIENCE;
         if full && self.arrived {
@@ -77,7 +79,8 @@ impl Patience {
 }
 
 impl Outbound {
-    /// Tells the group's other links whether this one takes what the learner tells.
+    /// Lets the group's other links know whether this one is connected and keeps up with the
+    /// learner.
     pub(super) fn tell_others(&mut self) {
         let room = self.route.shed_bytes.is_none_or(|half| self.gate.bytes() <= half);
         self.merging.serve(self.shipper.is_up() && room);
@@ -111,9 +114,10 @@ impl Outbound {
         }
     }
 
-    /// What comes next for the peer is not here any more. Either the learner begins anew where the peer
-    /// is, and all others wait until it is back at the present; or the peer's state is merged beside it.
-    /// After a merge the log is read in any case, or there would be merges without an end.
+    /// Chooses how to serve a peer whose next entries are no longer buffered. Restarting the
+    /// learner at the peer's cursor delays all other peers until it has caught up; a full sync does
+    /// not. After one full sync the log is always used, or full syncs could follow each other
+    /// forever.
     pub(super) fn begin_anew(&mut self, now: Instant) {
         let (bytes, entries) = self.learned;
         let missed = bytes as f64 / entries.max(1) as f64 * self.shipper.missed() as f64;
@@ -134,7 +138,7 @@ impl Outbound {
 mod tests {
     use super::*;
 
-    /// Looks twice a second, for so many seconds.
+    /// Reports a full backlog twice a second. Returns whether the last check detaches the peer.
     fn look(patience: &mut Patience, now: &mut Instant, seconds: u32, late: bool) -> bool {
         let looks = (0..2 * seconds).map(|_| {
             *now += Duration::from_millis(500);
@@ -144,18 +148,18 @@ mod tests {
     }
 
     #[test]
-    fn who_is_slow_is_waited_for_while_the_learner_comes_from_far_back() {
+    fn a_slow_peer_is_not_detached_while_the_learner_catches_up() {
         let mut now = Instant::now();
         let mut patience = Patience::new(now);
-        assert!(!look(&mut patience, &mut now, 60, true), "it was away, and catches up");
-        assert!(!look(&mut patience, &mut now, 30, false), "full, and nobody is late");
+        assert!(!look(&mut patience, &mut now, 60, true), "the learner is still catching up");
+        assert!(!look(&mut patience, &mut now, 30, false), "the learner does not lag");
         assert!(look(&mut patience, &mut now, 1, true));
         let mut patience = Patience::new(now);
-        assert!(look(&mut patience, &mut now, 320, true), "but not for ever");
+        assert!(look(&mut patience, &mut now, 320, true), "the grace period is limited");
     }
 
     #[test]
-    fn who_is_parked_now_and_then_is_not_parked_for_long() {
+    fn only_a_continuously_parked_peer_is_detached() {
         let mut now = Instant::now();
         let mut patience = Patience::new(now);
         for (pause_ms, parked) in [(5000, false), (900, true)] {

@@ -7,8 +7,8 @@ use flotilla_topology::api::{LinkReason, LinkState, LinkStatus};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use std::time::{Duration, Instant};
 
-/// The gauges of one group and peer. They end with who ships: another syncer may have the group now, or
-/// nobody the peer, and what was true last would be told for ever.
+/// The gauges of one group and peer. They are reset on drop: the group may have moved to another
+/// syncer or the peer may have been removed, and the last values would be exported forever.
 pub(super) struct Gauges([(&'static str, String); 2]);
 
 impl Gauges {
@@ -27,7 +27,7 @@ impl Gauges {
 }
 
 impl Drop for Gauges {
-    /// Neither live nor not: both would be taken for news of the link.
+    /// Sets `flotilla_link_live` to NaN, because 0 or 1 would be read as the link's current state.
     fn drop(&mut self) {
         let nothing = LinkStatus::new(GroupId(0), ClusterId(0), LinkState::Disconnected);
         self.set(&LinkStatus { lag_unknown: true, ..nothing }, f64::NAN);

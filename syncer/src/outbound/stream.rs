@@ -17,7 +17,8 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// A stream must be opened and answered with a cursor within this; elections there take a second.
+/// The time limit for opening a stream and receiving its cursor. It allows for an election at the
+/// receiver, which takes about a second.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A stream that is being opened, with the receiver's first message.
@@ -123,7 +124,7 @@ impl Outbound {
     }
 }
 
-/// Notes how long a part of the way took.
+/// Records the latency of one stage of replication.
 pub(super) fn stage(name: &'static str, ms: u64) {
     metrics::histogram!("flotilla_link_stage_seconds", "stage" => name).record(ms as f64 / 1000.0);
 }

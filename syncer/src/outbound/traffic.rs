@@ -1,4 +1,4 @@
-//! Measures what one group delivers to one peer, and how long each stage of the way takes.
+//! Measures what one group delivers to one peer, and how long each stage takes.
 
 use flotilla_topology::api::{LagStages, LinkTraffic};
 use std::collections::VecDeque;
@@ -79,7 +79,7 @@ impl Traffic {
             totals.effects += batch.effects;
             totals.bytes += batch.bytes;
             totals.stages_ms[0] += batch.sent_ms.saturating_sub(batch.born_ms) as f64;
-            // The offset is an estimate, so a very short way can come out negative.
+            // The offset is an estimate, so a very short transit time can come out negative.
             totals.stages_ms[1] += (arrived_ms - batch.sent_ms as f64).max(0.0);
             if batch.index == index {
                 // The acknowledgement has the arrival time of its last batch only.

@@ -2,20 +2,20 @@
 //! lacks. Entries without effects do not count, so an idle link has no lag even while it is cut.
 //!
 //! The wall clock is read once per write, for its age when it is learned. From then on it ages by
-//! the monotonic clock, so neither a clock jump nor a timestamp in the future can hide it. The marks
-//! are independent of the shipper's entries and outlast a detached peer's backlog.
+//! the monotonic clock, so neither a clock jump nor a timestamp in the future can hide it. The
+//! checkpoints are independent of the shipper's entries and outlast a detached peer's backlog.
 
 use super::Begin;
 use crate::learner::learned::Learned;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Writes this close together share a mark.
+/// Writes this close together share a checkpoint.
 const RESOLUTION: Duration = Duration::from_millis(10);
-/// Above this many marks, neighbours are joined, which can only overstate the lag.
+/// Above this many checkpoints, neighbours are joined, which can only overstate the lag.
 const MARKS_MAX: usize = 4096;
 
-/// How old something was at some time.
+/// The age of a write, as measured at one instant.
 #[derive(Debug, Clone, Copy)]
 struct Age {
     at: Instant,
@@ -37,11 +37,12 @@ impl Age {
 pub(super) struct Unsent {
     /// The peer's cursor.
     has: u64,
-    /// The last index of some writes, and the age of the first. Oldest first.
+    /// For each run of writes, the index of the last and the age of the first. Oldest first.
     marks: VecDeque<(u64, Age)>,
-    /// The marks cover the log after this index.
+    /// The checkpoints cover the log after this index.
     covered_from: u64,
-    /// Up to when the peer had everything, if it is behind `covered_from` and that is known.
+    /// When the peer last had every write, if its cursor is before `covered_from` and the time is
+    /// known.
     complete_until: Option<Age>,
 }
 
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_bounded_and_never_understate_the_lag() {
+    fn checkpoints_are_bounded_and_never_understate_the_lag() {
         let now = Instant::now();
         let mut unsent = Unsent::new(&Begin::default(), (now, 0));
         for index in 1..=10_000 {

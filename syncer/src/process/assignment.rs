@@ -2,7 +2,7 @@
 //! of all its links, and the reports of their progress to the group.
 //!
 //! None of it is on disk. An assignment starts at the position that every peer has acknowledged, as
-//! recorded in the group itself (its link floors). A syncer can therefore be killed at any time
+//! recorded in the group itself. A syncer can therefore be killed at any time
 //! without loss: the next one starts there, and receivers skip duplicates.
 
 use crate::audit::Audits;
@@ -36,29 +36,29 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// How often progress is told to the group, when there is any.
+/// How often new acknowledged positions are recorded in the group.
 const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the learner's log is looked at.
+/// How often the size of the learner's log is checked.
 const PURGE_INTERVAL: Duration = Duration::from_millis(200);
-/// The learner's log is emptied of what was handed on when it holds so much ...
+/// Applied entries are purged from the learner's log when it reaches this size.
 const PURGE_BYTES: usize = 256 << 10;
-/// ... or after so long.
+/// The longest interval between purges of the learner's log.
 const PURGE_AFTER: Duration = Duration::from_secs(5);
-/// One question to a leader.
+/// The deadline of one request to a leader.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
-/// A syncer that has just started dials its peers: so long it waits for one that seems to be away.
+/// How long a lagging peer may take to connect before it counts as unreachable. A syncer that has
+/// just started is still dialing.
 const LINK_PATIENCE: Duration = Duration::from_secs(2);
 
-/// So few log entries are soon read again, whoever they are for.
+/// Up to this many log entries are cheap to re-read, even for an unreachable peer.
 const NEAR_ENTRIES: u64 = 1024;
 
-/// What all tenures of a process share.
+/// The state that all assignments of a process share.
 #[derive(Clone)]
 pub struct Context {
-    /// This cluster, in its present life.
+    /// This cluster, at its current incarnation.
     pub own: Origin,
-    /// Speaks to the nodes of this cluster.
     pub leaders: Leaders,
     /// The learners of this process.
     pub groups: RaftGroups,
@@ -66,13 +66,13 @@ pub struct Context {
     pub doors: Doors,
     /// Where Raft runs.
     pub runtime: Handle,
-    /// How groups are compared with those of peers.
+    /// The settings and limits of audits.
     pub audits: Audits,
     /// The peer clusters, and what each of them knows.
     pub peers: Arc<Peers>,
 }
 
-/// What a tenure is for.
+/// The parameters of one assignment.
 #[derive(Clone)]
 pub struct Task {
     /// Group and Raft node id.
@@ -89,10 +89,10 @@ pub struct Task {
     pub memory: usize,
 }
 
-/// The states of a tenure's links, for heartbeats.
+/// The states of an assignment's links, for heartbeats.
 pub type Windows = Arc<Mutex<Vec<Window>>>;
 
-/// The states of all links in these windows.
+/// The status of each link, including its audit results.
 pub fn statuses(windows: &Windows) -> Vec<LinkStatus> {
     let status = |window: &Window| LinkStatus {
         audit: window.audit.status(),
@@ -101,8 +101,8 @@ pub fn statuses(windows: &Windows) -> Vec<LinkStatus> {
     windows.lock().iter().map(status).collect()
 }
 
-/// Runs a tenure until it cannot go on; dropping the future ends it at once. `ready` is called when
-/// the learner runs and may be added to the group.
+/// Runs an assignment until it cannot continue, and returns the reason; dropping the future ends it
+/// at once. `ready` is called when the learner runs and may be added to the group.
 pub async fn run(
     context: Context,
     task: Task,
@@ -123,7 +123,7 @@ pub async fn run(
     let merges = Merges::new(merger(&context));
     let following = Following::start(Instant::now());
     for peer in &task.peers {
-        // A peer of which nothing is known yet has had no merge.
+        // A peer without a recorded position has completed no full sync.
         let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
         let begin = Begin {
             base: base.clone(),
@@ -170,7 +170,7 @@ pub async fn run(
     end
 }
 
-/// Removes a learner from the process when its tenure ends, however it ends.
+/// Removes a learner from the process when its assignment ends, however it ends.
 struct Guard {
     context: Context,
     raft: RaftGroup,
@@ -193,7 +193,7 @@ impl Drop for Guard {
     fn drop(&mut self) {
         self.tender.abort();
         let (group, me) = (self.raft.group(), self.raft.me());
-        // A later tenure may stand there already.
+        // A later assignment may have replaced this learner already.
         if self.context.groups.get(group).is_some_and(|raft| raft.me() == me) {
             self.context.groups.remove(group);
             self.context.doors.lock().remove(&group);
@@ -256,7 +256,7 @@ fn start_link(
     window
 }
 
-/// Compares the group with a peer's, if that is wanted.
+/// The audit task for one peer, unless audits are disabled.
 fn audit(
     context: &Context,
     task: &Task,
@@ -281,8 +281,8 @@ async fn seed(context: &Context, group: GroupId) -> Result<Seed, String> {
     context.leaders.ask_until_answered(group, kinds::LINK_SEED, request, ASK_DEADLINE).await
 }
 
-/// Where a tenure begins, and without whom. When no peer can be served from the log, at the group's
-/// present end: who lacks more merges a full state.
+/// The start position of an assignment, and the peers that start detached. If the log can serve no
+/// peer, the assignment starts at the end of the log, and lagging peers get a full sync.
 async fn base(context: &Context, task: &Task) -> Result<(Position, Seed, Vec<ClusterId>), String> {
     let seed = seed(context, task.assignment.group).await?;
     let away = away(&seed, &task.peers).await;
@@ -297,8 +297,8 @@ async fn base(context: &Context, task: &Task) -> Result<(Position, Seed, Vec<Clu
     Ok((base, seed, Vec::new()))
 }
 
-/// Who has been away for long while others were not. To begin where it is would have these wait until
-/// all that it lacks was read again, for nobody: the log is read anew when it is back.
+/// The peers that lag far behind the others and are unreachable or paused. Starting at their
+/// position would delay the others for nothing, so the log is re-read only when they return.
 async fn away(seed: &Seed, peers: &[Peer]) -> Vec<ClusterId> {
     let waits = behind(seed, peers).into_iter().map(|mut peer| async move {
         let up = peer.link.wait_for(|link| matches!(link, Connection::Up(_)));
@@ -308,9 +308,9 @@ async fn away(seed: &Seed, peers: &[Peer]) -> Vec<ClusterId> {
     futures::future::join_all(waits).await.into_iter().flatten().collect()
 }
 
-/// Who can be served from the log, but is far behind another.
+/// The peers that the log can still serve, but that lag far behind another peer.
 fn behind(seed: &Seed, peers: &[Peer]) -> Vec<Peer> {
-    // Time, and log entries.
+    // The peer's acknowledged time and log index.
     let had = |peer: &Peer| {
         let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
         floor.map_or((0, 0), |floor| (floor.closed.hlc.ms(), floor.position.index))
@@ -326,8 +326,8 @@ fn behind(seed: &Seed, peers: &[Peer]) -> Vec<Peer> {
     live().filter(old).cloned().collect()
 }
 
-/// Whether the log is read for a peer. One that returns is merged first, and is live only when the log has
-/// served it behind that.
+/// Whether the log is read for a peer. A returning peer gets a full sync first, and becomes live
+/// only after it has also received the log that follows the snapshot.
 fn counts(seed: &Seed, peer: &Peer) -> bool {
     let told = peer.told.borrow();
     let merged = || seed.floors.iter().find(|floor| floor.peer == peer.id)?.merged;
@@ -338,9 +338,9 @@ fn counts(seed: &Seed, peer: &Peer) -> bool {
     }
 }
 
-/// The lowest floor of those peers that the log still reaches back to, first of those that count. Others do
-/// not: who is fenced holds nothing back, and who has less than the log merges a full state;
-/// to begin where the log does not reach would cost everybody their links.
+/// The lowest acknowledged position that is still within the log, preferring peers for which
+/// [`needs_log`] holds. Fenced peers must hold nothing back, and peers behind the retained log get
+/// a full sync: starting before the log's first entry would break the links to all peers.
 fn lowest(seed: &Seed, peers: &[Peer]) -> Option<Position> {
     let served = |first: bool| {
         let mut positions = Vec::new();
@@ -357,7 +357,7 @@ fn lowest(seed: &Seed, peers: &[Peer]) -> Option<Position> {
     served(true).or_else(|| served(false))
 }
 
-/// Empties the learner's log of what was handed on; says why the learner stopped.
+/// Purges applied entries from the learner's log until the learner stops, and returns the reason.
 async fn tend(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> String {
     let mut ticks = interval(PURGE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -378,8 +378,8 @@ async fn tend(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> Strin
     }
 }
 
-/// Writes what peers have acknowledged into the group, so that its log may be purged and the next
-/// tenure starts there.
+/// Records the peers' acknowledged positions in the group, so that its log can be purged and the
+/// next assignment starts there.
 async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
     let mut ticks = interval(FLOOR_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -415,7 +415,7 @@ async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
                 .await;
             match told_it {
                 Ok(()) => drop(told.insert(peer, index)),
-                // The next round tells a newer one.
+                // The next round retries with the latest position.
                 Err(error) => {
                     tracing::debug!(%group, %peer, ?error, "acknowledged position not recorded")
                 }
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenure_begins_where_the_slowest_peer_is() {
+    fn an_assignment_starts_at_the_position_of_the_slowest_peer() {
         let peer = |id: u8| {
             let (_, link) = watch::channel(Connection::Down(String::new()));
             let (_, told) = watch::channel(PeerCluster::default());
@@ -466,8 +466,8 @@ mod tests {
         assert_eq!(at(0, &[peer(2), peer(3)]), Some(50));
         assert_eq!(lowest(&seed(0), &[peer(2)]).unwrap().fence.next_seq, 70);
         assert_eq!(at(0, &[peer(2), peer(9)]), Some(0), "9 has nothing yet, and the log is whole");
-        assert_eq!(at(20, &[peer(2), peer(9)]), Some(70), "9 needs a full state");
-        assert_eq!(at(60, &[peer(2), peer(3)]), Some(70), "3 needs a full state");
+        assert_eq!(at(20, &[peer(2), peer(9)]), Some(70), "9 needs a full sync");
+        assert_eq!(at(60, &[peer(2), peer(3)]), Some(70), "3 needs a full sync");
         assert_eq!(at(80, &[peer(2), peer(3)]), None);
         let (fenced, returning) =
             (|id| with(id, Standing::Fenced), |id| with(id, Standing::Returning));
@@ -475,7 +475,7 @@ mod tests {
         assert_eq!(at(0, &[returning(3), fenced(4)]), Some(50));
         assert_eq!(at(0, &[fenced(3), fenced(4)]), None, "nothing is shipped");
 
-        // To begin behind what it has merged would have it merge again, for ever.
+        // Starting past the snapshot that the peer has merged would cause full syncs without end.
         let merged = Seed {
             floors: vec![floor(2, 70), LinkFloor { merged: Some(0), ..floor(3, 50) }],
             ..seed(0)
@@ -484,7 +484,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tenure_begins_without_who_is_away_while_others_are_there() {
+    async fn an_unreachable_peer_far_behind_the_others_starts_detached() {
         let peer = |id: u8| {
             let (_, link) = watch::channel(Connection::Down(String::new()));
             let (_, told) = watch::channel(PeerCluster::default());
@@ -505,6 +505,6 @@ mod tests {
         assert!(of(two(95, 1000), &peers).await.is_empty(), "all have just stopped");
         assert!(of(two(80, 10), &peers).await.is_empty(), "hardly anything was written");
         assert!(of(two(80, 1000), &peers[1..]).await.is_empty(), "nobody else waits");
-        assert_eq!(of(vec![had(2, 100, 1000)], &peers).await, [3], "it was never there");
+        assert_eq!(of(vec![had(2, 100, 1000)], &peers).await, [3], "3 has acknowledged nothing");
     }
 }

@@ -14,15 +14,15 @@ use serde::{Deserialize, Deserializer};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// See [`Config::memory`], unless configured.
+/// The default of [`Config::memory`].
 pub const MEMORY_DEFAULT: u64 = 512 << 20;
-/// Of that, what one group may have for one peer, at most.
+/// The largest share of [`Config::memory`] for one group and peer.
 pub const GROUP_MEMORY_MAX: usize = 32 << 20;
-/// And at least, however many groups there are: some batches.
+/// The smallest share for one group and peer, however many there are: a few batches.
 pub const GROUP_MEMORY_MIN: usize = 4 * BATCH_BYTES_MAX;
-/// See [`Config::audit_every`], unless configured.
+/// The default of [`Config::audit_every`].
 pub const AUDIT_EVERY_DEFAULT: Duration = Duration::from_secs(3600);
-/// A pass over each group more often than this would be nothing but passes.
+/// The shortest audit interval. Below it, passes would run without a break.
 pub const AUDIT_EVERY_MIN: Duration = Duration::from_secs(1);
 
 /// The configuration of a syncer. Field names are the keys of the file.
@@ -35,7 +35,7 @@ pub struct Config {
     /// Id of the cluster, as in the certificate.
     #[serde(deserialize_with = "lenient::number")]
     pub cluster: ClusterId,
-    /// The datacenter that it stands in.
+    /// The datacenter in which the syncer runs.
     #[serde(deserialize_with = "lenient::name")]
     pub datacenter: String,
     /// PD's rpc addresses, `host:port`.
@@ -51,8 +51,9 @@ pub struct Config {
     /// Where the last map is kept, so that a restart needs no PD. Default: nowhere.
     #[serde(default, deserialize_with = "path")]
     pub dir: Option<PathBuf>,
-    /// Bytes for what peers have not acknowledged, over all groups, and as much again for what this
-    /// cluster's leaders have not taken yet. Above it learners lag, and peers are held back.
+    /// The bytes that may await acknowledgement by peers, over all groups. The same amount again
+    /// may await this cluster's leaders. At the first limit learners lag; at the second, peers are
+    /// throttled.
     #[serde(default = "default_memory", deserialize_with = "lenient::size")]
     pub memory: u64,
     /// How often each group is compared with those of every live peer, as in `10m`; `0s` switches
@@ -71,8 +72,7 @@ pub struct Addresses {
     /// UDP, QUIC with mutual TLS: other clusters.
     #[serde(deserialize_with = "lenient::address")]
     pub link: String,
-    /// Metrics and health, without authentication: keep it on loopback, or in a network where
-    /// everybody may read.
+    /// Metrics and health, without authentication: keep it on loopback, or on a trusted network.
     #[serde(deserialize_with = "lenient::address")]
     pub http: String,
 }
@@ -118,7 +118,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Checks what the types cannot.
+    /// Checks the constraints that the field types do not enforce.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let mut problems = Vec::new();
         if self.name.is_empty() || self.name.contains('/') {
@@ -177,7 +177,7 @@ impl Config {
         }
     }
 
-    /// What each of `streams` (groups times peers) may have unacknowledged.
+    /// The limit on unacknowledged bytes for each of `streams` (groups times peers).
     pub fn stream_memory(&self, streams: usize) -> usize {
         let share = usize::try_from(self.memory).unwrap_or(usize::MAX) / streams.max(1);
         share.clamp(GROUP_MEMORY_MIN, GROUP_MEMORY_MAX)
@@ -205,7 +205,7 @@ mod tests {
     "#;
 
     #[test]
-    fn a_file_with_the_least_is_enough() {
+    fn a_minimal_file_is_valid() {
         let config: Config = toml::from_str(FILE).unwrap();
         config.validate().unwrap();
         assert_eq!((config.memory, config.audit_every), (MEMORY_DEFAULT, AUDIT_EVERY_DEFAULT));
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn audits_are_as_often_as_the_file_says() {
+    fn the_audit_interval_is_configurable() {
         let every = |text: &str| {
             toml::from_str::<Config>(&format!("{FILE}\naudit_every = \"{text}\""))
                 .map(|config| config.audit_every)

@@ -81,7 +81,7 @@ impl Host for Shared {
 }
 
 impl Shared {
-    /// What peers say of each other.
+    /// Each peer's view of the other clusters.
     pub(super) fn views(&self) -> Vec<PeerView> {
         let views = |seen: Seen| {
             let (by, life, mesh, level) = (seen.id, seen.life, seen.mesh, seen.level);

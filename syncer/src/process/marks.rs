@@ -1,5 +1,6 @@
 //! The syncer's part in `WAITDC` and in the nodes' availability check: it reports which peers have
-//! acknowledged a group's writes, fetches a peer's marks, and serves those of its own cluster.
+//! acknowledged a group's writes, fetches a peer's write marks (the latest write timestamp of each
+//! group), and serves those of its own cluster.
 
 use super::Shared;
 use super::host::FENCED_YOURS;
@@ -30,7 +31,7 @@ use tokio::time::timeout;
 
 /// How long a peer may take to send its marks, including a round trip and an election.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
-/// One request to a leader.
+/// The deadline of one request to a leader.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The syncer's internal port: requests about marks, and everything else for Raft.

@@ -48,17 +48,17 @@ use std::time::{Duration, Instant};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-/// How often PD hears of us: it gives our groups to another syncer after one second of silence.
+/// The heartbeat interval. PD reassigns our groups after one second of silence.
 const HEARTBEAT: Duration = Duration::from_millis(250);
-/// Every so many heartbeats tell of the links too.
+/// One in this many heartbeats includes the link statuses.
 const BEATS_PER_TELL: u32 = 4;
-/// Exit code when the cluster begins another life.
+/// The exit code when the cluster's incarnation is raised.
 const EXIT_OTHER_LIFE: i32 = 1;
 /// Wait before PD is asked again after it failed.
 const PD_PAUSE: Duration = Duration::from_secs(1);
-/// A group gets a new tenure at most this often: each changes the group's membership twice.
+/// A group gets a new assignment at most this often: each changes the group's membership twice.
 const RENEW_PAUSE: Duration = Duration::from_secs(2);
-/// Threads of the learners' Raft: mostly waiting.
+/// Threads for the learners' Raft tasks, which mostly wait.
 const RAFT_THREADS: usize = 2;
 
 /// A running syncer. Dropping it stops it at once, which loses nothing.
@@ -166,7 +166,7 @@ impl Syncer {
         Ok(Syncer { shared, rpc, http, tasks, addresses, _threads: threads })
     }
 
-    /// Where it listens: rpc, link, http.
+    /// The listening addresses: rpc, link, http.
     pub fn addresses(&self) -> [SocketAddr; 3] {
         self.addresses
     }
@@ -176,7 +176,7 @@ impl Syncer {
         self.shared.links()
     }
 
-    /// Stops. Being killed is as good; this only spares the others a timeout.
+    /// Shuts down gracefully. Killing the process is just as safe, but costs its peers a timeout.
     pub async fn shutdown(mut self) {
         self.tasks.shutdown().await;
         self.shared.end_all();
@@ -221,7 +221,8 @@ async fn bind_http(addr: &str, shared: &Arc<Shared>) -> Result<Http, StartError>
 }
 
 impl Shared {
-    /// Of all peers; a tenure that outlives a peer still has its window.
+    /// The link statuses of the current peers. An assignment may still list a peer that was
+    /// removed.
     fn links(&self) -> Vec<LinkStatus> {
         let all: Vec<LinkStatus> = self
             .tenures
@@ -260,7 +261,8 @@ impl Shared {
         loop {
             let now = map.borrow_and_update().clone();
             if let Some(now) = &now {
-                // Tenures ship what was born in one life; a supervisor starts the process again.
+                // Assignments ship the writes of a single incarnation. A supervisor restarts the
+                // process.
                 let began = *life.get_or_insert(now.incarnation);
                 if began < now.incarnation {
                     let life = now.incarnation;
@@ -289,12 +291,14 @@ impl Shared {
         });
     }
 
-    /// Registers, and follows the assignments until they have to begin anew.
+    /// Registers with PD and follows its assignments. Registers again whenever PD refuses this
+    /// syncer.
     async fn serve_pd(self: Arc<Self>) {
         let mut told = None;
         loop {
             if let Err(error) = self.register().await {
-                // A PD that has lost its store says so at once, for as long as it takes.
+                // Log each error once: a PD that has lost its store refuses every attempt
+                // immediately.
                 if told.as_ref() != Some(&error) {
                     tracing::warn!("cannot register with PD: {error}");
                     told = Some(error);
@@ -313,7 +317,7 @@ impl Shared {
     async fn register(&self) -> Result<(), PdError> {
         let syncer = self.info.clone();
         let registered = self.pd.call(PdRequest::RegisterSyncer { syncer }).await?;
-        // PD has ended all earlier tenures with it.
+        // Registering has ended all earlier assignments at PD.
         self.tenures.lock().retain(|_, kept| {
             kept.task.abort();
             false
@@ -330,7 +334,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Until PD does not know us any more.
+    /// Sends heartbeats until PD no longer knows this syncer.
     async fn heartbeats(&self) {
         let mut beats = interval(HEARTBEAT);
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -346,14 +350,14 @@ impl Shared {
                     tracing::warn!(%reason, "PD refused the heartbeat: registering again");
                     return sleep(PD_PAUSE).await;
                 }
-                // It went on trying for long; the next beat tries again.
+                // The client has already retried for a while; the next heartbeat tries again.
                 Err(PdError::Unavailable(_)) => {}
             }
         }
     }
 
-    /// Until PD does not know us any more. A tenure that PD has given to another syncer ends as soon
-    /// as PD says so.
+    /// Follows the assignments until PD no longer knows this syncer. An assignment that has moved
+    /// to another syncer ends as soon as PD reports that.
     async fn assignments(self: &Arc<Self>) {
         let (mut version, mut groups) = (0, Vec::new());
         let mut peer_set = self.peers.set();
@@ -361,14 +365,15 @@ impl Shared {
             let name = self.info.name.clone();
             let answer = tokio::select! {
                 answer = self.pd.call(PdRequest::WatchAssignments { name, version }) => answer,
-                // Without a peer there were no tenures.
+                // No assignment starts without a peer, so apply the list again when the peers
+                // change.
                 Ok(()) = peer_set.changed() => {
                     Ok(PdResponse::Assignments { version, groups: groups.clone() })
                 }
             };
             match answer {
                 Ok(PdResponse::Assignments { version: newer, groups: wanted }) => {
-                    // A group that the map does not show yet is looked for again.
+                    // If the map lacks a group, version 0 makes PD return the list again.
                     let complete = self.assign(&wanted);
                     groups = wanted;
                     version = if complete { newer } else { 0 };
@@ -386,15 +391,15 @@ impl Shared {
         }
     }
 
-    /// Makes the tenures what PD wants. False if the map does not show all groups yet.
+    /// Starts and stops assignments to match PD's list. Returns false if the map lacks a group.
     fn assign(self: &Arc<Self>, wanted: &[Assignment]) -> bool {
         let map = self.map.borrow().clone();
         let Some(map) = map else { return false };
-        // Tenures know their peers from their beginning, so these must be there first.
+        // An assignment's peers are fixed when it starts, so update them first.
         self.update_peers(&map);
         let peers = self.peers.all();
         if peers.is_empty() {
-            return true; // nobody to ship to: when somebody appears, this is called again
+            return true; // this is called again when a peer appears
         }
         let mut tenures = self.tenures.lock();
         tenures.retain(|_, kept| {
@@ -442,7 +447,7 @@ impl Shared {
             let known: PeerSet = task.peers.iter().map(|peer| (peer.id, peer.number)).collect();
             let mut peer_set = shared.peers.set();
             let somebody_new = async {
-                // It cannot fail: the sender lives as long as we do.
+                // This cannot fail, because `shared` keeps the sender alive.
                 let _ = peer_set.wait_for(|set| !set.is_subset(&known)).await;
             };
             // A receiver checks the shape when a stream is opened.
@@ -472,7 +477,7 @@ impl Shared {
 }
 
 impl Shared {
-    /// Asks for a new tenure in one group; the assignments bring it.
+    /// Asks PD for a new assignment of one group, which then arrives through the assignment watch.
     async fn renew(&self, ended: &Assignment) {
         let Assignment { group, learner, .. } = *ended;
         loop {

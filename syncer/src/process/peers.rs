@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// Peers by id and number: one that is removed and added again is another one.
+/// Peers by id and number. A peer that is removed and added again gets a new number.
 pub type PeerSet = BTreeSet<(ClusterId, u64)>;
 
 /// The peer clusters and their dialers.
@@ -29,7 +29,7 @@ pub struct Peers {
 #[derive(Default)]
 struct Kept {
     peers: BTreeMap<ClusterId, KeptPeer>,
-    /// Numbers given out.
+    /// The last peer number that was assigned.
     numbers: u64,
 }
 
@@ -48,7 +48,7 @@ impl Drop for KeptPeer {
 }
 
 impl Peers {
-    /// Makes them those of the map.
+    /// Adds, updates and removes peers to match the map.
     pub fn update(
         &self,
         map: &ClusterMap,
@@ -81,23 +81,23 @@ impl Peers {
         });
     }
 
-    /// Who they are, as that changes.
+    /// Watches the set of peers.
     pub fn set(&self) -> watch::Receiver<PeerSet> {
         self.set.subscribe()
     }
 
-    /// Whether a cluster is one.
+    /// Whether a cluster is a peer.
     pub fn has(&self, id: ClusterId) -> bool {
         self.kept.lock().peers.contains_key(&id)
     }
 
-    /// All of them, and whom each knows.
+    /// Every peer, with its view of the mesh.
     pub fn seen(&self) -> Vec<Seen> {
         let seen = |(id, kept): (&ClusterId, &KeptPeer)| {
             let told = kept.told.borrow();
             let (knows, life, mesh, applied, level) = match &*kept.link.borrow() {
                 Connection::Up(link) => {
-                    // In this order: the version is then at least that of the list.
+                    // Read the list first, so that the version is at least as new as the list.
                     let knows = link.knows.lock().clone();
                     let mesh = link.mesh.load(Ordering::Relaxed);
                     let applied = link.version < MESH_APPLIED_VERSION
@@ -121,7 +121,7 @@ impl Peers {
         self.kept.lock().peers.iter().map(seen).collect()
     }
 
-    /// All of them, for a tenure.
+    /// Handles of all peers, for an assignment.
     pub fn all(&self) -> Vec<Peer> {
         let peer = |(id, kept): (&ClusterId, &KeptPeer)| Peer {
             id: *id,
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_reaches_those_whom_it_concerns_and_nobody_else() {
+    async fn a_map_change_notifies_only_the_affected_watchers() {
         let ca = Authority::create("test", 2).unwrap();
         let name = "s1".into();
         let tls = ca.tls(Identity { cluster: ClusterId(1), role: Role::Syncer, name }).unwrap();
@@ -196,6 +196,6 @@ mod tests {
         assert!(set.borrow_and_update().is_subset(&known), "nobody is new");
         map.peers.push(peer(2));
         peers.update(&map, dialer);
-        assert!(!set.borrow_and_update().is_subset(&known), "it is another one than before");
+        assert!(!set.borrow_and_update().is_subset(&known), "a re-added peer counts as new");
     }
 }

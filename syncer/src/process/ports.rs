@@ -14,16 +14,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// The doors of all learners of a process.
+/// The append throttles of all learners of a process.
 pub type Doors = Arc<Mutex<BTreeMap<GroupId, Arc<Door>>>>;
 
-/// A syncer cannot start; one line that says what to do.
+/// Why a syncer cannot start. Each message is one line that says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The TLS setup failed.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The certificate is of somebody else.
+    /// The certificate belongs to another identity.
     #[error("the certificate is for {found}, but the configuration is for {expected}: fix one")]
     Identity {
         /// What the certificate says.
@@ -34,7 +34,7 @@ pub enum StartError {
     /// A listener could not be bound.
     #[error("cannot listen on {addr}: {source} (set {key}, or stop the process using it)")]
     Listen {
-        /// Which key of the configuration.
+        /// The configuration key.
         key: &'static str,
         /// Its value.
         addr: String,
@@ -48,7 +48,8 @@ pub enum StartError {
     Io(#[from] std::io::Error),
 }
 
-/// The certificate must be ours: a wrong one would be refused by everybody, one by one.
+/// Checks that the certificate matches the configuration. Otherwise every connection would be
+/// refused later, one by one.
 pub fn check_identity(config: &Config, found: &Identity) -> Result<(), StartError> {
     let (cluster, name) = (config.cluster, config.name.clone());
     let expected = Identity { cluster, role: Role::Syncer, name };
@@ -75,13 +76,13 @@ pub async fn bind_rpc(
     raft: &tokio::runtime::Handle,
 ) -> Result<Server, StartError> {
     let failed = |source| StartError::Listen { key: "listen.rpc", addr: addr.to_owned(), source };
-    // On Raft's runtime: what is spawned by a server runs where it was made.
+    // Bind on Raft's runtime, because a server spawns its tasks on the runtime that created it.
     let (address, tls) = (addr.to_owned(), tls.clone());
     let bound = raft.spawn(async move { Server::bind(address, &tls, allow, service).await });
     bound.await.map_err(std::io::Error::other)?.map_err(failed)
 }
 
-/// The port that was given out, where the configuration left it to the system (port 0).
+/// Replaces port 0 in an advertised address with the port that the system assigned.
 pub fn with_port(advertised: &str, bound: SocketAddr) -> String {
     match advertised.rsplit_once(':') {
         Some((host, "0")) => format!("{host}:{}", bound.port()),
@@ -89,7 +90,7 @@ pub fn with_port(advertised: &str, bound: SocketAddr) -> String {
     }
 }
 
-/// The Raft messages of this cluster's leaders.
+/// Dispatches the Raft messages of this cluster's leaders to the learners.
 pub struct RpcDoor {
     /// The learners.
     pub groups: RaftGroups,

@@ -3,7 +3,7 @@
 use super::run;
 use flotilla_base::flaws::Flaw;
 
-/// Rules that the simulator must find wrong.
+/// The injected bugs that the simulator must detect.
 pub const FLAWS: &[Flaw] = &[
     Flaw::GcClosed,
     Flaw::VectorMax,
@@ -50,18 +50,18 @@ pub const FLAWS: &[Flaw] = &[
     Flaw::ParkedSkipped,
 ];
 
-/// How a flaw was found.
+/// How an injected bug was detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// Histories that it took, from the first seed on.
+    /// The number of histories that were run.
     pub after: u64,
-    /// The seed.
+    /// The seed of the failing history.
     pub seed: u64,
     /// The invariant that broke.
     pub invariant: &'static str,
 }
 
-/// Looks for a flaw in up to `most` histories.
+/// Runs up to `most` histories with an injected bug, until one detects it.
 pub fn search(flaw: Flaw, first: u64, most: u64) -> Option<Found> {
     (0..most).find_map(|number| {
         let seed = first + number;

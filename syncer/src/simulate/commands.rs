@@ -32,19 +32,19 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// One for a history.
+    /// A random mix.
     pub fn new(dice: &mut Dice) -> Mix {
         Mix { streams: 0, favours: dice.roll(15), down: dice.chance(30), field_expiry: 0 }
     }
 
-    /// One thing only: a hash or a set is added to, or a hash is removed from.
+    /// A mix of a single command: HSET, HDEL or SADD.
     pub fn of_one(dice: &mut Dice) -> Mix {
         Mix { favours: dice.pick(&[15, 16, 17]), ..Mix::RESTS }
     }
 
-    /// A set is added to.
+    /// Only SADD.
     pub const FILLS_SET: Mix = Mix { favours: 17, ..Mix::RESTS };
-    /// Nothing is done.
+    /// Only PERSIST, which usually writes nothing.
     pub const RESTS: Mix = Mix { streams: 0, favours: 18, down: false, field_expiry: 0 };
 
     /// Field expiry, among commands that meet it: on hashes, counters, key expiry and other types.
@@ -76,15 +76,15 @@ impl Mix {
             1 => &[10, 10, 13, 13],                             // fields set and removed
             2 => &[10, 15, 13, 14, 7],                          // counters and removals
             3 => &[15, 15, 13, 10, 0],                          // counters and overwrites
-            4 => &[10, 13, 17, 17, 7],                          // ends
+            4 => &[10, 13, 17, 17, 7],                          // expiries
             5 => &[4, 0, 7, 17],                                // strings as counters
-            6 => &[10, 17, 20, 7, 12],                          // ends taken back
+            6 => &[10, 17, 20, 7, 12],                          // expiries removed
             9 => &[22, 22, 23, 24, 17, 25, 7, 10],              // sets, and hashes in their place
             10 => &[26, 26, 27, 28, 29, 29, 17, 7, 10],         // sorted sets
             11 => &[30, 31, 32, 33, 34, 35, 36, 30, 17, 7, 10], // lists
-            // Types in each other's place without a delete: heads of which nothing is left.
+            // Type changes without a delete, which leave metadata rows without elements.
             12 => &[10, 13, 13, 22, 24, 17, 26, 29, 17],
-            13 => &[10, 22, 17, 17, 17, 13], // the same, mostly ends
+            13 => &[10, 22, 17, 17, 17, 13], // the same, mostly expiries
             14 => &[10, 13, 22, 24],         // the same, removals only
             15 => &[10],
             16 => &[13],
@@ -127,7 +127,7 @@ impl Mix {
     }
 }
 
-/// A line as a command.
+/// Parses space-separated words as a command.
 pub fn parse(line: &str) -> Command {
     let words = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes()));
     match Command::parse(words.collect()) {
@@ -180,7 +180,7 @@ fn look(ask: &mut dyn FnMut(&str) -> String, key: &str) -> Seen {
     seen
 }
 
-/// What the leader of a group shows of a key, with what is under way.
+/// A key as the group's leader sees it, including its in-flight writes.
 pub fn look_at(group: &mut SimGroup, key: &str, now_ms: u64) -> Seen {
     let context = group.context.clone();
     let stamp = context.stamp(Hlc::from_ms(now_ms));
@@ -205,7 +205,7 @@ fn run(rows: &dyn Rows, overlay: &mut Overlay, at: EvalContext, line: &str) -> S
     text(&flotilla_eval::command(&mut txn, &parse(line)).expect("rows in memory can be read"))
 }
 
-/// What a command leaves of a key that is seen as `before`, where nothing is synced.
+/// The key after a command in an unsynced namespace, starting from `before`.
 pub fn expected(before: &Seen, ms: u64, key: &str, line: &str) -> Seen {
     let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
     let (stamp, slots) = (Stamp::ZERO, SlotRange::ALL);
@@ -233,7 +233,7 @@ pub fn expected(before: &Seen, ms: u64, key: &str, line: &str) -> Seen {
         "stream" => streams::rebuild(key, before).iter().for_each(|line| drop(ask(1, line))),
         "set" => drop(ask(1, &format!("SADD {key} {}", before[1]))),
         "zset" => {
-            // Members and scores, the other way round.
+            // ZADD takes each score before its member.
             let words: Vec<&str> = before[1].split(' ').rev().collect();
             ask(1, &format!("ZADD {key} {}", words.join(" ")));
         }

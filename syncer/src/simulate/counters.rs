@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// A counter: key, type, element.
 type Name = (Bytes, Type, Bytes);
 
-/// Everything that was ever added, by whom and when.
+/// Every increment ever made, with its origin and timestamp.
 #[derive(Default)]
 pub struct Added {
     sums: BTreeMap<(Name, Origin), (Stamp, i128)>,
@@ -20,7 +20,7 @@ pub struct Added {
 }
 
 impl Added {
-    /// Notes what an effect that took effect has added.
+    /// Records the increments of an applied effect.
     pub fn note(&mut self, effect: &Effect) {
         let (name, element): (Name, &Element) = match effect {
             Effect::Head { key, head, .. } => {
@@ -38,7 +38,7 @@ impl Added {
         }
     }
 
-    /// What was added since a stamp.
+    /// The total of the increments at or after a timestamp.
     fn since(&self, name: &Name, stamp: Stamp) -> i128 {
         let each = self.each.get(name).into_iter().flatten();
         each.filter(|(at, _)| *at >= stamp).map(|(_, added)| added).sum()
@@ -46,8 +46,8 @@ impl Added {
 }
 
 impl World {
-    /// No counter shows what was added before its key was deleted. Where counters go down as well
-    /// this says nothing.
+    /// Checks that no counter includes increments from before its key was deleted. Skipped in
+    /// histories with decrements, where the bound does not hold.
     pub fn check_counters(&self) -> Step {
         if self.taste.mixes.iter().any(|mix| mix.down) {
             return Ok(());

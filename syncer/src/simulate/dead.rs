@@ -21,22 +21,22 @@ pub struct Dead {
     before: Before,
 }
 
-/// What has happened before chance takes over.
+/// The scripted events before the random steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Before {
     Nothing,
-    /// The key is a list of one element, known to all: `from` sets that, unheard, `to` pops it and begins
-    /// a set in its place. So a key may have a claim that is later than all that was done to it, and of
-    /// which nothing else is left.
+    /// All clusters have a list of one element. `from` overwrites the element without `to`
+    /// receiving that, while `to` pops it and creates a set under the same key. This can leave a
+    /// type register that is newer than all other writes to the key and has no elements left.
     EndedList,
-    /// The key is a set of `to`, and a hash of `from` in its place, unheard. The third one lets that hash
-    /// end, and when it has, `to` gives its set another end. So an end that has passed may be taken
-    /// back where what it hid has not arrived yet.
+    /// `to` creates a set, and `from` a hash under the same key, which `to` does not receive. The
+    /// third cluster lets the hash expire, and then `to` sets a later expiry on its set. An expiry
+    /// that has passed is thus replaced in a cluster that has not received the writes that it hid.
     EndedUnheard,
 }
 
 impl Dead {
-    /// One for a history of three clusters.
+    /// A random scenario for three clusters.
     pub fn new(dice: &mut Dice) -> Dead {
         let from = dice.roll(3);
         let to = (from + 1 + dice.roll(2)) % 3;
@@ -48,12 +48,12 @@ impl Dead {
         Dead { from, to, before }
     }
 
-    /// The one of the three that hears both.
+    /// The cluster that receives from both others.
     fn third(&self) -> usize {
         3 - self.from - self.to
     }
 
-    /// Links over which little goes, by receiving and sending cluster, and how much, in percent.
+    /// The slow links, as (receiver, sender), and their delivery probability in percent.
     pub fn slow(&self, dice: &mut Dice) -> (BTreeSet<(usize, usize)>, usize) {
         let ended_list = self.before == Before::EndedList;
         let dead = (self.to, self.from);
@@ -62,7 +62,7 @@ impl Dead {
         (late.into_iter().chain([dead]).collect(), if ended_list { 5 } else { 0 })
     }
 
-    /// Steps until the faults end, and of those how many with writes.
+    /// The number of steps until the faults end, and how many of them may write.
     pub fn length(&self, dice: &mut Dice) -> (usize, usize) {
         let writes = match self.before {
             Before::Nothing => 20 + dice.roll(60),
@@ -84,7 +84,7 @@ impl Dead {
 }
 
 impl World {
-    /// What has happened before chance takes over.
+    /// Runs the scripted events of a dead-link history.
     pub(super) fn before_it_dies(&mut self) -> Step {
         let Some(dead) = self.taste.dead else { return Ok(()) };
         self.faults = false;
@@ -111,7 +111,8 @@ impl World {
             self.clusters[cluster].iter_mut().for_each(|group| group.offset_ms = offset_ms);
         }
         self.command(behind, KEY, &format!("LPOP {KEY}"))?;
-        // It hears, and says, that the others are past that; of what one of them does then it knows nothing.
+        // The watermarks at `to` move past the pop, but `to` does not receive the next write of
+        // `from`.
         self.now_ms += OFFSET_MAX_MS as u64 / 2;
         for (cluster, peer) in [(third, from), (third, to), (from, to)] {
             self.tick_cluster(cluster);
@@ -119,7 +120,7 @@ impl World {
         }
         self.now_ms += OFFSET_MAX_MS as u64 / 2;
         self.command(ahead, KEY, &format!("LSET {KEY} 0 1"))?;
-        // All that the third one needs to forget the list.
+        // Deliver everything that the third cluster needs to garbage-collect the list.
         self.tick_cluster(to);
         self.carry_from(to, from);
         self.carry_from(to, third);
@@ -140,7 +141,7 @@ impl World {
         let end = self.now_ms + 2;
         self.command(self.home(third), KEY, &format!("PEXPIREAT {KEY} {end}"))?;
         self.now_ms = end + 1;
-        // All are past the end, and tell the third one so.
+        // All clocks are past the expiry, and the third cluster learns that.
         self.tick_cluster(third);
         for cluster in [to, from] {
             self.carry_from(third, cluster);

@@ -3,7 +3,7 @@
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-/// All decisions of one history.
+/// The source of all random decisions in one history.
 pub struct Dice {
     rng: SmallRng,
 }
@@ -19,7 +19,7 @@ impl Dice {
         self.rng.random_range(0..sides.max(1))
     }
 
-    /// True in so many of a hundred cases.
+    /// True with a probability of `percent` percent.
     pub fn chance(&mut self, percent: usize) -> bool {
         self.roll(100) < percent
     }

@@ -58,7 +58,7 @@ impl Replica {
     }
 }
 
-/// A group.
+/// A simulated Raft group.
 pub struct SimGroup {
     pub context: Arc<GroupContext>,
     /// The replica that leads.
@@ -69,7 +69,7 @@ pub struct SimGroup {
     pub log: Vec<Committed>,
     /// The present leader.
     pub leader: Leader,
-    /// What its leaders have evaluated since the checker has looked.
+    /// The work that its leaders have evaluated and the checker has not read yet.
     pub heard: Vec<Heard>,
     /// How far its clock is off, in milliseconds.
     pub offset_ms: i64,
@@ -98,7 +98,7 @@ impl SimGroup {
         }
     }
 
-    /// What the leader's node says of time.
+    /// The clocks of the leader's node.
     pub fn clock(&self, wall_ms: u64, now: Instant) -> LeaderClock {
         let wall_ms = wall_ms.saturating_add_signed(self.offset_ms).max(1);
         LeaderClock { wall_ms, applied: self.state.meta.clock, now }
@@ -121,7 +121,7 @@ impl SimGroup {
         self.heard.extend(heard);
     }
 
-    /// Lets the leader do what is due by itself.
+    /// Runs the leader's maintenance, such as ticks and garbage collection.
     pub fn housekeep(&mut self, clock: LeaderClock) {
         if self.leader.run.is_stopped() {
             return;
@@ -134,7 +134,8 @@ impl SimGroup {
         self.flying.extend(self.leader.take_proposals());
     }
 
-    /// What wrote nothing is true once leadership is confirmed. Later work may come before that.
+    /// Confirms leadership, which releases the replies of work that wrote nothing. More work may be
+    /// evaluated before that.
     fn confirm(&mut self) {
         if !self.leader.run.is_stopped() && self.leader.run.has_unproposed() {
             let unproposed = self.leader.run.take_unproposed();
@@ -160,7 +161,7 @@ impl SimGroup {
         }
     }
 
-    /// Commits everything that is under way.
+    /// Commits all in-flight proposals.
     pub fn commit_all(&mut self, dice: &mut Dice) {
         self.commit(dice, usize::MAX, false);
         assert!(self.flying.is_empty(), "everything was committed");
@@ -192,14 +193,15 @@ impl SimGroup {
         self.leader.set_policy(policy);
     }
 
-    /// All nodes start anew, in another life of their cluster.
+    /// Restarts all nodes at a new incarnation of their cluster.
     pub fn begin_life(&mut self, dice: &mut Dice, origin: Origin) {
         let GroupContext { group, slots, born_synced, max_skew_ms, .. } = *self.context;
         self.context = Arc::new(GroupContext { group, slots, born_synced, origin, max_skew_ms });
         self.elect(dice, self.offset_ms);
     }
 
-    /// Another node leads, with another clock. Of what was under way some is committed.
+    /// Elects a leader with another clock offset. A random prefix of the in-flight proposals
+    /// commits.
     pub fn elect(&mut self, dice: &mut Dice, offset_ms: i64) {
         let kept = dice.roll(self.flying.len() + 1);
         self.commit(dice, kept, false);

@@ -80,7 +80,7 @@ struct Write {
 /// A write whose reply has not come yet.
 struct InFlight {
     write: Write,
-    /// It must see this many of the acknowledged writes.
+    /// The write must see this many of the acknowledged writes.
     follows: usize,
     /// Another live cluster that was open when it was evaluated.
     rival: Option<usize>,
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// Sometimes runs a failback for a rejoining cluster that needs one; whether it did.
+    /// Sometimes runs a failback for a rejoining cluster that needs one. Returns whether it did.
     pub(super) fn fail_back(&mut self) -> bool {
         let returning = self.mesh.moving().filter(|cluster| self.mesh.live().contains(cluster));
         let Some(cluster) = returning.filter(|_| self.dice.chance(15)) else { return false };

@@ -22,17 +22,17 @@ use crate::learner::learned::Position;
 /// Which stream: sending cluster and group, which of two syncers, receiving cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    /// The sending cluster, by its place.
+    /// The index of the sending cluster.
     pub from: usize,
-    /// Its group, by its place.
+    /// The index of the sending group.
     pub group: usize,
-    /// Which of the syncers that serve it.
+    /// The index of the group's syncer.
     pub syncer: usize,
-    /// The receiving cluster, by its place.
+    /// The index of the receiving cluster.
     pub to: usize,
 }
 
-/// A stream: what is under way in both directions, in order.
+/// The in-flight messages of a stream, in order, in both directions.
 pub struct Stream {
     /// Never used twice.
     pub id: u64,
@@ -40,17 +40,15 @@ pub struct Stream {
     pub up: VecDeque<Batch>,
     /// To the sender.
     pub down: VecDeque<receiver::Action>,
-    /// At the other end.
     pub receiver: Receiver,
 }
 
-/// One peer of a tenure.
+/// The link of an assignment to one peer.
 pub struct Ship {
-    /// The sender.
     pub shipper: Shipper,
-    /// Its stream, if one stands.
+    /// The open stream, if any.
     pub stream: Option<Stream>,
-    /// What the receiver has committed last.
+    /// The last position that the receiver has committed.
     pub floor: Option<Position>,
     news: mpsc::UnboundedReceiver<News>,
 }
@@ -59,12 +57,12 @@ pub struct Ship {
 pub struct Tenure {
     tap: Tap,
     learned: usize,
-    /// By place of the peer.
+    /// By the peer's cluster index.
     pub ships: BTreeMap<usize, Ship>,
 }
 
 impl Tenure {
-    /// Begins where the slowest peer is, as the group remembers.
+    /// Starts at the lowest acknowledged position that the group has recorded.
     pub fn begin(
         group: &SimGroup,
         floors: &[LinkFloor],
@@ -88,7 +86,8 @@ impl Tenure {
         Tenure { tap, learned, ships }
     }
 
-    /// Learns up to `most` entries more; tells the shippers what came of it.
+    /// Learns up to `most` further entries, and returns the resulting events for each peer's
+    /// shipper.
     pub fn learn(&mut self, group: &SimGroup, most: usize) -> Vec<(usize, Vec<shipper::Event>)> {
         let until = group.log.len().min(self.learned.saturating_add(most));
         if until > self.learned {
@@ -112,21 +111,20 @@ impl Tenure {
 
 /// A sub-batch on its way to a leader.
 pub struct Call {
-    /// Where its answer goes, if that stream still stands.
+    /// The route that gets the reply, if the stream is still open.
     pub route: Route,
-    /// The stream.
+    /// The stream's id.
     pub stream: u64,
     /// Attempt of the lane.
     pub round: u64,
-    /// What to merge.
     pub batch: Arc<RemoteBatch>,
 }
 
 /// A leader's answer that is awaited.
 pub struct Pending {
-    /// Where it goes.
+    /// The route that gets the reply.
     pub route: Route,
-    /// The stream.
+    /// The stream's id.
     pub stream: u64,
     /// Attempt of the lane.
     pub round: u64,
@@ -136,7 +134,7 @@ pub struct Pending {
     pub lost: bool,
 }
 
-/// A parcel as a batch.
+/// Converts a shipper's batch to its wire form.
 pub fn batch_of(parcel: Parcel, group: &SimGroup, origin: Origin, slots: SlotRange) -> Batch {
     let mut batch = Batch {
         origin,

@@ -15,7 +15,7 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 
-/// Where a merge is.
+/// The next step of a full sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Open,
@@ -24,31 +24,31 @@ enum Phase {
     Done,
 }
 
-/// A merge under way, or given up.
+/// A full sync, which may be running, complete or abandoned.
 pub struct Merge {
-    /// Receiving cluster and group, by place.
+    /// The indexes of the receiving cluster and group.
     pub to: (usize, usize),
     cut: StateCut,
     state: Replica,
     id: u64,
     phase: Phase,
-    /// Keys that both have alike are left out.
+    /// Whether digests are compared, so that equal keys are skipped.
     compares: bool,
     left: Left,
-    /// Chunks that were sent, for those that arrive late.
+    /// The chunks sent so far, from which late duplicates are drawn.
     sent: Vec<StateRequest>,
     answer: Option<Awaited>,
-    /// The target covers: it is given all stretches of the slots.
+    /// The target is rejoining and drops deleted rows, so empty ranges are included too.
     covers: bool,
     closed: bool,
 }
 
-/// What a merge has still to do, both from the end.
+/// The remaining work of a full sync. Both lists are consumed from the end.
 #[derive(Debug, Clone, Default)]
 struct Left {
     /// Slots that were not compared yet.
     slots: Vec<Slot>,
-    /// What the target shall be given of those that were.
+    /// The rows to send from the slots that were compared.
     wanted: Vec<Wanted>,
 }
 
@@ -60,17 +60,17 @@ impl Left {
 
 /// A step whose answer has not come yet.
 struct Awaited {
-    /// Where the merge is once the step is done.
+    /// The phase after the step.
     phase: Phase,
-    /// What is left then.
+    /// The remaining work after the step.
     left: Left,
-    /// The stretches of the step.
+    /// The row ranges of the step.
     rows: Vec<Stretch>,
     answer: oneshot::Receiver<Answer<StateVerdict>>,
 }
 
 impl Merge {
-    /// Cuts the state of a source group for a target.
+    /// Starts a full sync by taking a sync snapshot of the source group.
     pub fn cut(
         source: &SimGroup,
         target: (usize, usize),
@@ -101,13 +101,13 @@ impl Merge {
         })
     }
 
-    /// Whether a replica of the source gives this cut to a cluster in this version of the mesh.
+    /// Whether the source replica would grant this snapshot to `peer` at this mesh version.
     pub fn is_given(&self, source: &SimGroup, peer: ClusterId, mesh: u64) -> bool {
         let refusal = export::refusal(&source.context, &self.state.rows, peer, mesh);
         refusal.expect("rows in memory can be read").is_none()
     }
 
-    /// Whether the target has all of it.
+    /// Whether the target has merged the whole snapshot.
     pub fn is_closed(&self) -> bool {
         self.closed
     }
@@ -128,17 +128,18 @@ impl Merge {
             }
             Ok(Answer::Done(StateVerdict::More { done, from })) => self.go_on(&awaited, done, from),
             Ok(Answer::Done(StateVerdict::Parked { .. }) | Answer::NotLeader(_)) => {}
-            Ok(_) => self.phase = Phase::Done, // an older cut, another merge, or refused: given up
+            Ok(_) => self.phase = Phase::Done, // stale snapshot, superseded or refused
             Err(oneshot::error::TryRecvError::Empty) => {
                 self.answer = Some(awaited);
                 return false;
             }
-            Err(oneshot::error::TryRecvError::Closed) => {} // lost with its leader: once more
+            Err(oneshot::error::TryRecvError::Closed) => {} // lost with its leader: retry
         }
         true
     }
 
-    /// What is left to be covered once `done` stretches of a step are, and the next one up to `from`.
+    /// Requeues the rest of a rejoin step that finished `done` ranges, and the next one up to
+    /// `from`.
     fn go_on(&mut self, awaited: &Awaited, done: usize, from: Resume) {
         let mut left = awaited.left.clone();
         let again = awaited.rows[done..].iter().rev().cloned();
@@ -183,10 +184,11 @@ impl Merge {
         StateStep::Chunk { origin, group, effects }
     }
 
-    /// Rows for one step, of what is left.
+    /// Takes the rows for one step from the remaining work.
     fn rows(&self, left: &mut Left, target: &SimGroup, dice: &mut Dice) -> Vec<StretchRows> {
         if left.wanted.is_empty() {
-            // As many slots as a call compares: of one that comes late the target knows more by then.
+            // Compare only a few slots at a time, as a real request does, so that the target may
+            // have changed before later slots are compared.
             let slots = left.slots.len() - left.slots.len().min(1 + dice.roll(3));
             left.wanted = self.find_wanted(left.slots.split_off(slots), target, dice);
         }
@@ -215,8 +217,8 @@ impl Merge {
         rows
     }
 
-    /// What the target shall be given of these slots, the next of it last: found as two clusters find
-    /// it, in steps of any size, or just everything.
+    /// The rows to send from these slots, in reverse order: either all of them, or those that the
+    /// real digest comparison selects, with random step sizes.
     fn find_wanted(&self, slots: Vec<Slot>, target: &SimGroup, dice: &mut Dice) -> Vec<Wanted> {
         let readable = "rows in memory can be read";
         let (theirs, ours) = (&self.state.rows, &target.state.rows);
@@ -262,7 +264,7 @@ impl Merge {
     }
 }
 
-/// The slots of a range that any history uses, the first last.
+/// The slots in a range that hold the simulator's keys, in descending order.
 fn slots_in_use(slots: SlotRange) -> Vec<Slot> {
     let all = KEYS.iter().map(|key| Slot::of(key.as_bytes()));
     all.filter(|slot| slots.contains(*slot)).collect::<BTreeSet<_>>().into_iter().rev().collect()

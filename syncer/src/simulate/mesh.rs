@@ -25,10 +25,10 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
 
-/// Steps after which the set of clusters must have come to rest.
+/// The most steps that a fence or a rejoin may take.
 const MOVES_MAX: usize = 100_000;
 
-/// A group, by place of its cluster and its own.
+/// A group, as its cluster's index and its own.
 type At = (usize, usize);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,15 +48,15 @@ enum Phase {
 struct Moving {
     cluster: usize,
     phase: Phase,
-    /// States that must still be merged, from and to.
+    /// The pending full syncs, as (source, target).
     pairs: BTreeSet<(At, At)>,
     merge: Option<((At, At), Merge)>,
 }
 
-/// Of one fence, the stamps that no other cluster need have seen until the return.
+/// The timestamps of a fenced cluster's writes that the others may not see until it rejoins.
 struct Unseen {
     cluster: ClusterId,
-    /// Everybody who went on has had these, by slot.
+    /// By slot, the timestamp up to which all surviving clusters have its writes.
     seen: BTreeMap<Slot, Stamp>,
     until: Stamp,
 }
@@ -66,13 +66,13 @@ pub(super) struct Mesh {
     version: u64,
     standing: Vec<Standing>,
     moving: Option<Moving>,
-    /// Who returns may be given up again before it is back.
+    /// Whether a rejoining cluster may be fenced again before its rejoin completes.
     relapses: bool,
-    /// Nothing goes from one to the other.
+    /// The links that carry nothing, as (sender, receiver).
     blocked: BTreeSet<(usize, usize)>,
-    /// Clusters were fenced in this history.
+    /// The number of fences in this history.
     pub(super) fences: usize,
-    /// What clusters wrote that others may have deleted without having seen it.
+    /// For each fence, the writes whose keys other clusters may have deleted without seeing them.
     unseen: Vec<Unseen>,
 }
 
@@ -93,8 +93,8 @@ impl Mesh {
         self.blocked.contains(&(from, to))
     }
 
-    /// Whether a row was written where nobody saw it. What is deleted and forgotten meanwhile cannot
-    /// delete it.
+    /// Whether a fenced cluster made this write unseen. A delete whose tombstone was collected in
+    /// the meantime cannot remove it.
     pub(super) fn may_outlive_deletes(&self, slot: Slot, stamp: Stamp) -> bool {
         self.unseen.iter().filter(|unseen| unseen.cluster == stamp.cluster).any(|unseen| {
             let seen = unseen.seen.get(&slot).copied().unwrap_or(Stamp::ZERO);
@@ -102,7 +102,7 @@ impl Mesh {
         })
     }
 
-    /// The clusters that are not given up.
+    /// The clusters that are not fenced.
     pub(super) fn live(&self) -> Vec<usize> {
         (0..self.standing.len()).filter(|at| self.standing[*at] == Standing::Live).collect()
     }
@@ -112,12 +112,12 @@ impl Mesh {
         self.moving.as_ref().map(|moving| moving.cluster)
     }
 
-    /// The same without one.
+    /// The live clusters other than `cluster`.
     fn others(&self, cluster: usize) -> Vec<usize> {
         self.live().into_iter().filter(|at| *at != cluster).collect()
     }
 
-    /// Whether a cluster is given up.
+    /// Whether any cluster is fenced.
     pub(super) fn is_apart(&self) -> bool {
         self.away().next().is_some()
     }
@@ -127,14 +127,14 @@ impl Mesh {
         all.filter(|(_, standing)| **standing != Standing::Live).map(|(at, _)| at)
     }
 
-    /// What was not seen of a cluster since its last fence.
+    /// The unseen writes of a cluster's latest fence.
     fn unseen_of(&mut self, cluster: usize) -> &mut Unseen {
         let own = origin(cluster).cluster;
         let mut unseen = self.unseen.iter_mut().rev();
         unseen.find(|unseen| unseen.cluster == own).expect("it was fenced")
     }
 
-    /// What a cluster's PD tells its groups.
+    /// The live set that a cluster's PD sends to its groups.
     fn set_for(&self, own: usize) -> LiveSet {
         let of = |wanted: Standing| {
             let all = self.standing.iter().enumerate();
@@ -151,7 +151,7 @@ impl Mesh {
 }
 
 impl World {
-    /// The next thing that happens to the set of clusters.
+    /// Advances the current fence or rejoin, or randomly starts one.
     pub(super) fn step_mesh(&mut self) {
         let live = self.mesh.live();
         if let Some(Moving { cluster, phase, .. }) = self.mesh.moving {
@@ -160,7 +160,7 @@ impl World {
             return if relapses { self.begin_fence(cluster) } else { self.advance() };
         }
         let away: Vec<usize> = self.mesh.away().collect();
-        // Two that are away at once find what one that is away cannot.
+        // Favour a second fence: two fenced clusters expose bugs that one does not.
         let fence = if away.is_empty() { 20 } else { 50 };
         if !away.is_empty() && (live.len() < 2 || self.dice.chance(25)) {
             let cluster = self.dice.pick(&away);
@@ -171,8 +171,8 @@ impl World {
         }
     }
 
-    /// Whatever is under way ends, or, in the midst of everything, a cluster is given up once more;
-    /// whether one is away then.
+    /// Completes the current fence or rejoin. If there is none, may fence a cluster while its
+    /// writes are still in flight. Returns whether any cluster is fenced afterwards.
     pub(super) fn settle_apart(&mut self) -> Step<bool> {
         if self.taste.fences > 0 && self.mesh.moving.is_none() {
             let live = self.mesh.live();
@@ -202,7 +202,8 @@ impl World {
         }
     }
 
-    /// Whether no live group waits for what others had of a fenced cluster: it would collect nothing.
+    /// Checks that every live group is reconciled after the fences. Otherwise it would never
+    /// collect garbage.
     fn check_level(&self) -> Step {
         for (cluster, group) in self.groups() {
             let group = &self.clusters[cluster][group];
@@ -215,7 +216,7 @@ impl World {
         Ok(())
     }
 
-    /// Whatever is under way ends, and everybody comes back.
+    /// Completes the current fence or rejoin, and then rejoins every fenced cluster.
     pub(super) fn settle_mesh(&mut self) -> Step {
         while self.end_moves()? {
             let away: Vec<usize> = self.mesh.away().collect();
@@ -225,7 +226,7 @@ impl World {
         Ok(())
     }
 
-    /// Every live cluster merges the states of all others (`flotilla link merge`).
+    /// Runs full syncs between all live clusters (`flotilla link merge`).
     pub(super) fn merge_all(&mut self) -> Step {
         let live = self.mesh.live();
         let pairs = self.pairs(&live, &live);
@@ -237,20 +238,20 @@ impl World {
         self.tell(|| format!("cluster {cluster} is fenced"));
         self.mesh.fences += 1;
         if self.mesh.moving.is_some() {
-            self.end_unseen(cluster); // it returned, and did not come back
+            self.end_unseen(cluster); // its rejoin did not complete
         }
         let until = Stamp { hlc: Hlc(u64::MAX), cluster: origin(cluster).cluster };
         let unseen = Unseen { cluster: until.cluster, seen: BTreeMap::new(), until };
         self.mesh.unseen.push(unseen);
         self.mesh.standing[cluster] = Standing::Fenced;
         self.mesh.version += 1;
-        // Its streams may come until each group refuses them.
+        // The fenced cluster may keep sending until each group refuses its streams.
         let silent = self.dice.chance(50);
         self.block(cluster, silent);
         self.enter(cluster, Phase::Barring, BTreeSet::new());
     }
 
-    /// Nothing goes to a cluster any more, nor, if it is `silent`, comes from it.
+    /// Blocks all links to a cluster and, if it is `silent`, all links from it.
     fn block(&mut self, cluster: usize, silent: bool) {
         for other in (0..self.clusters.len()).filter(|other| *other != cluster) {
             self.mesh.blocked.insert((other, cluster));
@@ -265,8 +266,9 @@ impl World {
         }
     }
 
-    /// What every cluster that goes on will have had of one, once they are level: what it has heard
-    /// itself, and what any other has in all groups that share slots with its own.
+    /// By slot, the watermark of `cluster` that every survivor has after reconciliation. A group
+    /// reaches the greater of its own watermark and of any survivor's minimum over the groups that
+    /// share its slots.
     fn seen_of(&self, cluster: usize, others: &[usize]) -> BTreeMap<Slot, Stamp> {
         let slots = KEYS.iter().map(|key| Slot::of(key.as_bytes()));
         let seen = slots.map(|slot| {
@@ -303,7 +305,8 @@ impl World {
         }
         self.tell(|| format!("cluster {cluster} returns"));
         let others = self.mesh.others(cluster);
-        // A cluster that counts again is sent states before it knows that it is in another life.
+        // Full syncs may reach the rejoining cluster before its groups have applied the new
+        // incarnation.
         let pairs = self.pairs(&others, &[cluster]);
         self.enter(cluster, Phase::Returning, pairs);
     }
@@ -367,7 +370,7 @@ impl World {
         }
     }
 
-    /// Others see what a cluster writes from now on.
+    /// Records that the other clusters see this cluster's writes from now on.
     fn end_unseen(&mut self, cluster: usize) {
         let last = self.clusters[cluster].iter().map(|group| group.state.meta.own).max();
         self.mesh.unseen_of(cluster).until = last.unwrap_or_default();
@@ -391,7 +394,8 @@ impl World {
         pairs
     }
 
-    /// Tells the groups of some clusters of the present set; whether all have it.
+    /// Sends the current live set to the groups of some clusters. Returns whether all have applied
+    /// it.
     fn tell_set(&mut self, clusters: &[usize]) -> bool {
         let mut all = true;
         for at in self.groups() {
@@ -400,7 +404,7 @@ impl World {
             }
             all = false;
             if !self.dice.chance(70) {
-                continue; // it hears of it later
+                continue; // this group gets the set later
             }
             let set = self.mesh.set_for(at.0);
             let (answer, _) = oneshot::channel();
@@ -420,7 +424,7 @@ impl World {
             && life.is_some_and(|life| life.life == group.context.origin.incarnation)
     }
 
-    /// Goes on with one of the merges that are wanted; whether none is any more.
+    /// Advances one of the pending full syncs. Returns whether none is left.
     fn merge_pairs(&mut self) -> bool {
         let Some(mut moving) = self.mesh.moving.take() else { return true };
         if moving.merge.is_none() {
@@ -434,7 +438,8 @@ impl World {
             self.ids += 1;
             let source = &self.clusters[from.0][from.1];
             let cut = Merge::cut(source, to, slots, self.ids, &mut self.dice);
-            // A replica that lags may not know the set or the life yet, and then it is not cut.
+            // A lagging replica refuses the snapshot until it has applied the live set and the
+            // incarnation.
             let (peer, mesh) = (origin(to.0).cluster, self.mesh.version);
             let given = |merge: &Merge| merge.is_given(source, peer, mesh);
             moving.merge = cut.filter(given).map(|merge| ((from, to), merge));
@@ -464,7 +469,7 @@ impl World {
     }
 }
 
-/// How far a group has heard of a group of another cluster, in any of its lives.
+/// A group's watermark of a remote group, over all incarnations of that group's cluster.
 fn heard(group: &SimGroup, source: GroupId) -> Stamp {
     let cursors = cursor::read_all(&group.state.rows).expect("rows in memory can be read");
     let of = cursors.iter().filter(|((_, group), _)| *group == source);

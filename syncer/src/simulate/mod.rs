@@ -17,8 +17,8 @@
 //! * `plain_rules`: commands and clusters agree with a second, naive implementation of the rules
 //!   that shares no code with the product (`checker`).
 //! * `field_index`: the indexes of hash field expiry match the stored fields.
-//! * `id_collision`, `entry_lost`, `entry_back`: no two clusters generate the same stream ID, and an
-//!   entry is visible until it is removed, and never afterwards.
+//! * `id_collision`, `entry_lost`, `entry_back`: no two clusters generate the same stream ID, and
+//!   an entry is visible until it is removed, and never afterwards.
 //! * `collected`: eventually no garbage is left to collect.
 //!
 //! Histories of a namespace with a single writing cluster are in [`homes`].
@@ -67,11 +67,11 @@ pub use world::{Broken, World};
 use flotilla_base::flaws::{self, Flaw};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Rounds of ticking, cleaning and delivering in the end.
+/// The rounds of ticks, garbage collection and delivery at the end of a history.
 const SETTLE_ROUNDS: usize = 6;
-/// Rounds after which everything that has ended must be collected.
+/// The rounds after which everything that is deleted or expired must be collected.
 const COLLECT_ROUNDS: usize = 8;
-/// Long after everything has ended.
+/// A clock jump that passes every expiry.
 const LATER_MS: u64 = 1_000;
 
 /// Runs one history.
@@ -79,7 +79,7 @@ pub fn run(seed: u64, flaw: Option<Flaw>) -> Result<(), Broken> {
     run_only(seed, flaw, None)
 }
 
-/// Runs one history; if an invariant is given, it goes on when another one breaks.
+/// Runs one history. If `only` names an invariant, violations of the others are ignored.
 pub fn run_only(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<(), Broken> {
     if flaw.is_some_and(homes::exposes) {
         return homes::run(seed, flaw, only).map(drop);
@@ -87,7 +87,7 @@ pub fn run_only(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<(),
     flaws::with(flaw, || history(&mut World::new(seed, false), only))
 }
 
-/// Runs one history; what happened in it, and how it ended.
+/// Runs one history, and returns its event log and its result.
 pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>) {
     if flaw.is_some_and(homes::exposes) {
         return homes::trace(seed, flaw);
@@ -98,11 +98,12 @@ pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>)
     (story.unwrap_or_default(), end)
 }
 
-/// Runs the `history` of `count` seeds from `first` on, on all processors, until one goes wrong; how many were
-/// begun, and the lowest seed that went wrong.
+/// Runs `history` for `count` seeds from `first`, on all cores, until one fails. Returns the number
+/// of histories started, and the lowest failing seed.
 ///
 /// # Panics
-/// If a history did: that is no run that passed.
+///
+/// If a history panics, so that it cannot count as passed.
 pub fn first_broken<E: Send>(
     first: u64,
     count: u64,
@@ -144,16 +145,16 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     }
     heed(world.check_field_indexes())?;
     world.end_faults();
-    // Those that went on must agree also if the others never come back.
+    // The survivors must converge even if the fenced clusters never rejoin.
     if world.settle_apart()? && heed(world.settle(SETTLE_ROUNDS))? && heed(world.check_arrived())? {
         heed(world.converge(SETTLE_ROUNDS))?;
-        // Of the last that came of a fenced cluster some waits until that returns.
+        // Some of a fenced cluster's last writes cannot be collected until it rejoins.
         world.now_ms += LATER_MS;
         heed(world.settle(COLLECT_ROUNDS))?;
         heed(world.converge(COLLECT_ROUNDS))?;
     }
     world.settle_mesh()?;
-    // What has not arrived cannot be shown.
+    // The remaining checks assume that every write has arrived.
     if !heed(world.settle(SETTLE_ROUNDS))? || !heed(world.check_arrived())? {
         return Ok(());
     }
@@ -172,7 +173,8 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
 }
 
 impl World {
-    /// Whether all show the same; what the audit would tell and nothing else can mend is mended first.
+    /// Checks convergence. A difference that a fenced cluster's expiry change has caused is first
+    /// repaired with full syncs, as an operator would do after the audit reports it.
     fn converge(&mut self, rounds: usize) -> Result<(), Broken> {
         if self.differs_by_ends() {
             self.merge_all()?;

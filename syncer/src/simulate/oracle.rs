@@ -26,7 +26,7 @@ pub struct Oracle {
     rows: MemoryRows,
     overlay: Overlay,
     seq: u64,
-    /// How far each group's log was read, and its fence there.
+    /// For each log: the number of entries read, and the sequence guard after them.
     read: BTreeMap<(usize, usize), (usize, Fence)>,
     pub(super) added: Added,
     pub(super) streams: Committed,
@@ -35,12 +35,12 @@ pub struct Oracle {
     pub(super) touched: BTreeMap<(usize, usize), Vec<(u64, SlotRange)>>,
 }
 
-/// What was done to the ends of the keys of a slot.
+/// The expiry history of the keys in one slot.
 #[derive(Default)]
 struct Ends {
-    /// When the first one was to come, in milliseconds.
+    /// The earliest expiry time that was ever set, in milliseconds.
     first_ms: Option<u64>,
-    /// Stamps of commands that set an end, took one back, or deleted a key, and its end with it.
+    /// The timestamps of the commands that set or removed an expiry, including key deletes.
     changes: Vec<Stamp>,
 }
 
@@ -73,7 +73,7 @@ fn context(now_ms: u64) -> EvalContext {
 }
 
 impl Oracle {
-    /// Reads on in a group's log.
+    /// Reads a group's new log entries.
     pub fn witness(&mut self, at: (usize, usize), group: &SimGroup) {
         let (mut read, mut fence) = self.read.get(&at).copied().unwrap_or_default();
         while let Some(entry) = group.log.get(read) {
@@ -122,7 +122,7 @@ impl Oracle {
         self.overlay.retire(self.seq);
     }
 
-    /// What it has come to.
+    /// The joined rows.
     pub fn rows(&self) -> &MemoryRows {
         &self.rows
     }
@@ -131,7 +131,7 @@ impl Oracle {
         digest(&self.rows, SlotRange::ALL, now_ms)
     }
 
-    /// Everything that is stored of a key, for reading.
+    /// All rows as text, for error messages.
     pub fn dump(&self) -> String {
         dump(&self.rows)
     }
@@ -143,8 +143,8 @@ fn digest(rows: &MemoryRows, slots: SlotRange, now_ms: u64) -> Vec<SlotDigest> {
     flotilla_eval::digest(&txn, slots).expect("rows in memory can be read")
 }
 
-/// The registers of all rows that count at a time, with the floor of their key at time 0: the real
-/// one.
+/// For each row, its key's stored tombstone, and its register if that is not hidden at `ms`. With
+/// an `ms` of 0, all registers are included.
 fn registers(rows: &MemoryRows, ms: u64) -> BTreeMap<bytes::Bytes, (Floor, Option<Register>)> {
     use flotilla_model::keys::RowKey;
     let readable = "rows of the simulation are readable";
@@ -186,7 +186,7 @@ fn slot_of(row: &bytes::Bytes) -> Slot {
     }
 }
 
-/// What is stored of keys, and everything else that is, as text.
+/// All rows as text: those of keys first, then the others.
 pub fn dump(rows: &MemoryRows) -> String {
     let others = rows.keys().filter_map(|row| match keys::decode(row) {
         Ok(keys::RowKey::Head { .. } | keys::RowKey::Element { .. }) => None,
@@ -200,7 +200,7 @@ pub fn dump(rows: &MemoryRows) -> String {
     lines.join("\n")
 }
 
-/// What is stored of keys, a line a row.
+/// The rows of keys as text, one line each.
 pub(super) fn dump_rows(rows: &MemoryRows) -> Vec<String> {
     let mut lines = Vec::new();
     for (key, value) in rows {
@@ -220,8 +220,8 @@ pub(super) fn dump_rows(rows: &MemoryRows) -> Vec<String> {
 }
 
 impl World {
-    /// A cursor never passes what its group has got: whatever took effect below it and touches its
-    /// slots is there, which the end shows; here, that it never passes what was committed.
+    /// Checks that every cursor names a committed entry of its source. The final checks show that
+    /// the effects below it have arrived too.
     pub(super) fn check_cursors(&mut self) -> Step {
         for (cluster, groups) in self.clusters.iter().enumerate() {
             for group in groups {
@@ -244,7 +244,7 @@ impl World {
         Ok(())
     }
 
-    /// Nothing that was written is still on its way between those that are live.
+    /// Checks that no write is still in flight between live clusters.
     pub fn check_arrived(&self) -> Step {
         let live = self.mesh.live();
         for (at, touched) in self.oracle.touched.iter().filter(|(at, _)| live.contains(&at.0)) {
@@ -271,10 +271,12 @@ impl World {
         Ok(())
     }
 
-    /// All live clusters show the same, now and later: what the oracle shows. Where clusters were fenced
-    /// and came back, writes may have lost that the oracle keeps, since it forgets nothing: an end
-    /// that was taken back over there, when what it hid was collected here long ago. There nothing
-    /// may show that the oracle knows to be deleted.
+    /// Checks that all live clusters show the oracle's data, now and at later times.
+    ///
+    /// After a fence the oracle, which collects nothing, may keep writes that the clusters have
+    /// lost: the fenced cluster may have removed an expiry whose key the others had long collected.
+    /// The clusters must then agree with each other, and show nothing that the oracle knows to be
+    /// deleted.
     pub fn check_converged(&self) -> Step {
         let groups = self.clusters.iter().flatten();
         let clocks = groups.map(|group| group.state.meta.clock.ms());
@@ -298,13 +300,13 @@ impl World {
                 }
             }
         }
-        // What a cluster deletes that is away, nobody can know.
+        // The survivors cannot know what a fenced cluster has deleted.
         if self.mesh.is_apart() { Ok(()) } else { self.check_not_back(now) }
     }
 
-    /// Whether clusters differ, but only in keys that have ended, and whose end was set or taken back by
-    /// a cluster that was given up, where nobody saw it: when it comes back with that, some may have
-    /// collected what the end hid before, and others not yet. The audit tells, and merges mend it.
+    /// Whether the clusters differ, but only in expired keys whose expiry a fenced cluster changed
+    /// unseen. When it rejoins, some clusters may have collected the expired data and others not.
+    /// The audit reports this, and full syncs repair it.
     pub(super) fn differs_by_ends(&self) -> bool {
         let live = self.mesh.live();
         let first = self.shown(live[0], self.now_ms);
@@ -339,7 +341,7 @@ impl World {
         shown
     }
 
-    /// Nothing shows that was deleted later than it was written.
+    /// Checks that no write is visible despite a later delete.
     fn check_not_back(&self, now_ms: u64) -> Step {
         let deleted = registers(&self.oracle.rows, 0);
         for (place, groups) in self.clusters.iter().enumerate() {
@@ -367,7 +369,7 @@ impl World {
         Ok(())
     }
 
-    /// Nothing waits to be collected any more.
+    /// Checks that no garbage is left.
     pub fn check_collected(&self) -> Step {
         for (place, groups) in self.clusters.iter().enumerate() {
             for group in groups {

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub struct Story {
     lines: Vec<String>,
-    /// The rows of each group, by place of its cluster and its own, as of the last line.
+    /// The rows of each group as of the last line, by cluster and group index.
     rows: BTreeMap<(usize, usize), BTreeSet<String>>,
 }
 
 impl Story {
-    /// What was changed by what the last line said, then the next line.
+    /// Logs the row changes since the last line, and then the new line.
     pub(super) fn tell(&mut self, clusters: &[Vec<SimGroup>], what: String) {
         self.look(clusters);
         self.lines.push(what);

@@ -1,6 +1,6 @@
 use super::*;
 
-/// Histories of an ordinary run; `FLOTILLA_SIMULATE_SEEDS=100000` hunts.
+/// The default number of histories. Set `FLOTILLA_SIMULATE_SEEDS=100000` for a longer search.
 const SEEDS: u64 = 2000;
 
 fn seeds() -> u64 {
@@ -65,7 +65,7 @@ fn a_removed_stream_entry_that_comes_back_is_found() {
 }
 
 #[test]
-fn a_search_tries_its_seeds_and_tells_the_lowest_that_goes_wrong() {
+fn a_search_returns_the_lowest_failing_seed() {
     let from_20 = |seed| if seed < 20 { Ok(()) } else { Err(()) };
     assert_eq!(first_broken(10, 10, from_20), (10, None));
     assert_eq!(first_broken(10, 11, from_20), (11, Some((20, ()))));

@@ -72,7 +72,7 @@ impl World {
         self.passes(route.from, route.to).then_some(route)
     }
 
-    /// Whether anything goes from one cluster to another just now: not often where the link is slow.
+    /// Whether a link delivers in this step, which a slow one rarely does.
     pub(super) fn passes(&mut self, from: usize, to: usize) -> bool {
         let slow = self.faults && self.taste.slow.contains(&(to, from));
         !slow || self.dice.chance(self.taste.slow_pace)
@@ -222,7 +222,7 @@ impl World {
         }
     }
 
-    /// A stretch of one group's log goes all the way to a cluster, unless something breaks.
+    /// Delivers a range of one group's log to a cluster, end to end, unless a fault intervenes.
     pub(super) fn deliver_some(&mut self) {
         let Some(route) = self.some_route() else { return };
         if self.stream_of(route).is_none() {
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// One call reaches a leader, or does not; it may come back much later.
+    /// Delivers one call to a leader. The call may be lost, or duplicated much later.
     pub(super) fn serve(&mut self, at: (usize, usize)) {
         let Some(call) = self.calls.get_mut(&at).and_then(VecDeque::pop_front) else { return };
         let (lost, again) =
@@ -359,7 +359,7 @@ impl World {
         }
     }
 
-    /// How the links stand, in one line.
+    /// The states of all links, in one line.
     pub(super) fn links_text(&self) -> String {
         let each = self.tenures.iter().flat_map(|(tenure, kept)| {
             kept.ships.iter().map(move |(to, ship)| {

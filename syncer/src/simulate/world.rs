@@ -25,51 +25,51 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// A history went wrong.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broken {
-    /// Which invariant.
+    /// The invariant's name.
     pub invariant: &'static str,
     pub what: String,
 }
 
 pub(super) type Step<T = ()> = Result<T, Broken>;
 
-/// What a history favours.
+/// The randomly chosen parameters of one history.
 pub(super) struct Taste {
-    /// Of each cluster.
+    /// The command mix of each cluster.
     pub(super) mixes: Vec<Mix>,
     pub(super) keys: usize,
     /// Whether some writes are scripts or FLUSHDB.
     scripts: bool,
     /// Whether every cluster has one group, so that a script may use any keys.
     pub(super) colocated: bool,
-    /// Weights: writing, cleaning, leaders.
+    /// The weight of writes among the steps.
     writes: usize,
     upkeep: usize,
     /// Links that are slow, by receiving and sending cluster.
     pub(super) slow: BTreeSet<(usize, usize)>,
-    /// How often something goes over one of those, in percent.
+    /// The delivery probability of a slow link, in percent.
     pub(super) slow_pace: usize,
     pub(super) dead: Option<Dead>,
-    /// Weight of merges.
+    /// The weight of full-sync steps.
     pub(super) merges: usize,
-    /// How often a merge goes on, in percent.
+    /// The probability that such a step advances a full sync, in percent.
     merge_pace: usize,
     pub(super) syncers: usize,
-    /// Weight of what happens to the set of clusters: fences and returns.
+    /// The weight of fence and rejoin steps.
     pub(super) fences: usize,
     refusals: bool,
-    /// How far stamps may run ahead before they are parked.
+    /// How far timestamps may be ahead of the receiver's clock before their batch is parked.
     max_skew_ms: u64,
 }
 
 impl Taste {
-    /// That of a history with so many clusters. `parks`: what is ahead in time is.
+    /// Random parameters for `count` clusters. With `parks`, clock skew is enough to park batches.
     fn new(dice: &mut Dice, count: usize, fences: usize, parks: bool) -> Taste {
         let pairs = (0..count * count).map(|pair| (pair / count, pair % count));
         let dead = (fences == 0 && count == 3 && dice.chance(12)).then(|| Dead::new(dice));
-        // A link that is all but dead hides one cluster's doings from one.
+        // An almost dead link hides one cluster's writes from one other cluster.
         let (slow, slow_pace) = match &dead {
             Some(dead) => dead.slow(dice),
             None if dice.chance(25) => (pairs.filter(|_| dice.chance(15)).collect(), 1),
@@ -101,7 +101,7 @@ impl Taste {
 
 /// How far a leader's clock may be off.
 pub(super) const OFFSET_MAX_MS: usize = 4;
-/// Nothing is parked.
+/// A skew limit at which no batch is ever parked.
 const SKEW_NEVER_MS: u64 = 1_000_000;
 
 /// The whole state of one simulated history.
@@ -124,7 +124,7 @@ pub struct World {
     pub(super) faults: bool,
     pub(super) streams: u64,
     pub(super) ids: u64,
-    /// What happened, if somebody wants to read it.
+    /// The event log, if the history is traced.
     pub(super) story: Option<Story>,
 }
 
@@ -132,7 +132,7 @@ pub(super) fn origin(place: usize) -> Origin {
     Origin { cluster: ClusterId(place as u8 + 1), incarnation: Incarnation(1) }
 }
 
-/// Number of a group: no two clusters of a history share one, so that mixing them up shows.
+/// A group id that is unique across clusters, so that a mix-up of clusters is detected.
 pub(super) fn group_id(cluster: usize, group: usize) -> GroupId {
     GroupId(cluster as u32 * 10 + group as u32 + 1)
 }
@@ -141,7 +141,7 @@ impl World {
     /// A history from its seed.
     pub fn new(seed: u64, trace: bool) -> World {
         let mut dice = Dice::new(seed);
-        // Weight of what happens to the set of clusters.
+        // The weight of fence and rejoin steps.
         let fences = dice.pick(&[0, 0, 0, 20, 140]);
         let count = match fences {
             0 => 2 + dice.roll(2) + usize::from(dice.chance(8)),
@@ -243,7 +243,7 @@ impl World {
         each.flat_map(|(cluster, groups)| (0..groups.len()).map(move |g| (cluster, g))).collect()
     }
 
-    /// Which group of a cluster has a slot, by its place.
+    /// The index of the group that owns a slot in a cluster.
     pub(super) fn group_of(&self, cluster: usize, slot: Slot) -> usize {
         let mut groups = self.clusters[cluster].iter();
         let place = groups.position(|group| group.context.slots.contains(slot));
@@ -259,8 +259,8 @@ impl World {
         self.clusters[at.0][at.1].submit(clock, work);
     }
 
-    /// Steps until the faults end, and of those how many with writes: a fence and a return take a
-    /// while, and one may come in the midst of writes or when most of them have arrived.
+    /// The number of steps until the faults end, and how many of them may write. Fences and rejoins
+    /// need extra steps, and should happen both during writes and after most writes have arrived.
     pub(super) fn length(&mut self) -> (usize, usize) {
         if let Some(dead) = &self.taste.dead {
             return dead.length(&mut self.dice);
@@ -341,7 +341,7 @@ impl World {
         }
     }
 
-    /// The oracle learns of everything that took effect, at once.
+    /// Passes a group's new entries to the oracle and the checker.
     pub(super) fn witness(&mut self, at: (usize, usize)) {
         if self.homes.is_some() {
             return self.clusters[at.0][at.1].heard.clear();
@@ -363,7 +363,7 @@ impl World {
         Ok(())
     }
 
-    /// A group evaluates a command; it must leave of its key what Redis leaves.
+    /// Evaluates a command in a group, and checks that it leaves its key as Redis would.
     pub(super) fn command(&mut self, at: (usize, usize), key: &str, line: &str) -> Step {
         let clock = self.clock(at);
         let group = &mut self.clusters[at.0][at.1];
@@ -390,7 +390,7 @@ impl World {
         Ok(())
     }
 
-    /// A merge into some group of another cluster.
+    /// Starts a full sync into a random group of another cluster.
     fn begin_merge(&mut self, from: (usize, usize)) {
         let (from, to) = match self.taste.dead {
             Some(Dead { from, to, .. }) => ((to, self.dice.roll(self.clusters[to].len())), from),
@@ -431,20 +431,20 @@ impl World {
             self.witness(to);
         }
         if self.merges.len() > 4 {
-            self.merges.remove(0); // given up, or long done
+            self.merges.remove(0); // abandoned, or long complete
         }
     }
 
-    /// No more faults, and no clock is ahead any more.
+    /// Stops injecting faults, and removes all clock skew.
     pub(super) fn end_faults(&mut self) {
         self.faults = false;
         self.mend_clocks();
     }
 
-    /// Everything that is under way arrives, everybody ticks and cleans.
+    /// Runs rounds in which every group ticks and collects garbage, and all in-flight data arrives.
     pub(super) fn settle(&mut self, rounds: usize) -> Step {
-        // A cluster for which nothing waits any more ticks every half minute only; after a fence one
-        // may be done with what another still waits for.
+        // A cluster without garbage ticks only every 30 s. After a fence, one cluster may be in
+        // that state while another still needs its watermark.
         let pause = if self.mesh.fences > 0 { TICK_INTERVAL_IDLE } else { TICK_INTERVAL };
         for _ in 0..rounds {
             self.now_ms += 1;
@@ -458,7 +458,7 @@ impl World {
         Ok(())
     }
 
-    /// A group does what is due by itself, and all of it is committed.
+    /// Runs a group's maintenance and commits the result.
     pub(super) fn tick(&mut self, at: (usize, usize)) {
         self.clusters[at.0][at.1].commit_all(&mut self.dice);
         self.housekeep(at);
@@ -466,7 +466,7 @@ impl World {
         self.witness(at);
     }
 
-    /// No clock is ahead any more, and nobody has seen a later time.
+    /// Removes all clock offsets, and advances the time past every timestamp issued so far.
     fn mend_clocks(&mut self) {
         self.now_ms += 2 * OFFSET_MAX_MS as u64;
         for (cluster, group) in self.groups() {
@@ -477,7 +477,7 @@ impl World {
     fn finish_merges(&mut self) {
         for index in 0..self.merges.len() {
             if self.dice.chance(50) {
-                continue; // given up
+                continue; // abandoned
             }
             for _ in 0..200 {
                 let to = self.merges[index].to;
@@ -495,7 +495,7 @@ impl World {
         self.carry_over(|_| true);
     }
 
-    /// Everything that is under way over some links arrives.
+    /// Delivers all in-flight data on the selected routes.
     pub(super) fn carry_over(&mut self, some: impl Fn(&Route) -> bool) {
         let routes: Vec<Route> = self.routes().into_iter().filter(|route| some(route)).collect();
         for route in routes.iter().copied() {

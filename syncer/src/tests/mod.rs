@@ -34,14 +34,14 @@ struct Target {
 }
 
 impl Target {
-    /// The rule of a leader: refuse a gap, skip what is there, take the rest in order.
+    /// Acts as a leader does: rejects a gap, skips duplicates, and applies the rest in order.
     fn merge(&mut self, batch: &RemoteBatch) -> Verdict {
         if batch.from.index > self.cursor.index {
             return Verdict::Gap { cursor: self.cursor };
         }
         for effect in batch.effects.iter().filter(|e| e.index > self.cursor.index) {
             assert!(effect.slot.is_none_or(|slot| self.slots.contains(slot)), "a foreign slot");
-            assert!(effect.index <= batch.to.index, "an effect behind its batch");
+            assert!(effect.index <= batch.to.index, "an effect lies past the end of its batch");
             self.applied.push(effect.index);
         }
         if batch.to.index > self.cursor.index {
@@ -51,7 +51,7 @@ impl Target {
     }
 }
 
-/// A stream: what is under way in both directions, in order.
+/// The in-flight messages of a stream, in order, in both directions.
 struct Stream {
     id: u64,
     up: VecDeque<Batch>,
@@ -62,7 +62,7 @@ struct Stream {
 struct World {
     rng: StdRng,
     now: Instant,
-    /// (slot of its effect or none, whether it is news) of entry 1, 2, 3...
+    /// For each entry from index 1: the slot of its effect, if any, and whether it is urgent.
     log: Vec<(Option<u16>, bool)>,
     shipper: Shipper,
     learned: LogId,
@@ -156,9 +156,15 @@ impl World {
                     self.stream.as_mut().expect("sends only while up").up.push_back(batch);
                 }
                 shipper::Action::Floor(position) => {
-                    assert!(position.id.index >= self.floor.id.index, "a floor went back");
+                    assert!(
+                        position.id.index >= self.floor.id.index,
+                        "an acknowledged position decreased"
+                    );
                     let smallest = self.targets.iter().map(|t| t.cursor.index).min();
-                    assert!(position.id.index <= smallest.unwrap(), "a floor beyond a cursor");
+                    assert!(
+                        position.id.index <= smallest.unwrap(),
+                        "acknowledged past a target's cursor"
+                    );
                     self.floor = position;
                 }
                 shipper::Action::Delivered(born) => self.delivered += born.len(),
@@ -207,18 +213,24 @@ impl World {
                     target.calls.push_back((stream, round, batch));
                 }
                 receiver::Action::Refuse(reason) => panic!("refused: {reason}"),
-                tell => self.stream.as_mut().expect("tells while up").down.push_back(tell),
+                tell => self
+                    .stream
+                    .as_mut()
+                    .expect("replies only on an open stream")
+                    .down
+                    .push_back(tell),
             }
         }
     }
 
-    /// One call reaches a leader, or does not; its answer comes back, or does not.
+    /// Delivers one call to a leader. The call may be lost or duplicated, and its reply may be
+    /// lost.
     fn serve_call(&mut self, target: usize) {
         let Some((stream, round, batch)) = self.targets[target].calls.pop_front() else { return };
         let refused = self.faulty(10);
         let again = self.faulty(5);
         if again {
-            self.targets[target].calls.push_back((0, round, Arc::clone(&batch))); // comes back late
+            self.targets[target].calls.push_back((0, round, Arc::clone(&batch))); // a late duplicate
         }
         let verdict = (!refused).then(|| self.targets[target].merge(&batch));
         let known = self.stream.as_ref().is_some_and(|s| s.id == stream);
@@ -312,7 +324,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
-    fn whatever_breaks_nothing_is_skipped_and_it_ends_once_healed(seed: u64) {
+    fn faults_skip_no_entry_and_shipping_completes_after_they_stop(seed: u64) {
         let mut world = World::new(seed);
         for _ in 0..600 {
             world.step();

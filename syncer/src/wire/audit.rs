@@ -8,22 +8,22 @@ use flotilla_topology::slot::SlotRange;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// What this code writes and reads.
+/// The version of the audit messages.
 const AUDIT_VERSION: u8 = 1;
-/// Groups of one answer: a namespace has at most 1024.
+/// The most groups in one reply: a namespace has at most 1024.
 const PARTS_MAX: usize = 1024;
-/// Bytes of a part, at least.
+/// The minimum encoded size of a [`Part`].
 const PART_BYTES_MIN: usize = 16;
 
 /// A message on an audit stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuditMessage {
-    /// First: what follows asks about this namespace.
+    /// The first message: names the namespace of all requests on the stream.
     Open {
         /// Its name, the same in both clusters.
         namespace: String,
     },
-    /// What do you hold? Answered by `Holds` or `NotNow`.
+    /// Requests a digest sample. Answered by `Sample` or `NotNow`.
     Look {
         /// Sequence number of the request.
         number: u64,
@@ -31,14 +31,14 @@ pub enum AuditMessage {
         at_ms: u64,
         cells: Cells,
     },
-    /// What the groups hold that own the slots.
+    /// The digest samples of the groups that own the slots.
     Holds {
         /// Sequence number of the request.
         number: u64,
         /// One sample per group.
         parts: Vec<Part>,
     },
-    /// It cannot be told now.
+    /// No sample can be taken at the moment.
     NotNow {
         /// Sequence number of the request.
         number: u64,
@@ -48,7 +48,6 @@ pub enum AuditMessage {
 }
 
 impl AuditMessage {
-    /// Encodes the message.
     pub fn put(&self, out: &mut Encoder) {
         out.put_u8(AUDIT_VERSION);
         match self {
@@ -79,7 +78,6 @@ impl AuditMessage {
         }
     }
 
-    /// Decodes a message.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<AuditMessage> {
         from.version(AUDIT_VERSION)?;
         let unknown = from.error("an audit message kind (1 to 4)");
@@ -111,7 +109,7 @@ impl AuditMessage {
 /// One group's part of a digest sample.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Part {
-    /// The slots that it carries.
+    /// The group's slots.
     pub slots: SlotRange,
     /// The group's digest sample.
     pub look: Look,

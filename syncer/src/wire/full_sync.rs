@@ -15,56 +15,55 @@ use flotilla_topology::ids::LogId;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// What is said on the stream of a merge.
+/// A message on a full-sync stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MergeMessage {
-    /// First: a merge of this cut begins. Answered by `Opened` or `Older`.
+    /// The first message: starts a full sync. Answered by `Opened` or `Older`.
     Open {
         /// Name of the namespace, the same in both clusters.
         namespace: String,
         /// Identifies this attempt.
         id: u64,
-        /// What will be merged.
+        /// The metadata of the sync snapshot.
         cut: StateCut,
         /// The shape of the namespace in the sending cluster.
         shape: Shape,
     },
-    /// All targets have it open.
+    /// All target groups have opened the full sync.
     Opened {
-        /// Some of them come back from a fence: all slots are compared, also those without rows, and of
-        /// stretches that differ all rows travel.
+        /// A target is rejoining after a fence, and must drop the rows that were deleted meanwhile.
+        /// Empty slots are then compared too, and a range that differs is sent whole.
         covers: bool,
     },
-    /// A target has come further than the cut: cut a newer one.
+    /// A target's cursor is past the snapshot, so the sender must take a newer one.
     Older {
         /// The target's cursor.
         cursor: LogId,
     },
-    /// States of stretches, in order. Answered by `Different`.
+    /// Digests of row ranges, in order. Answered by `Different`.
     States(Vec<StretchState>),
-    /// Those that are another state there.
+    /// The ranges whose digests differ at the receiver.
     Different(Vec<Different>),
-    /// States of the keys of stretches. Answered by `Wanted`.
+    /// Digests of the keys in some ranges. Answered by `Wanted`.
     Keys(Vec<StretchKeys>),
-    /// What shall travel of these.
+    /// The keys whose rows the receiver needs.
     Wanted(Vec<Wanted>),
-    /// Rows of stretches: all of them, if the target covers. Answered by `Merged`.
+    /// Rows by range; whole ranges if the receiver is rejoining. Answered by `Merged`.
     Rows(Vec<StretchRows>),
-    /// Rows are committed.
+    /// One `Rows` message has been committed.
     Merged,
-    /// The target's clock is behind; it waits and tries again by itself.
+    /// The rows' timestamps are ahead of the target's clock. The receiver waits and retries.
     Parked {
-        /// By how much, in milliseconds.
+        /// How far the timestamps are ahead.
         ahead_ms: u64,
     },
     /// Everything was sent. Answered by `Closed`.
     Close,
-    /// The cursor of the source group is that of the cut now.
+    /// The source group's cursor is now at the snapshot's position.
     Closed,
 }
 
 impl MergeMessage {
-    /// Encodes the message.
     pub fn put(&self, out: &mut Encoder) {
         match self {
             MergeMessage::Open { namespace, id, cut, shape } => {
@@ -114,7 +113,6 @@ impl MergeMessage {
         }
     }
 
-    /// Decodes a message.
     pub fn take(from: &mut Decoder<'_>) -> Decoded<MergeMessage> {
         let unknown = from.error("a full-sync message kind (1 to 13)");
         Ok(match from.u8()? {

@@ -42,25 +42,26 @@ pub const LEVEL_VERSION: u8 = 4;
 pub const MARKS_VERSION: u8 = 4;
 /// The version that added [packed frames](packed).
 pub const PACKED_VERSION: u8 = 4;
-/// Effects of one batch, before compression, unless a single entry is larger: enough to fill a
+/// The uncompressed effect bytes of one batch, unless a single entry is larger: enough to fill a
 /// path, and less than a stream's window of 2 MiB.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Effects of one batch at the most: a batch never splits an entry, and an entry may fill an RPC.
+/// The hard limit on a batch's effects: a batch never splits an entry, and an entry may fill an
+/// RPC.
 pub const BODY_BYTES_MAX: usize = PAYLOAD_BYTES_MAX;
 /// A frame: the largest body and its header.
 pub const FRAME_BYTES_MAX: usize = BODY_BYTES_MAX + (64 << 10);
 /// Shorter bodies are sent as they are: compressing them costs more than it saves.
 const COMPRESS_BYTES_MIN: usize = 512;
-/// zstd's fast end: the link must keep up with a WAN on a core that it shares.
+/// A fast zstd level, because the link must keep up with a WAN on a shared core.
 const COMPRESS_LEVEL: i32 = 1;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// Entries `from` (exclusive) to `to` (inclusive) of one group, as far as they were born in its
-/// own cluster. Without effects it only moves the cursor and the closed stamp.
+/// The effects of one group's entries `from` (exclusive) to `to` (inclusive) that originated in its
+/// own cluster. A batch without effects only advances the cursor and the watermark.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// Where the effects were born: the sending cluster.
+    /// The sending cluster, in which the effects originated.
     pub origin: Origin,
     /// The group whose log this is.
     pub group: GroupId,
@@ -70,15 +71,15 @@ pub struct Batch {
     pub from: LogId,
     /// Everything up to here is in this batch or in earlier ones.
     pub to: LogId,
-    /// Highest stamp of the group's own entries up to `to`.
+    /// The watermark: the highest timestamp of the group's own entries up to `to`.
     pub closed: Stamp,
-    /// The group's fence after `to`.
+    /// The group's sequence guard after `to`.
     pub fence: Fence,
-    /// What the group has of every other cluster as of `to`.
+    /// The group's version vector at `to`: its watermark of every other cluster.
     pub vector: Vector,
     /// The sender's wall clock when it sent.
     pub sent_ms: u64,
-    /// When the oldest effect was evaluated, by its stamp; 0 without effects.
+    /// When the oldest effect was evaluated, by its timestamp; 0 without effects.
     pub born_ms: u64,
     /// The effects, in order.
     pub effects: Vec<RemoteEffect>,
@@ -87,11 +88,11 @@ pub struct Batch {
 /// The first message on a control stream, in both directions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// Oldest wire version that the speaker reads.
+    /// Oldest wire version that the sender reads.
     pub oldest: u8,
-    /// Newest wire version that the speaker reads and writes.
+    /// Newest wire version that the sender reads and writes.
     pub newest: u8,
-    /// The speaker's cluster; its certificate must say the same.
+    /// The sender's cluster, which must match its certificate.
     pub cluster: ClusterId,
     /// Its current incarnation.
     pub incarnation: Incarnation,
@@ -145,31 +146,30 @@ impl Shape {
     }
 }
 
-/// Everything that is said on a link.
+/// A message on any stream of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
-    /// Who speaks; control stream, first.
+    /// The handshake: the first message on the control stream.
     Hello(Hello),
-    /// Are you there, and what is your clock? Control stream.
+    /// Checks liveness and requests the peer's clock. Control stream.
     Ping {
-        /// The asker's wall clock.
+        /// The sender's wall clock.
         sent_ms: u64,
     },
     /// The reply to a ping. Control stream.
     Pong {
         /// From the ping.
         sent_ms: u64,
-        /// The answerer's wall clock.
+        /// The responder's wall clock.
         wall_ms: u64,
-        /// The clusters that it knows, and what it says of each.
+        /// The responder's peers, and the status of each.
         knows: Vec<(ClusterId, View)>,
-        /// Its mesh version, for who reads wire version 2; 0 for others.
+        /// Its mesh version; 0 if the other side does not read wire version 2.
         mesh: u64,
         /// Its format level. Level 1 is not encoded, and is all that earlier peers are sent.
         level: FormatLevel,
     },
-    /// First on a group's stream, sender to receiver: what follows is this group's. Asks for its
-    /// cursor.
+    /// The sender's first message on a group's stream: names the group and requests its cursor.
     Open {
         /// Name of its namespace, the same in both clusters.
         namespace: String,
@@ -187,12 +187,11 @@ pub enum Message {
         /// The smallest cursor of the groups that own its slots there.
         cursor: LogId,
     },
-    /// Every synced group of the speaker has applied this version of its mesh. Control stream.
+    /// Every synced group of the sender has applied this version of its mesh. Control stream.
     MeshApplied {
         /// The mesh version.
         mesh: u64,
     },
-    /// Entries.
     Batch(Batch),
     /// The receiver has committed everything up to `cursor`.
     Ack {
@@ -205,23 +204,23 @@ pub enum Message {
         /// The receiver's wall clock when it was committed.
         committed_ms: u64,
     },
-    /// A batch began behind the cursor: send from `cursor` on.
+    /// A batch started past the receiver's position: resend from `cursor`.
     Gap {
         /// The sender's group.
         group: GroupId,
-        /// What the receiver has.
+        /// The receiver's position.
         cursor: LogId,
     },
-    /// Stamps run ahead of the receiver's clock; it waits and tries again by itself.
+    /// A batch's timestamps are ahead of the receiver's clock. The receiver waits and retries.
     Parked {
         /// The sender's group.
         group: GroupId,
         /// How far the timestamps are ahead of the receiver's clock.
         ahead_ms: u64,
     },
-    /// On the stream of a full-state merge.
+    /// On a full-sync stream.
     Merge(MergeMessage),
-    /// On the stream of an audit.
+    /// On an audit (anti-entropy) stream.
     Audit(AuditMessage),
     /// First on a stream of its own: asks for the histories of the groups that own these slots.
     AskHistories {
@@ -232,7 +231,8 @@ pub enum Message {
     },
     /// Answer to `AskHistories`, with the groups' watermarks of the asking cluster.
     Histories(Vec<History>),
-    /// First on a stream of its own: asks for the marks of all groups of a namespace.
+    /// First on a stream of its own: asks for the write marks (latest write timestamps) of all
+    /// groups of a namespace.
     AskMarks {
         /// Name of the namespace, the same in both clusters.
         namespace: String,
@@ -241,7 +241,7 @@ pub enum Message {
     Marks(Vec<Mark>),
     /// A frame is arriving slowly on this stream. Sent by the accepting side, on any stream.
     Receiving,
-    /// The receiver will not take this; it closes the stream.
+    /// The receiver refuses the request and closes the stream.
     Refused {
         /// One line that says why.
         reason: String,
@@ -377,7 +377,7 @@ impl Message {
         }
     }
 
-    /// Reads what stands behind a frame's length.
+    /// Decodes a frame without its length prefix.
     pub fn decode(frame: &Bytes) -> Decoded<Message> {
         let sealed = unseal_bytes(frame)?;
         let mut from = Decoder::shared(&sealed);
@@ -509,7 +509,7 @@ impl Hello {
 }
 
 impl Batch {
-    /// At least the encoded size of the effects.
+    /// An upper bound on the encoded size of the effects.
     fn body_bytes(&self) -> usize {
         self.effects.iter().map(|effect| effect.body.len() + 20).sum()
     }

@@ -80,7 +80,7 @@ fn what_was_written_is_read_back() {
 }
 
 #[test]
-fn only_who_reads_version_2_is_told_the_version_of_the_mesh() {
+fn a_pong_uses_wire_version_2_only_to_carry_a_mesh_version() {
     let knows = vec![(ClusterId(3), View::Fenced)];
     let pong = |mesh| Message::Pong {
         sent_ms: 1,
@@ -208,7 +208,7 @@ fn a_body_that_lies_about_its_length_is_refused() {
 
 proptest! {
     #[test]
-    fn garbage_behind_a_right_checksum_never_panics(
+    fn garbage_with_a_valid_checksum_never_panics(
         kind in 0u8..16,
         garbage in proptest::collection::vec(any::<u8>(), 0..120),
     ) {

@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 use world::{KEYS, Lie, SLOTS, World};
 
 const HISTORIES: u64 = 120;
-/// Comparing takes so long in a model, at most.
+/// The most steps that one pass may take.
 const STEPS_MAX: usize = 200_000;
 
 fn slots() -> SlotRange {
     SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }
 }
 
-/// Asks both sides of clusters 1 and 2, one after the other; life goes on meanwhile.
+/// Samples clusters 1 and 2, one after the other, while the model keeps running.
 fn ask(world: &mut World, random: &mut StdRng, question: &Question) -> Seen {
     let at_ms = world.wall_ms(0);
     let ours_first = random.random_bool(0.5);
@@ -74,7 +74,7 @@ fn different(found: &BTreeMap<Slot, Found>) -> Vec<Slot> {
     different.map(|(slot, _)| *slot).collect()
 }
 
-/// A history of this seed, and a pass while it goes on.
+/// Generates a history from the seed, and runs a pass while it continues.
 fn history(seed: u64, lie: Lie) -> (World, StdRng, BTreeMap<Slot, Found>) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut world = World::new(&mut random, lie);
@@ -85,10 +85,11 @@ fn history(seed: u64, lie: Lie) -> (World, StdRng, BTreeMap<Slot, Found>) {
     (world, random, found)
 }
 
-/// Deletes, ends, collection, third clusters, clocks apart, long ways, keys that never rest: what is
-/// under way is never called a difference, and when all is quiet everything is equal.
+/// With deletes, expiries, garbage collection, third clusters, clock skew, long delays and hot
+/// keys, in-flight writes are never reported as a difference. Once writes stop, all slots are
+/// equal.
 #[test]
-fn what_is_under_way_is_never_a_difference() {
+fn in_flight_writes_are_never_reported_as_a_difference() {
     let mut undecided = 0;
     for seed in 0..HISTORIES {
         let (mut world, mut random, found) = history(seed, Lie::None);
@@ -99,13 +100,13 @@ fn what_is_under_way_is_never_a_difference() {
         let found = pass(&mut world, &mut random);
         assert!(found.values().all(|found| *found == Found::Equal), "seed {seed}: {found:?}");
     }
-    // What was too busy to tell is the exception.
+    // Only a few slots may be too hot to decide.
     let slots = HISTORIES as usize * usize::from(SLOTS);
     assert!(undecided < slots / 4, "{undecided} of {slots} slots were undecided");
 }
 
-/// The histories can tell a good rule from a bad one: without what is hidden, or with vectors that
-/// say more than is true, there are false alarms.
+/// Shows that the histories detect a wrong rule: ignoring hidden rows, or overstating the version
+/// vectors, causes false alarms.
 #[test]
 fn without_a_part_of_the_rule_there_are_false_alarms() {
     for lie in [Lie::VisibleOnly, Lie::VectorsAhead] {
@@ -123,7 +124,7 @@ fn a_lost_effect_is_found() {
         for _ in 0..500 {
             world.step(&mut random);
         }
-        // Nobody writes this key any more once it is lost.
+        // The key is not written again after it is lost.
         let key = random.random_range(0..KEYS);
         let side = random.random_range(0..2);
         world.lose(key, side);
@@ -136,7 +137,7 @@ fn a_lost_effect_is_found() {
     }
 }
 
-/// While the one side cannot know what the other has, nothing is said.
+/// No difference is reported while one side cannot receive the other's writes.
 #[test]
 fn a_link_that_is_cut_gives_no_verdict() {
     let mut undecided = 0;
@@ -152,17 +153,17 @@ fn a_link_that_is_cut_gives_no_verdict() {
         assert_eq!(different(&found), [], "seed {seed}");
         undecided += found.values().filter(|found| **found == Found::Undecided).count();
     }
-    assert!(undecided > 0, "something was under way");
+    assert!(undecided > 0, "some writes must be in flight");
 }
 
-/// Who may lack writes though its vector covers them says so, and so does who goes by other clusters.
+/// A sample is unusable if a side may lack writes below its watermarks, or tracks other clusters.
 #[test]
-fn what_a_side_cannot_answer_for_is_not_compared() {
+fn unusable_samples_are_rejected() {
     let mut random = StdRng::seed_from_u64(1);
     let mut world = World::new(&mut random, Lie::None);
     let (now, clusters) = (Instant::now(), (world.id(0), world.id(1)));
     let begun = || Pass::new(clusters, [slots()], 1, now);
-    let Next::Ask(question) = begun().next(now) else { panic!("it begins with a question") };
+    let Next::Ask(question) = begun().next(now) else { panic!("a pass starts with a request") };
     let seen = ask(&mut world, &mut random, &question);
     let refused = |change: &dyn Fn(&mut Seen)| {
         let mut seen = seen.clone();
@@ -170,9 +171,9 @@ fn what_a_side_cannot_answer_for_is_not_compared() {
         begun().answered(&question, &seen, Duration::ZERO, now).unwrap_err()
     };
     let unsettled = |seen: &mut Seen| {
-        seen.theirs[0].look.unsettled = Some("it levels".to_owned());
+        seen.theirs[0].look.unsettled = Some("reconciling".to_owned());
     };
-    assert!(refused(&unsettled).contains("it levels"));
+    assert!(refused(&unsettled).contains("reconciling"));
     let others = |seen: &mut Seen| {
         seen.theirs[0].look.live.insert(ClusterId(9));
     };
@@ -181,9 +182,10 @@ fn what_a_side_cannot_answer_for_is_not_compared() {
     assert!(refused(&nobody).contains("has no group"));
 }
 
-/// Stripes grow while they hold little, and nothing is asked for nine times as long as a look took.
+/// Stripes grow while they hold few rows, and each pause is nine times as long as the sample before
+/// it.
 #[test]
-fn stripes_follow_the_rows_and_looks_keep_their_distance() {
+fn sparse_stripes_grow_and_samples_are_paced() {
     let now = Instant::now();
     let mut pass = Pass::new((ClusterId(1), ClusterId(2)), [SlotRange::ALL], 1, now);
     let empty = |other| {

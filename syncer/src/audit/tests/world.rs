@@ -17,11 +17,11 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 pub const SLOTS: u16 = 4;
 pub const KEYS: u32 = 24;
 
-/// What the model tells wrongly, to see whether histories can tell.
+/// A bug injected into the model, to check that the histories detect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lie {
     None,
-    /// The state digest is of what is visible only.
+    /// The row digest includes only visible rows.
     VisibleOnly,
     /// Vectors say that everything has arrived.
     VectorsAhead,
@@ -32,11 +32,11 @@ struct Row {
     stamp: Stamp,
     /// None: deleted.
     value: Option<u32>,
-    /// When it ends.
+    /// The expiry time.
     end_ms: u64,
 }
 
-/// By cluster, as everywhere here by index.
+/// Watermarks by cluster index.
 type Closed = BTreeMap<usize, Stamp>;
 
 #[derive(Debug, Clone)]
@@ -53,16 +53,16 @@ struct Cluster {
     skew_ms: u64,
     rows: BTreeMap<u32, Row>,
     closed: Closed,
-    /// What each of the others has said that it has.
+    /// The version vector that each other cluster has reported.
     told: BTreeMap<usize, Closed>,
     moved: bool,
 }
 
 pub struct World {
     pub now_ms: u64,
-    /// Nobody writes any more.
+    /// Writes have stopped.
     pub quiet: bool,
-    /// Nothing happens any more but time.
+    /// Only time advances.
     pub still: bool,
     /// Nothing arrives at cluster 1 from cluster 0.
     pub cut: bool,
@@ -70,11 +70,11 @@ pub struct World {
     streams: BTreeMap<(usize, usize), VecDeque<Entry>>,
     /// How likely a write is in a step.
     writes: f64,
-    /// How long the ways are, each of them.
+    /// The delay of each directed link.
     delays_ms: BTreeMap<(usize, usize), u64>,
-    /// These keys are written more often than others.
+    /// Keys below this number are written more often than the others.
     hot: u32,
-    /// Nobody writes it any more.
+    /// The lost key, which is not written again.
     lost: Option<u32>,
     lie: Lie,
 }
@@ -192,7 +192,7 @@ impl World {
         self.ship(at, stamp, None);
     }
 
-    /// Takes what has come all the way; false when nothing has.
+    /// Delivers the next entry whose delay has passed. Returns false if there is none.
     fn arrive(&mut self, from: usize, at: usize) -> bool {
         let stream = self.streams.entry((from, at)).or_default();
         let here = |entry: &mut Entry| entry.arrives_ms <= self.now_ms;
@@ -213,7 +213,8 @@ impl World {
         true
     }
 
-    /// What everybody has, and has said so: deletes, and what has ended by everybody's clock.
+    /// Garbage-collects tombstones, and rows that have expired by every cluster's clock, once all
+    /// clusters have reported having them.
     fn collect(&mut self, at: usize) {
         let others: Vec<usize> = self.others(at).collect();
         let cluster = &mut self.clusters[at];
@@ -236,7 +237,7 @@ impl World {
         });
     }
 
-    /// One side loses a key for good, or what the other one has of it.
+    /// Makes one side permanently lose a key that all other clusters have.
     pub fn lose(&mut self, key: u32, side: usize) {
         self.lost = Some(key);
         let stamp = self.issue(1 - side, self.wall_ms(1 - side));
@@ -254,7 +255,7 @@ impl World {
         self.ship(1 - side, stamp, None);
     }
 
-    /// What the groups of a cluster show: one group in the first, two in the second.
+    /// Samples a cluster's groups. The first cluster has one group, and the second has two.
     pub fn look(&mut self, at: usize, at_ms: u64, cells: &Cells) -> Vec<Part> {
         if self.clusters[at].clock < Hlc::from_ms(at_ms) && !self.still {
             self.tick(at, at_ms);

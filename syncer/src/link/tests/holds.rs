@@ -8,7 +8,7 @@ use flotilla_topology::api::{LinkReason, Standing};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// A sender of one group, in operators' hands.
+/// The sender of one group, with controls for operator actions.
 struct Rig {
     node: Arc<Node>,
     outlets: Outlets,
@@ -24,7 +24,7 @@ impl Rig {
         Rig::with(ca, node, west, Merges::new(no_merger()), (0, 0))
     }
 
-    /// With another merger; a merge that an operator asked for, and the one that is done.
+    /// With a custom full-sync runner, and the numbers of the latest and the completed request.
     fn with(
         ca: &Authority,
         node: Arc<Node>,
@@ -36,7 +36,7 @@ impl Rig {
         Rig::beside(ca, node, west, merges, (merge_epoch, begin), None)
     }
 
-    /// With others that would wait for the same learner.
+    /// With a backlog limit, as if other peers shared the learner.
     fn beside(
         ca: &Authority,
         node: Arc<Node>,
@@ -50,7 +50,7 @@ impl Rig {
         Rig::over(link, node, merges, (merge_epoch, begin), route)
     }
 
-    /// Over a connection that somebody keeps.
+    /// Uses an existing dialer.
     fn over(
         link: watch::Receiver<LinkStatus>,
         node: Arc<Node>,
@@ -109,7 +109,8 @@ async fn a_paused_peer_gets_nothing_and_everything_when_it_is_resumed() {
     rig.until("it is paused", |rig| rig.state() == LinkState::Paused).await;
     assert!(rig.window.status.lock().detail.contains("flotilla link resume"));
     rig.commit(50);
-    rig.until("they wait", |rig| rig.window.status.lock().backlog_entries == 50).await;
+    rig.until("the entries are buffered", |rig| rig.window.status.lock().backlog_entries == 50)
+        .await;
     assert_eq!(rig.arrived(), 100);
     let status = rig.window.status.lock().clone();
     assert!(status.entry_bytes == 164.0 && status.floor_age_seconds.is_some(), "{status:?}");
@@ -127,7 +128,8 @@ async fn a_rewind_asks_for_the_cursor_again_and_loses_nothing() {
     let mut rig = Rig::start(&ca, node, west);
     rig.commit(100);
     rig.all_arrive().await;
-    // The receiver has fallen back, which no sender can know: its next batches meet a gap.
+    // The receiver keeps its cursor but drops its record of merged effects, so that only later
+    // merges are counted.
     for (cursor, merged) in rig.node.groups.lock().values_mut() {
         *cursor = LogId { term: 1, index: 100 };
         merged.clear();
@@ -140,7 +142,7 @@ async fn a_rewind_asks_for_the_cursor_again_and_loses_nothing() {
     assert_eq!(merged, 50, "once each");
 }
 
-/// A merger that ends once for each permit, and tells for which requests it began.
+/// A runner that completes one full sync per permit, and records the request of each that starts.
 fn held_merger() -> (Merger, Arc<Semaphore>, Arc<Mutex<Vec<u64>>>) {
     let (ends, begun) = (Arc::new(Semaphore::new(0)), Arc::new(Mutex::new(Vec::new())));
     let (permits, told) = (Arc::clone(&ends), Arc::clone(&begun));
@@ -156,17 +158,17 @@ fn held_merger() -> (Merger, Arc<Semaphore>, Arc<Mutex<Vec<u64>>>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_merge_that_was_asked_for_is_owed_until_one_that_began_later_is_done() {
+async fn a_request_is_completed_only_by_a_full_sync_that_started_after_it() {
     let ca = authority();
     let (node, west, _keep) = west(&ca).await;
-    // A part of it is here, and no merge is done: the syncer that was asked has died.
+    // The receiver has some data, but the request is still open: the previous syncer died.
     node.has_begun();
     let (merger, ends, begun) = held_merger();
     let mut rig = Rig::with(&ca, node, west, Merges::new(merger), (1, 0));
-    rig.until("the next one merges", |_| *begun.lock() == [1]).await;
+    rig.until("the new syncer starts the full sync", |_| *begun.lock() == [1]).await;
     rig.told.send_modify(|peer| peer.merge_epoch = 2);
     ends.add_permits(1);
-    rig.until("that one was begun before", |_| *begun.lock() == [1, 2]).await;
+    rig.until("the later request gets its own full sync", |_| *begun.lock() == [1, 2]).await;
     ends.add_permits(1);
     rig.until("it is live", |rig| rig.state() == LinkState::Live).await;
     rig.commit(5);
@@ -175,7 +177,7 @@ async fn a_merge_that_was_asked_for_is_owed_until_one_that_began_later_is_done()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_new_waits_for_a_whole_mesh_and_who_is_not_goes_on() {
+async fn a_partial_mesh_blocks_only_a_new_cluster() {
     let ca = authority();
     let (node, west, _keep) = west(&ca).await;
     *node.gap.lock() = Some("partial mesh: `north` does not know `east`".into());
@@ -194,7 +196,7 @@ async fn who_is_new_waits_for_a_whole_mesh_and_who_is_not_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_fenced_or_removed_holds_nothing_back() {
+async fn a_fenced_or_removed_peer_causes_no_backpressure() {
     let ca = authority();
     let (node, west, _keep) = west(&ca).await;
     let mut rig = Rig::start(&ca, node, west);
@@ -206,9 +208,9 @@ async fn who_is_fenced_or_removed_holds_nothing_back() {
     rig.until("it costs no memory", |rig| rig.gate.bytes() == 0).await;
     assert_eq!(rig.arrived(), 10);
     assert!(!rig.task.is_finished());
-    // What it missed is not here any more: the tenure begins anew, which asks the log.
+    // The missed entries are no longer buffered, so the assignment restarts and re-reads the log.
     rig.told.send_modify(|peer| peer.standing = Standing::Returning);
-    rig.until("the tenure begins anew", |rig| rig.task.is_finished()).await;
+    rig.until("the assignment restarts", |rig| rig.task.is_finished()).await;
 
     let (node, west, _keep) = super::west(&ca).await;
     let mut rig = Rig::start(&ca, node, west);
@@ -217,15 +219,15 @@ async fn who_is_fenced_or_removed_holds_nothing_back() {
     let (told, _) = watch::channel(PeerCluster::default());
     drop(std::mem::replace(&mut rig.told, told));
     rig.commit(7);
-    rig.until("it is no peer", |rig| rig.gate.bytes() == 0).await;
+    rig.until("the peer is removed", |rig| rig.gate.bytes() == 0).await;
     rig.commit(7);
-    rig.until("it stays so", |rig| rig.gate.bytes() == 0).await;
+    rig.until("later entries are discarded too", |rig| rig.gate.bytes() == 0).await;
     assert_eq!(rig.arrived(), 10);
-    assert!(!rig.task.is_finished(), "the tenure's other links go on");
+    assert!(!rig.task.is_finished(), "the assignment's other links continue");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_fenced_while_it_is_connected_is_told() {
+async fn a_connected_cluster_is_notified_when_it_is_fenced() {
     let ca = authority();
     let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
     let sink = Arc::new(Sink { knows: EAST, ..Sink::default() });
@@ -250,7 +252,7 @@ async fn the_next_syncer_is_dialed_when_one_falls_silent() {
     let mut link = dial_all(&tls(EAST, "s1"), &[first.address, second.address], 60.0);
     let before = up(&mut link).await;
     assert_eq!(before.connection.remote_address(), first.address);
-    // As if it were killed: not a word.
+    // The syncer goes silent, as if it had been killed.
     first.cut(true);
     let silent = Instant::now();
     refused(&mut link).await;
@@ -277,33 +279,34 @@ async fn the_next_syncer_is_dialed_when_one_reaches_no_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_waits_to_be_merged_is_served_and_not_called_refused() {
+async fn a_queued_full_sync_neither_stops_shipping_nor_shows_as_refused() {
     let ca = authority();
     let (merger, ends, begun) = held_merger();
     let (merges, turns) = (Merges::new(merger), Arc::new(Semaphore::new(1)));
     let (node, west, _keep) = west(&ca).await;
     node.has_begun();
     let first = Rig::with(&ca, node.clone(), west, merges.in_turn(&turns), (1, 0));
-    first.until("it merges", |_| *begun.lock() == [1]).await;
+    first.until("the full sync starts", |_| *begun.lock() == [1]).await;
     let mut rig = Rig::with(&ca, node, west, merges.in_turn(&turns), (2, 0));
     let waits = |rig: &Rig| rig.window.status.lock().detail.contains("queued behind other");
-    rig.until("it waits", |rig| waits(rig) && rig.state() == LinkState::Merging).await;
+    rig.until("the full sync is queued", |rig| waits(rig) && rig.state() == LinkState::Merging)
+        .await;
     rig.commit(10);
     rig.all_arrive().await;
     assert_eq!(*begun.lock(), [1]);
     ends.add_permits(1);
-    rig.until("its turn comes", |_| *begun.lock() == [1, 2]).await;
+    rig.until("the queued full sync starts", |_| *begun.lock() == [1, 2]).await;
 
     let full = || Unmerged::here(format!("16 cuts are being read here already: {LATER}"));
     let merger: Merger = Arc::new(move |_, _, _, _| Box::pin(async move { Err(full()) }));
     let (node, west, _keep_too) = super::west(&ca).await;
     let rig = Rig::with(&ca, node, west, Merges::new(merger), (1, 0));
     let told = |rig: &Rig| rig.window.status.lock().detail.contains(LATER);
-    rig.until("our nodes have no room", told).await;
+    rig.until("the local nodes are busy", told).await;
     assert_eq!(rig.state(), LinkState::Merging);
 }
 
-/// What the metrics say of a peer.
+/// The value of a peer's gauge.
 fn gauge(name: &str, peer: &str) -> Option<f64> {
     let text = flotilla_net::http::install_metrics().render();
     let of = |line: &&str| line.starts_with(name) && line.contains(&format!("peer=\"{peer}\""));
@@ -311,7 +314,7 @@ fn gauge(name: &str, peer: &str) -> Option<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_end_with_who_ships() {
+async fn gauges_are_reset_when_the_group_moves_or_the_peer_is_removed() {
     flotilla_net::http::install_metrics();
     let ca = authority();
     let start = async |name: &str| {
@@ -323,11 +326,12 @@ async fn metrics_end_with_who_ships() {
         let mut rig = Rig::over(link, node, Merges::new(no_merger()), begin, route);
         rig.commit(10);
         rig.all_arrive().await;
-        rig.until("it is told", |_| gauge("flotilla_link_live", name) == Some(1.0)).await;
+        rig.until("the gauge is published", |_| gauge("flotilla_link_live", name) == Some(1.0))
+            .await;
         rig.told.send_modify(|peer| peer.paused = true);
         rig.commit(50);
         let waits = |_: &Rig| gauge("flotilla_link_backlog_entries", name) == Some(50.0);
-        rig.until("they wait", waits).await;
+        rig.until("the entries are buffered", waits).await;
         (rig, keep)
     };
     let ended = |name| {
@@ -340,11 +344,11 @@ async fn metrics_end_with_who_ships() {
     let (mut removed, _keep_too) = start("removed").await;
     let (told, _) = watch::channel(PeerCluster::default());
     drop(std::mem::replace(&mut removed.told, told));
-    removed.until("it is no peer", |_| ended("removed")).await;
+    removed.until("the peer is removed", |_| ended("removed")).await;
 }
 
 #[test]
-fn patience_follows_the_path() {
+fn the_ping_timeout_scales_with_the_round_trip_time() {
     let ms = |rtt_ms| crate::link::patience(rtt_ms).as_millis();
     assert_eq!((ms(Some(0.5)), ms(Some(60.0)), ms(Some(300.0))), (1250, 1250, 1250));
     assert_eq!((ms(Some(400.0)), ms(None)), (1600, 1600));
@@ -352,7 +356,7 @@ fn patience_follows_the_path() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn to_begin_anew_waits_for_the_merge_of_another_peer() {
+async fn a_learner_restart_waits_for_the_full_sync_of_another_peer() {
     let ca = authority();
     let (merger, ends, begun) = held_merger();
     let merges = Merges::new(merger);
@@ -361,43 +365,43 @@ async fn to_begin_anew_waits_for_the_merge_of_another_peer() {
     let other = Rig::with(&ca, node, west, merges.clone(), (1, 0));
     let (node, west, _keep_too) = super::west(&ca).await;
     let mut rig = Rig::with(&ca, node, west, merges, (0, 0));
-    other.until("it merges", |_| *begun.lock() == [1]).await;
+    other.until("the full sync starts", |_| *begun.lock() == [1]).await;
     rig.commit(10);
     rig.all_arrive().await;
     rig.told.send_modify(|peer| peer.standing = Standing::Fenced);
     rig.until("it is fenced", |rig| rig.state() == LinkState::Fenced).await;
     rig.commit(50);
-    rig.until("that is left to the log", |rig| rig.gate.bytes() == 0).await;
+    rig.until("the entries are not buffered", |rig| rig.gate.bytes() == 0).await;
     rig.told.send_modify(|peer| peer.standing = Standing::Live);
-    rig.until("it wants the log", |rig| rig.state() == LinkState::CatchingUp).await;
-    assert!(!rig.task.is_finished(), "that would end the merge");
+    rig.until("the link needs the log re-read", |rig| rig.state() == LinkState::CatchingUp).await;
+    assert!(!rig.task.is_finished(), "a restart would abort the full sync");
     ends.add_permits(1);
-    rig.until("the tenure begins anew", |rig| rig.task.is_finished()).await;
-    other.until("the other is merged", |rig| rig.state() == LinkState::Live).await;
+    rig.until("the assignment restarts", |rig| rig.task.is_finished()).await;
+    other.until("the other full sync completes", |rig| rig.state() == LinkState::Live).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_removed_while_it_merges_keeps_nobody_waiting() {
+async fn removing_a_peer_aborts_its_full_sync() {
     let ca = authority();
     let (merger, _ends, begun) = held_merger();
     let merges = Merges::new(merger);
     let (node, west, _keep) = west(&ca).await;
     node.has_begun();
     let mut rig = Rig::with(&ca, node, west, merges.clone(), (1, 0));
-    rig.until("it merges", |_| *begun.lock() == [1] && merges.any()).await;
+    rig.until("the full sync starts", |_| *begun.lock() == [1] && merges.any()).await;
     let (told, _) = watch::channel(PeerCluster::default());
     drop(std::mem::replace(&mut rig.told, told));
-    rig.until("no merge is under way", |_| !merges.any()).await;
+    rig.until("no full sync is running", |_| !merges.any()).await;
 }
 
-/// A peer that is back, of which the learner tells only what comes behind entry 100.
+/// A returning peer whose learner starts after entry 100.
 fn back() -> (u64, Begin) {
     let base = Position { id: LogId { term: 1, index: 100 }, ..Position::default() };
     (0, Begin { base, shed: true, ..Begin::default() })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_far_behind_is_merged_if_others_would_wait_for_the_log() {
+async fn a_peer_far_behind_gets_a_full_sync_if_rereading_the_log_would_delay_others() {
     let ca = authority();
     let (merger, ends, begun) = held_merger();
     let merges = Merges::new(merger);
@@ -405,7 +409,7 @@ async fn who_is_far_behind_is_merged_if_others_would_wait_for_the_log() {
     node.has_begun();
     let mut alone = Rig::beside(&ca, node, west, merges.clone(), back(), Some(1000));
     alone.commit(10);
-    alone.until("the log is read anew", |rig| rig.task.is_finished()).await;
+    alone.until("the log is re-read", |rig| rig.task.is_finished()).await;
     assert!(begun.lock().is_empty());
 
     let (node, west, _keep_too) = super::west(&ca).await;
@@ -422,7 +426,7 @@ async fn who_is_far_behind_is_merged_if_others_would_wait_for_the_log() {
     rig.commit(10);
     rig.until("nothing is kept for it", |rig| rig.gate.bytes() == 0).await;
     path.cut(false);
-    rig.until("it merges", |_| begun.lock().len() == 1).await;
+    rig.until("the full sync starts", |_| begun.lock().len() == 1).await;
     assert!(!rig.task.is_finished());
     ends.add_permits(1);
     rig.until("the rest comes from the log", |rig| rig.task.is_finished()).await;
@@ -430,7 +434,7 @@ async fn who_is_far_behind_is_merged_if_others_would_wait_for_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_parked_for_long_costs_the_others_nothing() {
+async fn a_peer_that_stays_parked_is_detached() {
     let ca = authority();
     let merges = Merges::new(no_merger());
     let (node, west, _keep) = west(&ca).await;
@@ -446,8 +450,11 @@ async fn who_is_parked_for_long_costs_the_others_nothing() {
     assert!(rig.gate.bytes() > 1000);
     rig.until("nothing is kept for it", |rig| rig.gate.bytes() == 0).await;
     rig.commit(50);
-    rig.until("nor later", |rig| rig.gate.bytes() == 0).await;
-    rig.until("it says why", |rig| rig.window.status.lock().detail.contains("clock")).await;
+    rig.until("later entries are discarded too", |rig| rig.gate.bytes() == 0).await;
+    rig.until("the status names the cause", |rig| {
+        rig.window.status.lock().detail.contains("clock")
+    })
+    .await;
     let status = rig.window.status.lock().clone();
     assert!(status.state == LinkState::Parked && status.lag_seconds > 9.0, "{status:?}");
     let left = status.parked_seconds_left.expect("the time left");
@@ -468,22 +475,22 @@ async fn a_receiver_that_loses_what_it_acknowledged_stops_the_link() {
     rig.until("it stops", |rig| reason(rig) == Some(LinkReason::ReceiverRolledBack)).await;
     rig.told.send_modify(|peer| peer.merge_epoch = 1);
     rig.commit(1);
-    rig.until("more waits", |rig| rig.window.status.lock().backlog_entries == 2).await;
+    rig.until("the backlog grows", |rig| rig.window.status.lock().backlog_entries == 2).await;
     let status = rig.window.status.lock().clone();
     assert!(status.state == LinkState::Refused && status.lag_unknown, "{status:?}");
     assert!(status.detail.contains("flotilla link rejoin west"), "{status:?}");
     assert_eq!((rig.arrived(), begun.lock().len()), (1, 0), "nothing is sent");
 }
 
-/// Others wait for its turn.
+/// Other groups are waiting for its permit.
 #[tokio::test]
-async fn a_merge_that_no_node_can_cut_ends_at_once() {
+async fn a_full_sync_fails_at_once_if_no_node_can_take_a_snapshot() {
     let tls = authority().tls(identity(EAST, Role::Syncer, "s1")).unwrap();
     let (_keep, map) = watch::channel(None);
     let runtime = tokio::runtime::Handle::current();
     let (leaders, route) = (Leaders::new(tls, "east".into(), map, runtime), route());
     let cut = |keep| crate::full_sync::send::cut(&leaders, &route, LogId::default(), keep);
     let soon = Duration::from_secs(1);
-    assert!(timeout(soon, cut(true)).await.expect("it gives up").is_err());
-    assert!(timeout(soon, cut(false)).await.is_err(), "a tenure needs a place to begin");
+    assert!(timeout(soon, cut(true)).await.expect("a full sync does not retry").is_err());
+    assert!(timeout(soon, cut(false)).await.is_err(), "a starting assignment keeps retrying");
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::link::CONNECTIONS_MAX;
 use std::collections::HashSet;
 
-/// The first packets of so many connections that are never heard of again, each with an id of its own.
+/// The Initial packets of `count` abandoned connections, each with its own connection id.
 async fn first_packets(tls: &Tls, count: usize) -> Vec<Bytes> {
     let hole = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let endpoint = transport::endpoint("127.0.0.1:0".parse().unwrap(), tls).unwrap();
@@ -27,7 +27,7 @@ async fn first_packets(tls: &Tls, count: usize) -> Vec<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_only_knocks_keeps_no_peer_out() {
+async fn abandoned_handshakes_do_not_lock_out_a_peer() {
     let ca = authority();
     let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
     let west = listen(&tls(WEST), Arc::new(Sink { knows: EAST, ..Sink::default() }));
@@ -54,5 +54,5 @@ async fn who_only_knocks_keeps_no_peer_out() {
     let mut link = dial(&tls(EAST), west, 10.0);
     let linked = tokio::time::timeout(Duration::from_secs(3), up(&mut link)).await;
     flood.abort();
-    assert!(linked.is_ok(), "strangers have taken all room");
+    assert!(linked.is_ok(), "unauthenticated clients have locked the peer out");
 }

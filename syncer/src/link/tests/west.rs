@@ -3,21 +3,22 @@
 use super::*;
 use crate::local::mesh::Mesh;
 
-/// A node that leads all groups: it keeps cursors and what was merged, and now and then refuses.
+/// A fake leader of all groups. It records cursors and merged effects, and sometimes refuses a
+/// batch.
 #[derive(Default)]
 pub struct Node {
     pub groups: Mutex<std::collections::BTreeMap<GroupId, (LogId, Vec<u64>)>>,
     calls: AtomicUsize,
-    /// What its syncer finds missing in the mesh.
+    /// The missing mesh link that its syncer reports.
     pub gap: Mutex<Option<String>>,
-    /// Its clock is far behind.
+    /// Simulates a clock that is far behind.
     pub parks: AtomicBool,
-    /// It has lost the others, and leads nothing.
+    /// Simulates a lost quorum.
     pub leaderless: AtomicBool,
 }
 
 impl Node {
-    /// A part of what is sent is here already, in all groups.
+    /// Sets every group's cursor to the first entry, as if replication had already started.
     pub fn has_begun(&self) {
         let first = LogId { term: 1, index: 1 };
         self.groups.lock().extend((0..3).map(|group| (GroupId(group), (first, vec![]))));
@@ -87,17 +88,17 @@ impl Host for West {
     fn opened(&self, stream: Opened) {
         let (leaders, map, node) = (self.leaders.clone(), self.map.clone(), self.node.clone());
         let mesh = Mesh::new(move |_| node.gap.lock().clone());
-        // Less than a few batches, so that streams have to wait for room.
+        // Less than a few batches, so that streams are throttled.
         let budget = crate::inbound::Budget::new(4096);
         tokio::spawn(crate::inbound::run(stream, leaders, map, mesh, budget));
     }
 
     fn merges(&self, _merge: OpenedMerge) {
-        panic!("nobody sends a full state here");
+        panic!("this test runs no full sync");
     }
 
     fn audits(&self, _audit: OpenedAudit) {
-        panic!("nobody compares here");
+        panic!("this test runs no audit");
     }
 
     fn histories(&self, _asked: AskedHistories) {
@@ -139,7 +140,7 @@ fn west_map(rpc: SocketAddr, partitions: u32) -> ClusterMap {
     }
 }
 
-/// West with its node, and what ends with them.
+/// Starts cluster west. Returns its node, its link address, and a guard that keeps it running.
 pub async fn west(ca: &Authority) -> (Arc<Node>, SocketAddr, impl Sized) {
     let tls = |role, name| ca.tls(identity(WEST, role, name)).unwrap();
     let node = Arc::new(Node::default());

@@ -4,7 +4,7 @@ use super::Shipper;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
 
-/// What waits for a peer.
+/// The entries that are buffered for a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
     /// Entries with effects that the receiver has not acknowledged.
@@ -19,7 +19,7 @@ impl Shipper {
         self.backlog
     }
 
-    /// What the receiver has committed, as it said last.
+    /// The last committed position that the receiver reported.
     pub fn cursor(&self) -> LogId {
         self.cursor
     }
@@ -45,39 +45,41 @@ impl Shipper {
         self.foreign.is_some()
     }
 
-    /// The newest own stamp that was learned or that the receiver had, in milliseconds.
+    /// The latest local timestamp that was learned or that the receiver has, in milliseconds.
     pub fn newest_ms(&self) -> u64 {
         let last = self.entries.back().map_or(&self.base, |entry| &entry.at);
         last.closed.hlc.ms().max(self.had_ms)
     }
 
-    /// The highest own stamp that the receiver is known to have, in milliseconds; 0 if none is.
+    /// The latest local timestamp that the receiver is known to have, in milliseconds; 0 if
+    /// unknown.
     pub fn had_ms(&self) -> u64 {
         self.had_ms
     }
 
-    /// Whether what the receiver lacks was forgotten here.
+    /// Whether the peer is detached: the entries that it lacks are no longer buffered.
     pub fn is_shed(&self) -> bool {
         self.shed
     }
 
-    /// Whether the receiver takes what is learned.
+    /// Whether a stream is open and batches may be sent on it.
     pub fn is_up(&self) -> bool {
         self.up
     }
 
-    /// Log entries that a peer that was shed lacks and that are not kept here, as far as it is known.
+    /// The number of log entries that a detached peer lacks and that are not buffered; 0 if
+    /// unknown.
     pub fn missed(&self) -> u64 {
         let known = Some(self.base.id.index).filter(|index| *index < u64::MAX);
         known.map_or(0, |index| index.saturating_sub(self.cursor.index))
     }
 
-    /// Has [`Shipper::state`] give this as the reason, until something else happens.
+    /// Overrides the result of [`Shipper::state`] until the next state change.
     pub fn explain(&mut self, state: LinkState, detail: String) {
         (self.state, self.detail) = (state, detail);
     }
 
-    /// Reason code, and one line about what was seen last.
+    /// The link state, and a one-line explanation.
     pub fn state(&self) -> (LinkState, &str) {
         let state = match self.state {
             LinkState::Live if self.stalled && self.has_flights() => {

@@ -61,7 +61,7 @@ fn sent(actions: &[Action]) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_lone_commit_leaves_at_once_also_after_a_long_rest() {
+fn an_isolated_commit_is_sent_at_once_even_after_a_long_idle_time() {
     let mut rig = Rig::new();
     rig.step(Event::LinkUp(id(0)));
     assert_eq!(sent(&rig.learn([(1, 10, true)])), [(0, 1)]);
@@ -69,14 +69,14 @@ fn a_lone_commit_leaves_at_once_also_after_a_long_rest() {
     assert_eq!(acked, [Action::Floor(at(1)), Action::Delivered(vec![1])]);
     rig.now += STALL_AFTER * 3;
     assert_eq!(sent(&rig.learn([(2, 10, true)])), [(1, 2)]);
-    assert!(rig.step(Event::Tick).is_empty(), "a rest is no stall");
+    assert!(rig.step(Event::Tick).is_empty(), "an idle link is not stalled");
     let stalled = rig.after(STALL_AFTER, Event::Tick);
     assert!(matches!(stalled[..], [Action::Reset(_)]), "{stalled:?}");
     assert_eq!(rig.shipper.state().0, LinkState::Stalled);
 }
 
 #[test]
-fn small_batches_that_follow_each_other_are_put_together() {
+fn commits_in_quick_succession_share_a_batch() {
     let mut rig = Rig::new();
     rig.step(Event::LinkUp(id(0)));
     assert_eq!(sent(&rig.learn([(1, 10, true)])), [(0, 1)]);
@@ -89,7 +89,7 @@ fn small_batches_that_follow_each_other_are_put_together() {
 }
 
 #[test]
-fn what_nobody_waits_for_travels_along_or_when_it_is_much() {
+fn entries_without_effects_wait_for_a_tick_or_for_their_limit() {
     let mut rig = Rig::new();
     rig.step(Event::LinkUp(id(0)));
     assert_eq!(sent(&rig.learn((1..=9).map(|i| (i, 0, false)))), []);
@@ -116,13 +116,13 @@ fn the_window_holds_and_a_gap_rewinds_it() {
 }
 
 #[test]
-fn a_cursor_that_the_log_does_not_reach_needs_a_merge() {
+fn a_cursor_before_the_retained_log_needs_a_full_sync() {
     let mut rig = Rig::new();
     rig.shipper = Shipper::new(at(50), rig.now);
     rig.step(Event::LinkUp(id(49)));
     assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
     rig.step(Event::LinkDown("gone".into()));
-    assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge, "it stays so until it is not");
+    assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge, "a disconnect keeps the state");
     rig.step(Event::LinkUp(id(70)));
     assert_eq!(rig.shipper.state().0, LinkState::Live);
     let seeded = (51..=72).map(|i| (i, 10, true));
@@ -144,7 +144,7 @@ fn another_term_at_the_cursor_is_another_log() {
 }
 
 #[test]
-fn a_peer_that_was_shed_makes_the_learner_begin_anew() {
+fn a_detached_peer_that_returns_restarts_the_learner() {
     let mut rig = Rig::new();
     rig.learn([(1, 10, true), (2, 10, true)]);
     rig.step(Event::Shed);
@@ -172,7 +172,7 @@ fn bytes_that_move_are_progress_and_a_reopened_stream_is_not() {
 }
 
 #[test]
-fn a_merge_that_did_not_end_has_brought_the_peer_nothing() {
+fn an_unfinished_full_sync_does_not_count_as_delivered() {
     let closed = |ms| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(1) };
     let cut = Position { closed: closed(900_000), ..at(70) };
     let mut rig = Rig::new();
@@ -186,7 +186,7 @@ fn a_merge_that_did_not_end_has_brought_the_peer_nothing() {
 }
 
 #[test]
-fn who_was_served_asks_the_log_again_when_it_jumps() {
+fn a_skip_in_the_log_restarts_the_learner_for_a_connected_peer() {
     let mut rig = Rig::new();
     rig.learn([(1, 10, true)]);
     rig.step(Event::LinkUp(id(1)));
@@ -196,12 +196,12 @@ fn who_was_served_asks_the_log_again_when_it_jumps() {
     assert_eq!(
         rig.step(Event::LinkUp(id(1))),
         [Action::Rewind],
-        "by this learner nobody is served"
+        "a learner that skipped entries serves no peer"
     );
     rig.shipper = Shipper::new(at(50), rig.now);
     rig.step(Event::LinkUp(id(10)));
     assert_eq!(rig.step(Event::Jumped(id(90))), []);
-    assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge, "no log goes back there");
+    assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge, "the peer is behind the retained log");
 }
 
 #[test]

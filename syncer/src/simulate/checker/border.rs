@@ -25,7 +25,7 @@ fn plain_stamp(stamp: stamp::Stamp) -> Stamp {
     Stamp { clock: stamp.hlc.0, cluster: stamp.cluster.0 }
 }
 
-/// A cluster in one of its lives.
+/// The counter id of a cluster incarnation.
 pub fn counter(origin: Origin) -> Counter {
     (origin.cluster.0, origin.incarnation.0)
 }
@@ -89,7 +89,7 @@ fn told(effect: &Effect) -> Told {
     Told { key: effect.key().to_vec(), slot: effect.slot().0, written }
 }
 
-/// Rows of a full state.
+/// Converts the rows of a full sync.
 pub fn rows(wire: &[Bytes]) -> Vec<Told> {
     let effect = |bytes| Effect::from_wire(&mut Decoder::shared(bytes)).expect(READABLE);
     wire.iter().map(|bytes| told(&effect(bytes))).collect()
@@ -101,7 +101,7 @@ pub fn entry(index: u64, header: &Header) -> PlainEntry {
     PlainEntry { index, first, last, clock: header.clock.0 }
 }
 
-/// What an entry says, key by key.
+/// An entry's writes, grouped by key.
 pub fn says(entry: &Entry) -> Vec<Told> {
     let mut all: Vec<Told> = Vec::new();
     for op in &entry.ops {
@@ -123,7 +123,7 @@ pub fn says(entry: &Entry) -> Vec<Told> {
     all
 }
 
-/// Counters whose sums are in a row.
+/// The counters that have a total in a row.
 fn holds(row: &[u8], value: &Bytes) -> BTreeSet<Counter> {
     let element = match keys::decode(row).expect(READABLE) {
         RowKey::Head { .. } => flotilla_model::decode_head(value).expect(READABLE).string,
@@ -155,7 +155,6 @@ pub fn touches_keys(entry: &Entry) -> bool {
     })
 }
 
-/// A reply.
 pub fn answer(reply: &Reply) -> Answer {
     match reply {
         Reply::Ok => Answer::Ok,

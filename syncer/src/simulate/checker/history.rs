@@ -13,19 +13,19 @@ use super::ordered::shown;
 use super::plain::{Counter, Key, Kind, Seen, Stamp, Text};
 use std::collections::BTreeMap;
 
-/// A group: cluster and group, by place.
+/// A group, as its cluster's index and its own.
 pub type At = (usize, usize);
 
-/// What a group is.
+/// The fixed properties of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupIs {
-    /// Its cluster, in its present life.
+    /// The counter id of its cluster's current incarnation.
     pub counter: Counter,
     /// Its first and last slot.
     pub slots: (u16, u16),
 }
 
-/// What was said of a key, which lies in a slot.
+/// The writes of one entry to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Told {
     /// The key's name.
@@ -42,16 +42,16 @@ pub struct Command {
     pub words: Vec<Text>,
     /// The group's clock, in milliseconds.
     pub now: u64,
-    /// What the product showed of the key, as [`lines`] would.
+    /// The key as the real leader showed it before the command, in the format of [`lines`].
     pub before: Option<Vec<String>>,
 }
 
 /// An entry that took effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Entry {
-    /// Where it stands in the log.
+    /// The log index.
     pub index: u64,
-    /// The lowest stamp that it names.
+    /// The lowest timestamp.
     pub first: Stamp,
     /// The highest timestamp.
     pub last: Stamp,
@@ -59,32 +59,32 @@ pub struct Entry {
     pub clock: u64,
 }
 
-/// A group as the rules have it.
+/// The reference state of a group.
 struct Group {
     is: GroupIs,
     keys: BTreeMap<Text, Key>,
     clock: u64,
     highest: Stamp,
-    /// What its own entries said, by index.
+    /// The writes of its own entries, by log index.
     said: Vec<(u64, Told)>,
-    /// How much of what each source group said has arrived.
+    /// How many writes of each source group have arrived.
     arrived: BTreeMap<At, usize>,
 }
 
-/// Where the rules and the product part, or nothing.
+/// The error describes a mismatch between the reference rules and the real code.
 pub type Verdict<T = ()> = Result<T, String>;
 
 /// The reference state of every group.
 #[derive(Default)]
 pub struct History {
     groups: BTreeMap<At, Group>,
-    /// Everything that was ever said.
+    /// The join of all writes ever made.
     all: BTreeMap<Text, Key>,
     /// Whether a script may use other keys than the one that it declares.
     pub colocated: bool,
 }
 
-/// What is seen, as commands show it: type, value or elements, number of elements, field
+/// A visible key, as commands show it: type, value or elements, number of elements, field
 /// expiries if there are any, and the expiry of the key.
 pub fn lines(seen: &Seen) -> Vec<String> {
     let text = |bytes: &Text| String::from_utf8_lossy(bytes).into_owned();
@@ -126,13 +126,13 @@ pub fn lines(seen: &Seen) -> Vec<String> {
 }
 
 impl Command {
-    /// In one line.
+    /// The command and its time, for error messages.
     pub fn line(&self) -> String {
         let words = self.words.iter().map(|word| String::from_utf8_lossy(word));
         format!("{} at {}", words.collect::<Vec<_>>().join(" "), self.now)
     }
 
-    /// What it writes to its key, and its reply.
+    /// The command's delta to its key, and its reply.
     fn apply(&self, before: &Key, place: Place<'_>) -> Verdict<(Key, Answer)> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| &word[..]).collect();
         let outcome = carry_out(before, &words, place);
@@ -160,7 +160,8 @@ impl Group {
         (self.is.slots.0..=self.is.slots.1).contains(&slot)
     }
 
-    /// What the rules say of a command, once the product has seen what it should.
+    /// Checks that the real leader saw the expected key, then applies the rules. Returns the key
+    /// before the command, the delta and the reply.
     fn carry_out(&self, command: &Command, place: Place<'_>) -> Verdict<(Key, Key, Answer)> {
         let before = self.key(&command.words[1]);
         let want = lines(&before.seen(place.now));
@@ -171,7 +172,7 @@ impl Group {
         Ok((before, said, answer))
     }
 
-    /// An entry that says anything has one stamp, and one that is above all that was known here.
+    /// An entry that writes must have a single timestamp, above every one that the group knew.
     fn check_stamp(&self, entry: &Entry) -> Verdict {
         let Entry { first, last, .. } = *entry;
         let is_new = last > self.highest && last.clock > self.clock;
@@ -186,7 +187,7 @@ impl Group {
 }
 
 impl History {
-    /// A group that has no entries yet.
+    /// Adds a group without entries.
     pub fn add(&mut self, at: At, is: GroupIs) {
         let group = Group {
             is,
@@ -203,8 +204,7 @@ impl History {
         self.groups.get_mut(&at).expect("entries are of groups that were added")
     }
 
-    /// An entry of the group's own with what it says, and the command that it carries, if it does;
-    /// the answer that the rules have for that.
+    /// Checks and applies a local entry. If it carries a command, returns the expected reply.
     pub fn own(
         &mut self,
         at: At,
@@ -237,7 +237,7 @@ impl History {
         Ok(answer)
     }
 
-    /// A command that wrote nothing, as the group stands now.
+    /// Checks a command that wrote nothing against the group's current state.
     pub fn idle(&self, at: At, command: &Command) -> Verdict<Answer> {
         if command.is_compound() {
             return self.idle_compound(at, command);
@@ -245,7 +245,8 @@ impl History {
         let group = &self.groups[&at];
         let now = command.now;
         let counter = group.is.counter;
-        // Any stamp that it could have had; with none a delete would look like nothing.
+        // Use a timestamp that the command could have had: a delete at zero would look like a
+        // no-op.
         let stamp = Stamp { clock: group.clock.max(now << 16) + 1, cluster: counter.0 };
         let place = Place { stamp, now, counter, fresh: &[] };
         let (before, said, answer) = group.carry_out(command, place)?;
@@ -275,7 +276,7 @@ impl History {
         Ok(answer)
     }
 
-    /// An entry brings what a source group has said up to an index.
+    /// Applies an entry that delivers a source group's writes up to `index`.
     pub fn arrives(&mut self, at: At, entry: &Entry, source: At, index: u64) {
         let from = &self.groups[&source].said;
         let group = &self.groups[&at];
@@ -289,7 +290,7 @@ impl History {
         group.clock = group.clock.max(entry.clock);
     }
 
-    /// An entry brings rows of a full state of another cluster.
+    /// Checks and applies an entry that delivers full-sync rows from another cluster.
     pub fn rows_arrive(&mut self, at: At, entry: &Entry, cluster: usize, rows: &[Told]) -> Verdict {
         for row in rows {
             let mut sources = self.groups.iter().filter(|((of, _), _)| *of == cluster);
@@ -317,30 +318,30 @@ impl History {
         Ok(())
     }
 
-    /// An entry that says nothing of keys.
+    /// Applies an entry that writes no keys.
     pub fn nothing(&mut self, at: At, entry: &Entry) {
         let group = self.group(at);
         group.clock = group.clock.max(entry.clock);
     }
 
-    /// What everybody must show of a key once everything has arrived.
+    /// The expected view of a key in every cluster, once all writes have arrived.
     pub fn shows(&self, key: &[u8], now: u64) -> Vec<String> {
         lines(&self.all.get(key).map(|key| key.seen(now)).unwrap_or_default())
     }
 
-    /// What a group must show of a key as it stands now.
+    /// The expected view of a key in one group's current state.
     pub fn shows_at(&self, at: At, key: &[u8], now: u64) -> Vec<String> {
         lines(&self.groups[&at].keys.get(key).map(|key| key.seen(now)).unwrap_or_default())
     }
 
-    /// Everything that was ever said of a key.
+    /// The join of all writes ever made to a key.
     pub fn all_of(&self, key: &[u8]) -> Key {
         self.all.get(key).cloned().unwrap_or_default()
     }
 }
 
 impl Group {
-    /// Positions of a list that are named for the first time.
+    /// The list positions that are written for the first time.
     fn fresh(&self, told: &[Told]) -> Vec<Text> {
         let named = told.iter().flat_map(|told| {
             let known = self.keys.get(&told.key);
@@ -351,7 +352,7 @@ impl Group {
         of_lists.map(|(_, position)| position.clone()).collect()
     }
 
-    /// Judges what an entry says for a command.
+    /// Checks an entry's writes against its command, and returns the expected reply.
     fn command(&self, entry: &Entry, told: &[Told], command: &Command) -> Verdict<Answer> {
         let now = if told.is_empty() { command.now } else { entry.last.ms() };
         let fresh = self.fresh(told);

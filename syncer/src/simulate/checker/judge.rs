@@ -15,28 +15,28 @@
 use super::plain::{Counter, Element, Floor, Key, Kind, Stamp, Text};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What an entry says of a key.
+/// What an entry writes to a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
     pub said: Key,
-    /// Counters whose sums the written elements still hold.
+    /// The counters whose totals the written elements still hold.
     pub holds: BTreeMap<(Kind, Text), BTreeSet<Counter>>,
 }
 
-/// A key before a command, and what the rules and the entry say that it did.
+/// The expected and the actual writes of one command to one key.
 pub struct Case<'a> {
     /// The key before the command.
     pub before: &'a Key,
-    /// What the rules say.
+    /// The delta that the rules prescribe.
     pub rules: &'a Key,
-    /// What the entry says.
+    /// The delta in the entry.
     pub entry: &'a Written,
     /// The group's clock, in milliseconds.
     pub now: u64,
 }
 
 impl Case<'_> {
-    /// What is wrong, if anything is.
+    /// Describes the first mismatch, if there is one.
     pub fn wrong(&self) -> Option<String> {
         let (rules, entry) = (self.rules, &self.entry.said);
         if rules.claim != entry.claim {
@@ -113,8 +113,8 @@ impl Case<'_> {
         self.entry.holds.get(name).is_some_and(|holds| holds.contains(&who))
     }
 
-    /// Whether a sum counts for anything before the command, if a floor of the command is not
-    /// enough to end that.
+    /// Whether a counter total contributed to the value before the command, and is not hidden by
+    /// the command's own key tombstone.
     fn counts(&self, name: &(Kind, Text), who: Counter) -> bool {
         let mut floored = self.before.clone();
         floored.floor = floored.floor.max(self.rules.floor);

@@ -12,20 +12,20 @@ use super::plain::{
 use super::{fields, ordered};
 use std::collections::BTreeMap;
 
-/// Where and when a command is carried out.
+/// Where and when a command is executed.
 #[derive(Debug, Clone, Copy)]
 pub struct Place<'a> {
-    /// Its stamp.
+    /// The command's timestamp.
     pub stamp: Stamp,
     /// The group's clock, in milliseconds.
     pub now: u64,
-    /// This place's counter id.
+    /// The executing cluster's counter id.
     pub counter: Counter,
-    /// Positions of a list that its entry names and nobody named before, in order.
+    /// The new list positions in the command's entry, in order.
     pub fresh: &'a [Text],
 }
 
-/// What a client is told.
+/// A reply to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     Ok,
@@ -41,12 +41,11 @@ pub enum Answer {
     NoRule,
 }
 
-/// What came of a command.
+/// The result of a command under the reference rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// What it says of the key; empty if nothing.
+    /// The writes to the key; empty if there are none.
     pub said: Key,
-    /// What the client is told.
     pub answer: Answer,
 }
 
@@ -58,7 +57,7 @@ pub(super) fn error(code: &str) -> Outcome {
     told(Answer::Error(code.into()))
 }
 
-/// Carries out a command on a key.
+/// Executes a command on a key.
 pub fn carry_out(before: &Key, words: &[&[u8]], place: Place<'_>) -> Outcome {
     let seen = before.seen(place.now);
     let writer = Writer { before, place, seen, said: Key::default() };
@@ -94,11 +93,11 @@ pub fn carry_out(before: &Key, words: &[&[u8]], place: Place<'_>) -> Outcome {
     }
 }
 
-/// A command that is being carried out.
+/// Collects the writes of one command.
 pub(super) struct Writer<'a> {
     before: &'a Key,
     pub(super) place: Place<'a>,
-    /// Of what was there before.
+    /// The visible state before the command.
     pub(super) seen: Seen,
     said: Key,
 }
@@ -120,13 +119,14 @@ impl Writer<'_> {
         self.seen.values.get(name)
     }
 
-    /// A delete of what is there. What is said besides stays: it has the same stamp.
+    /// Writes a key tombstone. The command's other writes survive it, since they have the same
+    /// timestamp.
     fn floor(&mut self) {
         self.said.floor = Floor::below(self.place.stamp);
     }
 
-    /// A value of this kind is written. If that creates the key, it must not get the end of one
-    /// that was emptied before.
+    /// Writes the type register. A key that is created must not inherit the expiry of an earlier
+    /// key that was emptied.
     pub(super) fn claim(&mut self, kind: Kind, creates: bool) {
         let Place { stamp, now, .. } = self.place;
         self.said.claim = Some(Claim { stamp, kind });
@@ -137,12 +137,12 @@ impl Writer<'_> {
         }
     }
 
-    /// The register of an element, over all sums that are there.
+    /// Writes an element's register, which absorbs all existing counter totals.
     pub(super) fn register(&mut self, kind: Kind, name: &[u8], value: Option<Text>) {
         self.register_until(kind, name, value, 0);
     }
 
-    /// The same, with the millisecond at which the value expires.
+    /// Like `register`, with the millisecond at which the value expires.
     pub(super) fn register_until(
         &mut self,
         kind: Kind,
@@ -171,7 +171,7 @@ impl Writer<'_> {
         self.said.elements.insert((Kind::List, name.to_vec()), gone);
     }
 
-    /// The own sum of an element: it goes on, or begins anew if nothing of it is left.
+    /// Adds to this cluster's counter total, or starts a new total if the old one no longer counts.
     fn add(&mut self, kind: Kind, name: &[u8], amount: i64) {
         let Place { stamp, now, counter, .. } = self.place;
         let floor = self.before.with(&self.said).floor_at(now);
@@ -186,7 +186,7 @@ impl Writer<'_> {
         self.said.elements.insert(name, Element { sums, ..Element::default() });
     }
 
-    /// The key, of this kind, ends at `end`, or never if that is 0.
+    /// Sets the key's expiry to `end`; 0 means never.
     fn ends(&mut self, kind: Kind, end: u64) {
         let Place { stamp, now, .. } = self.place;
         let floor = self.before.floor.max(self.said.floor);
@@ -198,7 +198,7 @@ impl Writer<'_> {
         self.said.expiry = Some(Expiry { stamp, kind, end, low });
     }
 
-    /// The key ends, now if that time has come.
+    /// Sets the key's expiry, or deletes the key if that time has passed.
     fn ends_at(&mut self, kind: Kind, end: i64) {
         match u64::try_from(end) {
             Ok(end) if end > self.place.now => self.ends(kind, end),
@@ -302,7 +302,7 @@ fn get_and_end(mut w: Writer<'_>, end: Option<i64>) -> Outcome {
     w.done(Answer::Bulk(value))
 }
 
-/// Fields with values, or members with empty ones.
+/// Writes hash fields or members. Set members have empty values.
 pub(super) fn put<'a>(
     mut w: Writer<'_>,
     kind: Kind,
@@ -322,7 +322,7 @@ pub(super) fn put<'a>(
     w.done(Answer::Int(created))
 }
 
-/// A set that is stored over itself: a delete, and all members anew.
+/// Stores a set over itself, which deletes the key and writes every member again.
 fn store_again(mut w: Writer<'_>) -> Outcome {
     if w.is_other_than(Kind::Set) {
         return error("WRONGTYPE");

@@ -53,10 +53,10 @@ use local::Answer;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// When a client hears of its command.
+/// The channel on which a client receives its reply.
 type Reply = oneshot::Receiver<Vec<Outcome>>;
 
-/// What a leader was asked.
+/// A request to a leader.
 enum What {
     Command(Command, Option<Reply>),
     Rows(Vec<Bytes>),
@@ -65,16 +65,18 @@ enum What {
 /// Work that a leader has evaluated.
 pub struct Heard {
     what: What,
-    /// Entries in the log then.
+    /// The length of the log at the time of evaluation.
     log: usize,
-    /// The entry that it went into, or that it rides on.
+    /// The entry that contains the work's writes, or else the in-flight entry that its reply waits
+    /// for.
     entry: Option<Bytes>,
-    /// Nothing was written: it only rides.
+    /// The work wrote nothing.
     rides: bool,
 }
 
 impl Heard {
-    /// Of work that is about to be evaluated at the group's clock, if the checker judges such.
+    /// Records work that is about to be evaluated at group time `now`, if the checker judges its
+    /// kind.
     pub fn of(work: &Work, now: u64, log: usize) -> Option<Heard> {
         let what = match work {
             Work::Exec { commands, .. } => {
@@ -90,14 +92,14 @@ impl Heard {
         Some(Heard { what, log, entry: None, rides: true })
     }
 
-    /// The newest entry under way, and whether this work is in it.
+    /// Sets the newest in-flight entry, and whether it contains this work.
     pub fn goes_into(mut self, entry: Option<Bytes>, is_in_it: bool) -> Heard {
         self.entry = entry;
         self.rides = !is_in_it;
         self
     }
 
-    /// What a client saw of the key before its command, and where it hears of it.
+    /// Sets the key as the client saw it before its command, and the reply channel.
     pub fn with(&mut self, seen: Seen, hears: Reply) {
         if let What::Command(command, reply) = &mut self.what {
             command.before = Some(seen);
@@ -113,11 +115,11 @@ impl Heard {
     }
 }
 
-/// What a client must not hear, or must.
+/// A pending reply and its expected value.
 struct Awaited {
     line: String,
     reply: Reply,
-    /// What the rules answer; none if the entries below never took effect.
+    /// The expected reply; `None` if the entries that it depends on never took effect.
     want: Option<Answer>,
     /// The command is in the log.
     wrote: bool,
@@ -128,9 +130,9 @@ struct Awaited {
 pub struct Checker {
     history: History,
     places: BTreeMap<GroupId, At>,
-    /// Of each log: how much was read, and its fence there.
+    /// For each log: the number of entries read, and the sequence guard after them.
     read: BTreeMap<At, (usize, Fence)>,
-    /// What is under way in each group, in order.
+    /// The in-flight work of each group, in order.
     under_way: BTreeMap<At, Vec<Heard>>,
     awaited: Vec<Awaited>,
     found: Option<String>,
@@ -156,7 +158,7 @@ impl Checker {
         checker
     }
 
-    /// Reads on in a group's log, and judges what was asked of its leaders.
+    /// Reads a group's new log entries, and judges the work that its leaders have evaluated.
     pub fn witness(&mut self, at: At, group: &mut SimGroup) {
         for heard in std::mem::take(&mut group.heard) {
             self.read(at, group, heard.log);
@@ -171,7 +173,7 @@ impl Checker {
         self.hear();
     }
 
-    /// The first place where the rules and the product parted.
+    /// The first mismatch between the reference rules and the real code.
     pub fn found(&self) -> Step {
         self.found.as_deref().map_or(Ok(()), broken)
     }
@@ -214,10 +216,11 @@ impl Checker {
         self.read.insert(at, (read, fence));
     }
 
-    /// What went into an entry. What went into earlier ones that never came was refused.
+    /// Takes the work that belongs to an entry. Earlier work whose entry never appeared was
+    /// refused.
     fn heard_of(&mut self, at: At, bytes: &Bytes) -> Vec<Heard> {
         let under_way = self.under_way.entry(at).or_default();
-        // A refused tick and the next may be alike, byte for byte, so it must be these very bytes.
+        // Compare by address: a refused tick and the next one may have identical bytes.
         let is_here =
             |heard: &Heard| heard.entry.as_ref().is_some_and(|e| e.as_ptr() == bytes.as_ptr());
         let Some(first) = under_way.iter().position(is_here) else { return Vec::new() };
@@ -253,7 +256,7 @@ impl Checker {
         }
     }
 
-    /// Everything that clients have heard by now.
+    /// Checks the replies that clients have received so far.
     fn hear(&mut self) {
         for mut awaited in std::mem::take(&mut self.awaited) {
             let heard = match awaited.reply.try_recv() {
@@ -295,7 +298,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Commands that wrote nothing saw everything up to the entry that they ride on.
+    /// Judges commands that wrote nothing. They saw everything up to the entry that they waited
+    /// for.
     fn ride(&mut self, at: At, heard: impl Iterator<Item = Heard>) {
         for heard in heard {
             if let What::Command(command, reply) = heard.what {
@@ -333,13 +337,14 @@ fn is_command(heard: &Heard) -> bool {
 }
 
 impl World {
-    /// The first place where the rules and the product parted. What a cluster drops when it returns
-    /// from a fence is not in the plain rules: such histories are judged up to the first fence.
+    /// The first mismatch between the reference rules and the real code. The rules do not model the
+    /// rows that a rejoining cluster drops, so a history is judged only up to its first fence.
     pub(super) fn check_found(&self) -> Step {
         if self.mesh.fences > 0 { Ok(()) } else { self.checker.found() }
     }
 
-    /// Every cluster shows what the rules show of everything that was said, now and later.
+    /// Checks that every cluster shows what the rules derive from all writes, now and at later
+    /// times.
     pub fn check_rules(&mut self) -> Step {
         self.check_found()?;
         if self.mesh.fences > 0 {

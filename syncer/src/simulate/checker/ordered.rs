@@ -6,12 +6,12 @@
 use super::local::{Answer, Outcome, Writer, error, put, remove, told};
 use super::plain::{Kind, Text, integer};
 
-/// A score as the value of a member: a whole number here.
+/// Encodes a score as a member's value. The simulator uses only integer scores.
 fn score(number: i64) -> Text {
     (number as f64).to_bits().to_be_bytes().to_vec()
 }
 
-/// The number in the value of a member.
+/// Decodes the score in a member's value.
 pub fn shown(value: &[u8]) -> f64 {
     f64::from_bits(u64::from_be_bytes(value.try_into().expect("a score has eight bytes")))
 }
@@ -50,12 +50,12 @@ fn add_to_score(mut w: Writer<'_>, amount: i64, member: &[u8]) -> Outcome {
     w.done(Answer::Bulk(sum.to_string().into_bytes()))
 }
 
-/// Positions of what is seen, in order.
+/// The positions of the visible elements, in order.
 fn positions(w: &Writer<'_>) -> Vec<Text> {
     w.seen.values.keys().cloned().collect()
 }
 
-/// A position that the entry should have named and did not.
+/// A placeholder for a position that the entry lacks, which causes a mismatch.
 fn nowhere() -> Text {
     b"a new position at its place".to_vec()
 }

@@ -11,18 +11,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// When and where a command was carried out: the clock (milliseconds times 65536, and a count),
-/// and the cluster.
+/// An HLC timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Stamp {
-    /// The clock.
+    /// Milliseconds times 65536, plus a logical counter.
     pub clock: u64,
-    /// The cluster.
     pub cluster: u8,
 }
 
 impl Stamp {
-    /// Below everything that was carried out at this millisecond or later.
+    /// A timestamp below that of every command executed at this millisecond or later.
     pub fn before_ms(ms: u64) -> Stamp {
         Stamp { clock: ms << 16, cluster: 0 }
     }
@@ -39,72 +37,70 @@ impl fmt::Debug for Stamp {
     }
 }
 
-/// What a key can hold.
+/// The type of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// One value.
+    /// A string.
     Text,
-    /// Fields.
     Hash,
-    /// Members: without values, which are empty here.
+    /// Members have empty values.
     Set,
-    /// Members with scores: eight bytes, a float.
+    /// A sorted set. Each value is a score, as an eight-byte float.
     Scores,
     /// Elements by position.
     List,
-    /// Entries by ID, and a mark for each cluster.
+    /// Entries by ID, and a metadata element for each cluster.
     Stream,
 }
 
 /// Bytes of a name or a value.
 pub type Text = Vec<u8>;
 
-/// Hides what is stamped below it, and what is stamped like it if `too`.
+/// A key tombstone: hides all writes with a lower timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Floor {
     pub stamp: Stamp,
-    /// Its own stamp is hidden as well.
+    /// Writes with exactly this timestamp are hidden too.
     pub too: bool,
 }
 
 impl Floor {
-    /// A delete.
+    /// The tombstone of a delete.
     pub fn below(stamp: Stamp) -> Floor {
         Floor { stamp, too: false }
     }
 
-    /// A claim that lost.
+    /// The tombstone implied by a type register that lost.
     pub fn through(stamp: Stamp) -> Floor {
         Floor { stamp, too: true }
     }
 
-    /// Whether something with this stamp is not seen.
     pub fn hides(self, stamp: Stamp) -> bool {
         if self.too { stamp <= self.stamp } else { stamp < self.stamp }
     }
 }
 
-/// The last value write of a key, and what kind it made it.
+/// The timestamp and the type of the last value written to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
     pub stamp: Stamp,
     pub kind: Kind,
 }
 
-/// When a key ends.
+/// A key's expiry register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Expiry {
-    /// When this was said.
+    /// When the expiry was set.
     pub stamp: Stamp,
-    /// Of a key of this kind.
+    /// The key type to which it applies.
     pub kind: Kind,
-    /// The millisecond, or 0 for never.
+    /// The expiry time in milliseconds, or 0 for never.
     pub end: u64,
-    /// An earlier end that had passed when this was said: what it hid stays hidden.
+    /// An earlier expiry time that had passed when this one was set. Older writes stay hidden.
     pub low: u64,
 }
 
-/// The last value of an element, or none when that was its removal.
+/// An element's last-writer-wins register. A value of `None` is a removal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Register {
     pub stamp: Stamp,
@@ -113,10 +109,10 @@ pub struct Register {
     pub until: u64,
 }
 
-/// Who counts: a cluster in one of its lives.
+/// A counter id: a cluster and its incarnation.
 pub type Counter = (u8, u32);
 
-/// Whose reset is a removal for good.
+/// A reset under this counter id marks a permanent removal.
 pub const NOBODY: Counter = (0, 0);
 
 /// What one counter has added from `start` to `stamp`.
@@ -130,32 +126,32 @@ pub struct Sum {
     pub sum: i128,
 }
 
-/// What a register has taken into its own value, or away.
+/// The counter total that an overwrite or a removal has seen and absorbed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reset {
-    /// The sum's last increment then.
+    /// The last increment that was seen.
     pub stamp: Stamp,
-    /// The sum then.
+    /// The total that was seen.
     pub sum: i128,
     /// The command that wrote the register.
     pub by: Stamp,
 }
 
 impl Reset {
-    /// Whether the other one speaks of more of the sum, or of as much and was written later.
+    /// Whether `other` has seen more increments, or the same ones and was written later.
     pub fn loses_to(&self, other: &Reset) -> bool {
         (other.stamp, other.by, other.sum) > (self.stamp, self.by, self.sum)
     }
 }
 
-/// An element.
+/// A string's value, or one element of a collection.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Element {
     /// Value or removal.
     pub register: Option<Register>,
-    /// Sums on top of it.
+    /// The per-cluster counter totals, which are added to the register.
     pub sums: BTreeMap<Counter, Sum>,
-    /// Sums, or parts of them, that count no more.
+    /// The absorbed parts of those totals, which no longer count.
     pub resets: BTreeMap<Counter, Reset>,
 }
 
@@ -179,7 +175,7 @@ impl Element {
         }
     }
 
-    /// The element at a time: an expired value is a removal with the same stamp.
+    /// The element at a time: an expired value is a removal with the same timestamp.
     fn at(&self, now: u64) -> Element {
         let mut element = self.clone();
         if let Some(register) = element.register.as_mut().filter(|r| r.until != 0 && r.until <= now)
@@ -195,7 +191,7 @@ impl Element {
         (!floor.hides(register.stamp)).then_some(register.until)
     }
 
-    /// What a counter adds, or none if nothing of it is left.
+    /// A counter's contribution to the value; `None` if its total is hidden or fully absorbed.
     pub fn adds(&self, who: Counter, floor: Floor) -> Option<i128> {
         let sum = self.sums.get(&who)?;
         if floor.hides(sum.start) {
@@ -208,7 +204,7 @@ impl Element {
         }
     }
 
-    /// Its value.
+    /// The visible value.
     pub fn value(&self, floor: Floor) -> Option<Text> {
         if self.resets.contains_key(&NOBODY) {
             return None;
@@ -231,7 +227,8 @@ impl Element {
         }
     }
 
-    /// Stamps of all that can be seen of it: of sums the first, which floors go by.
+    /// The timestamps of the visible parts. A counter total is represented by its first increment,
+    /// which is what key tombstones are compared with.
     fn seen_stamps(&self, floor: Floor) -> impl Iterator<Item = Stamp> {
         let gone = self.resets.contains_key(&NOBODY);
         let register = self.register.iter();
@@ -241,7 +238,7 @@ impl Element {
         register.chain(sums.map(|(_, sum)| sum.start))
     }
 
-    /// The highest stamp in it.
+    /// The highest timestamp in the element.
     fn highest(&self) -> Stamp {
         let register = self.register.iter().map(|register| register.stamp);
         let sums = self.sums.values().map(|sum| sum.stamp);
@@ -250,37 +247,37 @@ impl Element {
     }
 }
 
-/// The number that a text is, written as Redis writes numbers.
+/// Parses an integer in Redis' canonical form.
 pub fn integer(text: &[u8]) -> Option<i64> {
     let text = std::str::from_utf8(text).ok()?;
     let number: i64 = text.parse().ok()?;
     (number.to_string() == text).then_some(number)
 }
 
-/// The name of the only element of a text.
+/// The name of a string's only element.
 pub const ONLY: &[u8] = b"";
 
-/// A key, or what a command did to it.
+/// The state of a key, or a command's delta to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Key {
     /// The last value write.
     pub claim: Option<Claim>,
     /// The last delete.
     pub floor: Floor,
-    /// The last word on its end.
+    /// The last change of the expiry.
     pub expiry: Option<Expiry>,
-    /// Elements of every kind that it ever was.
+    /// The elements of every type that the key has had.
     pub elements: BTreeMap<(Kind, Text), Element>,
 }
 
-/// What can be seen of a key.
+/// The visible state of a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// What it is, if it exists.
+    /// The type, if the key exists.
     pub kind: Option<Kind>,
     /// Elements with their values.
     pub values: BTreeMap<Text, Text>,
-    /// When it will end.
+    /// The expiry time.
     pub end: Option<u64>,
     /// The fields that will expire, and when.
     pub untils: BTreeMap<Text, u64>,
@@ -302,20 +299,20 @@ impl Key {
         }
     }
 
-    /// The same joined with another.
+    /// Returns the join of the two.
     pub fn with(&self, other: &Key) -> Key {
         let mut both = self.clone();
         both.join(other);
         both
     }
 
-    /// The expiry, if it speaks of what the key is now.
+    /// The expiry, if it applies to the key's current type and no delete hides it.
     pub fn counting_expiry(&self) -> Option<Expiry> {
         let kind = self.claim?.kind;
         self.expiry.filter(|expiry| expiry.kind == kind && !self.floor.hides(expiry.stamp))
     }
 
-    /// What hides its elements at a time.
+    /// The effective key tombstone at a time, including expiries that have passed.
     pub fn floor_at(&self, now: u64) -> Floor {
         let mut floor = self.floor;
         if let Some(expiry) = self.counting_expiry() {
@@ -327,14 +324,14 @@ impl Key {
         floor
     }
 
-    /// Elements of the kind that it is, at a time.
+    /// The elements of the key's current type, at a time.
     fn present(&self, now: u64) -> impl Iterator<Item = (&Text, Element)> {
         let kind = self.claim.map(|claim| claim.kind);
         let elements = self.elements.iter().filter(move |((of, _), _)| Some(*of) == kind);
         elements.map(move |((_, name), element)| (name, element.at(now)))
     }
 
-    /// What can be seen of it at a time.
+    /// The visible state at a time.
     pub fn seen(&self, now: u64) -> Seen {
         let floor = self.floor_at(now);
         let values = self
@@ -352,20 +349,20 @@ impl Key {
         Seen { kind: self.claim.map(|claim| claim.kind), values, end, untils: untils.collect() }
     }
 
-    /// The lowest stamp of all that can be seen of it at a time.
+    /// The lowest timestamp of anything that is visible at a time.
     pub fn lowest_seen(&self, now: u64) -> Option<Stamp> {
         let floor = self.floor_at(now);
         self.present(now).filter_map(|(_, element)| element.seen_stamps(floor).min()).min()
     }
 
-    /// Whether an end hides anything of a kind that the floor does not hide.
+    /// Whether an expiry at `end` hides an element of this type that the key tombstone does not.
     pub fn ends_any(&self, kind: Kind, end: u64) -> bool {
         let of = self.elements.iter().filter(|((of, _), _)| *of == kind);
         let mut stamps = of.flat_map(|(_, element)| element.seen_stamps(self.floor));
         stamps.any(|stamp| stamp < Stamp::before_ms(end))
     }
 
-    /// The highest stamp in it.
+    /// The highest timestamp in the key.
     pub fn highest(&self) -> Stamp {
         let claim = self.claim.map_or(Stamp::default(), |claim| claim.stamp);
         let expiry = self.expiry.map_or(Stamp::default(), |expiry| expiry.stamp);

@@ -1,7 +1,7 @@
 //! The reference semantics of stream commands, with an encoding of the elements of its own.
 //!
-//! An entry is an element named by its ID. Each cluster has one more element, its mark, which holds
-//! the last ID that it added, the highest ID that it deleted, and how many entries it added.
+//! An entry is an element named by its ID. Each cluster has one more element, its metadata, which
+//! holds the last ID that it added, the highest ID that it deleted, and how many entries it added.
 
 use super::local::{Answer, Outcome, Writer, error, told};
 use super::plain::{Kind, Seen, Text, integer};

@@ -94,7 +94,7 @@ impl Group {
         Err(format!("{}: {}", command.line(), wrong.join("; ")))
     }
 
-    /// The same, if the first command has the timestamp `stamp`.
+    /// Judges the entry on the assumption that its first command has the timestamp `stamp`.
     fn compound_from(
         &self,
         mut stamp: Stamp,
@@ -155,7 +155,7 @@ fn unhidden(element: &Element, floor: Floor) -> Element {
     Element { register, sums, ..Element::default() }
 }
 
-/// How the state after an entry differs from the state that the rules give, if it does.
+/// How the key's state after an entry differs from the state that the rules give, if it does.
 fn difference(found: &Key, rules: &Key, now: u64) -> Option<String> {
     let essence = |key: &Key| {
         let elements =

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What an entry says of a key, with the timestamp of the command of this number.
+/// A key, the number of the command whose timestamp the write has, and the delta.
 type Write<'a> = (&'a str, u64, &'a str);
 
 /// A command at 20 ms in cluster 1, where `a` is a hash and `b` a string.

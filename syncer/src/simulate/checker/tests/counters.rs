@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_sum_goes_on_and_two_clusters_add_up() {
+fn increments_accumulate_and_the_totals_of_two_clusters_add_up() {
     let mut story = Story::new();
     story.did(1, 10, "HINCRBY h f 5", "hash; f sum 5 since 10").arrives(1, 2);
     story.never(
@@ -17,7 +17,7 @@ fn a_sum_goes_on_and_two_clusters_add_up() {
 }
 
 #[test]
-fn a_removed_sum_begins_anew_and_the_late_one_counts_from_the_removal_on() {
+fn a_removed_counter_restarts_and_keeps_concurrent_increments() {
     let mut story = Story::new();
     story.did(2, 10, "HINCRBY h f 1", "hash; f sum 1 since 10").arrives(2, 1);
     story.never(1, 20, "HDEL h f", &["f gone", "f gone; f takes 1@10.1", "f gone; f takes 2@10.2"]);
@@ -30,7 +30,7 @@ fn a_removed_sum_begins_anew_and_the_late_one_counts_from_the_removal_on() {
 }
 
 #[test]
-fn a_floor_goes_by_the_first_increment_of_a_sum() {
+fn a_key_tombstone_hides_a_total_by_its_first_increment() {
     let mut story = Story::new();
     story.did(2, 10, "HINCRBY h f 5", "hash; f sum 5 since 10").arrives(2, 1);
     story.did(1, 20, "DEL h", "floor").did(2, 30, "HINCRBY h f 1", "hash; f sum 6 since 10");
@@ -40,14 +40,14 @@ fn a_floor_goes_by_the_first_increment_of_a_sum() {
 }
 
 #[test]
-fn a_smaller_sum_may_be_the_later_one() {
+fn the_later_counter_total_wins_even_if_it_is_smaller() {
     let mut story = Story::new();
     story.did(1, 10, "INCRBY s 5", "text; . sum 5 since 10").arrives(1, 2);
     story.did(1, 20, "INCRBY s -9", "text; . sum -4 since 10").ends(21, "s", "string -4 -1");
 }
 
 #[test]
-fn sums_do_not_count_on_what_is_no_number() {
+fn counter_totals_are_ignored_on_a_non_numeric_value() {
     let mut story = Story::new();
     story.did(1, 10, "INCRBY s 5", "text; . sum 5 since 10");
     story.did(2, 20, "APPEND s x", "text; .=x").ends(21, "s", "string x -1");
@@ -56,7 +56,7 @@ fn sums_do_not_count_on_what_is_no_number() {
 }
 
 #[test]
-fn an_increment_past_the_range_is_refused_and_two_at_once_stay_at_the_end_of_it() {
+fn a_local_overflow_is_refused_and_a_concurrent_one_saturates() {
     let most = i64::MAX;
     let mut story = Story::new();
     story.did(1, 10, &format!("SET s {most}"), &format!("floor; text; .={most}"));
@@ -80,7 +80,7 @@ fn a_counter_reset_outlives_the_register_that_made_it() {
     let mut story = Story::new();
     story.did(1, 26, "HINCRBY h f 4", "hash; f sum 4 since 26");
     story.did(1, 27, "HDEL h f", "f gone; f takes 4@26.1").arrives(1, 2);
-    // Cluster 2 has collected the removal with the sum: its register takes nothing in.
+    // Cluster 2 has collected the removal and the counter total, so its register absorbs nothing.
     story.did(2, 57, "HSET h f 9", "hash; f=9").did(2, 62, "HDEL h f", "f gone");
     story.ends(70, "h", "none -2");
 }
@@ -96,14 +96,14 @@ fn an_overwrite_absorbs_the_counter_totals_still_present() {
         &["hash; f=9", "hash; f=9; f takes 3@10.1", "hash; f=9; f keeps 1"],
     );
     story.did(2, 20, "HSET h f 9", "hash; f=9; f takes 4@10.1; f keeps 1");
-    // What counts for nothing any more must be taken in all the same while it is there.
+    // A total that no longer counts must still be absorbed as long as it is stored.
     story.never(2, 30, "HSET h f 8", &["hash; f=8; f keeps 1"]);
     story.did(2, 30, "HSET h f 8", "hash; f=8; f takes 4@10.1; f keeps 1");
     story.did(2, 40, "HSET h f 7", "hash; f=7").ends(41, "h", "hash f 7 1 -1");
 }
 
 #[test]
-fn a_late_increment_counts_on_top_of_a_value_that_took_in_the_earlier_ones() {
+fn a_late_increment_adds_to_a_value_that_absorbed_the_earlier_ones() {
     let mut story = Story::new();
     story.did(1, 10, "HINCRBY h f 4", "hash; f sum 4 since 10").arrives(1, 2);
     story.did(2, 20, "HSET h f 100", "hash; f=100; f takes 4@10.1");

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn an_end_that_a_command_saw_is_in_an_entry() {
+fn an_expiry_that_a_command_observed_is_recorded_in_an_entry() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 11, "PEXPIREAT h 20", "ends hash 20");
     story.never(1, 20, "DEL h", &[""]);
@@ -13,7 +13,7 @@ fn an_end_that_a_command_saw_is_in_an_entry() {
 }
 
 #[test]
-fn a_passed_end_hides_what_is_older_and_nothing_else() {
+fn an_expiry_hides_only_older_writes() {
     let mut story = Story::new();
     story.did(1, 1, "HSET h f 1", "hash; f=1").arrives(1, 2);
     story.did(1, 2, "PEXPIREAT h 5", "ends hash 5").did(2, 7, "HSET h g 1", "hash; g=1");
@@ -22,12 +22,12 @@ fn a_passed_end_hides_what_is_older_and_nothing_else() {
 }
 
 #[test]
-fn a_passed_end_is_never_said_as_a_floor() {
+fn an_expiry_is_never_written_as_a_key_tombstone() {
     let mut story = Story::new();
     story.did(1, 1, "HSET h f 1", "hash; f=1").did(1, 2, "PEXPIREAT h 5", "ends hash 5");
     story.never(1, 7, "HSET h g 1", &["floor; hash; g=1", "over 5@1; hash; g=1", ""]);
     story.did(1, 7, "HSET h g 1", "hash; g=1");
-    // An extension from before the end is still on its way: with it nothing has ended.
+    // An extension from before the expiry is still in flight. Once it arrives, nothing has expired.
     let mut story = Story::new();
     story.did(1, 1, "HSET h f 1", "hash; f=1").did(1, 2, "PEXPIREAT h 5", "ends hash 5");
     story.arrives(1, 2).did(2, 4, "PEXPIREAT h 9", "ends hash 9");
@@ -35,7 +35,7 @@ fn a_passed_end_is_never_said_as_a_floor() {
 }
 
 #[test]
-fn an_end_is_said_whole_and_an_end_in_the_past_deletes() {
+fn an_expiry_is_written_exactly_and_one_in_the_past_deletes() {
     let mut story = Story::new();
     story.did(1, 10, "SET s 1", "floor; text; .=1");
     story.never(1, 11, "PEXPIREAT s 20", &["", "ends text 21", "ends hash 20", "floor"]);
@@ -75,7 +75,7 @@ fn low_may_be_higher_if_it_hides_nothing_visible() {
     story.did(1, 30, "PEXPIREAT h 90", "ends hash 90 low 12");
     story.did(1, 31, "HDEL h g", "g gone");
     story.did(1, 32, "HINCRBY h c 2", "hash; c sum 4 since 20");
-    // A sum is hidden by its first increment.
+    // A counter total is hidden if its first increment is.
     story.never(1, 33, "PEXPIREAT h 91", &["ends hash 91 low 21", "ends hash 91 low 11"]);
     story.did(1, 33, "PEXPIREAT h 91", "ends hash 91 low 20").ends(40, "h", "hash c 4 1 91");
 }
@@ -123,7 +123,7 @@ fn an_expiry_applies_only_to_the_type_it_was_set_on() {
     story.did(1, 1, "HSET k f 1", "hash; f=1").did(2, 2, "APPEND k v", "text; .=v");
     story.did(2, 3, "PEXPIREAT k 5", "ends text 5").did(1, 4, "HSET k g 1", "hash; g=1");
     story.ends(9, "k", "hash g 1 1 -1");
-    // The register is of another type: it is neither kept low nor voided.
+    // The old expiry belongs to another type, so it is neither carried into `low` nor cleared.
     story.never(1, 10, "PEXPIREAT k 20", &["ends hash 20 low 5"]);
     story.did(1, 10, "PEXPIREAT k 20", "ends hash 20");
 }

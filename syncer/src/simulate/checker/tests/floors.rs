@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn a_value_that_is_set_again_has_a_new_stamp() {
+fn a_value_that_is_set_again_has_a_new_timestamp() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").arrives(1, 2);
     story.did(2, 30, "HDEL h f", "f gone");
@@ -12,7 +12,7 @@ fn a_value_that_is_set_again_has_a_new_stamp() {
 }
 
 #[test]
-fn a_condition_that_fails_says_nothing() {
+fn a_failed_condition_writes_nothing() {
     let mut story = Story::new();
     story.did(1, 10, "SET s 1", "floor; text; .=1");
     story.never(1, 20, "SET s 2 NX", &["text; .=1", "floor; text; .=2"]);
@@ -23,7 +23,7 @@ fn a_condition_that_fails_says_nothing() {
 }
 
 #[test]
-fn floor_and_value_have_one_stamp_and_the_value_stands() {
+fn a_value_survives_the_key_tombstone_with_the_same_timestamp() {
     let mut story = Story::new();
     story.did(1, 10, "HSET k f 1", "hash; f=1").arrives(1, 2);
     story.never(1, 20, "SET k v", &["text; .=v", "floor; .=v", "floor; text", "floor; text; .=w"]);
@@ -33,14 +33,14 @@ fn floor_and_value_have_one_stamp_and_the_value_stands() {
 }
 
 #[test]
-fn stamps_of_two_clusters_order_values_that_came_crosswise() {
+fn the_cluster_id_breaks_a_tie_between_concurrent_values() {
     let mut story = Story::new();
     story.did(1, 10, "SET k a", "floor; text; .=a").did(2, 10, "SET k b", "floor; text; .=b");
     story.ends(11, "k", "string b -1");
 }
 
 #[test]
-fn of_two_types_the_later_claim_wins_and_the_other_is_gone_for_good() {
+fn the_later_type_wins_and_the_other_stays_hidden() {
     let mut story = Story::new();
     story.did(1, 10, "HSET k f 1", "hash; f=1").did(2, 20, "APPEND k v", "text; .=v");
     story.did(1, 30, "HSET k g 3", "hash; g=3");
@@ -51,7 +51,7 @@ fn of_two_types_the_later_claim_wins_and_the_other_is_gone_for_good() {
 }
 
 #[test]
-fn the_floor_of_a_lost_claim_may_be_said_but_no_higher_one() {
+fn the_tombstone_of_a_losing_type_may_be_written_but_no_higher_one() {
     let mut story = Story::new();
     story.did(1, 10, "HSET k f 1", "hash; f=1").did(1, 20, "HDEL k f", "f gone");
     story.never(1, 30, "APPEND k v", &["over 20@1; text; .=v", "floor; text; .=v", ".=v"]);
@@ -59,7 +59,7 @@ fn the_floor_of_a_lost_claim_may_be_said_but_no_higher_one() {
 }
 
 #[test]
-fn a_removal_claims_nothing_and_removes_only_what_is_there() {
+fn a_removal_writes_no_type_and_affects_only_existing_elements() {
     let mut story = Story::new();
     story.never(1, 5, "HDEL h f", &["f gone"]).did(1, 5, "HDEL h f", "");
     story.did(1, 10, "HSET h f 1", "hash; f=1");
@@ -69,7 +69,7 @@ fn a_removal_claims_nothing_and_removes_only_what_is_there() {
 }
 
 #[test]
-fn a_delete_is_a_floor_and_only_of_a_key_that_exists() {
+fn a_delete_writes_a_tombstone_only_if_the_key_exists() {
     let mut story = Story::new();
     story.never(1, 5, "DEL h", &["floor"]).did(1, 5, "DEL h", "");
     story.did(1, 10, "HSET h f 1", "hash; f=1").arrives(1, 2);
@@ -79,7 +79,7 @@ fn a_delete_is_a_floor_and_only_of_a_key_that_exists() {
 }
 
 #[test]
-fn a_stamp_is_above_all_that_was_known_where_it_was_given() {
+fn a_timestamp_exceeds_all_that_its_group_knew() {
     let mut story = Story::new();
     story.did(2, 30, "HSET h f 1", "hash; f=1").arrives(2, 1);
     story.never(1, 20, "HSET h f 2", &["hash; f=2"]);
@@ -89,7 +89,7 @@ fn a_stamp_is_above_all_that_was_known_where_it_was_given() {
 }
 
 #[test]
-fn an_entry_says_what_its_command_said_and_of_that_key_only() {
+fn an_entry_contains_exactly_the_writes_of_its_command() {
     let mut story = Story::new();
     let told = |key: &str| {
         let written = said("hash; f=1", stamp(10, 1));
@@ -99,14 +99,14 @@ fn an_entry_says_what_its_command_said_and_of_that_key_only() {
     let entry = Entry { index: 1, first: now, last: now, clock: now.clock };
     let command = Command { words: words("HSET h f 1"), now: 10, before: None };
     let mut own = |told, command| story.history.own(at(1), &entry, told, command);
-    assert!(own(vec![told("h")], None).is_err(), "upkeep says nothing");
+    assert!(own(vec![told("h")], None).is_err(), "maintenance must not write keys");
     assert!(own(vec![told("h"), told("i")], Some(&command)).is_err(), "another key");
     assert!(own(vec![], Some(&command)).is_err(), "it wrote nothing");
     assert!(own(vec![told("h")], Some(&command)).is_ok());
 }
 
 #[test]
-fn what_comes_back_is_found_where_a_command_meets_it() {
+fn a_resurrected_key_is_detected_when_a_command_sees_it() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h e 1", "hash; e=1").arrives(1, 2).did(2, 20, "DEL h", "floor");
     story.arrives(2, 3).arrives(1, 3);

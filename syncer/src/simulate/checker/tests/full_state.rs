@@ -7,7 +7,7 @@ fn rows(key: &str, says: &str, at_: Stamp) -> Vec<Told> {
 }
 
 #[test]
-fn rows_of_a_full_state_count_before_the_cursor_moves() {
+fn full_sync_rows_are_visible_before_the_cursor_moves() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").arrives(1, 2);
     let (now, none) = (stamp(10, 1), Entry::default());
@@ -18,7 +18,7 @@ fn rows_of_a_full_state_count_before_the_cursor_moves() {
 }
 
 #[test]
-fn a_full_state_says_nothing_that_its_source_did_not_know() {
+fn a_full_sync_carries_nothing_that_its_source_did_not_know() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 20, "HSET h f 2", "hash; f=2");
     let none = Entry::default();
@@ -26,7 +26,7 @@ fn a_full_state_says_nothing_that_its_source_did_not_know() {
         let rows = rows("h", says, stamp(ms, 1));
         assert!(story.history.rows_arrive(at(2), &none, 0, &rows).is_err(), "{says} at {ms}");
     }
-    // Less is no lie: it was collected, or hidden by a floor.
+    // Sending less is allowed: the rest may be collected, or hidden by a key tombstone.
     let old = rows("h", "f=1", stamp(10, 1));
     story.history.rows_arrive(at(2), &none, 0, &old).unwrap();
     // Cluster 3 knows nothing of it yet.
@@ -39,7 +39,8 @@ fn rows_sent_without_key_metadata_expose_deleted_data() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 20, "DEL h", "floor");
     story.did(1, 30, "HSET h g 1", "hash; g=1");
-    // The product shows this if the head stays behind; the rules know the floor by the cursor.
+    // The real code would show this if the key's metadata row were not sent. The checker knows the
+    // key tombstone from the cursor.
     story.arrives(1, 2).shows(2, 31, "h", "hash g 1 1 -1");
     let before = Some(vec!["hash".into(), "f 1 g 1".into(), "2".into(), "-1".into()]);
     let command = Command { words: words("HDEL h x"), now: 31, before };
@@ -47,7 +48,7 @@ fn rows_sent_without_key_metadata_expose_deleted_data() {
 }
 
 #[test]
-fn what_lies_at_or_below_a_cursor_came_once_and_what_lies_above_not_yet() {
+fn exactly_the_writes_up_to_the_cursor_have_arrived() {
     let mut story = Story::new();
     story.did(1, 10, "HSET h f 1", "hash; f=1").did(1, 20, "HSET h f 2", "hash; f=2");
     let none = Entry::default();
@@ -60,7 +61,7 @@ fn what_lies_at_or_below_a_cursor_came_once_and_what_lies_above_not_yet() {
 }
 
 #[test]
-fn a_group_takes_what_touches_its_slots() {
+fn a_group_receives_only_the_writes_to_its_slots() {
     let mut history = History::default();
     history.add(at(1), GroupIs { counter: counter(1), slots: ALL });
     history.add((1, 0), GroupIs { counter: counter(2), slots: (0, 6) });

@@ -22,7 +22,7 @@ use super::plain::{
 };
 use std::collections::BTreeSet;
 
-/// Clusters 1, 2 and 3, with one group each. A command at a millisecond has its first stamp.
+/// Clusters 1, 2 and 3, with one group each. A command gets the first timestamp of its millisecond.
 struct Story {
     history: History,
     entries: u64,
@@ -55,7 +55,7 @@ impl Story {
         Story { history, entries: 0 }
     }
 
-    /// A command whose entry says this, if anything: see [`said`].
+    /// Judges a command whose entry has the delta `says`, in the notation of [`parse_delta`].
     fn does(&mut self, cluster: u8, ms: u64, line: &str, says: &str) -> Verdict<Answer> {
         self.does_at(cluster, stamp(ms, cluster), line, said(says, stamp(ms, cluster)))
     }
@@ -72,13 +72,13 @@ impl Story {
         Ok(answer.expect("an entry with a command has an answer"))
     }
 
-    /// The same, and it is right.
+    /// Like `does`, and expects the checker to accept the delta.
     fn did(&mut self, cluster: u8, ms: u64, line: &str, says: &str) -> &mut Story {
         self.does(cluster, ms, line, says).unwrap_or_else(|wrong| panic!("{line}: {wrong}"));
         self
     }
 
-    /// Each of these would be wrong.
+    /// Expects the checker to reject each of these deltas.
     fn never(&mut self, cluster: u8, ms: u64, line: &str, says: &[&str]) -> &mut Story {
         for says in says {
             let verdict = self.does(cluster, ms, line, says);
@@ -87,7 +87,7 @@ impl Story {
         self
     }
 
-    /// Everything that `from` has said arrives.
+    /// Delivers all writes of `from` to `to`.
     fn arrives(&mut self, from: u8, to: u8) -> &mut Story {
         let entry = Entry { index: 0, ..Entry::default() };
         self.history.arrives(at(to), &entry, at(from), self.entries);
@@ -101,14 +101,14 @@ impl Story {
             .fold(self, |story, (from, to)| story.arrives(from, to))
     }
 
-    /// What a cluster shows of a key.
+    /// Asserts one cluster's view of a key.
     fn shows(&mut self, cluster: u8, ms: u64, key: &str, want: &str) -> &mut Story {
         let shown = self.history.shows_at(at(cluster), key.as_bytes(), ms).join(" ");
         assert_eq!(shown, want, "{key} at {ms} in cluster {cluster}");
         self
     }
 
-    /// All clusters show this once everything has arrived.
+    /// Delivers all writes, and asserts every cluster's view of a key.
     fn ends(&mut self, ms: u64, key: &str, want: &str) {
         self.all_arrives();
         assert_eq!(self.history.shows(key.as_bytes(), ms).join(" "), want, "{key} at {ms}");
@@ -118,10 +118,15 @@ impl Story {
     }
 }
 
-/// What an entry says with a stamp, in words apart by `;`:
-/// `hash` or `text` (a claim), `floor`, `over 4@2` (the floor of a claim that lost), `ends hash 30`
-/// or `ends hash 30 low 5`, `f=1`, `f gone`, `f sum 4 since 26`, `f takes 4@26.2` (a sum of 4 that
-/// cluster 2 had at 26), `f keeps 2` (the row still holds cluster 2's sum). A text is the element `.`.
+/// Parses a delta with one timestamp. Its parts are separated by `;`, and a string's element is
+/// `.`.
+/// * `hash`, `text`: a type register.
+/// * `floor`: a key tombstone. `over 4@2`: the tombstone of a losing type register.
+/// * `ends hash 30`, `ends hash 30 low 5`: an expiry.
+/// * `f=1`, `f gone`: a value and a removal.
+/// * `f sum 4 since 26`: a counter total.
+/// * `f takes 4@26.2`: absorbs the total of 4 that cluster 2 had at 26 ms.
+/// * `f keeps 2`: the row still holds cluster 2's total.
 fn said(text: &str, stamp: Stamp) -> Written {
     let mut written = Written::default();
     let mut kind = Kind::Hash;

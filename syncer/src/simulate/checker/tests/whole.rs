@@ -9,15 +9,16 @@ use flotilla_group::messages::exec::Outcome;
 use flotilla_protocol::resp::Reply;
 use tokio::sync::oneshot;
 
-/// Each was found within 700 histories when this was written.
+/// A generous limit: each bug takes up to about 700 histories to detect.
 const HISTORIES: u64 = 3000;
 
 fn finds(flaw: Flaw) {
     finds_from(flaw, 1, HISTORIES);
 }
 
-/// For what is rare: `first` is the seed that showed it last, so there is no search until histories change. Then
-/// `flotilla simulate --flaw FLAW --only plain_rules` tells a new one.
+/// For bugs that are rarely exposed. `first` is a seed that exposes it, so no search is needed
+/// until the histories change. Then `flotilla simulate --flaw FLAW --only plain_rules` finds a new
+/// seed.
 fn finds_from(flaw: Flaw, first: u64, histories: u64) {
     let found = (first..first + histories).find_map(|seed| {
         let broken = run_only(seed, Some(flaw), Some("plain_rules")).err()?;
@@ -34,7 +35,7 @@ fn finds_new_expiries_that_revive_expired_elements() {
 
 #[test]
 fn finds_new_expiries_that_ignore_a_collected_expiry() {
-    // It takes an end that was collected and another one soon after: one history of some thousand.
+    // Needs a collected expiry and a new one soon after: one history in several thousand.
     finds_from(Flaw::LowForgotten, 2776, 10_000);
 }
 
@@ -44,22 +45,22 @@ fn finds_inherited_expiries() {
 }
 
 #[test]
-fn finds_sums_that_outlive_a_delete() {
+fn finds_counter_totals_that_outlive_a_delete() {
     finds_from(Flaw::SumByLast, 405, HISTORIES);
 }
 
 #[test]
-fn finds_stamps_below_what_was_merged() {
+fn finds_timestamps_below_merged_ones() {
     finds(Flaw::ClockBehind);
 }
 
 #[test]
-fn finds_batches_behind_a_gap() {
+fn finds_batches_accepted_after_a_gap() {
     finds(Flaw::GapTaken);
 }
 
 #[test]
-fn finds_entries_that_were_evaluated_on_what_never_was() {
+fn finds_entries_evaluated_on_a_refused_entry() {
     finds(Flaw::FenceByTerm);
 }
 
@@ -81,14 +82,14 @@ fn heard(want: Option<Answer>, wrote: bool, outcome: Outcome) -> bool {
 }
 
 #[test]
-fn an_answer_holds_only_if_what_it_saw_took_effect() {
+fn a_reply_is_valid_only_if_the_entries_that_it_saw_took_effect() {
     let done = |number| Outcome::Done(Reply::Int(number));
     let not = || Outcome::NotApplied { leader: None };
     assert!(!heard(Some(Answer::Int(1)), true, done(1)));
     assert!(heard(Some(Answer::Int(1)), true, done(0)), "another answer");
-    assert!(heard(None, false, done(0)), "what it saw never was");
+    assert!(heard(None, false, done(0)), "it depends on an entry that was lost");
     assert!(heard(Some(Answer::Int(1)), true, not()), "it is in the log");
     assert!(!heard(None, false, not()));
-    assert!(!heard(Some(Answer::Int(0)), false, not()), "it wrote nothing and may be told so");
+    assert!(!heard(Some(Answer::Int(0)), false, not()), "a no-op may be reported as not applied");
     assert!(!heard(Some(Answer::Int(1)), true, Outcome::Unknown));
 }
