@@ -1,4 +1,4 @@
-//! The tables `listen`, `advertise` and `advertise_to`, as they are typed.
+//! Parses and completes the tables `listen`, `advertise` and `advertise_to`.
 
 use super::Config;
 use flotilla_topology::api::NodeAddresses;
@@ -21,7 +21,7 @@ struct Listen {
     api: Option<String>,
 }
 
-/// `listen.api` of a file. It is read apart, because `NodeAddresses` is part of PD's protocol.
+/// The key `listen.api`. It is parsed separately, because `NodeAddresses` is part of PD's protocol.
 #[derive(Deserialize)]
 pub(super) struct ListenApi {
     listen: Listen,

@@ -5,28 +5,28 @@ use flotilla_raft::log::LogConfig;
 use flotilla_topology::lenient;
 use serde::Deserialize;
 
-/// Sizes that a node's file may set; all in bytes. What is left out is a fraction of `memory`.
+/// The `[storage]` table, in bytes. Omitted sizes default to a fraction of `memory`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Storage {
-    /// Cache of blocks of the data store. Default: 45 % of `memory`.
+    /// RocksDB's block cache. Default: 45 % of `memory`.
     #[serde(deserialize_with = "lenient::size")]
     pub block_cache_bytes: Option<u64>,
-    /// Cache of rows in front of it. Default: 15 %.
+    /// The row cache in front of RocksDB. Default: 15 % of `memory`.
     #[serde(deserialize_with = "lenient::size")]
     pub row_cache_bytes: Option<u64>,
-    /// One write buffer of eight; level 0 is compacted at eight of that size. Default: 1/64, from 2 to 8
-    /// MiB.
+    /// Size of each of the eight write buffers (memtables). Level 0 is compacted at eight times
+    /// this size. Default: 1/64 of `memory`, from 2 to 8 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub write_buffer_bytes: Option<u64>,
-    /// What flushes and compactions write a second, at most. While they have little to do they go slower
-    /// by themselves, down to a twentieth. Default: 640 MiB.
+    /// Write rate limit of flushes and compactions. It is auto-tuned down to as little as 1/20
+    /// while they have little work. Default: 640 MiB.
     #[serde(deserialize_with = "lenient::rate")]
     pub background_bytes_per_second: Option<u64>,
-    /// One file of the log. Default: 1/16 of `memory`, from 8 to 64 MiB.
+    /// Size of one Raft log file. Default: 1/16 of `memory`, from 8 to 64 MiB.
     #[serde(deserialize_with = "lenient::size")]
     pub log_file_bytes: Option<u64>,
-    /// Files of the log are reclaimed once they take so much together. Default: 16 files.
+    /// Total size of the log files at which old ones are reclaimed. Default: 16 files.
     #[serde(deserialize_with = "lenient::size")]
     pub log_reclaim_bytes: Option<u64>,
     /// Recent entries that are kept in memory. Default: 1/16 of `memory`, from 4 to 32 MiB.
@@ -41,7 +41,7 @@ pub struct Storage {
 const WRITE_BUFFER_MIN: u64 = 1 << 20;
 /// The smallest file of the log.
 const LOG_FILE_MIN: u64 = 1 << 20;
-/// Below it writes wait for compactions.
+/// The lowest background write rate: below it, writes stall on compactions.
 const BACKGROUND_MIN: u64 = 16 << 20;
 
 fn size(bytes: u64) -> usize {
@@ -49,7 +49,7 @@ fn size(bytes: u64) -> usize {
 }
 
 impl Storage {
-    /// Sizes of the data store of a node of so much memory.
+    /// The data store's sizes for a budget of `memory` bytes.
     pub fn engine(&self, memory: u64) -> EngineConfig {
         let usual = EngineConfig::for_memory(memory);
         EngineConfig {
@@ -63,7 +63,7 @@ impl Storage {
         }
     }
 
-    /// Sizes of the log of a node of so much memory.
+    /// The Raft log's sizes for a budget of `memory` bytes.
     pub fn log(&self, memory: u64) -> LogConfig {
         let mut log = LogConfig::for_memory(memory);
         if let Some(file_bytes) = self.log_file_bytes {
@@ -76,7 +76,7 @@ impl Storage {
         log
     }
 
-    /// All of them by name, as they hold on a node of so much memory.
+    /// The names and effective values of the sizes for a budget of `memory` bytes.
     pub fn settings(&self, memory: u64) -> Vec<(&'static str, u64)> {
         let (engine, log) = (self.engine(memory), self.log(memory));
         vec![
@@ -90,7 +90,7 @@ impl Storage {
         ]
     }
 
-    /// What does not hold, one line for each.
+    /// Validates the sizes, and returns one message per problem.
     pub fn problems(&self, memory: u64) -> Vec<String> {
         let mut problems = Vec::new();
         let least = [
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_out_is_a_fraction_of_memory() {
+    fn omitted_sizes_default_to_a_fraction_of_memory() {
         let usual = Storage::default();
         assert_eq!(usual.engine(GIB), EngineConfig::for_memory(GIB));
         assert_eq!(usual.log(GIB), LogConfig::for_memory(GIB));

@@ -39,7 +39,7 @@ impl ApiPort {
     }
 }
 
-/// The ways into a node besides RESP.
+/// A node's client interfaces other than RESP.
 pub(super) struct Access {
     service: Service,
     api: Option<(ApiServer, SocketAddr)>,

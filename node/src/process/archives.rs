@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// What a group retains for archives while the disk is short of space: writes matter more.
+/// A group's log retention budget for archives while disk space is low: writes take priority.
 const SCARCE: BacklogBudget = BacklogBudget { bytes: 32 << 20, age_seconds: u64::MAX };
 
 fn holds(group: &Group) -> io::Result<Vec<Hold>> {

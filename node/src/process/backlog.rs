@@ -8,9 +8,9 @@ use flotilla_topology::api::BacklogBudget;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Samples that are kept; when there are more, every second one goes.
+/// Above this many samples, every second one is dropped.
 const SAMPLES_MAX: usize = 512;
-/// Between two samples, until some have gone.
+/// The initial sampling interval. It doubles each time the samples are thinned out.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +34,7 @@ impl Default for Backlog {
 }
 
 impl Backlog {
-    /// The log has come to `index`, and `bytes` were appended since the process started.
+    /// Records that the log has reached `index`, with `bytes` appended since the process started.
     pub fn note(&mut self, at: Instant, index: u64, bytes: u64) {
         if self.samples.back().is_some_and(|last| at < last.at + self.interval) {
             return;
@@ -50,8 +50,8 @@ impl Backlog {
         }
     }
 
-    /// The log up to here is beyond the budget, whoever needs it; 0 if nothing is. `bytes` as for
-    /// [`Backlog::note`].
+    /// The index up to which entries exceed the size or age budget, even if they are still needed;
+    /// 0 if none do. `bytes` is as for [`Backlog::note`].
     pub fn beyond(&self, now: Instant, bytes: u64, budget: BacklogBudget) -> u64 {
         let age = Duration::from_secs(budget.age_seconds);
         let covers = |sample: &&Sample| {
@@ -62,12 +62,12 @@ impl Backlog {
         over.map_or(0, |sample| sample.index)
     }
 
-    /// Where the log stood when this began; what is before has no known size.
+    /// The index of the first sample. The size of earlier entries is unknown.
     pub fn began_at(&self) -> u64 {
         self.samples.front().map_or(0, |sample| sample.index)
     }
 
-    /// Bytes behind a position, as far as they are known.
+    /// Estimates the bytes appended after `index`, not counting entries before the first sample.
     pub fn bytes_behind(&self, index: u64, bytes: u64) -> u64 {
         let known = self.samples.iter().take_while(|sample| sample.index <= index).last();
         let from = known.or(self.samples.front()).map_or(bytes, |sample| sample.bytes);
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_older_or_larger_than_the_budget_is_beyond_it() {
+    fn the_budget_limits_the_backlog_by_age_and_size() {
         let (start, mut backlog) = (Instant::now(), Backlog::default());
         let after = |seconds| start + Duration::from_secs(seconds);
         for second in 0..100 {

@@ -22,21 +22,22 @@ const MASS_DELETE_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Clone)]
 pub struct Disk {
     dir: PathBuf,
-    /// Bytes that are not for what clients write.
+    /// Free bytes that client writes may not use.
     reserve: u64,
-    /// Bytes that a compaction may take for a while.
+    /// Temporary space that the largest compaction needs, in bytes.
     compaction: u64,
 }
 
 impl Disk {
-    /// The disk that the directory of this configuration lies on.
+    /// The disk that holds the configured data directory.
     pub fn of(config: &Config) -> Disk {
         let engine = config.storage.engine(config.memory_bytes());
         let (reserve, compaction) = (config.limits.disk_reserve, engine.compaction_bytes());
         Disk { dir: config.dir.clone(), reserve, compaction }
     }
 
-    /// Whether what is done for speed only must save room. If the system does not tell what is free, no.
+    /// Whether free space is so low that compactions and log preallocation must be limited. False
+    /// if the free space is unknown.
     pub fn is_scarce(&self) -> bool {
         free_bytes(&self.dir).is_some_and(|free| self.is_scarce_with(free))
     }
@@ -101,7 +102,7 @@ impl MassDeletes {
     }
 }
 
-/// Bytes that are free on the disk of `dir`; `None` if the system does not tell.
+/// Free bytes on the disk of `dir`; `None` if `statvfs` fails.
 fn free_bytes(dir: &Path) -> Option<u64> {
     let stat = rustix::fs::statvfs(dir).ok()?;
     Some(stat.f_bavail.saturating_mul(stat.f_frsize))

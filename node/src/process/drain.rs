@@ -1,8 +1,8 @@
 //! Lets forwarded writes finish before a stopping node stops its groups.
 //!
-//! Stopping a group ends its proposals in flight as unknown. There can be some even after the
-//! leaderships were handed over: a transfer may fail on a busy node, and a former leader learns the
-//! outcome of its last entries only from its successor.
+//! Stopping a group leaves the outcome of its in-flight proposals unknown. There can be some even
+//! after the leadership transfers: a transfer may fail on a busy node, and a former leader learns
+//! the outcome of its last entries only from its successor.
 
 use crate::router::{FORWARD_DEADLINE, Places};
 use flotilla_net::transport::Server;
@@ -29,8 +29,8 @@ pub async fn close_rpc(places: &Places, rpc: Server) {
         .into_iter()
         .partition(|group| group.leads() && !group.raft.has_handed_over(group.term()));
     for group in followed {
-        // It holds forwarded commands until it can name the new leader, which may also need its
-        // acknowledgement of the first entry.
+        // A former leader holds forwarded commands until it can name the new leader, which may also
+        // need this replica to acknowledge its first entry.
         group
             .raft
             .wait_for_successor(successors_by.saturating_duration_since(Instant::now()))
@@ -40,7 +40,8 @@ pub async fn close_rpc(places: &Places, rpc: Server) {
     }
     match led.is_empty() {
         true => rpc.shutdown().await,
-        // It is too busy to have transferred them, so its writes may take as long as senders wait.
+        // The node was too busy to transfer these leaderships, so its writes get as long as their
+        // senders wait.
         false => rpc.shutdown_within(FORWARD_DEADLINE).await,
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Sizes are read less often than the rest, because RocksDB consults its files' indexes for them.
 const SIZE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the previous sample saw.
+/// State carried over from the previous sample.
 #[derive(Default)]
 pub(super) struct GroupMetrics {
     terms: BTreeMap<GroupId, u64>,

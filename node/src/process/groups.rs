@@ -38,25 +38,26 @@ use tokio_util::sync::CancellationToken;
 
 pub use join::join;
 
-/// How often the map is compared with what is here, besides when it changes.
+/// How often the local groups are reconciled with the map.
 const KEEP_INTERVAL: Duration = Duration::from_millis(250);
-/// While the map stays the same, parked groups are looked at one time in so many: there may be thousands.
+/// While the map is unchanged, parked (quiesced) groups are reconciled only once in this many
+/// rounds: there may be thousands.
 const PARKED_ROUNDS: u32 = 8;
-/// A leadership that the map prefers elsewhere is handed over when it is so old, and at most this often
-/// per group.
+/// How long a replica leads before it transfers leadership to the preferred leader, and the minimum
+/// interval between attempts for one group.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(3);
-/// Stamps of other clusters that run further ahead of our clock are parked.
+/// Remote writes whose HLC timestamps are further ahead of the local clock are held back.
 const MAX_SKEW_MS: u64 = 500;
-/// How long a replica may take to say how far it is, before its group's leadership goes to it.
+/// Timeout for the target of a leadership transfer to report its applied index.
 const APPLIED_DEADLINE: Duration = Duration::from_millis(500);
-/// Who takes longer than this to apply what this replica has applied is not handed a leadership.
+/// The target of a leadership transfer must reach the leader's applied index within this time.
 const APPLY_LAG_MAX: Duration = Duration::from_millis(100);
-/// How long a stopping node tries to hand its leaderships over.
+/// How long a stopping node tries to transfer its leaderships.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
 
-/// Carries this node's groups.
+/// Hosts this node's Raft groups and reconciles them with the map.
 pub struct GroupKeeper {
-    /// The address book, with the map.
+    /// The routing state, including the map.
     pub places: Arc<Places>,
     /// The data store.
     pub engine: Arc<Engine>,
@@ -66,21 +67,22 @@ pub struct GroupKeeper {
     pub integrity: OnceLock<Arc<Integrity>>,
     /// What the node observes about its own health.
     pub monitor: super::report::Monitor,
-    /// Ends the node after a fatal error.
+    /// Terminates the node after a fatal error.
     pub(super) exit: Exit,
     pub(super) raft: RaftGroups,
     raft_runtime: Handle,
     settings: Settings,
     transfers: parking_lot::Mutex<BTreeMap<GroupId, Instant>>,
-    /// What the stores hold was compared with the map of this epoch and next group.
+    /// The epoch and next group id of the map that the stores were last checked against for
+    /// leftovers.
     swept: parking_lot::Mutex<Option<(Epoch, GroupId)>>,
-    /// Groups that belong here and could not be started when it was last tried.
+    /// Groups assigned to this node whose last attempt to start failed.
     not_started: parking_lot::Mutex<BTreeSet<GroupId>>,
-    /// The number of this node's data directory; unset on a standalone node.
+    /// The id of this node's data directory; unset on a standalone node.
     directory: OnceLock<u64>,
     /// The epoch of the map that is being reconciled. The work on older ones is over.
     map_epoch: AtomicU64,
-    /// The node stops in good order: groups that stop now were told to.
+    /// Set during a graceful shutdown, when a stopped group is not a fatal error.
     stopping: AtomicBool,
     format: tokio::sync::Mutex<Option<format::DirectoryFormat>>,
     newer_map: recovery::NewerMap,
@@ -122,7 +124,7 @@ impl GroupKeeper {
         })
     }
 
-    /// Compares the map with what is here until `stop`.
+    /// Reconciles the local groups with the map until `stop`.
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
         let mut tick = tokio::time::interval(KEEP_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -153,7 +155,8 @@ impl GroupKeeper {
         self.drop_gone(map).await;
     }
 
-    /// Starts, ends and leads groups as the map says, but for those that run and `can_wait`.
+    /// Starts and stops replicas according to the map, and has leaders adjust membership and
+    /// leadership. Skips running groups for which `can_wait` is true.
     async fn reconcile_but(&self, map: &ClusterMap, can_wait: fn(&Group) -> bool) {
         self.stop_for_recovery(map).await;
         let (mut led, mut not_started) = (Vec::new(), BTreeSet::new());
@@ -167,7 +170,7 @@ impl GroupKeeper {
             if let Some(group) = &running
                 && mine.is_none_or(|mine| mine.id > group.replica)
             {
-                // It was replaced. What it has on the disk is dropped when it counts no more.
+                // The replica was replaced. Its data is dropped once it is no longer a member.
                 tracing::info!(
                     group = %info.id, replica = %group.replica,
                     "stopping a replica that was replaced"
@@ -185,15 +188,17 @@ impl GroupKeeper {
                 }
                 (Some(_), Some(group)) if group.is_stopped() => self.give_up(&group).await,
                 (Some(_), Some(group)) if group.leads() => led.push((info, group)),
-                // Who leads next waits anew before it hands over: the node that the map prefers may be
-                // the one that has just handed over to it, since it is about to stop.
+                // Reset the timer, so that a new leader waits a full interval before a transfer:
+                // the preferred node may have just transferred leadership here in order to shut
+                // down.
                 _ => {
                     self.transfers.lock().remove(&info.id);
                 }
             }
         }
         *self.not_started.lock() = not_started;
-        // All at once: a group without a majority takes its time, and many may have lost it together.
+        // Run concurrently: a group without a quorum is slow to respond, and many groups may have
+        // lost theirs together.
         let all: Vec<_> = led.iter().map(|(info, group)| self.lead(map, info, group)).collect();
         futures::future::join_all(all).await;
     }
@@ -223,7 +228,8 @@ impl GroupKeeper {
             .is_some_and(|namespace| namespace.born_synced());
         let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
         if self.engine.group(info.id)?.is_some_and(|meta| meta.replica < replica.id) {
-            // Numbers only rise: what is here was replaced, and its successor begins with nothing.
+            // Replica ids only increase, so the stored replica was replaced. Its successor starts
+            // empty.
             self.drop_stored(info.id).await?;
         }
         let integrity = self.integrity.get();
@@ -271,8 +277,8 @@ impl GroupKeeper {
         Ok(())
     }
 
-    /// Groups carry the life of their cluster in everything they write, so a new life begins with new
-    /// processes; a supervisor starts them again.
+    /// Exits if the cluster's incarnation was raised. Groups tag every write with the incarnation
+    /// that they started with, so a supervisor must restart the process.
     async fn mind_life(&self, map: &ClusterMap) {
         let former = |group: &Arc<Group>| group.context.origin.incarnation < map.incarnation;
         if self.places.groups().iter().any(former) && !self.stopping.load(Ordering::SeqCst) {
@@ -285,8 +291,9 @@ impl GroupKeeper {
         }
     }
 
-    /// A group stops itself when it cannot write its log or apply an entry. Going on without it would
-    /// hide that; a supervisor that starts the process again makes it try again.
+    /// Exits because a group has stopped itself, which it does when it cannot write its log or
+    /// apply an entry. Running on without the group would hide the failure, whereas a restart by
+    /// the supervisor retries it.
     async fn give_up(&self, group: &Group) {
         if !self.stopping.load(Ordering::SeqCst) && self.damage().is_none() {
             let id = group.context.group;
@@ -311,7 +318,8 @@ impl GroupKeeper {
         {
             let mut transfers = self.transfers.lock();
             let last = transfers.entry(info.id).or_insert_with(Instant::now);
-            // A group that was handed over and is still here takes no writes: said again at once.
+            // A leader whose transfer has begun but not completed accepts no writes, so retry at
+            // once.
             let stuck = group.raft.has_handed_over(group.term());
             let interval = if is_leaving { KEEP_INTERVAL } else { TRANSFER_INTERVAL };
             if last.elapsed() < interval && !stuck {
@@ -324,8 +332,9 @@ impl GroupKeeper {
         }
     }
 
-    /// Hands a group's leadership to the replica `to` on `node`, if that applies what is committed within moments: it
-    /// serves nobody before it has applied all that it has.
+    /// Transfers a group's leadership to the replica `to` on `node`, provided that it catches up
+    /// within [`APPLY_LAG_MAX`]: a new leader serves no requests until it has applied its whole
+    /// log.
     async fn hand_over_to(
         &self,
         group: &Group,
@@ -350,7 +359,7 @@ impl GroupKeeper {
         }
     }
 
-    /// Up to which index a node has applied a group's entries.
+    /// Asks `node` for its applied index in `group`.
     async fn applied_by(&self, group: GroupId, node: &str) -> Result<u64, ChangeError> {
         let silent =
             || ChangeError::Refused(format!("node {node} did not report its applied index"));
@@ -362,7 +371,7 @@ impl GroupKeeper {
         applied.ok_or_else(silent)
     }
 
-    /// What PD hears of the groups here.
+    /// The status of each local replica, for the heartbeat to PD.
     pub fn statuses(&self) -> Vec<ReplicaStatus> {
         let groups = self.places.groups();
         let status = |group: &Arc<Group>| {
@@ -381,7 +390,7 @@ impl GroupKeeper {
         groups.iter().map(status).collect()
     }
 
-    /// Peers that count, and lack more than the log has.
+    /// The live peers whose acknowledged position is behind the retained log.
     fn outrun(&self, group: &Group) -> Vec<ClusterId> {
         let Some(map) = self.places.map().filter(|_| group.synced().is_on()) else {
             return Vec::new();
@@ -399,7 +408,7 @@ impl GroupKeeper {
         positions.into_iter().filter(|(_, at)| *at < start).map(|(peer, _)| peer).collect()
     }
 
-    /// Healthy: a map is here, every group could be started, and none has stopped itself.
+    /// The node is healthy if it has a map, and no group has failed to start or stopped itself.
     pub fn health(&self) -> Health {
         let groups = self.places.groups();
         let stopped: Vec<GroupId> =
@@ -420,7 +429,7 @@ impl GroupKeeper {
         Health::new(ok, details)
     }
 
-    /// Hands every leadership over, as far as that goes in time.
+    /// Tries to transfer all leaderships to other voters, for up to [`HAND_OVER_MAX`].
     pub async fn hand_over(&self) {
         let deadline = Instant::now() + HAND_OVER_MAX;
         while Instant::now() < deadline {
@@ -449,7 +458,7 @@ impl GroupKeeper {
             if all.is_empty() {
                 return;
             }
-            // Who is behind is asked again.
+            // Transfers to lagging voters fail, and are retried in the next round.
             let _ = futures::future::join_all(all).await;
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -459,7 +468,8 @@ impl GroupKeeper {
     pub async fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
         for group in self.places.groups() {
-            // First, or who goes on sending to it would be told so by an error in the log for each message.
+            // Unregister first, or each message still sent to the group would cause an error in the
+            // log.
             self.raft.remove(group.context.group);
             group.raft.shutdown().await;
         }

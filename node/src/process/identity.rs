@@ -24,7 +24,7 @@ const COPY: &str = "identity.copy.json";
 /// What `mkfs` leaves in the root of an ext4 volume.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// What a data directory says of itself.
+/// The contents of a data directory's identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryIdentity {
     /// Layout of the directory.
@@ -33,9 +33,10 @@ pub struct DirectoryIdentity {
     pub cluster: ClusterId,
     /// The node it belongs to.
     pub node: String,
-    /// Made at random when the directory was created; PD refuses a known name with another one.
+    /// A random id chosen when the directory was created. PD refuses a known node name with a
+    /// different id.
     pub directory: u64,
-    /// Groups of a standalone node, if it was made with a number of its own.
+    /// A standalone node's number of partitions, if one was recorded at creation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u32>,
 }
@@ -47,7 +48,7 @@ impl DirectoryIdentity {
         u8::try_from(self.format).map_or(FormatLevel::CURRENT, FormatLevel)
     }
 
-    /// Groups of a standalone node.
+    /// A standalone node's number of partitions.
     pub fn partitions(&self) -> u32 {
         self.partitions.unwrap_or(PARTITIONS_DEFAULT)
     }
@@ -56,7 +57,7 @@ impl DirectoryIdentity {
 /// The directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// It cannot be read or written.
+    /// The directory cannot be read or written.
     #[error("cannot use {dir}: {source}")]
     Io {
         /// Path of the data directory.
@@ -64,18 +65,18 @@ pub enum IdentityError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// It belongs to something else.
+    /// The directory's contents do not match this node.
     #[error("{dir} {problem}")]
     Foreign {
         /// Path of the data directory.
         dir: String,
-        /// Whose it is, and what to do.
+        /// The mismatch, and how to resolve it.
         problem: String,
     },
 }
 
-/// Opens the directory of a node, creating it if it is not there. `partitions` is a standalone node's
-/// wish: a new directory keeps it, another one must have been made with it.
+/// Opens a node's data directory, creating it if necessary. `partitions` is the number that a
+/// standalone node requests: a new directory records it, and an existing one must match it.
 pub fn open(
     dir: &Path,
     cluster: ClusterId,

@@ -164,8 +164,8 @@ impl Stores {
         Ok(LogOutcome { group: group.context.group, before, after: upto.max(before), held_by })
     }
 
-    /// Up to where nothing needs a group's log, and what needs the rest. Unlike the periodic purge,
-    /// this keeps nothing as a precaution and never overrides a floor.
+    /// The index up to which a group's log can be purged, and what pins the rest. Unlike the
+    /// periodic purge, this keeps no precautionary tail and never passes an acknowledged position.
     fn purgeable(
         &self,
         group: &Group,

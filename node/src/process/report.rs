@@ -105,7 +105,7 @@ impl Monitor {
     }
 }
 
-/// Starts observing; it ends with `stop`.
+/// Starts the monitoring tasks, which run until `stop`.
 pub fn start(
     config: &Config,
     keeper: &Arc<GroupKeeper>,

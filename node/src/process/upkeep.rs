@@ -27,29 +27,30 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// About what the fastest load takes to fill a write buffer.
+/// About the time that the heaviest load takes to fill a write buffer.
 const PRESSURE_INTERVAL: Duration = Duration::from_millis(100);
-/// Entries kept behind the applied position, so that a replica that was away for a moment is
-/// served from the log and needs no snapshot, whoever leads then.
+/// Entries retained before the applied index, so that a briefly absent replica catches up from the
+/// log without a snapshot, whichever replica is the leader by then.
 const KEPT_ENTRIES: u64 = 10_000;
-/// The same of a group that holds old files of the log (`LogStore::take_in_the_way`): what is kept there has to be
-/// copied forward in the end, so it must be little.
+/// Replaces [`KEPT_ENTRIES`] for a group that pins old log files (`LogStore::take_in_the_way`). It
+/// is small because entries retained there must eventually be rewritten to newer files.
 const KEPT_ENTRIES_OLD: u64 = 1_000;
 const KEPT_OLD: BacklogBudget = BacklogBudget { bytes: 1 << 20, age_seconds: u64::MAX };
-/// Entries that a leader keeps for replicas that lack them, and how many bytes of them for how long. It costs
-/// the log's index some 50 bytes of memory for each.
+/// Limits on the entries that a leader retains for lagging replicas: by count here, by size and age
+/// in [`LAG_MAX`]. Each entry costs about 50 bytes of memory in the log's index.
 const LAG_ENTRIES_MAX: u64 = 100_000;
 const LAG_MAX: BacklogBudget = BacklogBudget { bytes: 128 << 20, age_seconds: 3600 };
-/// Purging is worth its flush only from so many entries on, or so many bytes.
+/// A purge may cost a flush, so it waits until it can remove this many entries or bytes.
 const PURGE_STEP: u64 = 10_000;
 const PURGE_STEP_BYTES: u64 = 16 << 20;
-/// How often a scarce disk makes all groups purge what no replica or peer lacks. Each time costs a
-/// flush.
+/// While disk space is low, how often all groups purge the entries that no replica or peer needs.
+/// Each time costs a flush.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
-/// What the logs of a node may take in any case, whatever the budgets are and however scarce its disk is.
+/// Up to this total size of a node's logs, groups are never limited to equal shares, regardless of
+/// budgets and free disk space.
 const LOGS_BYTES_MIN: u64 = 8 << 30;
 
-/// Starts upkeep; it ends with `stop`.
+/// Starts the maintenance tasks, which run until `stop`.
 pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: CancellationToken) {
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow_pressure(keeper.engine.clone())));
     tokio::spawn(async move {
@@ -97,7 +98,7 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
                 let pressure = Pressure { budget, share, old, shrink, sole_voter };
                 let archived = archives::retained_after(&group, backlog, scarce);
                 let upto = purge_upto(&keeper, (&group, archived), pressure, backlog, &mut kept);
-                // Nothing is flushed for a purge that waits for somebody.
+                // Do not flush for a group whose previous purge is still pending.
                 let upto = upto.filter(|_| !group.raft.purge_waits());
                 purges.extend(upto.map(|upto| (group, upto)));
             }
@@ -120,7 +121,8 @@ pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: Ca
     });
 }
 
-/// Throttles writes by the store's pressure, and paces compactions. By itself: the rest of upkeep waits for flushes.
+/// Throttles writes according to storage pressure, and paces compactions. This is a separate task
+/// because the main maintenance loop waits for flushes.
 async fn follow_pressure(engine: Arc<Engine>) {
     let gauge = metrics::gauge!("flotilla_storage_pressure");
     loop {
@@ -137,14 +139,14 @@ fn has_one_voter(group: &Group) -> bool {
     matches!(&status.membership.configs[..], [voters] if voters.len() == 1)
 }
 
-/// Has a group be synced if the map wants that, and go by the map's set of live clusters, if it leads
-/// and its own is older.
+/// On a group's leader: enables sync if the map asks for it, and updates the group's set of live
+/// clusters if the map has a newer one.
 fn follow_mesh(keeper: &GroupKeeper, group: &Arc<Group>, synced: &HashSet<GroupId>) {
     let Some(map) = keeper.places.map().filter(|_| group.leads()) else { return };
     if !group.synced().is_on() {
         if synced.contains(&group.context.group) {
             let group = Arc::clone(group);
-            // Not waited for: the next round sees whether it was done.
+            // Not awaited: the next round retries if sync is still off.
             tokio::spawn(async move { group.switch_on().await });
         }
         return;
@@ -180,7 +182,7 @@ fn follow_mesh(keeper: &GroupKeeper, group: &Arc<Group>, synced: &HashSet<GroupI
         ..LiveSet::default()
     };
     let group = Arc::clone(group);
-    // Not waited for: the next round sees whether it was done.
+    // Not awaited: the next round retries if the set is still outdated.
     tokio::spawn(async move { group.set_live(set).await });
 }
 
@@ -192,12 +194,13 @@ fn wanted_synced(map: &ClusterMap) -> HashSet<GroupId> {
     groups.map(|info| info.id).collect()
 }
 
-/// What is kept of all logs because somebody is known to lack it.
+/// The log retained over all groups because a replica, peer or archive is known to need it.
 #[derive(Default)]
 struct Kept {
     bytes: u64,
-    /// Some of it is from before this start: more than is kept without a reason. A few entries always are, since
-    /// what somebody has acknowledged is an entry itself.
+    /// Some group retains more than [`KEPT_ENTRIES`] entries from before this process started. A
+    /// few such entries always remain, because recording an acknowledgement itself appends an
+    /// entry.
     former: bool,
 }
 
@@ -208,7 +211,7 @@ impl Kept {
     }
 }
 
-/// What each of so many synced groups may keep for peers, if the logs of this node take too much.
+/// The bytes that each of `sharers` groups may retain, if this node's logs are too large in total.
 fn share(
     logs_bytes: u64,
     budget: u64,
@@ -223,16 +226,18 @@ fn share(
     (logs_bytes > all).then(|| all / sharers.max(1))
 }
 
-/// What presses for a group's log to be purged.
+/// The conditions that determine how aggressively a group's log is purged.
 #[derive(Clone, Copy)]
 struct Pressure {
-    /// What the map lets every group keep.
+    /// The retention budget per group, from the map.
     budget: BacklogBudget,
-    /// The logs of this node take too much: nothing is kept for replicas, and so many bytes for peers.
+    /// Set if this node's logs are too large: nothing is then retained for lagging replicas, and at
+    /// most this many bytes for peers.
     share: Option<u64>,
-    /// This group's entries alone keep old files.
+    /// Only this group's entries keep old log files from being reclaimed.
     old: bool,
-    /// The disk is scarce and the log can give files back: little is kept as a precaution.
+    /// Disk space should be freed and the log can release files, so the precautionary tail is
+    /// short.
     shrink: bool,
     /// The group has one voter, so no other replica can become a leader that needs these entries.
     /// Only looked up under `shrink`.
@@ -240,15 +245,18 @@ struct Pressure {
 }
 
 impl Pressure {
-    /// Up to where the log goes, whoever lacks it; `spared` as by [`Pressure::spares`].
+    /// The index up to which the log is purged even if the entries are still needed. `spared` is
+    /// the result of [`Pressure::spares`].
     fn forces(self, spared: u64, backlog: &Backlog, (now, bytes): (Instant, u64)) -> u64 {
         let Some(share) = self.share else { return backlog.beyond(now, bytes, self.budget) };
         let budget = BacklogBudget { bytes: self.budget.bytes.min(share), ..self.budget };
-        // What is from before this start has no known size, so it cannot be held to a share.
+        // Entries from before this process started have no known size, so they cannot be counted
+        // against a share.
         backlog.beyond(now, bytes, budget).max(spared.min(backlog.began_at()))
     }
 
-    /// Up to where the log may go if nobody is known to lack it: the rest is for who was away for a moment.
+    /// The index up to which the log may be purged if no reader is known to lag. The tail after it
+    /// is a precaution for briefly absent replicas.
     fn spares(self, last: u64, backlog: &Backlog, (now, bytes): (Instant, u64)) -> u64 {
         // A follower does not know what the others lack, and may be the next leader.
         match self.old || self.shrink {
@@ -262,7 +270,8 @@ impl Pressure {
     }
 }
 
-/// Up to which index a group's log is to be purged, if that is worth it; what is kept for others goes to `kept`.
+/// The index up to which to purge a group's log, if a purge is worthwhile. Adds the entries
+/// retained for replicas, peers and archives to `kept`.
 fn purge_upto(
     keeper: &GroupKeeper,
     (group, archived): (&Group, u64),
@@ -275,7 +284,8 @@ fn purge_upto(
     let spared = pressure.spares(last, backlog, (now, applied.bytes));
     let beyond = pressure.forces(spared, backlog, (now, applied.bytes));
     let mut lacked = last;
-    // Nearly all groups of a node that has many have nothing to purge: nobody is asked what they lack.
+    // On a node with many groups, most have nothing to purge: skip the query of their replicas'
+    // lag.
     if spared > purged && pressure.share.is_none() {
         let lag_max = backlog.beyond(now, applied.bytes, LAG_MAX);
         let lag_max = lag_max.max(last.saturating_sub(LAG_ENTRIES_MAX));
@@ -297,7 +307,7 @@ fn purge_upto(
             return None;
         }
     }
-    // Entries may be large: what is kept for replicas has the same budget as what is kept for peers.
+    // Entries may be large, so the peers' budget also limits the log retained for replicas.
     let lacked = lacked.min(archived).max(beyond);
     kept.add(lacked.max(purged), applied.bytes, backlog);
     let upto = lacked.min(spared.max(beyond));
@@ -308,15 +318,16 @@ fn purge_upto(
     many.then_some(upto)
 }
 
-/// From where on others lack something of a log that goes up to `last`; those that are sent entries hold nothing
-/// back up to `lag_max`. Who is sent a snapshot lacks all behind it.
+/// The index after which other replicas still need a log that ends at `last`. Replicas that catch
+/// up from the log pin no entries up to `lag_max`. A replica that is receiving a snapshot needs
+/// every entry after the snapshot.
 fn lacked_from(lags: Lags, last: u64, lag_max: u64) -> u64 {
     let log = lags.log.map(|index| index.max(lag_max));
     [log, lags.snapshot].into_iter().flatten().fold(last, u64::min)
 }
 
-/// Purges logs. What is applied up to there must be on the disk, so one flush, beside the groups' work,
-/// serves all of them; none is needed where memtables were written since anyway.
+/// Purges each log up to the given index. The applied state must be durable up to there, so one
+/// background flush is done for all groups, unless earlier memtable flushes already cover it.
 async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
     let on_disk = |group: &Group| keeper.engine.group_on_disk(group.context.group);
     let is_behind = |(group, upto): &(Arc<Group>, u64)| !matches!(on_disk(group), Ok(Some(meta)) if meta.applied.index >= *upto);
@@ -333,8 +344,8 @@ async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
     }
 }
 
-/// The smallest position that a live peer has acknowledged; `None` if nobody follows this group.
-/// Who is fenced holds nothing back.
+/// The lowest position that a live peer has acknowledged; `None` if no peer follows this group.
+/// Fenced peers pin no entries.
 pub(super) fn link_floor(places: &Places, group: &Group) -> std::io::Result<Option<u64>> {
     let Some(map) = places.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
     let positions = group.acknowledged(map.peers.iter().filter(|peer| peer.counts()))?;
@@ -346,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_from_before_this_start_is_known_of() {
+    fn entries_retained_from_before_a_restart_are_detected() {
         let (now, mut backlog) = (Instant::now(), Backlog::default());
         backlog.note(now, 30_000, 0);
         backlog.note(now + Duration::from_secs(1), 30_100, 500);
@@ -356,7 +367,7 @@ mod tests {
             (kept.bytes, kept.former)
         };
         assert_eq!(kept(9_000), (700, true));
-        assert_eq!(kept(29_999), (700, false), "an acknowledgement that nobody has acknowledged");
+        assert_eq!(kept(29_999), (700, false), "only the acknowledgement entry is retained");
         assert_eq!(kept(30_100), (200, false));
     }
 
@@ -368,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn all_groups_may_use_their_budgets_while_the_disk_has_room() {
+    fn all_groups_may_use_their_budgets_while_the_disk_has_space() {
         let share = |logs, budget, sharers, scarce| {
             share(logs * GIB, budget * GIB, sharers, || scarce).map(|share| share / GIB)
         };
@@ -381,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn who_keeps_less_than_its_share_keeps_it() {
+    fn a_group_below_its_share_keeps_its_backlog() {
         let start = Instant::now();
         let forced = |share, grown: u64| {
             let (mut backlog, mut now) = (Backlog::default(), start);
@@ -392,17 +403,17 @@ mod tests {
             pressure(share, false).forces(140_000, &backlog, (now, grown))
         };
         assert_eq!(forced(None, 4 * GIB), 0);
-        assert_eq!(forced(Some(2 * GIB), 4 * GIB), 99_000, "half of it");
-        assert_eq!(forced(Some(2 * GIB), GIB), 50_000, "all since this start is kept");
+        assert_eq!(forced(Some(2 * GIB), 4 * GIB), 99_000, "half of the backlog is purged");
+        assert_eq!(forced(Some(2 * GIB), GIB), 50_000, "entries since start-up are kept");
     }
 
     #[test]
-    fn who_holds_old_files_keeps_little() {
+    fn a_group_that_pins_old_log_files_keeps_a_short_tail() {
         let (now, mut backlog) = (Instant::now(), Backlog::default());
         let kept =
             |old, backlog: &Backlog| pressure(None, old).spares(20_000, backlog, (now, 8 << 20));
         assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_000));
-        backlog.note(now, 19_900, 6 << 20); // large entries: two MiB of them stand behind this one
+        backlog.note(now, 19_900, 6 << 20); // large entries: two MiB of them follow this index
         assert_eq!((kept(false, &backlog), kept(true, &backlog)), (10_000, 19_900));
     }
 
@@ -417,12 +428,12 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_keeps_what_others_lack_within_bounds() {
+    fn a_leader_retains_a_bounded_log_for_lagging_replicas() {
         let kept = |log, snapshot| lacked_from(Lags { log, snapshot }, 1000, 500);
         assert_eq!(kept(None, None), 1000);
-        assert_eq!(kept(Some(2000), Some(2000)), 1000, "nobody is behind what is kept anyway");
+        assert_eq!(kept(Some(2000), Some(2000)), 1000, "no replica lags");
         assert_eq!(kept(Some(700), None), 700);
-        assert_eq!(kept(Some(200), None), 500, "it has been away for too long");
-        assert_eq!(kept(Some(700), Some(200)), 200, "it is being brought up");
+        assert_eq!(kept(Some(200), None), 500, "the replica lags beyond the limit");
+        assert_eq!(kept(Some(700), Some(200)), 200, "a replica is receiving a snapshot");
     }
 }

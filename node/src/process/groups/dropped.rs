@@ -15,7 +15,7 @@ use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 impl GroupKeeper {
-    /// Drops what the map has dropped. What fails is tried again at the next call.
+    /// Removes the groups and replicas that the map has dropped. The next call retries failures.
     pub(super) async fn drop_gone(&self, map: &ClusterMap) {
         let listed: HashSet<GroupId> = map.groups.iter().map(|info| info.id).collect();
         let gone = |id: GroupId| id < map.next_group && !listed.contains(&id);
@@ -38,7 +38,7 @@ impl GroupKeeper {
         }
     }
 
-    /// Replicas of which there are rows on the disk.
+    /// The replicas that have rows on disk.
     fn stored(&self) -> BTreeMap<GroupId, ReplicaId> {
         let stored = self.engine.groups().unwrap_or_else(|error| {
             tracing::error!(%error, "cannot list the groups that have stored rows");
@@ -47,7 +47,7 @@ impl GroupKeeper {
         stored.into_iter().map(|(id, meta)| (id, meta.replica)).collect()
     }
 
-    /// Groups of which the stored replica was replaced and votes no more.
+    /// Groups whose stored replica was replaced and is no longer a voter.
     fn replaced(&self, map: &ClusterMap, stored: &BTreeMap<GroupId, ReplicaId>) -> Vec<GroupId> {
         let known = map.groups.iter().filter(|info| info.id < map.next_group);
         let replaced = |info: &&GroupInfo| {
@@ -68,8 +68,8 @@ impl GroupKeeper {
         group.raft.shutdown().await;
     }
 
-    /// Drops all that the disk has of a group. The rows last: they tell of which replica they are, so who was
-    /// interrupted begins again.
+    /// Deletes a group's log and rows. The rows go last because they record the replica id, which
+    /// lets an interrupted deletion be detected and repeated.
     pub(super) async fn drop_stored(&self, id: GroupId) -> anyhow::Result<()> {
         tracing::info!(group = %id, "this replica is no longer in the map: dropping its data");
         let replica = self.engine.group(id)?.map(|meta| meta.replica);

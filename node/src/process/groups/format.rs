@@ -12,7 +12,7 @@ pub(super) struct DirectoryFormat {
 }
 
 impl GroupKeeper {
-    /// Takes over the format of the node's directory, whose identity file records `level`.
+    /// Starts maintaining the format of the node's directory, whose identity file records `level`.
     pub async fn keep_format(&self, dir: PathBuf, level: FormatLevel) {
         self.places.raise_level(level);
         *self.format.lock().await = Some(DirectoryFormat { dir, level });

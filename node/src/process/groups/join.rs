@@ -14,18 +14,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How often PD hears from us.
+/// The interval between heartbeats to PD.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
-/// A node that starts at another address waits so long for the one before it to fall silent, from when PD first says
-/// that this one lives: for PD a node lives until it has said nothing for 3 s.
+/// How long a node that starts at a new address waits for its predecessor to time out, from when PD
+/// first reports the predecessor alive. PD considers a node dead after 3 s without a heartbeat.
 const FORMER_MAX: Duration = Duration::from_secs(5);
-/// How often it asks meanwhile.
+/// The pause between registration attempts during that wait.
 const FORMER_PAUSE: Duration = Duration::from_millis(250);
-/// How long a node that stops tries to say so. PD notices without it.
+/// Timeout for notifying PD of a shutdown. PD also detects it without the notification.
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 
-/// Registers at PD and follows its map until `stop`. Returns once PD has answered, or at once with
-/// the last map if PD is not reachable and this node has been here before.
+/// Registers with PD and follows its map until `stop`. Returns once PD has answered. If PD is
+/// unreachable, continues with the cached map, if there is one.
 pub async fn join(
     keeper: Arc<GroupKeeper>,
     pd: PdClient,
@@ -49,7 +49,8 @@ pub async fn join(
         tracing::warn!(%error, "PD is not reachable (check `pd` and PD's `listen.rpc`): {goes_on}");
         keeper.newer_map.clone().ask(keeper.places.clone()).await;
     }
-    // Not what it has just answered: the client passes a map over that is older than the one it has.
+    // Use the client's map, not the one in PD's response: the client ignores maps older than its
+    // own.
     let newest = maps.borrow_and_update().clone();
     if let Some(map) = newest {
         keeper.places.set_map(map);
@@ -83,15 +84,15 @@ pub async fn join(
     Ok(())
 }
 
-/// The wait for the process before this one.
+/// The wait for the previous process with this node's name to time out.
 #[derive(Default)]
 struct Former {
-    /// When PD first said that it lives.
+    /// When PD first reported the previous process alive.
     since: Option<Instant>,
 }
 
 impl Former {
-    /// PD says that it lives: whether it may still fall silent in time.
+    /// Called when PD reports the previous process alive. Returns whether to keep waiting.
     fn may_pass(&mut self, reason: &str) -> bool {
         let since = *self.since.get_or_insert_with(|| {
             tracing::info!(
@@ -103,7 +104,7 @@ impl Former {
     }
 }
 
-/// Registers a node that starts. Inside is why PD did not answer, if it did not.
+/// Registers a starting node. The outer error is a refusal; the inner one is why PD did not answer.
 async fn register(pd: &PdClient, request: &PdRequest) -> Result<Result<(), PdError>, StartError> {
     let mut former = Former::default();
     loop {
@@ -120,9 +121,10 @@ async fn register(pd: &PdClient, request: &PdRequest) -> Result<Result<(), PdErr
     }
 }
 
-/// Tells PD what is here until `stop`, and then that this node stops; registers again when PD has forgotten it.
-/// Ends before only if another process has the name, and says which. A node that PD has not heard of yet waits for the
-/// one before it; one whose name was taken from it does not, since that other process votes already.
+/// Sends heartbeats to PD until `stop`, then announces the shutdown. Registers again if PD no
+/// longer knows the node. Returns early, with PD's reason, only if another process holds the name.
+/// A node that has not registered yet waits for its predecessor to time out; one that has lost its
+/// name does not wait, because the other process is already voting.
 pub(super) async fn speak(
     keeper: &GroupKeeper,
     pd: &PdClient,

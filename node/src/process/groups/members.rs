@@ -9,12 +9,13 @@ use flotilla_topology::api::{ClusterMap, GroupInfo, ReplicaInfo};
 use flotilla_topology::ids::ReplicaId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A replica may vote when it lacks so many entries at most: a majority that needs it waits for them.
+/// A learner is promoted only if it lags by at most this many entries, because a quorum that
+/// includes it must wait for it to catch up.
 const VOTER_LAG_MAX: u64 = 1000;
 /// A leader that is being removed passes over a preferred successor that lacks more entries.
 const LEADER_LAG_MAX: u64 = 100;
 
-/// Who votes, in either set while that changes; nobody as long as it may still come to nothing.
+/// The voters, from both sets of a joint configuration. Empty while the membership is uncommitted.
 pub(super) fn voters(status: &RaftStatus) -> Vec<ReplicaId> {
     if status.committed.index < status.membership.log_id.index {
         return Vec::new();
@@ -24,7 +25,7 @@ pub(super) fn voters(status: &RaftStatus) -> Vec<ReplicaId> {
 }
 
 impl GroupKeeper {
-    /// One step towards the wanted members. To be asked again and again.
+    /// Takes one step towards the membership in the map. Call it repeatedly.
     pub(super) async fn set_members(
         &self,
         map: &ClusterMap,
@@ -133,7 +134,7 @@ mod tests {
     #[test]
     fn a_replica_that_has_the_log_is_promoted_without_waiting_for_others() {
         assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 3], &[]), None);
-        assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 4], &[]), None, "it has nothing yet");
+        assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 4], &[]), None, "replica 4 has no log yet");
         assert_eq!(next(&[&[1, 2, 3]], &[1, 2, 4], &[4]), Some(vec![1, 2, 4]));
         let five: &[u64] = &[1, 2, 3, 4, 5];
         assert_eq!(next(&[five], &[1, 2, 3, 6, 7], &[7]), Some(vec![1, 2, 3, 4, 7]), "5 is dead");

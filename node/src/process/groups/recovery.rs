@@ -18,7 +18,7 @@ use std::time::Duration;
 /// How long other nodes may take to answer. A silent one delays a start without PD by this much.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
-/// What the newest map of any other node places on this one.
+/// The replicas assigned to this node by the newest map that any other node has.
 #[derive(Clone, Default)]
 pub(super) struct NewerMap(Arc<Mutex<Option<HostedReplicas>>>);
 
@@ -82,7 +82,7 @@ impl GroupKeeper {
                 self.end_group(&group).await;
             }
         }
-        // It is of no more use once PD has sent that map.
+        // The other nodes' answer is obsolete once PD has sent that map.
         self.newer_map.0.lock().take_if(|newest| newest.epoch <= map.epoch);
     }
 

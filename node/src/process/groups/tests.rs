@@ -18,7 +18,7 @@ use flotilla_topology::api::{NodeInfo, PdRequest, PdResponse};
 use std::sync::atomic::AtomicUsize;
 use tempfile::TempDir;
 
-/// A node without others, and its stores.
+/// A standalone node's configuration and stores.
 struct Home {
     config: Config,
     engine: Arc<Engine>,
@@ -35,7 +35,7 @@ impl Home {
         Home { config, engine, logs, _dir: dir }
     }
 
-    /// The process starts.
+    /// A new keeper on the same stores, as after a process restart.
     fn keeper(&self) -> Arc<GroupKeeper> {
         let (config, raft) = (&self.config, Handle::current());
         let (name, datacenter) = (config.name.clone(), config.datacenter.clone());
@@ -59,7 +59,7 @@ impl Home {
         ClusterMap { epoch: Epoch(epoch), next_group: GroupId(next_group), ..map }
     }
 
-    /// What the node tells PD of itself.
+    /// The node's registration with PD.
     fn info(&self) -> NodeInfo {
         NodeInfo {
             name: "n1".into(),
@@ -70,7 +70,7 @@ impl Home {
         }
     }
 
-    /// Groups of which there are rows, and those of which there is a log.
+    /// The ids of the groups that have stored rows, and of those that have a log.
     fn stored(&self) -> [Vec<u32>; 2] {
         let rows = self.engine.groups().unwrap().into_iter().map(|(id, _)| id.0).collect();
         let mut logs: Vec<u32> = self.logs.stored_groups().into_iter().map(|id| id.0).collect();
@@ -85,7 +85,7 @@ impl Home {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), born).await.expect("they write to the log");
+        tokio::time::timeout(Duration::from_secs(20), born).await.expect("both groups start");
     }
 }
 
@@ -95,7 +95,7 @@ async fn a_group_that_pd_never_heard_of_is_kept() {
     let keeper = home.keeper();
     keeper.reconcile(&home.map(5, 2, 3)).await;
     home.both_are_born().await;
-    // PD was given a backup from before group 2, and has changed something since.
+    // PD was restored from a backup that predates group 2, and has changed the map since.
     keeper.reconcile(&home.map(6, 1, 2)).await;
     assert!(keeper.places.group(GroupId(2)).is_some_and(|group| !group.is_stopped()));
     assert_eq!(home.stored(), [[1, 2], [1, 2]]);
@@ -118,7 +118,7 @@ async fn nothing_is_left_of_a_group_that_was_dropped_while_the_node_was_down() {
     keeper.reconcile(&home.map(7, 1, 3)).await;
     assert_eq!(home.stored(), [[1], [1]]);
     keeper.stop().await;
-    // Killed when the rows were gone, and the log not yet.
+    // Simulate a crash with the rows deleted and the log still present.
     let keeper = home.keeper();
     keeper.reconcile(&home.map(8, 2, 3)).await;
     home.both_are_born().await;
@@ -149,7 +149,7 @@ async fn a_node_starts_with_the_map_that_it_has_when_pd_has_lost_its_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_left_of_a_replica_that_was_replaced_and_counts_no_more() {
+async fn a_replaced_replica_is_deleted_once_it_is_no_longer_a_member() {
     let home = Home::new().await;
     let keeper = home.keeper();
     let before = home.map(5, 2, 3);
@@ -204,7 +204,8 @@ async fn replicas_of_another_directory_never_start() {
     keeper.stop().await;
 }
 
-/// A PD that answers the first requests so, and all others by `Done`; what it was asked is sent on.
+/// A mock PD that returns the responses in `first`, and then `Done`. It copies the requests to the
+/// returned channel.
 async fn pd_that_answers(
     authority: &Authority,
     first: Vec<PdResponse>,
@@ -234,7 +235,7 @@ fn taken(may_pass: bool) -> PdResponse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_ends_when_another_process_has_its_name_and_says_so_when_it_stops() {
+async fn a_node_exits_when_its_name_is_taken_and_notifies_pd_on_shutdown() {
     let home = Home::new().await;
     let authority = Authority::create("test", 1).unwrap();
     let refused = PdResponse::Refused { reason: "register again".into() };
@@ -254,7 +255,7 @@ async fn a_node_ends_when_another_process_has_its_name_and_says_so_when_it_stops
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_started_without_pd_waits_for_the_process_before_it_too() {
+async fn a_node_that_started_without_pd_also_waits_for_its_predecessor() {
     let home = Home::new().await;
     let authority = Authority::create("test", 1).unwrap();
     let (keeper, stop) = (home.keeper(), CancellationToken::new());
@@ -270,7 +271,7 @@ async fn a_node_that_started_without_pd_waits_for_the_process_before_it_too() {
     }
     pd.shutdown().await;
 
-    // One that stays alive has the name.
+    // A predecessor that stays alive keeps the name.
     let (pd, client, _requests) = pd_that_answers(&authority, vec![taken(true); 1000]).await;
     let ended = speak(&keeper, &client, register, &stop).await;
     assert_eq!(ended.as_deref(), Some("alive at h:1"));
@@ -278,7 +279,7 @@ async fn a_node_that_started_without_pd_waits_for_the_process_before_it_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_starts_waits_for_the_process_before_it_to_fall_silent() {
+async fn a_starting_node_waits_for_its_predecessor_to_time_out() {
     let home = Home::new().await;
     let authority = Authority::create("test", 1).unwrap();
     let answers = vec![taken(true), taken(true), registered()];
@@ -292,7 +293,7 @@ async fn a_node_that_starts_waits_for_the_process_before_it_to_fall_silent() {
     let (pd, client, _requests) = pd_that_answers(&authority, vec![taken(false)]).await;
     let stop = CancellationToken::new();
     let refused = join(keeper, client, home.info(), 1, stop).await;
-    assert!(matches!(refused, Err(StartError::Refused(_))), "another directory stays another one");
+    assert!(matches!(refused, Err(StartError::Refused(_))), "a directory mismatch is not retried");
     pd.shutdown().await;
 }
 
@@ -305,7 +306,7 @@ async fn under_pressure_writes_are_delayed_then_refused_and_reads_go_on() {
     let group = keeper.places.group(GroupId(1)).unwrap();
     let mut status = group.raft.watch();
     let ready = status.wait_for(|status| status.ready());
-    tokio::time::timeout(Duration::from_secs(30), ready).await.expect("it leads").unwrap();
+    tokio::time::timeout(Duration::from_secs(30), ready).await.expect("elected").unwrap();
     let command = |words: &[&[u8]]| {
         vec![Command::parse(words.iter().map(|word| word.to_vec().into()).collect()).unwrap()]
     };

@@ -43,7 +43,7 @@ pub struct Unchecked {
     pub version: DirectoryVersion,
     /// Its files are not the ones that the last process wrote.
     pub copied: bool,
-    /// They are a copy made without a clean shutdown.
+    /// The files are a copy made without a clean shutdown.
     pub doubtful: bool,
 }
 
@@ -52,11 +52,12 @@ pub struct Unchecked {
 pub struct Damage {
     /// The file and what is wrong with it.
     pub cause: String,
-    /// Opening the stores shows it, so it is gone once they open: the right files were put back.
+    /// The damage was detected on opening the stores. If they open later, the right files were put
+    /// back and the damage is cleared.
     pub seen_at_open: bool,
     /// The number of the directory that the stores move to, once it is chosen.
     pub number: Option<u32>,
-    /// They have been moved there.
+    /// The stores have been moved to that directory.
     pub set_aside: bool,
 }
 
@@ -82,7 +83,7 @@ impl State {
         files::replace(&dir.join(FILE), &checked_json::add(&serde_json::to_vec_pretty(self)?))
     }
 
-    /// Gives up the current stores and all replicas in them.
+    /// Marks the current stores as damaged and all their replicas as lost.
     pub fn condemn(&mut self, cause: &str) {
         let damage = Some(Damage { cause: cause.to_owned(), ..Damage::default() });
         *self = State { generation: self.generation, damage, lost_below: ALL, ..State::default() };

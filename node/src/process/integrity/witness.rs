@@ -85,7 +85,7 @@ impl Reporter {
                     }
                 }
                 Err(PdError::Refused(reason)) if reason.starts_with(UNKNOWN_REQUEST) => {
-                    // Such a PD is no witness. It rebuilds nothing either: lost replicas stay lost.
+                    // An older PD cannot detect a rollback. Nor does it rebuild lost replicas.
                     if let Err(error) = self.accept_copy() {
                         tracing::warn!(%error, "cannot update the data directory");
                     }
@@ -175,8 +175,8 @@ impl Reporter {
         Ok(raises)
     }
 
-    /// Deletes the damaged stores when the rebuild is complete. On a scarce disk they go as soon as
-    /// every lost replica has a successor, which may need the space.
+    /// Deletes the damaged stores when the rebuild is complete. If disk space is low, deletes them
+    /// as soon as every lost replica has a successor, which may need the space.
     fn finish_rebuild(&self, map: &ClusterMap, lost: &[ReplicaId]) -> io::Result<()> {
         let integrity = &self.integrity;
         let mut wanted = map.groups.iter().flat_map(|group| &group.replicas);

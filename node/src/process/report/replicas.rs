@@ -31,7 +31,7 @@ impl Sample {
         let (lease, applied) = (raft.settings().lease(), raft.applied().index);
         Sample {
             has_leader: raft.has_working_leader(lease + CONTACT_WINDOW),
-            // The age includes one lease of doubt.
+            // The age includes an uncertainty of one lease.
             is_current: leads || raft.age().is_some_and(|age| age <= lease + CURRENT_AGE_MAX),
             pending_after: (leads && raft.last_index() > applied).then_some(applied),
         }

@@ -152,7 +152,8 @@ impl<'a> Plan<'a> {
         if let Some(meta) = engine.group(id)? {
             engine.drop_group(id, meta.tablet)?;
         }
-        // A sole replica that keeps nothing founds its group again, which a vote would prevent.
+        // A sole replica that keeps nothing bootstraps its group again, which a stored vote would
+        // prevent.
         let is_new = self.is_sole() && self.log.last.index == 0;
         let Some(source) = self.source.filter(|_| !is_new) else { return Ok(()) };
         let applied = self.restore_rows(source, engine, origin)?;
@@ -200,7 +201,7 @@ impl<'a> Plan<'a> {
         let state = *state.borrow();
         engine.delete_slots(state.tablet, &unreadable.slots)?;
         if unreadable.error.is_some() {
-            // They may be incomplete, or refer to keys that are lost.
+            // Index rows may be incomplete, or refer to keys that are lost.
             engine.delete_index_rows(state.tablet)?;
         }
         Ok(state.log_id)

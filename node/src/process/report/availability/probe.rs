@@ -1,8 +1,9 @@
 //! Measures how far this cluster is behind a peer, without comparing clocks.
 //!
 //! An idle peer and one whose writes are stuck look the same from here, so the node fetches the
-//! peer's marks once a second through a syncer, and times how long their writes take to arrive. A
-//! measurement starts with the first check that needs it, and ends when checks stop coming.
+//! peer's marks (its groups' log positions) once a second through a syncer, and times how long the
+//! writes up to them take to arrive. A measurement starts with the first check that needs it, and
+//! ends when checks stop coming.
 
 use super::rule::{Contact, Lag};
 use crate::router::{Places, arrival_requests};
@@ -31,7 +32,7 @@ const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const BACKLOG_MAX: usize = 32;
 
 type Key = (ClusterId, NamespaceId);
-/// When marks were fetched, and what shows that their writes are here.
+/// When marks were fetched, and the requests that check whether their writes have arrived.
 type Fetched = (Instant, Vec<ArrivalRequest>);
 
 /// The running measurements: at most one for each peer and namespace.

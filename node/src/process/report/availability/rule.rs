@@ -31,7 +31,7 @@ impl Duty {
     }
 }
 
-/// What came of the last attempt to fetch the peer's marks.
+/// The result of the last attempt to fetch the peer's marks (its groups' log positions).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Contact {
     Answered,
@@ -70,13 +70,13 @@ impl Lag {
         }
     }
 
-    /// The peer has given no marks. Those from before say nothing about when it returns.
+    /// Records a failed fetch. Earlier marks say nothing about the lag once the peer returns.
     pub fn lose_contact(&mut self, contact: Contact, now: Instant) {
         (self.contact, self.silent_at) = (contact, Some(now));
         (self.missing_since, self.last_delay) = (None, Duration::ZERO);
     }
 
-    /// The writes of the marks that were `fetched` then have arrived.
+    /// Records the arrival of all writes up to the marks that were fetched at `fetched`.
     pub fn arrived(&mut self, fetched: Instant, now: Instant) {
         (self.current_at, self.silent_at) = (Some(fetched), None);
         self.last_delay = now.saturating_duration_since(fetched);
