@@ -1,8 +1,8 @@
 //! Measures how far this cluster is behind a peer, without comparing clocks.
 //!
 //! An idle peer and one whose writes are stuck look the same from here, so the node fetches the
-//! peer's marks (its groups' log positions) once a second through a syncer, and times how long the
-//! writes up to them take to arrive. A measurement starts with the first check that needs it, and
+//! peer's marks (each group's last write timestamp) once a second through a syncer, and times how
+//! long those writes take to arrive. A measurement starts with the first check that needs it, and
 //! ends when checks stop coming.
 
 use super::rule::{Contact, Lag};

@@ -31,7 +31,7 @@ impl Duty {
     }
 }
 
-/// The result of the last attempt to fetch the peer's marks (its groups' log positions).
+/// The result of the last attempt to fetch the peer's marks (each group's last write timestamp).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Contact {
     Answered,
