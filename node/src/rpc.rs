@@ -419,7 +419,9 @@ impl Service for NodeService {
             kinds::LINK_HISTORY => peer.role == Role::Syncer,
             kinds::MARK => matches!(peer.role, Role::Node | Role::Syncer),
             kinds::ARRIVAL => peer.role == Role::Node,
-            kinds::REPLICATED | kinds::REPLICA_PORT => peer.role == Role::Node,
+            kinds::REPLICATED | kinds::REPLICA_PORT | kinds::CLUSTER_PORT_KEYS => {
+                peer.role == Role::Node
+            }
             kinds::FEED_POLL => peer.role == Role::Node,
             kinds::SCRIPTS => peer.role == Role::Node,
             DIGEST | CENSUS => peer.role != Role::Node,
@@ -445,6 +447,10 @@ impl Service for NodeService {
             kinds::FEED_POLL => return self.poll_feeds(&peer.name, &payload, reply),
             APPLIED => return reply.send(self.applied(&payload)),
             kinds::REPLICATED => return reply.send(self.replicated(&payload)),
+            kinds::CLUSTER_PORT_KEYS => {
+                let word = self.places.cluster_port.default.get().map_or("", |keys| keys.word());
+                return reply.send(Ok(word.into()));
+            }
             kinds::REPLICA_PORT => {
                 let port = self.places.replica_ports.get(&self.places.node).map(u64::from);
                 return reply.send(Ok(encode_applied(port.as_slice())));

@@ -55,18 +55,18 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
     if let Some(command) = args.command {
         return repair::run(command);
     }
-    let (config, standalone) = match (&args.config, args.dir) {
-        (Some(file), _) => (Config::load(file).map_err(Exit::usage)?, false),
+    let ((config, options), standalone) = match (&args.config, args.dir) {
+        (Some(file), _) => (Config::load_with_options(file).map_err(Exit::usage)?, false),
         (None, Some(dir)) => {
             let config = args.security.apply(Config::standalone(dir, args.port));
             let api = standalone_api(args.port, args.api_port, args.no_api);
-            (Config { partitions: args.partitions, api, ..config }, true)
+            ((Config { partitions: args.partitions, api, ..config }, Default::default()), true)
         }
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),
     };
     serve::metric_help::install();
     let reloader = Reloader::new(args.config.as_deref())?;
-    report::node(&config).log(args.config.as_deref());
+    report::node(&config, &options).log(args.config.as_deref());
     if config.scheduling == Scheduling::Batch {
         threads::schedule_as_batch(); // where it is not to be had, nothing is lost but speed
     }
@@ -81,7 +81,7 @@ pub fn run(args: NodeArgs) -> anyhow::Result<ExitCode> {
                 tracing::info!(signal, "stopped during startup");
                 return Ok(ExitCode::SUCCESS);
             }
-            node = Node::start(config, standalone) => node.map_err(explain)?,
+            node = Node::start_with(config, options, standalone) => node.map_err(explain)?,
         };
         if standalone {
             let at = node.addresses();

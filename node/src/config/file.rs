@@ -1,7 +1,7 @@
 //! Loads a node's configuration file, and resolves the values that depend on the machine or on
 //! other keys.
 
-use super::{Config, ConfigError, available_memory_bytes};
+use super::{Config, ConfigError, Options, available_memory_bytes};
 use flotilla_base::config::{Source, absolute};
 use std::path::Path;
 
@@ -29,9 +29,19 @@ struct Bases {
 }
 
 impl Config {
-    /// Reads and validates a file.
+    /// Reads and validates a file. It refuses the keys of [`Options`], which would have no effect.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        let mut source = Source::read(path)?;
+        Config::from_source(Source::read(path)?, &[])
+    }
+
+    /// Reads and validates a file with all keys that `flotilla node` takes.
+    pub fn load_with_options(path: &Path) -> Result<(Config, Options), ConfigError> {
+        let source = Source::read(path)?;
+        let options = source.parse()?;
+        Ok((Config::from_source(source, &Options::KEYS)?, options))
+    }
+
+    fn from_source(mut source: Source, other_keys: &[&str]) -> Result<Config, ConfigError> {
         for key in OF_AVAILABLE_MEMORY {
             source.resolve_percent(key, || Ok(available_memory_bytes()))?;
         }
@@ -45,7 +55,7 @@ impl Config {
                 source.resolve_percent(key, || disk_bytes(&dir))?;
             }
         }
-        let mut config: Config = source.parse_server()?;
+        let mut config: Config = source.parse_server_without(other_keys)?;
         config.api.listen = source.parse::<super::addresses::ListenApi>()?.address();
         config.complete_addresses();
         let mut problems = config.address_problems();
@@ -121,6 +131,21 @@ mod tests {
         let strict = load(STRICT).unwrap();
         assert_eq!(load(TYPED).unwrap(), strict);
         assert_eq!(load(&format!("\u{feff}{}", TYPED.replace('\n', "\r\n"))).unwrap(), strict);
+    }
+
+    #[test]
+    fn options_are_read_or_refused_but_never_ignored() {
+        let options = |line: &str| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), format!("{TYPED}{line}")).unwrap();
+            let loaded = Config::load_with_options(file.path()).map_err(|error| error.to_string());
+            loaded.map(|(_, options)| options.cluster_port_keys.map(|keys| keys.word()))
+        };
+        assert_eq!(options(""), Ok(None));
+        assert_eq!(options("cluster_port_keys = 'All'"), Ok(Some("all")));
+        assert!(options("cluster_port_keys = 'some'").unwrap_err().contains("`shard` or `all`"));
+        assert!(options("cluster_port_key = 'all'").unwrap_err().contains("cluster_port_key"));
+        assert!(load(&format!("{TYPED}cluster_port_keys = 'all'")).is_err());
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use super::groups::GroupKeeper;
 use super::integrity::Integrity;
 use super::{Node, StartError};
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::router::Places;
 use flotilla_base::threads::NodeThreads;
 use flotilla_engine::rocks::Engine;
@@ -72,7 +72,7 @@ impl Embedding {
     /// Like [`Node::start`], but commands run on the current runtime. A client or HTTP port whose
     /// address is empty stays closed. Call it once.
     pub async fn start(&self, config: Config, standalone: bool) -> Result<Node, StartError> {
-        Node::start_in(config, standalone, Some(self)).await
+        Node::start_in(config, Options::default(), standalone, Some(self)).await
     }
 
     /// Returns the reason once the node has met an error at which a node process would exit.

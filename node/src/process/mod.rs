@@ -4,6 +4,7 @@
 mod access;
 mod archives;
 mod backlog;
+mod cluster_port;
 mod disk;
 mod drain;
 mod embedding;
@@ -22,7 +23,7 @@ mod upkeep;
 pub use embedding::Embedding;
 pub use integrity::repair::{Repair, repair};
 
-use crate::config::Config;
+use crate::config::{Config, Options};
 use crate::kv::Kv;
 use crate::process::access::{Access, ApiPort};
 use crate::process::disk::Disk;
@@ -142,22 +143,33 @@ impl Node {
     /// Starts a cluster member or a standalone node. Returns once its ports are open; groups start
     /// in the background as the map assigns them.
     pub async fn start(config: Config, standalone: bool) -> Result<Node, StartError> {
-        // Before anything counts: handles of metrics that are taken earlier count nowhere.
+        Node::start_with(config, Options::default(), standalone).await
+    }
+
+    /// As [`Node::start`], with the settings that [`Config`] lacks.
+    pub async fn start_with(
+        config: Config,
+        options: Options,
+        standalone: bool,
+    ) -> Result<Node, StartError> {
+        // This comes first, because a metric handle that is taken earlier records nothing.
         flotilla_net::http::install_metrics();
-        Node::start_in(config, standalone, None).await
+        Node::start_in(config, options, standalone, None).await
     }
 
     /// Boxed, so that the future is compiled here and not again in every crate that awaits it.
     fn start_in(
         config: Config,
+        options: Options,
         standalone: bool,
         embedding: Option<&Embedding>,
     ) -> BoxFuture<'_, Result<Node, StartError>> {
-        Box::pin(Node::open(config, standalone, embedding))
+        Box::pin(Node::open(config, options, standalone, embedding))
     }
 
     async fn open(
         config: Config,
+        options: Options,
         standalone: bool,
         embedding: Option<&Embedding>,
     ) -> Result<Node, StartError> {
@@ -188,6 +200,9 @@ impl Node {
             threads.workers(),
             Pace::new(config.raft.catch_up_bytes_per_second),
         );
+        if let Some(keys) = options.cluster_port_keys {
+            places.cluster_port.configured.get_or_init(|| keys);
+        }
         places.backups.attach(&engine, &logs, standalone);
         let raft = RaftGroups::default();
         let router = Router::new(places.clone(), &config);
@@ -230,21 +245,23 @@ impl Node {
             rpc: rpc_address,
             http: http.as_ref().map_or(CLOSED.to_owned(), |http| http.local_addr().to_string()),
         };
+        let unusable =
+            |source| StartError::Directory { dir: config.dir.display().to_string(), source };
         let mut own_pd = None;
         if standalone {
             let mut map = standalone::map(&config, &addresses, identity.partitions());
             // Exports identify a standalone node by its directory id, because all such nodes share
             // one cluster id and name.
             map.directories.insert(config.name.clone(), identity.directory);
-            integrity.admit_added(standalone::database_replicas()).map_err(|source| {
-                StartError::Directory { dir: config.dir.display().to_string(), source }
-            })?;
+            integrity.admit_added(standalone::database_replicas()).map_err(unusable)?;
             standalone::serve(map, &places, &keeper, stop.clone());
         } else if let Some(tls) = &tls {
             let info = node_info(&config, &addresses);
             let cache = config.dir.join("map.json");
             let pd = PdClient::new(config.pd.clone(), tls.clone()).with_map_file(cache);
             let pd = pd.with_own_process_id();
+            cluster_port::start(&config.dir, pd.map().as_deref(), &places, &stop)
+                .map_err(unusable)?;
             security::follow_users(users, pd.clone(), keeper.clone(), stop.clone());
             own_pd = Some(pd.clone());
             groups::join(keeper.clone(), pd, info, identity.directory, stop.clone()).await?;

@@ -357,6 +357,10 @@ impl Backend for Router {
         Box::pin(async move { self.places.await_token(token, stale_reads).await })
     }
 
+    fn cluster_port_has_all_keys(&self) -> bool {
+        self.places.cluster_port.has_all_keys()
+    }
+
     fn replica_port(&self, node: &str) -> Option<u16> {
         self.places.replica_ports.get(node)
     }

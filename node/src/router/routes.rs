@@ -5,6 +5,7 @@ use crate::router::commands::count::KeyCounts;
 use crate::router::commands::marks::WaitLimits;
 use crate::router::commands::replicas::ReplicaPorts;
 use crate::router::commands::script_cache::ScriptCache;
+use crate::router::commands::shard_keys::ClusterPortSetting;
 use crate::router::policies::Policies;
 use crate::server::{Budget, Hub, ReplyMemory};
 use arc_swap::ArcSwapOption;
@@ -61,6 +62,7 @@ pub struct Places {
     pub(super) key_counts: Arc<KeyCounts>,
     pub(crate) backups: Backups,
     pub(crate) replica_ports: ReplicaPorts,
+    pub(crate) cluster_port: ClusterPortSetting,
     pub(super) wait_limits: WaitLimits,
 }
 
@@ -96,6 +98,7 @@ impl Places {
             key_counts: Arc::default(),
             backups: Backups::default(),
             replica_ports: ReplicaPorts::default(),
+            cluster_port: ClusterPortSetting::default(),
             wait_limits: WaitLimits::default(),
         })
     }

@@ -159,6 +159,11 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async { Err(no_peers()) })
     }
 
+    /// Whether the cluster port answers for all keys: `cluster_port_keys = "all"`.
+    fn cluster_port_has_all_keys(&self) -> bool {
+        false
+    }
+
     /// The port under which cluster clients know a node as a replica, if it has one.
     fn replica_port(&self, _node: &str) -> Option<u16> {
         None

@@ -89,8 +89,8 @@ fn check(kind: Kind, file: &Path, text: &str) -> Result<Report, ConfigError> {
         Kind::Topology => return Ok(clusters::topology(text)),
         Kind::State => return clusters::state(file),
         Kind::Node => {
-            let config = flotilla_node::config::Config::load(file)?;
-            node(&config).with(|report| certificates::node(report, &config))
+            let (config, options) = flotilla_node::Config::load_with_options(file)?;
+            node(&config, &options).with(|report| certificates::node(report, &config))
         }
         Kind::Pd => {
             let config = flotilla_pd::Config::load(file)?;

@@ -124,7 +124,9 @@ pub fn problems(deployment: &Deployment) -> Vec<Problem> {
             let load = |path: &Path| match process.role {
                 Role::Pd => flotilla_pd::Config::load(path).map(|config| pds.push((host, config))),
                 Role::Syncer => flotilla_syncer::Config::load(path).map(drop),
-                Role::Node | Role::Client => flotilla_node::config::Config::load(path).map(drop),
+                Role::Node | Role::Client => {
+                    flotilla_node::Config::load_with_options(path).map(drop)
+                }
             };
             let causes = match text(deployment, host, process).and_then(|it| in_memory(&it, load)) {
                 Ok(loaded) => loaded.err().map(causes).unwrap_or_default(),

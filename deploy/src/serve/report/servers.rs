@@ -69,7 +69,7 @@ impl Report {
 }
 
 /// The report on a node's configuration.
-pub fn node(config: &NodeConfig) -> Report {
+pub fn node(config: &NodeConfig, options: &flotilla_node::config::Options) -> Report {
     let mut report = Report::default();
     report.name("name", &config.name);
     report.set("cluster", config.cluster);
@@ -77,6 +77,7 @@ pub fn node(config: &NodeConfig) -> Report {
     report.dir(Some(&config.dir));
     report.pds(&config.pd);
     config.addresses().iter().for_each(|(key, address)| report.address(key, address));
+    report.set("cluster_port_keys", options.cluster_port_keys.map(|keys| keys.word()));
     report.set("replica_port", config.replica_port);
     config.tls.iter().for_each(|files| report.tls(files));
     let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());

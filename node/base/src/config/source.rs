@@ -32,8 +32,16 @@ impl Source {
 
     /// Parses a server's file, apart from its log levels.
     pub fn parse_server<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
+        self.parse_server_without(&[])
+    }
+
+    /// As [`Source::parse_server`], also apart from top-level `keys` that the caller reads itself.
+    pub fn parse_server_without<T: DeserializeOwned>(
+        &self,
+        keys: &[&str],
+    ) -> Result<T, ConfigError> {
         self.log_levels()?;
-        self.parse_without(&[LOG])
+        self.parse_without(&[keys, &[LOG]].concat())
     }
 
     /// The log levels in a server's file.

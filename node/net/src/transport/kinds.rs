@@ -73,6 +73,9 @@ pub const REPLICATED: u16 = 65;
 /// Ask a node for its replica port.
 pub const REPLICA_PORT: u16 = 66;
 
+/// Ask a node for its default of `cluster_port_keys`. The reply is empty while it has none.
+pub const CLUSTER_PORT_KEYS: u16 = 67;
+
 /// A request of `flotilla backup` or `flotilla restore`.
 pub const BACKUP: u16 = 120;
 

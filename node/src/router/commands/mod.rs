@@ -15,5 +15,5 @@ pub(super) mod replicas;
 pub(super) mod script_cache;
 mod scripts;
 mod search;
-mod shard_keys;
+pub(super) mod shard_keys;
 pub(super) mod transfer;

@@ -1,6 +1,8 @@
 //! SCAN, KEYS and DBSIZE on the cluster port. As in Redis Cluster, a node answers for its own shard
 //! only, so that a client that asks every master sees each key once.
+//! `cluster_port_keys = "all"` turns that off.
 
+use crate::config::ClusterPortKeys;
 use crate::router::Router;
 use crate::router::commands::keyspace::end_of_scan;
 use crate::server::shards::Shards;
@@ -10,7 +12,21 @@ use flotilla_eval::{ScanCursor, ScanOptions};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, GroupInfo};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+/// This node's `cluster_port_keys`.
+#[derive(Default)]
+pub(crate) struct ClusterPortSetting {
+    pub(crate) configured: OnceLock<ClusterPortKeys>,
+    /// The cluster's default, once this node knows it.
+    pub(crate) default: OnceLock<ClusterPortKeys>,
+}
+
+impl ClusterPortSetting {
+    pub(in crate::router) fn has_all_keys(&self) -> bool {
+        self.configured.get().or(self.default.get()) == Some(&ClusterPortKeys::All)
+    }
+}
 
 impl Router {
     /// Executes a command that names no key, over the groups that the session's port answers for.
@@ -22,7 +38,9 @@ impl Router {
         limits: &BatchLimits,
     ) -> Reply {
         let id = command.spec.id;
-        if session.door == ClientPort::Plain || !matches!(id, Id::Scan | Id::Keys | Id::DbSize) {
+        let has_all_keys =
+            session.door == ClientPort::Plain || self.places.cluster_port.has_all_keys();
+        if has_all_keys || !matches!(id, Id::Scan | Id::Keys | Id::DbSize) {
             return self.over_keyspace(session, map, command, limits).await;
         }
         let shown = Shards::of(map, session.namespace).shown_by(&self.places.node);

@@ -64,6 +64,9 @@ pub(super) struct Master {
 
 /// `None` if the connection's port is a master itself, as the plain port always is.
 pub(super) fn master_of(session: &Session) -> Option<Master> {
+    if session.shared.backend.cluster_port_has_all_keys() {
+        return None;
+    }
     with_view(session, |view| {
         let node = view.node(view.master_of(view.myself()?)?)?;
         let (host, port) = view.address(Endpoint { node, replica_port: None });
@@ -77,6 +80,7 @@ pub(super) fn master_of(session: &Session) -> Option<Master> {
 pub(in crate::server) fn is_for_first_master(session: &Session, command: &Command) -> bool {
     session.client_port == ClientPort::Cluster
         && matches!(command.spec.id, Id::Keys | Id::DbSize)
+        && !session.shared.backend.cluster_port_has_all_keys()
         && {
             let library = session.record.state().lib_name;
             library.starts_with(b"redis-py") || library.starts_with(b"valkey-py")
@@ -162,7 +166,8 @@ impl<'m> View<'m> {
     /// Where clients reach a node as a replica, if they can.
     fn as_replica(&self, node: &'m NodeInfo) -> Option<Endpoint<'m>> {
         self.shards.followed_by(&node.name)?;
-        let replica_port = match self.shards.is_master(&node.name) {
+        let has_one_role = !self.backend.cluster_port_has_all_keys();
+        let replica_port = match has_one_role && self.shards.is_master(&node.name) {
             true => Some(self.backend.replica_port(&node.name)?),
             false => None,
         };
@@ -219,7 +224,9 @@ impl<'m> View<'m> {
             Reply::Array(row)
         };
         let (mut groups, first) = (self.shards.groups.clone(), self.shards.first_master());
-        groups.sort_by_key(|group| Some(leader_name(group)) != first);
+        if !self.backend.cluster_port_has_all_keys() {
+            groups.sort_by_key(|group| Some(leader_name(group)) != first);
+        }
         Reply::Array(groups.into_iter().map(row).collect())
     }
 

@@ -1,0 +1,121 @@
+//! Decides the default of `cluster_port_keys`, and records it in the data directory.
+//!
+//! Clients of release 0.1.0 expect `all`, and those of release 0.2.0 `shard`. The format level at
+//! which this release first sees the cluster tells them apart. The level rises later, so each node
+//! records its decision, and a node with a new directory asks the others.
+
+use crate::config::ClusterPortKeys;
+use crate::router::Places;
+use bytes::Bytes;
+use flotilla_base::backoff::Backoff;
+use flotilla_base::files;
+use flotilla_net::transport::{Class, RpcError, kinds};
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::Role;
+use flotilla_topology::policy::FormatLevel;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Holds the default's word. With any other content, the default is still to be decided.
+const FILE: &str = "cluster-port-keys";
+const CALL_DEADLINE: Duration = Duration::from_secs(2);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+
+/// Sets the default now if the directory determines it, and otherwise as soon as the cluster does.
+/// Must run before a map from PD replaces the `cached` one.
+pub(super) fn start(
+    dir: &Path,
+    cached: Option<&ClusterMap>,
+    places: &Arc<Places>,
+    stop: &CancellationToken,
+) -> io::Result<()> {
+    let file = dir.join(FILE);
+    if let Some(keys) = recorded(&file, cached.map(|map| map.level))? {
+        places.cluster_port.default.get_or_init(|| keys);
+    } else {
+        tokio::spawn(stop.clone().run_until_cancelled_owned(inherit(file, places.clone())));
+    }
+    Ok(())
+}
+
+/// Reads the file, or creates it from the `level` of the map that an earlier release has left.
+fn recorded(file: &Path, level: Option<FormatLevel>) -> io::Result<Option<ClusterPortKeys>> {
+    match std::fs::read(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        read => return Ok(ClusterPortKeys::from_word(read?.trim_ascii())),
+    }
+    let keys = level.map(|level| match level {
+        FormatLevel::ONE => ClusterPortKeys::All,
+        _ => ClusterPortKeys::Shard,
+    });
+    // An empty file keeps the next start from taking this run's map for an earlier release's.
+    files::replace(file, keys.map_or("", ClusterPortKeys::word).as_bytes())?;
+    Ok(keys)
+}
+
+async fn inherit(file: PathBuf, places: Arc<Places>) {
+    let mut backoff = RETRY;
+    let keys = loop {
+        match default_of_cluster(&places).await {
+            Some(keys) => break keys,
+            None => tokio::time::sleep(backoff.next_pause()).await,
+        }
+    };
+    places.cluster_port.default.get_or_init(|| keys);
+    let written =
+        tokio::task::spawn_blocking(move || files::replace(&file, keys.word().as_bytes()));
+    if let Ok(Err(error)) = written.await {
+        tracing::warn!(%error, "cannot write {FILE}: the next start asks the other nodes again");
+    }
+}
+
+/// `None` without a map, and while only an unreachable node may know the default.
+async fn default_of_cluster(places: &Places) -> Option<ClusterPortKeys> {
+    let map = places.map()?;
+    if map.level == FormatLevel::ONE {
+        return Some(ClusterPortKeys::All);
+    }
+    let others = map.nodes.iter().filter(|node| node.name != places.node);
+    let mut replies = FuturesUnordered::from_iter(others.map(|node| ask(places, &node.name)));
+    let mut all_replied = true;
+    while let Some(reply) = replies.next().await {
+        all_replied &= reply.is_some();
+        if let Some(keys) = reply.and_then(|word| ClusterPortKeys::from_word(&word)) {
+            return Some(keys);
+        }
+    }
+    all_replied.then_some(ClusterPortKeys::Shard)
+}
+
+async fn ask(places: &Places, node: &str) -> Option<Bytes> {
+    let client = places.client(Role::Node, node)?;
+    match client.call(Class::Forward, kinds::CLUSTER_PORT_KEYS, Bytes::new(), CALL_DEADLINE).await {
+        // Release 0.2.0 does not know the request, and has recorded nothing.
+        Err(RpcError::Refused(_)) => Some(Bytes::new()),
+        reply => reply.ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_level_at_the_first_start_counts() {
+        for (first, keys) in [
+            (Some(FormatLevel::ONE), Some(ClusterPortKeys::All)),
+            (Some(FormatLevel::TWO), Some(ClusterPortKeys::Shard)),
+            (None, None),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            for level in [first, Some(FormatLevel::TWO), None] {
+                assert_eq!(recorded(&dir.path().join(FILE), level).unwrap(), keys);
+            }
+        }
+    }
+}
