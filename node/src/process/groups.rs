@@ -18,6 +18,7 @@ use crate::config::Config;
 use crate::process::embedding::Exit;
 use crate::process::integrity::Integrity;
 use crate::router::Places;
+use flotilla_base::backoff::Backoff;
 use flotilla_engine::rocks::Engine;
 use flotilla_group::context::GroupContext;
 use flotilla_group::messages::exec::encode_barriers_request;
@@ -343,7 +344,7 @@ impl GroupKeeper {
     ) -> Result<(), ChangeError> {
         let (goal, start) = (group.applied().log_id.index, Instant::now());
         group.raft.hasten(node, goal);
-        let mut pause = APPLY_LAG_MAX / 100;
+        let mut backoff = Backoff::new(APPLY_LAG_MAX / 100, APPLY_LAG_MAX / 10);
         loop {
             let applied = self.applied_by(group.context.group, node).await?;
             if applied >= goal {
@@ -354,8 +355,7 @@ impl GroupKeeper {
                 return Err(ChangeError::Refused(line));
             }
             // The first request often overtakes the commit index, which is then only moments away.
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(APPLY_LAG_MAX / 10);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 
