@@ -150,7 +150,7 @@ impl GroupKeeper {
 
     async fn reconcile(&self, map: &ClusterMap) {
         self.map_epoch.store(map.epoch.0, Ordering::SeqCst);
-        self.mind_life(map).await;
+        self.follow_incarnation(map).await;
         self.follow_level().await;
         self.reconcile_but(map, |_| false).await;
         self.drop_gone(map).await;
@@ -280,7 +280,7 @@ impl GroupKeeper {
 
     /// Exits if the cluster's incarnation was raised. Groups tag every write with the incarnation
     /// that they started with, so a supervisor must restart the process.
-    async fn mind_life(&self, map: &ClusterMap) {
+    async fn follow_incarnation(&self, map: &ClusterMap) {
         let former = |group: &Arc<Group>| group.context.origin.incarnation < map.incarnation;
         if self.places.groups().iter().any(former) && !self.stopping.load(Ordering::SeqCst) {
             let life = map.incarnation;

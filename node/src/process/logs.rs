@@ -1,7 +1,7 @@
 //! The calls about replicas' logs on the node's RPC port: how far they go, manual snapshots and
 //! purges, and which replicas the map places on another node. Their payloads are JSON.
 
-use super::{archives, upkeep};
+use super::{archives, maintenance};
 use crate::router::Places;
 use crate::rpc::{NodeService, REFUSED_NOW, REFUSED_PAYLOAD, REFUSED_ROLE};
 use bytes::Bytes;
@@ -173,7 +173,7 @@ impl Stores {
     ) -> anyhow::Result<(u64, Option<&'static str>)> {
         let lags = group.raft.lags();
         let floors = [
-            (upkeep::link_floor(&self.places, group)?, "a linked cluster"),
+            (maintenance::acked_by_peers(&self.places, group)?, "a linked cluster"),
             (archives::floor(group)?, "an archive or an export"),
             (lags.log, "a lagging replica or syncer"),
             (lags.snapshot, "a replica that is receiving a snapshot"),

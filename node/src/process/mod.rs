@@ -15,10 +15,10 @@ mod identity;
 mod integrity;
 mod local_expiry;
 mod logs;
+mod maintenance;
 mod report;
 mod security;
 mod standalone;
-mod upkeep;
 
 pub use embedding::Embedding;
 pub use integrity::repair::{Repair, repair};
@@ -268,7 +268,7 @@ impl Node {
         }
         let access = Access::start(&config, api_port, (&server, &router, &keeper), own_pd);
         report::start(&config, &keeper, &router, server.activity(), &stop);
-        upkeep::start(keeper.clone(), router, Disk::of(&config), stop.clone());
+        maintenance::start(keeper.clone(), router, Disk::of(&config), stop.clone());
         tracing::info!(
             node = %config.name, datacenter = %config.datacenter, resp = %addresses.resp,
             cluster_resp = %addresses.cluster_resp, http = %addresses.http, "node started"

@@ -74,7 +74,7 @@ pub async fn join(
     }
     tokio::spawn(keeper.clone().keep(stop.clone()));
     tokio::spawn(async move {
-        if let Some(reason) = speak(&keeper, &pd, request, &stop).await {
+        if let Some(reason) = send_heartbeats(&keeper, &pd, request, &stop).await {
             tracing::error!(
                 "this node is exiting because another process has taken its name: {reason}"
             );
@@ -86,12 +86,12 @@ pub async fn join(
 
 /// The wait for the previous process with this node's name to time out.
 #[derive(Default)]
-struct Former {
+struct PreviousProcess {
     /// When PD first reported the previous process alive.
     since: Option<Instant>,
 }
 
-impl Former {
+impl PreviousProcess {
     /// Called when PD reports the previous process alive. Returns whether to keep waiting.
     fn may_pass(&mut self, reason: &str) -> bool {
         let since = *self.since.get_or_insert_with(|| {
@@ -106,7 +106,7 @@ impl Former {
 
 /// Registers a starting node. The outer error is a refusal; the inner one is why PD did not answer.
 async fn register(pd: &PdClient, request: &PdRequest) -> Result<Result<(), PdError>, StartError> {
-    let mut former = Former::default();
+    let mut former = PreviousProcess::default();
     loop {
         match pd.call(request.clone()).await {
             Ok(PdResponse::Registered { .. }) => return Ok(Ok(())),
@@ -125,7 +125,7 @@ async fn register(pd: &PdClient, request: &PdRequest) -> Result<Result<(), PdErr
 /// longer knows the node. Returns early, with PD's reason, only if another process holds the name.
 /// A node that has not registered yet waits for its predecessor to time out; one that has lost its
 /// name does not wait, because the other process is already voting.
-pub(super) async fn speak(
+pub(super) async fn send_heartbeats(
     keeper: &GroupKeeper,
     pd: &PdClient,
     register: PdRequest,
@@ -134,7 +134,7 @@ pub(super) async fn speak(
     let mut tick = tokio::time::interval(HEARTBEAT_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut registered, mut had_name) = (false, false);
-    let mut former = Former::default();
+    let mut former = PreviousProcess::default();
     let name = || keeper.places.node.clone();
     loop {
         tokio::select! {

@@ -1,6 +1,6 @@
 //! Tests of `GroupKeeper` on real stores, with maps like those from PD.
 
-use super::join::speak;
+use super::join::send_heartbeats;
 use super::*;
 use crate::process::integrity::open_stores;
 use crate::process::{StartError, standalone};
@@ -79,7 +79,7 @@ impl Home {
     }
 
     /// Waits until both groups have written their first entries.
-    async fn both_are_born(&self) {
+    async fn both_groups_start(&self) {
         let born = async {
             while self.stored() != [[1, 2], [1, 2]] {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -94,7 +94,7 @@ async fn a_group_that_pd_never_heard_of_is_kept() {
     let home = Home::new().await;
     let keeper = home.keeper();
     keeper.reconcile(&home.map(5, 2, 3)).await;
-    home.both_are_born().await;
+    home.both_groups_start().await;
     // PD was restored from a backup that predates group 2, and has changed the map since.
     keeper.reconcile(&home.map(6, 1, 2)).await;
     assert!(keeper.places.group(GroupId(2)).is_some_and(|group| !group.is_stopped()));
@@ -110,7 +110,7 @@ async fn nothing_is_left_of_a_group_that_was_dropped_while_the_node_was_down() {
     let home = Home::new().await;
     let keeper = home.keeper();
     keeper.reconcile(&home.map(5, 2, 3)).await;
-    home.both_are_born().await;
+    home.both_groups_start().await;
     keeper.stop().await;
     let keeper = home.keeper();
     keeper.reconcile(&home.map(6, 1, 2)).await;
@@ -121,7 +121,7 @@ async fn nothing_is_left_of_a_group_that_was_dropped_while_the_node_was_down() {
     // Simulate a crash with the rows deleted and the log still present.
     let keeper = home.keeper();
     keeper.reconcile(&home.map(8, 2, 3)).await;
-    home.both_are_born().await;
+    home.both_groups_start().await;
     keeper.stop().await;
     let tablet = home.engine.group(GroupId(2)).unwrap().unwrap().tablet;
     home.engine.drop_group(GroupId(2), tablet).unwrap();
@@ -154,7 +154,7 @@ async fn a_replaced_replica_is_deleted_once_it_is_no_longer_a_member() {
     let keeper = home.keeper();
     let before = home.map(5, 2, 3);
     keeper.reconcile(&before).await;
-    home.both_are_born().await;
+    home.both_groups_start().await;
     let elsewhere = |epoch, id, former: &[ReplicaInfo]| {
         let mut map = ClusterMap { epoch: Epoch(epoch), ..before.clone() };
         let node = "other".to_owned();
@@ -179,7 +179,7 @@ async fn the_newest_replica_is_dropped_too_once_the_map_shows_that_pd_issued_it(
     let keeper = home.keeper();
     let mut map = home.map(5, 2, 3);
     keeper.reconcile(&map).await;
-    home.both_are_born().await;
+    home.both_groups_start().await;
     map.epoch = Epoch(6);
     map.groups[1].replicas = vec![ReplicaInfo { id: ReplicaId(0), node: "other".into() }];
     map.placement.issued_below = ReplicaId(1_000);
@@ -243,13 +243,13 @@ async fn a_node_exits_when_its_name_is_taken_and_notifies_pd_on_shutdown() {
     let (pd, client, mut requests) = pd_that_answers(&authority, answers).await;
     let (keeper, stop) = (home.keeper(), CancellationToken::new());
     let register = PdRequest::RegisterNode { node: home.info(), directory: 1 };
-    let ended = speak(&keeper, &client, register.clone(), &stop).await;
+    let ended = send_heartbeats(&keeper, &client, register.clone(), &stop).await;
     assert_eq!(ended.as_deref(), Some("alive at h:1"));
     for registers in [true, false, false, true] {
         assert_eq!(requests.recv().await.unwrap() == register, registers);
     }
     stop.cancel();
-    assert_eq!(speak(&keeper, &client, register, &stop).await, None);
+    assert_eq!(send_heartbeats(&keeper, &client, register, &stop).await, None);
     while !matches!(requests.recv().await.unwrap(), PdRequest::NodeLeaves { .. }) {}
     pd.shutdown().await;
 }
@@ -266,14 +266,14 @@ async fn a_node_that_started_without_pd_also_waits_for_its_predecessor() {
         while !matches!(requests.recv().await.unwrap(), PdRequest::NodeHeartbeat { .. }) {}
     };
     tokio::select! {
-        ended = speak(&keeper, &client, register.clone(), &stop) => panic!("{ended:?}"),
+        ended = send_heartbeats(&keeper, &client, register.clone(), &stop) => panic!("{ended:?}"),
         () = heard => {}
     }
     pd.shutdown().await;
 
     // A predecessor that stays alive keeps the name.
     let (pd, client, _requests) = pd_that_answers(&authority, vec![taken(true); 1000]).await;
-    let ended = speak(&keeper, &client, register, &stop).await;
+    let ended = send_heartbeats(&keeper, &client, register, &stop).await;
     assert_eq!(ended.as_deref(), Some("alive at h:1"));
     pd.shutdown().await;
 }
@@ -302,7 +302,7 @@ async fn under_pressure_writes_are_delayed_then_refused_and_reads_go_on() {
     let home = Home::new().await;
     let keeper = home.keeper();
     keeper.reconcile(&home.map(5, 2, 3)).await;
-    home.both_are_born().await;
+    home.both_groups_start().await;
     let group = keeper.places.group(GroupId(1)).unwrap();
     let mut status = group.raft.watch();
     let ready = status.wait_for(|status| status.ready());

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 /// About the time that the heaviest load takes to fill a write buffer.
 const PRESSURE_INTERVAL: Duration = Duration::from_millis(100);
 /// Entries retained before the applied index, so that a briefly absent replica catches up from the
@@ -54,7 +54,7 @@ const LOGS_BYTES_MIN: u64 = 8 << 30;
 pub fn start(keeper: Arc<GroupKeeper>, router: Arc<Router>, disk: Disk, stop: CancellationToken) {
     tokio::spawn(stop.clone().run_until_cancelled_owned(follow_pressure(keeper.engine.clone())));
     tokio::spawn(async move {
-        let mut tick = tokio::time::interval(UPKEEP_INTERVAL);
+        let mut tick = tokio::time::interval(MAINTENANCE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut backlogs: BTreeMap<GroupId, Backlog> = BTreeMap::new();
         let mut group_metrics = GroupMetrics::default();
@@ -291,7 +291,7 @@ fn purge_upto(
         let lag_max = lag_max.max(last.saturating_sub(LAG_ENTRIES_MAX));
         lacked = lacked_from(group.raft.lags(), last, lag_max);
     }
-    match link_floor(&keeper.places, group) {
+    match acked_by_peers(&keeper.places, group) {
         Ok(Some(floor)) => {
             let behind = backlog.bytes_behind(floor, applied.bytes) as f64;
             let label = group.context.group.to_string();
@@ -346,7 +346,7 @@ async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
 
 /// The lowest position that a live peer has acknowledged; `None` if no peer follows this group.
 /// Fenced peers pin no entries.
-pub(super) fn link_floor(places: &Places, group: &Group) -> std::io::Result<Option<u64>> {
+pub(super) fn acked_by_peers(places: &Places, group: &Group) -> std::io::Result<Option<u64>> {
     let Some(map) = places.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
     let positions = group.acknowledged(map.peers.iter().filter(|peer| peer.counts()))?;
     Ok(positions.into_iter().map(|(_, index)| index).min())
