@@ -8,6 +8,7 @@
 use super::rule::{Sides, Suspect, Verdict};
 use super::stripe::{SLOTS_MAX, Width};
 use crate::wire::audit::Part;
+use flotilla_base::backoff::Backoff;
 use flotilla_group::inspect::digest::Look;
 use flotilla_group::inspect::digest::look::{BUCKETS_MAX, Cell, Cells};
 use flotilla_topology::ids::ClusterId;
@@ -100,15 +101,15 @@ struct Open {
     /// The number of samples on this level.
     looks: u32,
     /// The pause before the next sample, which grows while nothing changes.
-    quiet: u32,
+    backoff: Backoff,
     due: Instant,
     began: Instant,
 }
 
 impl Open {
     fn new(level: usize, now: Instant) -> Open {
-        let cells = BTreeMap::new();
-        Open { level, fresh: true, cells, busy: false, looks: 0, quiet: 0, due: now, began: now }
+        let (cells, backoff) = (BTreeMap::new(), Backoff::new(LOOK_PAUSE, LOOK_PAUSE_MAX));
+        Open { level, fresh: true, cells, busy: false, looks: 0, backoff, due: now, began: now }
     }
 }
 
@@ -292,7 +293,9 @@ fn look(open: &mut Open, slot: Slot, sides: &Sides<'_>, now: Instant) -> Option<
     if open.looks >= PATIENCE_LOOKS && now.duration_since(open.began) > PATIENCE {
         return Some(Found::Undecided);
     }
-    open.quiet = if news { 0 } else { open.quiet + 1 };
-    open.due = now + (LOOK_PAUSE * 2u32.pow(open.quiet.min(8))).min(LOOK_PAUSE_MAX);
+    if news {
+        open.backoff.reset();
+    }
+    open.due = now + open.backoff.next_pause();
     None
 }

@@ -8,6 +8,7 @@ use crate::local::leaders::{Leaders, MapWatch};
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Message;
 use crate::wire::audit::{AuditMessage, Part};
+use flotilla_base::backoff::Backoff;
 use flotilla_group::inspect::digest::look::Cells;
 use flotilla_group::inspect::digest::{DigestCall, Look, LookRequest};
 use flotilla_net::transport::{Class, kinds};
@@ -61,7 +62,7 @@ async fn parts(
 /// Requests a digest sample from a group's leader. The error is a one-line reason.
 pub async fn look(leaders: &Leaders, request: LookRequest) -> Result<Look, String> {
     let (group, payload) = (request.group, DigestCall::Look(request).encode());
-    let (began, mut pause) = (Instant::now(), RETRY_FIRST);
+    let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_LAST));
     loop {
         let payload = payload.clone();
         let asked = leaders.ask::<Look>(group, Class::Bulk, kinds::DIGEST, payload, LOOK_DEADLINE);
@@ -71,8 +72,7 @@ pub async fn look(leaders: &Leaders, request: LookRequest) -> Result<Look, Strin
             Err(Failure::Again) if began.elapsed() > LOOK_PATIENCE => {
                 return Err(format!("no leader of group {group} answers"));
             }
-            Err(Failure::Again) => sleep(pause).await,
+            Err(Failure::Again) => sleep(backoff.next_pause()).await,
         }
-        pause = (pause * 2).min(RETRY_LAST);
     }
 }

@@ -10,6 +10,7 @@ use crate::local::mesh::Mesh;
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Message;
 use crate::wire::full_sync::MergeMessage;
+use flotilla_base::backoff::Backoff;
 use flotilla_group::sync::full::compare::{Different, StretchKeys, StretchState, Wanted};
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::{StateCut, StateRequest, StateStep, StateVerdict};
@@ -179,7 +180,7 @@ impl Merging {
     async fn step(&mut self, target: GroupId, step: StateStep) -> Result<StateVerdict, Ended> {
         let payload = StateRequest { target, id: self.id, step }.encode();
         let slow = Duration::from_secs((payload.len() / COMMIT_BYTES_PER_SECOND) as u64);
-        let (mut began, mut pause) = (Instant::now(), RETRY_FIRST);
+        let (mut began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_LAST));
         loop {
             let asked = self.leaders.ask::<StateVerdict>(
                 target,
@@ -205,11 +206,7 @@ impl Merging {
                     let what = format!("no leader of group {target} for {STEP_PATIENCE:?}");
                     return Err(Ended::Refused(what));
                 }
-                Err(Failure::Again) => {
-                    let wait = pause;
-                    pause = (pause * 2).min(RETRY_LAST);
-                    wait
-                }
+                Err(Failure::Again) => backoff.next_pause(),
             };
             sleep(wait).await;
         }

@@ -12,6 +12,7 @@
 
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Batch;
+use flotilla_base::backoff::Backoff;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::messages::sync::{RemoteBatch, RemoteEffect, Verdict};
 use flotilla_topology::ids::{GroupId, LogId};
@@ -79,7 +80,7 @@ struct Lane {
     /// ignored.
     round: u64,
     retry_at: Option<Instant>,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 /// The receiving state machine for one source group.
@@ -161,7 +162,7 @@ impl Receiver {
             Ok(cursor) => {
                 lane.cursor = lane.cursor.max(Some(cursor));
                 lane.retry_at = None;
-                lane.backoff = RETRY_FIRST;
+                lane.backoff.reset();
             }
             Err(Failure::Again) => lane.back_off(now),
             Err(Failure::Refused(reason)) => return self.refuse(reason, actions),
@@ -270,7 +271,7 @@ impl Receiver {
         let lane = self.lane(target);
         if lane.cursor.is_none_or(|known| known.index < cursor.index) {
             lane.cursor = Some(cursor);
-            lane.backoff = RETRY_FIRST;
+            lane.backoff.reset();
         }
         let mut freed = 0;
         while let Some(done) = lane.queue.pop_front_if(|b| b.to.index <= cursor.index) {
@@ -337,7 +338,7 @@ impl Lane {
             sent: 0,
             round: 0,
             retry_at: None,
-            backoff: RETRY_FIRST,
+            backoff: Backoff::new(RETRY_FIRST, RETRY_LAST),
         }
     }
 
@@ -345,8 +346,7 @@ impl Lane {
     fn back_off(&mut self, now: Instant) {
         self.round += 1;
         self.sent = 0;
-        self.retry_at = Some(now + self.backoff);
-        self.backoff = (self.backoff * 2).min(RETRY_LAST);
+        self.retry_at = Some(now + self.backoff.next_pause());
     }
 
     fn flush(&mut self, now: Instant, actions: &mut Vec<Action>) {

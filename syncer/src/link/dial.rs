@@ -11,6 +11,7 @@ use super::{
 };
 use crate::link::lag::ClockOffset;
 use crate::wire::{Hello, Message};
+use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::{PeerCluster, View};
@@ -80,7 +81,7 @@ impl Dialer {
     /// Dials and redials forever, and publishes the connection's state.
     pub async fn run(self, status: watch::Sender<LinkStatus>) {
         let _gauges = Gauges(self.peer.borrow().name.clone());
-        let mut pause = REDIAL_MIN;
+        let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
         let (mut turn, mut kept_for) = (0, KEPT_FOR);
         loop {
             let peer = self.peer.borrow().clone();
@@ -89,7 +90,7 @@ impl Dialer {
                     let at = link.connection.remote_address();
                     tracing::info!(peer = %peer.name, %at, "link is up");
                     status.send_replace(LinkStatus::Up(Arc::clone(&link)));
-                    pause = REDIAL_MIN;
+                    backoff.reset();
                     set_connected(&peer.name, 1.0);
                     let error;
                     (error, kept_for) = tokio::select! {
@@ -109,8 +110,7 @@ impl Dialer {
             status.send_replace(LinkStatus::Down(reason));
             turn += 1;
             // Jitter, so that the two ends of a broken path do not dial in lockstep.
-            sleep(pause.mul_f64(rand::random_range(0.75..1.25))).await;
-            pause = (pause * 2).min(REDIAL_MAX);
+            sleep(backoff.next_pause().mul_f64(rand::random_range(0.75..1.25))).await;
         }
     }
 

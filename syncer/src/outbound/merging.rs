@@ -6,7 +6,7 @@
 //! counts as finished. If the syncer dies or the assignment ends before that, the next assignment
 //! finishes the work.
 
-use super::{Outbound, REOPEN_MIN};
+use super::Outbound;
 use crate::full_sync::send::MergeProgress;
 use crate::full_sync::{Order, Unmerged};
 use crate::link::dial::Link;
@@ -308,7 +308,7 @@ impl Outbound {
                 tracing::info!(%group, %peer, rows, bytes, "outgoing full sync finished");
                 self.step(Event::Merged);
                 self.reopen_at = Instant::now();
-                self.reopen_pause = REOPEN_MIN;
+                self.reopen_backoff.reset();
             }
             Err(Unmerged { diverged: Some(diverged), .. }) => self.diverge(diverged),
             Err(Unmerged { reason, .. }) => {

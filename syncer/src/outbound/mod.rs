@@ -28,6 +28,7 @@ use crate::local::leaders::Leaders;
 use crate::outbound::shipper::{Action, Event, Shipper};
 use crate::route::Route;
 use crate::wire::Message;
+use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, LogId};
@@ -126,7 +127,7 @@ pub struct Outbound {
     parked_until: Option<Instant>,
     audit: Shown,
     reopen_at: Instant,
-    reopen_pause: Duration,
+    reopen_backoff: Backoff,
     lag: Lag,
     traffic: traffic::Traffic,
     /// When the oldest write that is not sent yet reached this syncer, by the wall clock.
@@ -212,7 +213,7 @@ impl Outbound {
             parked_until: None,
             audit,
             reopen_at: now,
-            reopen_pause: REOPEN_MIN,
+            reopen_backoff: Backoff::new(REOPEN_MIN, REOPEN_MAX),
             lag: Lag::default(),
             traffic: traffic::Traffic::new(now),
             queued_ms: None,
@@ -320,7 +321,7 @@ impl Outbound {
         }
         self.held = held;
         self.reopen_at = Instant::now();
-        self.reopen_pause = REOPEN_MIN;
+        self.reopen_backoff.reset();
         if held == Some(Hold::Fenced) {
             // A fenced peer must not hold memory or delay the learner. It gets a full sync when it
             // returns.
@@ -349,7 +350,7 @@ impl Outbound {
             self.up = up;
             self.diverged = None; // the peer may be at another incarnation now
             self.reopen_at = Instant::now();
-            self.reopen_pause = REOPEN_MIN;
+            self.reopen_backoff.reset();
         }
     }
 
@@ -391,10 +392,9 @@ impl Outbound {
     fn lost(&mut self, reason: String) {
         self.close(reason);
         let stuck = matches!(self.shipper.state().0, LinkState::Refused | LinkState::NeedsMerge);
-        let pause =
-            if stuck || self.diverged.is_some() { REFUSED_PAUSE } else { self.reopen_pause };
+        let backoff = self.reopen_backoff.next_pause();
+        let pause = if stuck || self.diverged.is_some() { REFUSED_PAUSE } else { backoff };
         self.reopen_at = Instant::now() + pause;
-        self.reopen_pause = (self.reopen_pause * 2).min(REOPEN_MAX);
     }
 
     fn take_news(&mut self, news: News) {
@@ -472,7 +472,7 @@ impl Outbound {
         self.traffic.reopened();
         self.step(Event::LinkUp(cursor));
         self.tell_others();
-        self.reopen_pause = REOPEN_MIN;
+        self.reopen_backoff.reset();
         if merges_first || self.shipper.state().0 == LinkState::NeedsMerge {
             self.lost("the peer needs a full sync first".into());
         }
