@@ -125,6 +125,7 @@ impl Receiver {
         if self.refused {
             return;
         }
+        let acked_before = self.acked;
         match event {
             Event::Cursor { target, result } => self.cursor(now, target, result, actions),
             Event::Batch(batch, wall_ms) => self.batch(now, *batch, wall_ms, actions),
@@ -133,6 +134,29 @@ impl Receiver {
             }
             Event::Tick => self.tick(now, actions),
         }
+        self.assert_invariants(acked_before);
+    }
+
+    /// These hold whatever the sender sends: duplicates and batches after a gap are never queued.
+    fn assert_invariants(&self, acked_before: Option<LogId>) {
+        let index = |id: Option<LogId>| id.map(|id| id.index);
+        let acked = index(self.acked);
+        assert!(acked >= index(acked_before), "the acknowledged cursor must never move backwards");
+        for lane in &self.lanes {
+            // The injected bug breaks this rule on purpose, for the simulator to detect.
+            assert!(
+                acked <= index(lane.cursor) || flaws::has(Flaw::RestartAtLargest),
+                "only a position that every target has committed may be acknowledged"
+            );
+            assert!(lane.sent <= lane.queue.len(), "an in-flight sub-batch must stay queued");
+            assert!(lane.sent <= LANE_WINDOW, "in-flight sub-batches must fit the lane's window");
+            assert!(
+                lane.queue.back().is_none_or(|last| last.to == self.position),
+                "every lane must get a sub-batch of the latest batch"
+            );
+        }
+        let idle = self.lanes.iter().all(|lane| lane.queue.is_empty());
+        assert_eq!(self.bytes == 0, idle, "bytes must be counted only while they are queued");
     }
 
     /// When to call with [`Event::Tick`] at the latest, if nothing else happens.

@@ -4,7 +4,8 @@
 //!
 //! The [`Shipper`] has no durable state. The cursor (the position that the receiver has committed)
 //! is stored at the receiver, which reports it when the link comes up. Invariants:
-//! * cursor <= sent <= committed, and every learned entry after the cursor is kept.
+//! * cursor <= sent, and every learned entry after the cursor is kept unless the peer is detached.
+//!   The cursor may be ahead of a learner that is still catching up.
 //! * Only the receiver moves the cursor. We may resend (it skips duplicates), but never skip.
 //! * A batch consists of whole entries, and starts where the previous batch on this connection
 //!   ended.
@@ -219,8 +220,34 @@ impl Shipper {
             Event::Tick => self.watch(now, actions),
         }
         self.pump(now, actions);
-        assert!(self.cursor.index <= self.sent.index, "a cursor ahead of what was sent");
-        assert!(self.next <= self.entries.len(), "sent more than was learned");
+        self.assert_invariants();
+    }
+
+    /// These hold whatever the receiver sends: an impossible cursor stops or resets the stream.
+    fn assert_invariants(&self) {
+        assert!(self.cursor.index <= self.sent.index, "the cursor must not pass what was sent");
+        assert!(self.next <= self.entries.len(), "only learned entries can have been sent");
+        if let Some(first) = self.entries.front() {
+            assert_eq!(first.prev, self.base.id, "the buffer must start right after the base");
+            assert!(!self.shed, "nothing may be buffered for a detached peer");
+        } else {
+            assert_eq!(self.backlog, Backlog::default(), "an empty buffer must have no backlog");
+        }
+        assert!(
+            !self.up || self.base.id.index <= self.cursor.index,
+            "every entry after a connected receiver's cursor must be kept"
+        );
+        if let Some(last) = self.flights.back() {
+            assert!(self.up, "batches can be in flight only on an open stream");
+            assert_eq!(last.to, self.sent, "the next batch must start where the last one ended");
+            assert!(self.flights.len() <= WINDOW_BATCHES, "in-flight batches must fit the window");
+            assert!(
+                self.flight_bytes - last.bytes < WINDOW_BYTES,
+                "only the last batch may exceed the window's byte limit"
+            );
+        } else {
+            assert_eq!(self.flight_bytes, 0, "an empty window must count no bytes");
+        }
     }
 
     /// When to call with [`Event::Tick`] at the latest, if nothing else happens.
@@ -498,6 +525,10 @@ impl Shipper {
             taken += 1;
         }
         assert!(taken > 0, "a batch needs at least one unsent entry");
+        assert!(
+            self.entries[self.next].prev.index <= self.sent.index,
+            "a batch must not skip an entry"
+        );
         let to = self.entries[self.next + taken - 1].at.clone();
         let parcel = Parcel { from: self.sent, to, born_ms, effects };
         assert!(parcel.from.index < parcel.to.id.index, "a batch must move the cursor");

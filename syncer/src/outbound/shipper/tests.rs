@@ -2,6 +2,8 @@ use super::*;
 use bytes::Bytes;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::{Hlc, Stamp};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 
 fn id(index: u64) -> LogId {
     LogId { term: u64::from(index > 0), index }
@@ -211,4 +213,29 @@ fn a_patch_without_its_base_leads_to_a_full_sync() {
     rig.step(Event::Refused(format!("the receiver {}", flotilla_model::chunks::NO_BASE)));
     rig.step(Event::LinkDown("closed".into()));
     assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
+}
+
+/// `Shipper::step` asserts the invariants after every event.
+#[test]
+fn arbitrary_cursors_from_the_receiver_break_no_invariant() {
+    for seed in 0..500 {
+        let (mut rig, mut rng, mut learned) = (Rig::new(), StdRng::seed_from_u64(seed), 0u64);
+        for _ in 0..200 {
+            let index = rng.random_range(learned.saturating_sub(8)..learned + 4);
+            let cursor = if rng.random_bool(0.1) { LogId { term: 9, index } } else { id(index) };
+            let event = match rng.random_range(0..12) {
+                0 | 1 => Event::LinkUp(cursor),
+                2 | 3 => Event::Acked(cursor),
+                4 => Event::Gap(cursor),
+                5 => Event::LinkDown("closed".into()),
+                6 if !rig.shipper.is_up() => Event::Shed,
+                _ => {
+                    learned += 1;
+                    let (bytes, tick) = (rng.random_range(0..2), rng.random_bool(0.5));
+                    Event::Committed(vec![entry(learned, bytes, tick)])
+                }
+            };
+            rig.after(Duration::from_millis(rng.random_range(0..10)), event);
+        }
+    }
 }
