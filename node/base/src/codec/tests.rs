@@ -139,7 +139,9 @@ proptest! {
     }
 
     #[test]
-    fn ids_and_timestamps_round_trip(hlc: u64, cluster: u8, number: u32, term: u64, index: u64, s in 0..SLOT_COUNT) {
+    fn ids_and_timestamps_round_trip(
+        hlc: u64, cluster: u8, number: u32, term: u64, index: u64, s in 0..SLOT_COUNT
+    ) {
         let stamp = Stamp { hlc: Hlc(hlc), cluster: ClusterId(cluster) };
         check(&encoded(|out| out.put_stamp(stamp)), &stamp, Decoder::stamp);
         let log_id = LogId { term, index };

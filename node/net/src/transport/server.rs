@@ -161,7 +161,7 @@ async fn accept_loop(listener: TcpListener, shared: Arc<Shared>, tasks: TaskTrac
 
 async fn connection(shared: &Shared, tcp: TcpStream, from: SocketAddr) {
     let established = tokio::select! {
-        established = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(shared, tcp)) => established,
+        result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(shared, tcp)) => result,
         () = shared.drain.cancelled() => return,
         () = shared.abort.cancelled() => return,
     };
