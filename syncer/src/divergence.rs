@@ -43,12 +43,12 @@ pub struct Diverged {
 
 impl Diverged {
     /// The receiver has writes that this cluster has lost.
-    pub fn here(evidence: String) -> Diverged {
+    pub fn at_sender(evidence: String) -> Diverged {
         Diverged { reason: LinkReason::SenderRolledBack, evidence }
     }
 
     /// The receiver has lost something.
-    pub fn there(evidence: String) -> Diverged {
+    pub fn at_receiver(evidence: String) -> Diverged {
         Diverged { reason: LinkReason::ReceiverRolledBack, evidence }
     }
 
@@ -108,7 +108,9 @@ pub async fn check(link: &Link, route: &Route, leaders: &Leaders) -> Result<(), 
     let ours = local(leaders, route.group, None).await.map_err(Blocked::Failed)?;
     let Some(ours) = ours else { return Ok(()) };
     // Nodes and syncers restart one by one, and a check holds only for the incarnations that ship.
-    if ours.origin != route.origin || theirs.iter().any(|one| one.origin.incarnation != link.life) {
+    if ours.origin != route.origin
+        || theirs.iter().any(|one| one.origin.incarnation != link.incarnation)
+    {
         return Err(Blocked::Failed("a cluster is changing its incarnation".into()));
     }
     compare(&History { heard: before.heard, ..ours }, &theirs)
@@ -120,7 +122,7 @@ pub async fn check_cursor(route: &Route, leaders: &Leaders, cursor: LogId) -> Re
     match local(leaders, route.group, None).await.map_err(Blocked::Failed)? {
         Some(History { applied, .. }) if applied.index < cursor.index => {
             let evidence = format!("the receiver is at {cursor}, but our log ends at {applied}");
-            Err(Blocked::Diverged(Diverged::here(evidence)))
+            Err(Blocked::Diverged(Diverged::at_sender(evidence)))
         }
         _ => Ok(()),
     }
@@ -128,7 +130,7 @@ pub async fn check_cursor(route: &Route, leaders: &Leaders, cursor: LogId) -> Re
 
 fn compare(ours: &History, theirs: &[History]) -> Option<Diverged> {
     if let Some(lost) = theirs.iter().find_map(|one| ours.lost(&one.heard)) {
-        return Some(Diverged::here(evidence("the receiver", ours, lost)));
+        return Some(Diverged::at_sender(evidence("the receiver", ours, lost)));
     }
     let barred = theirs.iter().map(|one| one.barred).max().unwrap_or(Incarnation(0));
     if ours.origin.incarnation <= barred {
@@ -136,7 +138,7 @@ fn compare(ours: &History, theirs: &[History]) -> Option<Diverged> {
         return Some(Diverged { reason: LinkReason::SenderFenced, evidence });
     }
     let lost = |one: &History| Some(evidence("this cluster", one, one.lost(&ours.heard)?));
-    theirs.iter().find_map(lost).map(Diverged::there)
+    theirs.iter().find_map(lost).map(Diverged::at_receiver)
 }
 
 fn evidence(witness: &str, of: &History, lost: Lost) -> String {
@@ -162,7 +164,7 @@ async fn remote(link: &Link, route: &Route) -> Result<Vec<History>, Blocked> {
         Ok(other) => Err(Blocked::Failed(format!("unexpected reply to a check: {other:?}"))),
         Err(error) => {
             if began.elapsed() >= PEER_TIMEOUT {
-                link.served.waited_in_vain();
+                link.served.timed_out();
             }
             Err(error.into())
         }

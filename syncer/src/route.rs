@@ -22,13 +22,13 @@ pub struct Route {
     /// The shape of the namespace.
     pub shape: Shape,
     /// Number of the group's assignment; it rises with each new one.
-    pub tenure: u64,
+    pub assignment_epoch: u64,
     /// The receiving cluster.
     pub peer: ClusterId,
     pub peer_name: String,
     /// Backlog above which a disconnected peer is detached. At twice this size the learner is held
     /// back. `None` if no other peer would have to wait.
-    pub shed_bytes: Option<usize>,
+    pub detach_bytes: Option<usize>,
 }
 
 impl Route {
@@ -66,20 +66,20 @@ pub struct Peer {
     pub link: watch::Receiver<Connection>,
     /// PD's current record of the peer: its status, whether it is paused, and the last full sync
     /// and rewind that an operator requested.
-    pub told: watch::Receiver<PeerCluster>,
+    pub record: watch::Receiver<PeerCluster>,
     /// Limits the concurrent full syncs into this peer.
-    pub turns: Turns,
+    pub permits: FullSyncPermits,
 }
 
 /// Concurrent full syncs from one syncer to one peer, over all groups. Each pins a sync snapshot on
 /// a node, which keeps only a few, and four saturate a path. A waiting group is served from the log
 /// meanwhile, if possible.
-pub const MERGES_MAX: usize = 4;
+pub const FULL_SYNCS_MAX: usize = 4;
 
 /// Permits for full syncs, shared by all groups that ship to one peer.
-pub type Turns = Arc<Semaphore>;
+pub type FullSyncPermits = Arc<Semaphore>;
 
-/// A new set of [`MERGES_MAX`] permits.
-pub fn turns() -> Turns {
-    Arc::new(Semaphore::new(MERGES_MAX))
+/// A new set of [`FULL_SYNCS_MAX`] permits.
+pub fn permits() -> FullSyncPermits {
+    Arc::new(Semaphore::new(FULL_SYNCS_MAX))
 }

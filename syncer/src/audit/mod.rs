@@ -46,7 +46,7 @@
 //!
 //! * `rule`: the rule for one cell; pure.
 //! * `pass`: one pass over a set of slots: the next request, and the findings; pure.
-//! * `shown`: status and metrics.
+//! * `results`: status and metrics.
 //! * `run`: the comparing side.
 //! * `serve`: the responding side.
 //!
@@ -58,7 +58,7 @@ mod stripe;
 
 pub mod pass;
 
-pub mod shown;
+pub mod results;
 
 pub mod run;
 
@@ -84,8 +84,8 @@ pub struct Audits {
 
 impl Audits {
     pub fn new(every: Duration) -> Audits {
-        let room = |max| Arc::new(Semaphore::new(max));
-        Audits { every, asked: room(ASKED_MAX), served: room(SERVED_MAX) }
+        let permits = |max| Arc::new(Semaphore::new(max));
+        Audits { every, asked: permits(ASKED_MAX), served: permits(SERVED_MAX) }
     }
 }
 

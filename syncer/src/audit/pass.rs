@@ -5,7 +5,7 @@
 //! the pass continues; when there are more than [`SUSPECTS_MAX`] of them, no new stripe starts.
 //! Reading takes at most 1/[`PACE`] of the time.
 
-use super::rule::{Sides, Suspect, Verdict};
+use super::rule::{CellVerdict, Sides, Suspect};
 use super::stripe::{SLOTS_MAX, Width};
 use crate::wire::audit::Part;
 use flotilla_base::backoff::Backoff;
@@ -21,13 +21,13 @@ const PACE: u32 = 10;
 /// The approximate limit on cells that await another sample. Above it, no new cells are started.
 const SUSPECTS_MAX: usize = 8192;
 /// The pause between two samples of a slot that is changing. It doubles while nothing changes.
-const LOOK_PAUSE: Duration = Duration::from_millis(500);
+const SAMPLE_PAUSE: Duration = Duration::from_millis(500);
 /// The longest pause between two samples of a slot.
-const LOOK_PAUSE_MAX: Duration = Duration::from_secs(8);
+const SAMPLE_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// A slot is undecided after this long and this many samples on one level. It must allow for idle
 /// groups, which advance their watermark only every 30 s.
-const PATIENCE: Duration = Duration::from_secs(90);
-const PATIENCE_LOOKS: u32 = 4;
+const UNDECIDED_AFTER: Duration = Duration::from_secs(90);
+const UNDECIDED_AFTER_SAMPLES: u32 = 4;
 
 /// A granularity at which slots are compared.
 pub struct Level {
@@ -48,7 +48,7 @@ pub const LEVELS: [Level; 3] = [
 
 /// A sample request for both sides.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Question {
+pub struct Request {
     pub cells: Cells,
     /// Index into [`LEVELS`].
     level: usize,
@@ -58,7 +58,7 @@ pub struct Question {
 
 /// The samples of both sides.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct SamplePair {
     /// The group time of the samples.
     pub at_ms: u64,
     /// Our group.
@@ -69,7 +69,7 @@ pub struct Seen {
 
 /// The audit's result for one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Found {
+pub enum SlotVerdict {
     /// Both sides hold the same.
     Equal,
     /// The sides differ, and in-flight writes cannot explain it.
@@ -82,7 +82,7 @@ pub enum Found {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
     /// Ask both sides.
-    Ask(Question),
+    Ask(Request),
     /// Nothing before this time.
     Wait(Instant),
     /// Every slot is decided.
@@ -90,7 +90,7 @@ pub enum Next {
 }
 
 /// A slot that needs another sample.
-struct Open {
+struct PendingSlot {
     level: usize,
     /// The slot has not been sampled on this level yet.
     fresh: bool,
@@ -99,17 +99,26 @@ struct Open {
     /// At least one bucket is hot.
     busy: bool,
     /// The number of samples on this level.
-    looks: u32,
+    samples: u32,
     /// The pause before the next sample, which grows while nothing changes.
     backoff: Backoff,
     due: Instant,
     began: Instant,
 }
 
-impl Open {
-    fn new(level: usize, now: Instant) -> Open {
-        let (cells, backoff) = (BTreeMap::new(), Backoff::new(LOOK_PAUSE, LOOK_PAUSE_MAX));
-        Open { level, fresh: true, cells, busy: false, looks: 0, backoff, due: now, began: now }
+impl PendingSlot {
+    fn new(level: usize, now: Instant) -> PendingSlot {
+        let (cells, backoff) = (BTreeMap::new(), Backoff::new(SAMPLE_PAUSE, SAMPLE_PAUSE_MAX));
+        PendingSlot {
+            level,
+            fresh: true,
+            cells,
+            busy: false,
+            samples: 0,
+            backoff,
+            due: now,
+            began: now,
+        }
     }
 }
 
@@ -119,7 +128,7 @@ pub struct Pass {
     /// The slots that no stripe has reached yet.
     left: VecDeque<SlotRange>,
     width: Width,
-    open: BTreeMap<Slot, Open>,
+    open: BTreeMap<Slot, PendingSlot>,
     seed: u64,
     ready: Instant,
 }
@@ -151,72 +160,73 @@ impl Pass {
         if now < self.ready {
             return Next::Wait(self.ready);
         }
-        let room = self.open.values().map(|open| open.cells.len()).sum::<usize>() < SUSPECTS_MAX;
-        let may = |open: &Open| !open.fresh || room;
+        let below_limit =
+            self.open.values().map(|open| open.cells.len()).sum::<usize>() < SUSPECTS_MAX;
+        let may = |open: &PendingSlot| !open.fresh || below_limit;
         let first = self.open.iter().find(|(_, open)| open.due <= now && may(open));
         if let Some((slot, open)) = first {
             return Next::Ask(self.again(*slot, open.level, now));
         }
-        match self.left.front().filter(|_| room) {
+        match self.left.front().filter(|_| below_limit) {
             Some(range) => {
                 let last = range.last.0.min(range.first.0.saturating_add(self.width.slots() - 1));
                 let slots = SlotRange { first: range.first, last: Slot(last) };
-                Next::Ask(Question { cells: Cells::slots(slots), level: 0, fresh: true })
+                Next::Ask(Request { cells: Cells::slots(slots), level: 0, fresh: true })
             }
             // Wait for the first slot that may be sampled. Slots held by the limit wait until those
             // are decided.
             None => {
                 let waiting = self.open.values().filter(|open| may(open));
-                Next::Wait(waiting.map(|open| open.due).min().unwrap_or(now + LOOK_PAUSE))
+                Next::Wait(waiting.map(|open| open.due).min().unwrap_or(now + SAMPLE_PAUSE))
             }
         }
     }
 
     /// A request from `first` to the last slot on its level that is due and fits.
-    fn again(&self, first: Slot, level: usize, now: Instant) -> Question {
+    fn again(&self, first: Slot, level: usize, now: Instant) -> Request {
         let most = if level == 0 { self.width.slots() } else { LEVELS[level].slots };
         let end = Slot(first.0.saturating_add(most - 1));
         let due = self.open.range(first..=end).rev();
         let mut due = due.filter(|(_, open)| open.level == level && open.due <= now);
         let slots = SlotRange { first, last: due.next().map_or(first, |(slot, _)| *slot) };
         let cells = Cells { slots, buckets: LEVELS[level].buckets, seed: self.seed };
-        Question { cells, level, fresh: false }
+        Request { cells, level, fresh: false }
     }
 
     /// Processes the samples for a request, and returns the slots that they decide. The error says
     /// why the samples are unusable.
     pub fn answered(
         &mut self,
-        question: &Question,
-        seen: &Seen,
+        request: &Request,
+        pair: &SamplePair,
         took: Duration,
         now: Instant,
-    ) -> Result<Vec<(Slot, Found)>, String> {
+    ) -> Result<Vec<(Slot, SlotVerdict)>, String> {
         self.ready = now + took * (PACE - 1);
-        let slots = question.cells.slots;
+        let slots = request.cells.slots;
         let mut decided = Vec::new();
         for slot in (slots.first.0..=slots.last.0).map(Slot) {
-            if !question.fresh && self.open.get(&slot).is_none_or(|o| o.level != question.level) {
+            if !request.fresh && self.open.get(&slot).is_none_or(|o| o.level != request.level) {
                 continue;
             }
-            let sides = self.sides(slot, seen)?;
+            let sides = self.sides(slot, pair)?;
             if let Some(reason) = sides.unfit() {
                 return Err(reason);
             }
-            let mut open = self.open.remove(&slot).unwrap_or_else(|| Open::new(0, now));
-            match look(&mut open, slot, &sides, now) {
+            let mut open = self.open.remove(&slot).unwrap_or_else(|| PendingSlot::new(0, now));
+            match sample(&mut open, slot, &sides, now) {
                 Some(found) => decided.push((slot, found)),
                 None => drop(self.open.insert(slot, open)),
             }
         }
-        if question.fresh {
-            self.walked(slots, seen);
+        if request.fresh {
+            self.walked(slots, pair);
         }
         Ok(decided)
     }
 
     /// Moves past a stripe, and sizes the next one by this one's row count.
-    fn walked(&mut self, slots: SlotRange, seen: &Seen) {
+    fn walked(&mut self, slots: SlotRange, pair: &SamplePair) {
         if let Some(range) = self.left.pop_front()
             && slots.last < range.last
         {
@@ -224,38 +234,43 @@ impl Pass {
             self.left.push_front(SlotRange { first, last: range.last });
         }
         let rows = |parts: &[Part]| {
-            let cells = parts.iter().flat_map(|part| part.look.cells.values());
+            let cells = parts.iter().flat_map(|part| part.sample.cells.values());
             cells.map(|cell| cell.rows).fold(0, u64::saturating_add)
         };
-        self.width = self.width.after(rows(&seen.ours).max(rows(&seen.theirs)));
+        self.width = self.width.after(rows(&pair.ours).max(rows(&pair.theirs)));
     }
 
-    fn sides<'s>(&self, slot: Slot, seen: &'s Seen) -> Result<Sides<'s>, String> {
+    fn sides<'s>(&self, slot: Slot, pair: &'s SamplePair) -> Result<Sides<'s>, String> {
         let of = |parts: &'s [Part], cluster| {
             let owner = parts.iter().find(|part| part.slots.contains(slot));
-            let owner = owner.map(|part| (cluster, &part.look));
+            let owner = owner.map(|part| (cluster, &part.sample));
             owner.ok_or_else(|| format!("slot {slot} has no group in cluster {cluster}"))
         };
         let (own, peer) = self.clusters;
-        let (ours, theirs) = (of(&seen.ours, own)?, of(&seen.theirs, peer)?);
-        Ok(Sides { at_ms: seen.at_ms, ours, theirs })
+        let (ours, theirs) = (of(&pair.ours, own)?, of(&pair.theirs, peer)?);
+        Ok(Sides { at_ms: pair.at_ms, ours, theirs })
     }
 }
 
 /// Processes another sample of a slot. Returns the result once the slot is decided.
-fn look(open: &mut Open, slot: Slot, sides: &Sides<'_>, now: Instant) -> Option<Found> {
-    let of = |look: &Look, bucket| look.cells.get(&(slot, bucket)).copied().unwrap_or_default();
+fn sample(
+    open: &mut PendingSlot,
+    slot: Slot,
+    sides: &Sides<'_>,
+    now: Instant,
+) -> Option<SlotVerdict> {
+    let of = |sample: &Look, bucket| sample.cells.get(&(slot, bucket)).copied().unwrap_or_default();
     let held = |bucket| -> [Cell; 2] { [of(sides.ours.1, bucket), of(sides.theirs.1, bucket)] };
     let level = &LEVELS[open.level];
-    let mut news = open.fresh;
-    open.looks += 1;
+    let mut changed = open.fresh;
+    open.samples += 1;
     if open.fresh {
         open.began = now; // time spent queued does not count
     }
     if std::mem::replace(&mut open.fresh, false) {
         let all = (slot, 0)..=(slot, u16::MAX);
-        let buckets = |look: &Look| {
-            look.cells.range(all.clone()).map(|((_, bucket), _)| *bucket).collect::<BTreeSet<_>>()
+        let buckets = |sample: &Look| {
+            sample.cells.range(all.clone()).map(|((_, bucket), _)| *bucket).collect::<BTreeSet<_>>()
         };
         for bucket in buckets(sides.ours.1).union(&buckets(sides.theirs.1)) {
             let suspect = Suspect::of(held(*bucket), sides);
@@ -263,37 +278,37 @@ fn look(open: &mut Open, slot: Slot, sides: &Sides<'_>, now: Instant) -> Option<
         }
     } else {
         let mut different = false;
-        open.cells.retain(|bucket, suspect| match suspect.look(held(*bucket), sides) {
-            Verdict::Equal => false,
-            Verdict::Different => {
+        open.cells.retain(|bucket, suspect| match suspect.sample(held(*bucket), sides) {
+            CellVerdict::Equal => false,
+            CellVerdict::Different => {
                 different = true;
                 true
             }
-            Verdict::Same => true,
-            Verdict::Changed => {
-                news = true;
+            CellVerdict::Same => true,
+            CellVerdict::Changed => {
+                changed = true;
                 open.busy |= suspect.changes >= level.changes;
                 suspect.changes < level.changes
             }
         });
         if different {
-            return Some(Found::Different);
+            return Some(SlotVerdict::Different);
         }
     }
     if open.cells.is_empty() {
         if !open.busy {
-            return Some(Found::Equal);
+            return Some(SlotVerdict::Equal);
         }
         if open.level + 1 == LEVELS.len() {
-            return Some(Found::Undecided);
+            return Some(SlotVerdict::Undecided);
         }
-        *open = Open::new(open.level + 1, now);
+        *open = PendingSlot::new(open.level + 1, now);
         return None;
     }
-    if open.looks >= PATIENCE_LOOKS && now.duration_since(open.began) > PATIENCE {
-        return Some(Found::Undecided);
+    if open.samples >= UNDECIDED_AFTER_SAMPLES && now.duration_since(open.began) > UNDECIDED_AFTER {
+        return Some(SlotVerdict::Undecided);
     }
-    if news {
+    if changed {
         open.backoff.reset();
     }
     open.due = now + open.backoff.next_pause();

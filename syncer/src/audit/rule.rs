@@ -20,8 +20,8 @@ pub struct Sides<'a> {
 impl Sides<'_> {
     /// Why these samples allow no conclusion, if so.
     pub fn unfit(&self) -> Option<String> {
-        for (cluster, look) in [self.ours, self.theirs] {
-            if let Some(reason) = &look.unsettled {
+        for (cluster, sample) in [self.ours, self.theirs] {
+            if let Some(reason) = &sample.unsettled {
                 return Some(format!("cluster {cluster}: {reason}"));
             }
         }
@@ -38,9 +38,9 @@ impl Sides<'_> {
     /// Whether both sides have every cluster's writes with timestamps up to `clock`.
     fn covers(&self, clock: Hlc) -> bool {
         let all = clusters(self.ours);
-        let has = |(me, look): (ClusterId, &Look)| {
+        let has = |(me, sample): (ClusterId, &Look)| {
             all.iter().filter(|cluster| **cluster != me).all(|cluster| {
-                let known = look.vector.iter().find(|(known, _)| known == cluster);
+                let known = sample.vector.iter().find(|(known, _)| known == cluster);
                 known.is_some_and(|(_, closed)| closed.hlc >= clock)
             })
         };
@@ -49,13 +49,13 @@ impl Sides<'_> {
 }
 
 /// All clusters that a side tracks, including itself.
-fn clusters((me, look): (ClusterId, &Look)) -> BTreeSet<ClusterId> {
-    look.live.iter().copied().chain([me]).collect()
+fn clusters((me, sample): (ClusterId, &Look)) -> BTreeSet<ClusterId> {
+    sample.live.iter().copied().chain([me]).collect()
 }
 
 /// The conclusion from one sample of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CellVerdict {
     /// Both sides show the same.
     Equal,
     /// The sides differ, and in-flight writes cannot explain it.
@@ -87,22 +87,22 @@ impl Suspect {
     }
 
     /// Processes the next sample, which must have started after the previous one ended.
-    pub fn look(&mut self, held: [Cell; 2], sides: &Sides<'_>) -> Verdict {
+    pub fn sample(&mut self, held: [Cell; 2], sides: &Sides<'_>) -> CellVerdict {
         if shows_equal(&held) {
-            return Verdict::Equal;
+            return CellVerdict::Equal;
         }
         let rows = |held: &[Cell; 2]| held.map(|cell| (cell.state, cell.rows));
         if rows(&held) != rows(&self.held) {
             let changes = self.changes + 1;
             *self = Suspect { held, since: sides.clock(), covered: None, changes };
-            return Verdict::Changed;
+            return CellVerdict::Changed;
         }
         match self.covered {
-            Some(clock) if sides.at_ms > clock.ms() => return Verdict::Different,
+            Some(clock) if sides.at_ms > clock.ms() => return CellVerdict::Different,
             Some(_) => {}
             None => self.covered = sides.covers(self.since).then(|| sides.clock()),
         }
-        Verdict::Same
+        CellVerdict::Same
     }
 }
 
@@ -118,7 +118,7 @@ mod tests {
     const IDS: [ClusterId; 3] = [ClusterId(1), ClusterId(2), ClusterId(3)];
 
     /// A sample from one of three clusters, with the watermarks `has_ms` of the others.
-    fn look(me: usize, clock_ms: u64, has_ms: [u64; 3]) -> Look {
+    fn sample(me: usize, clock_ms: u64, has_ms: [u64; 3]) -> Look {
         let others = || (0..3).filter(move |other| *other != me);
         let closed = |of: usize| Stamp { hlc: Hlc::from_ms(has_ms[of]), cluster: IDS[of] };
         Look {
@@ -135,15 +135,15 @@ mod tests {
 
     /// The conclusion from a sample at `at_ms`, in which both clocks are at `at_ms` and both sides
     /// have the watermarks `has_ms`.
-    fn say(suspect: &mut Suspect, held: [Cell; 2], at_ms: u64, has_ms: [u64; 3]) -> Verdict {
-        let (ours, theirs) = (look(0, at_ms, has_ms), look(1, at_ms, has_ms));
+    fn say(suspect: &mut Suspect, held: [Cell; 2], at_ms: u64, has_ms: [u64; 3]) -> CellVerdict {
+        let (ours, theirs) = (sample(0, at_ms, has_ms), sample(1, at_ms, has_ms));
         let sides = Sides { at_ms, ours: (IDS[0], &ours), theirs: (IDS[1], &theirs) };
         assert_eq!(sides.unfit(), None);
-        suspect.look(held, &sides)
+        suspect.sample(held, &sides)
     }
 
     fn first(held: [Cell; 2]) -> Suspect {
-        let (ours, theirs) = (look(0, 1000, [0; 3]), look(1, 1010, [0; 3]));
+        let (ours, theirs) = (sample(0, 1000, [0; 3]), sample(1, 1010, [0; 3]));
         let sides = Sides { at_ms: 1000, ours: (IDS[0], &ours), theirs: (IDS[1], &theirs) };
         Suspect::of(held, &sides).expect("they differ")
     }
@@ -154,9 +154,13 @@ mod tests {
     #[test]
     fn a_difference_is_reported_after_the_covering_sample() {
         let mut suspect = first(APART);
-        assert_eq!(say(&mut suspect, APART, 2000, [1009; 3]), Verdict::Same);
-        assert_eq!(say(&mut suspect, APART, 3000, [1010; 3]), Verdict::Same, "it covers the first");
-        assert_eq!(say(&mut suspect, APART, 4000, [1010; 3]), Verdict::Different);
+        assert_eq!(say(&mut suspect, APART, 2000, [1009; 3]), CellVerdict::Same);
+        assert_eq!(
+            say(&mut suspect, APART, 3000, [1010; 3]),
+            CellVerdict::Same,
+            "it covers the first"
+        );
+        assert_eq!(say(&mut suspect, APART, 4000, [1010; 3]), CellVerdict::Different);
     }
 
     /// One side was read before it received a delete that the other side had already collected, so
@@ -164,8 +168,8 @@ mod tests {
     #[test]
     fn the_covering_sample_alone_proves_no_difference() {
         let mut suspect = first(APART);
-        assert_eq!(say(&mut suspect, APART, 2000, [1500; 3]), Verdict::Same);
-        assert_eq!(say(&mut suspect, [APART[1]; 2], 3000, [2500; 3]), Verdict::Equal);
+        assert_eq!(say(&mut suspect, APART, 2000, [1500; 3]), CellVerdict::Same);
+        assert_eq!(say(&mut suspect, [APART[1]; 2], 3000, [2500; 3]), CellVerdict::Equal);
     }
 
     /// A third cluster's write may have reached only one of the two sides.
@@ -174,7 +178,11 @@ mod tests {
         for lacks in [[0, 5000, 5000], [5000, 0, 5000], [5000, 5000, 0]] {
             let mut suspect = first(APART);
             for n in 2..20 {
-                assert_eq!(say(&mut suspect, APART, n * 1000, lacks), Verdict::Same, "{lacks:?}");
+                assert_eq!(
+                    say(&mut suspect, APART, n * 1000, lacks),
+                    CellVerdict::Same,
+                    "{lacks:?}"
+                );
             }
         }
     }
@@ -183,22 +191,30 @@ mod tests {
     #[test]
     fn a_sample_counts_only_if_its_time_is_past_the_earlier_clocks() {
         let mut suspect = first(APART);
-        assert_eq!(say(&mut suspect, APART, 1010, [9000; 3]), Verdict::Same);
-        assert_eq!(say(&mut suspect, APART, 1011, [9000; 3]), Verdict::Same, "it covers the first");
-        assert_eq!(say(&mut suspect, APART, 1011, [9000; 3]), Verdict::Same, "no later than that");
-        assert_eq!(say(&mut suspect, APART, 1012, [9000; 3]), Verdict::Different);
+        assert_eq!(say(&mut suspect, APART, 1010, [9000; 3]), CellVerdict::Same);
+        assert_eq!(
+            say(&mut suspect, APART, 1011, [9000; 3]),
+            CellVerdict::Same,
+            "it covers the first"
+        );
+        assert_eq!(
+            say(&mut suspect, APART, 1011, [9000; 3]),
+            CellVerdict::Same,
+            "no later than that"
+        );
+        assert_eq!(say(&mut suspect, APART, 1012, [9000; 3]), CellVerdict::Different);
     }
 
     #[test]
     fn any_write_restarts_the_comparison_even_a_hidden_one() {
         let mut suspect = first(APART);
-        assert_eq!(say(&mut suspect, APART, 2000, [1010; 3]), Verdict::Same);
+        assert_eq!(say(&mut suspect, APART, 2000, [1010; 3]), CellVerdict::Same);
         let hidden = [cell(1, 2), APART[1]];
-        assert_eq!(say(&mut suspect, hidden, 3000, [2010; 3]), Verdict::Changed);
-        assert_eq!(say(&mut suspect, hidden, 4000, [2999; 3]), Verdict::Same, "not covered");
-        assert_eq!(say(&mut suspect, hidden, 5000, [3000; 3]), Verdict::Same);
-        assert_eq!(say(&mut suspect, hidden, 6000, [3000; 3]), Verdict::Different);
+        assert_eq!(say(&mut suspect, hidden, 3000, [2010; 3]), CellVerdict::Changed);
+        assert_eq!(say(&mut suspect, hidden, 4000, [2999; 3]), CellVerdict::Same, "not covered");
+        assert_eq!(say(&mut suspect, hidden, 5000, [3000; 3]), CellVerdict::Same);
+        assert_eq!(say(&mut suspect, hidden, 6000, [3000; 3]), CellVerdict::Different);
         assert_eq!((suspect.changes, suspect.since), (1, Hlc::from_ms(3000)));
-        assert_eq!(say(&mut suspect, [cell(1, 2), cell(1, 9)], 7000, [0; 3]), Verdict::Equal);
+        assert_eq!(say(&mut suspect, [cell(1, 2), cell(1, 9)], 7000, [0; 3]), CellVerdict::Equal);
     }
 }

@@ -1,8 +1,8 @@
 //! The comparing side of an audit: runs one `Pass` after another for a group and a peer. All
 //! waiting happens here.
 
-use super::pass::{Found, Next, Pass, Question, Seen};
-use super::shown::Shown;
+use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict};
+use super::results::AuditResults;
 use super::{Audits, serve};
 use crate::link::dial::LinkStatus as Connection;
 use crate::link::stream::Wire;
@@ -46,15 +46,15 @@ pub struct Audit {
     /// The link's current status.
     pub status: Arc<Mutex<LinkStatus>>,
     /// Receives the findings.
-    pub shown: Shown,
+    pub results: AuditResults,
 }
 
 /// Compares until the peer is removed; dropping the future ends it.
 pub async fn run(audit: Audit) {
-    let guard = Guard { shown: audit.shown.clone(), route: audit.route.clone() };
-    guard.shown.begin(Instant::now());
-    let mut told = audit.peer.told.clone();
-    let gone = async move { while told.changed().await.is_ok() {} };
+    let guard = Guard { results: audit.results.clone(), route: audit.route.clone() };
+    guard.results.begin(Instant::now());
+    let mut record = audit.peer.record.clone();
+    let gone = async move { while record.changed().await.is_ok() {} };
     let passes = Passes { audit, wire: None, number: 0 };
     tokio::select! {
         () = passes.run() => {}
@@ -65,14 +65,14 @@ pub async fn run(audit: Audit) {
 
 /// Publishes the audit's metrics, and clears its findings on drop.
 struct Guard {
-    shown: Shown,
+    results: AuditResults,
     route: Route,
 }
 
 impl Guard {
     async fn publish(&self) {
         loop {
-            self.shown.publish(&self.route.peer_name, self.route.group);
+            self.results.publish(&self.route.peer_name, self.route.group);
             sleep(PUBLISH_INTERVAL).await;
         }
     }
@@ -80,7 +80,7 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.shown.end(&self.route.peer_name, self.route.group);
+        self.results.end(&self.route.peer_name, self.route.group);
     }
 }
 
@@ -100,7 +100,7 @@ impl Passes {
             let now = Instant::now();
             let whole = now >= whole_at;
             let slots =
-                if whole { vec![self.audit.route.slots] } else { self.audit.shown.different() };
+                if whole { vec![self.audit.route.slots] } else { self.audit.results.different() };
             if !slots.is_empty() {
                 let ended = self.pass(slots, whole).await;
                 self.wire = None; // a stream is opened for each pass
@@ -120,12 +120,12 @@ impl Passes {
         let clusters = (route.origin.cluster, route.peer);
         let mut pass = Pass::new(clusters, slots, rand::random(), Instant::now());
         if whole {
-            self.audit.shown.pass_begins();
+            self.audit.results.pass_begins();
         }
         let mut failures = 0;
         loop {
-            let question = match pass.next(Instant::now()) {
-                Next::Ask(question) => question,
+            let request = match pass.next(Instant::now()) {
+                Next::Ask(request) => request,
                 Next::Wait(at) => {
                     tokio::time::sleep_until(at.into()).await;
                     continue;
@@ -133,26 +133,26 @@ impl Passes {
                 Next::Done => break,
             };
             if let Err(reason) = self.fit() {
-                self.audit.shown.waits(reason);
+                self.audit.results.waits(reason);
                 self.wire = None;
                 sleep(HOLD_PAUSE).await;
                 continue;
             }
-            match self.ask(&question).await {
-                Ok((seen, took)) => {
+            match self.ask(&request).await {
+                Ok((pair, took)) => {
                     failures = 0;
                     let now = Instant::now();
-                    match pass.answered(&question, &seen, took, now) {
-                        Ok(decided) => self.tell(&decided),
+                    match pass.answered(&request, &pair, took, now) {
+                        Ok(decided) => self.report(&decided),
                         Err(reason) => {
-                            self.audit.shown.waits(reason);
+                            self.audit.results.waits(reason);
                             sleep(AGAIN_PAUSE).await;
                             return false;
                         }
                     }
                 }
                 Err(reason) => {
-                    self.audit.shown.waits(reason);
+                    self.audit.results.waits(reason);
                     self.wire = None;
                     failures += 1;
                     if failures == FAILURES_MAX {
@@ -163,18 +163,18 @@ impl Passes {
             }
         }
         if whole {
-            self.audit.shown.pass_ended(Instant::now());
+            self.audit.results.pass_ended(Instant::now());
         }
         true
     }
 
-    fn tell(&self, decided: &[(Slot, Found)]) {
+    fn report(&self, decided: &[(Slot, SlotVerdict)]) {
         let route = &self.audit.route;
         metrics::counter!("flotilla_link_audited_slots_total", "peer" => route.peer_name.clone())
             .increment(decided.len() as u64);
-        let new = self.audit.shown.decided(decided);
+        let new = self.audit.results.decided(decided);
         // The status for PD has just changed, and the metrics must agree with it.
-        self.audit.shown.publish(&route.peer_name, route.group);
+        self.audit.results.publish(&route.peer_name, route.group);
         if let Some(first) = new.first() {
             let (group, peer, slots) = (route.group, &route.peer_name, new.len());
             tracing::error!(
@@ -186,7 +186,7 @@ impl Passes {
 
     /// Checks that the link's state allows a meaningful comparison.
     fn fit(&self) -> Result<(), String> {
-        if self.audit.peer.told.borrow().standing == Standing::Returning {
+        if self.audit.peer.record.borrow().standing == Standing::Returning {
             return Err("the peer is returning".to_owned());
         }
         let status = self.audit.status.lock();
@@ -200,26 +200,26 @@ impl Passes {
     }
 
     /// Samples both sides. The error is a one-line reason.
-    async fn ask(&mut self, question: &Question) -> Result<(Seen, Duration), String> {
+    async fn ask(&mut self, request: &Request) -> Result<(SamplePair, Duration), String> {
         let audits = self.audit.audits.clone();
-        let Ok(_room) = audits.asked.acquire().await else {
+        let Ok(_permit) = audits.asked.acquire().await else {
             return Err("the syncer is shutting down".to_owned());
         };
-        let (began, at_ms, cells) = (Instant::now(), clock::wall_ms(), question.cells);
+        let (began, at_ms, cells) = (Instant::now(), clock::wall_ms(), request.cells);
         self.number += 1;
         let number = self.number;
         if self.wire.is_none() {
             self.wire = Some(self.open().await?);
         }
         let Some(wire) = &mut self.wire else { return Err("no audit stream is open".to_owned()) };
-        wire.send(Message::Audit(AuditMessage::Look { number, at_ms, cells }));
+        wire.send(Message::Audit(AuditMessage::AskSample { number, at_ms, cells }));
         let (group, slots) = (self.audit.route.group, self.audit.route.slots);
-        let ours = serve::look(&self.audit.leaders, LookRequest { group, at_ms, cells });
-        let both = futures::future::try_join(ours, hear(wire, number));
+        let ours = serve::sample(&self.audit.leaders, LookRequest { group, at_ms, cells });
+        let both = futures::future::try_join(ours, receive_sample(wire, number));
         let silent = |_| format!("no answer within {ANSWER_DEADLINE:?}");
-        let (look, theirs) = timeout(ANSWER_DEADLINE, both).await.map_err(silent)??;
-        let ours = vec![Part { slots, look }];
-        Ok((Seen { at_ms, ours, theirs }, began.elapsed()))
+        let (sample, theirs) = timeout(ANSWER_DEADLINE, both).await.map_err(silent)??;
+        let ours = vec![Part { slots, sample }];
+        Ok((SamplePair { at_ms, ours, theirs }, began.elapsed()))
     }
 
     async fn open(&self) -> Result<Wire, String> {
@@ -238,9 +238,9 @@ impl Passes {
 }
 
 /// Waits for the reply to request number `asked`.
-async fn hear(wire: &mut Wire, asked: u64) -> Result<Vec<Part>, String> {
+async fn receive_sample(wire: &mut Wire, asked: u64) -> Result<Vec<Part>, String> {
     match wire.next().await.map_err(|error| error.to_string())? {
-        Message::Audit(AuditMessage::Holds { number, parts }) if number == asked => Ok(parts),
+        Message::Audit(AuditMessage::Sample { number, parts }) if number == asked => Ok(parts),
         Message::Audit(AuditMessage::NotNow { number, reason }) if number == asked => Err(reason),
         Message::Refused { reason } => Err(reason),
         other => Err(format!("unexpected reply on an audit stream: {other:?}")),

@@ -18,27 +18,27 @@ use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
 /// The deadline of one request to a leader, which reads all rows of the slots.
-const LOOK_DEADLINE: Duration = Duration::from_secs(20);
+const SAMPLE_DEADLINE: Duration = Duration::from_secs(20);
 /// A sample fails if the group has no leader for this long.
-const LOOK_PATIENCE: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Answers until the stream ends.
 pub async fn run(opened: OpenedAudit, audits: Audits, leaders: Leaders, map: MapWatch) {
     let OpenedAudit { from, namespace, mut wire } = opened;
     tracing::debug!(%from, namespace, "serving an audit for a peer");
     while let Ok(message) = wire.next().await {
-        let Message::Audit(AuditMessage::Look { number, at_ms, cells }) = message else {
+        let Message::Audit(AuditMessage::AskSample { number, at_ms, cells }) = message else {
             let reason = "unexpected request on an audit stream".to_owned();
             return wire.close_with(Message::Refused { reason });
         };
         // The semaphore stays open as long as the process runs.
-        let Ok(_room) = audits.served.acquire().await else { return };
+        let Ok(_permit) = audits.served.acquire().await else { return };
         let parts = match owners(&map, &namespace, cells.slots) {
             Ok(found) => parts(&leaders, found, at_ms, cells).await,
             Err(reason) => Err(reason),
         };
         wire.send(Message::Audit(match parts {
-            Ok(parts) => AuditMessage::Holds { number, parts },
+            Ok(parts) => AuditMessage::Sample { number, parts },
             Err(reason) => AuditMessage::NotNow { number, reason },
         }));
     }
@@ -53,23 +53,24 @@ async fn parts(
 ) -> Result<Vec<Part>, String> {
     let mut parts = Vec::with_capacity(groups.len());
     for (group, slots) in groups {
-        let look = look(leaders, LookRequest { group, at_ms, cells }).await?;
-        parts.push(Part { slots, look });
+        let sample = sample(leaders, LookRequest { group, at_ms, cells }).await?;
+        parts.push(Part { slots, sample });
     }
     Ok(parts)
 }
 
 /// Requests a digest sample from a group's leader. The error is a one-line reason.
-pub async fn look(leaders: &Leaders, request: LookRequest) -> Result<Look, String> {
+pub async fn sample(leaders: &Leaders, request: LookRequest) -> Result<Look, String> {
     let (group, payload) = (request.group, DigestCall::Look(request).encode());
     let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_LAST));
     loop {
         let payload = payload.clone();
-        let asked = leaders.ask::<Look>(group, Class::Bulk, kinds::DIGEST, payload, LOOK_DEADLINE);
+        let asked =
+            leaders.ask::<Look>(group, Class::Bulk, kinds::DIGEST, payload, SAMPLE_DEADLINE);
         match asked.await {
-            Ok(look) => return Ok(look),
+            Ok(sample) => return Ok(sample),
             Err(Failure::Refused(reason)) => return Err(reason),
-            Err(Failure::Again) if began.elapsed() > LOOK_PATIENCE => {
+            Err(Failure::Again) if began.elapsed() > LEADER_TIMEOUT => {
                 return Err(format!("no leader of group {group} answers"));
             }
             Err(Failure::Again) => sleep(backoff.next_pause()).await,

@@ -14,17 +14,17 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 
 /// The position that pins the log at `snapshot`, for a peer that had our writes up to `had_ms` when
 /// the full sync started.
-pub fn floor(cut: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor {
-    let own = cut.origin.cluster;
-    let mut vector = cut.vector.clone();
+pub fn position(snapshot: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor {
+    let own = snapshot.origin.cluster;
+    let mut vector = snapshot.vector.clone();
     vector.retain(|(cluster, _)| *cluster != own);
     vector.push((own, Stamp { hlc: Hlc::from_ms(had_ms), cluster: own }));
     LinkFloor {
-        group: cut.group,
+        group: snapshot.group,
         peer,
-        position: cut.position,
-        fence: cut.fence,
-        closed: cut.closed,
+        position: snapshot.position,
+        fence: snapshot.fence,
+        closed: snapshot.closed,
         vector,
         merged: None,
     }
@@ -32,9 +32,9 @@ pub fn floor(cut: &StateCut, peer: ClusterId, had_ms: u64) -> LinkFloor {
 
 /// If an unfinished full sync pinned this position, the time up to which the peer really has our
 /// writes, in milliseconds.
-pub fn had_ms(floor: &LinkFloor, own: ClusterId) -> Option<u64> {
-    let told = floor.vector.iter().find(|(cluster, _)| *cluster == own);
-    told.map(|(_, stamp)| stamp.hlc.ms())
+pub fn had_ms(acked: &LinkFloor, own: ClusterId) -> Option<u64> {
+    let marker = acked.vector.iter().find(|(cluster, _)| *cluster == own);
+    marker.map(|(_, stamp)| stamp.hlc.ms())
 }
 
 #[cfg(test)]
@@ -47,7 +47,7 @@ mod tests {
     #[test]
     fn a_pinned_position_records_what_the_peer_had_before_its_full_sync() {
         let stamp = |ms, cluster| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(cluster) };
-        let cut = StateCut {
+        let snapshot = StateCut {
             origin: Origin { cluster: ClusterId(1), incarnation: Incarnation(1) },
             group: GroupId(4),
             slots: SlotRange::ALL,
@@ -60,10 +60,10 @@ mod tests {
             fenced: Vec::new(),
             home: None,
         };
-        let floor = floor(&cut, ClusterId(2), 7000);
-        let read = LinkFloor::decode(&floor.encode()).unwrap();
-        assert_eq!((had_ms(&read, ClusterId(1)), read.position), (Some(7000), cut.position));
-        let acknowledged = LinkFloor { vector: cut.vector, ..floor };
+        let acked = position(&snapshot, ClusterId(2), 7000);
+        let read = LinkFloor::decode(&acked.encode()).unwrap();
+        assert_eq!((had_ms(&read, ClusterId(1)), read.position), (Some(7000), snapshot.position));
+        let acknowledged = LinkFloor { vector: snapshot.vector, ..acked };
         assert_eq!(had_ms(&acknowledged, ClusterId(1)), None);
     }
 }

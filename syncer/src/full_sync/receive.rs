@@ -3,13 +3,13 @@
 
 use crate::inbound::{COMMIT_BYTES_PER_SECOND, admit};
 use crate::link::LinkError;
-use crate::link::accept::OpenedMerge;
+use crate::link::accept::OpenedFullSync;
 use crate::link::stream::Wire;
 use crate::local::leaders::{Leaders, MapWatch};
 use crate::local::mesh::Mesh;
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Message;
-use crate::wire::full_sync::MergeMessage;
+use crate::wire::full_sync::FullSyncMessage;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::sync::full::compare::{Different, StretchKeys, StretchState, Wanted};
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
@@ -25,14 +25,14 @@ use tokio::time::sleep;
 /// The deadline of one step at a leader: a commit, or the comparison of a slot range.
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
 /// The full sync is aborted if no leader accepts a step for this long. The sender then restarts it.
-const STEP_PATIENCE: Duration = Duration::from_secs(30);
+const STEP_RETRY_MAX: Duration = Duration::from_secs(30);
 /// The shortest and the longest retry pause of a chunk that is parked (held for clock skew). Each
 /// pause is reported to the sender, and the clock may be corrected meanwhile.
 const PARKED_WAIT_MS: (u64, u64) = (100, 1000);
 
 /// Serves a full sync until it ends.
-pub async fn run(opened: OpenedMerge, leaders: Leaders, map: MapWatch, mesh: Mesh) {
-    let OpenedMerge { origin, from, namespace, id, cut, shape, wire } = opened;
+pub async fn run(opened: OpenedFullSync, leaders: Leaders, map: MapWatch, mesh: Mesh) {
+    let OpenedFullSync { origin, from, namespace, id, cut, shape, wire } = opened;
     let (group, slots) = (cut.group, cut.slots);
     let found = admit(&map, &leaders, &mesh, (&namespace, slots, shape), (origin, group)).await;
     let found = found.and_then(|found| match cut.origin == origin {
@@ -47,30 +47,30 @@ pub async fn run(opened: OpenedMerge, leaders: Leaders, map: MapWatch, mesh: Mes
         }
     };
     tracing::info!(%from, source = %group, at = %cut.position, "incoming full sync started");
-    let covers = false;
-    let mut merging = Merging { origin, group, slots, id, targets, leaders, wire, covers };
-    let ended = merging.serve(cut).await;
+    let rejoining = false;
+    let mut receiving = Receiving { origin, group, slots, id, targets, leaders, wire, rejoining };
+    let ended = receiving.serve(cut).await;
     match ended {
         Ok(()) => {
             tracing::info!(%from, source = %group, "incoming full sync finished");
-            merging.wire.close_with(Message::Merge(MergeMessage::Closed));
+            receiving.wire.close_with(Message::FullSync(FullSyncMessage::Closed));
         }
-        Err(Ended::Lost(error)) => {
+        Err(ReceiveError::Lost(error)) => {
             tracing::warn!(%from, source = %group, %error, "incoming full sync interrupted")
         }
-        Err(Ended::Refused(reason)) => {
+        Err(ReceiveError::Refused(reason)) => {
             tracing::warn!(%from, source = %group, %reason, "incoming full sync aborted");
-            merging.wire.close_with(Message::Refused { reason });
+            receiving.wire.close_with(Message::Refused { reason });
         }
     }
 }
 
-enum Ended {
+enum ReceiveError {
     Lost(LinkError),
     Refused(String),
 }
 
-struct Merging {
+struct Receiving {
     origin: Origin,
     group: GroupId,
     slots: SlotRange,
@@ -79,49 +79,53 @@ struct Merging {
     leaders: Leaders,
     wire: Wire,
     /// A target is rejoining after a fence.
-    covers: bool,
+    rejoining: bool,
 }
 
-impl Merging {
-    fn say(&self, message: MergeMessage) {
-        self.wire.send(Message::Merge(message));
+impl Receiving {
+    fn send(&self, message: FullSyncMessage) {
+        self.wire.send(Message::FullSync(message));
     }
 
-    async fn serve(&mut self, cut: StateCut) -> Result<(), Ended> {
+    async fn serve(&mut self, cut: StateCut) -> Result<(), ReceiveError> {
         for (target, _) in self.targets.clone() {
             match self.step(target, StateStep::Open(cut.clone())).await? {
                 StateVerdict::Older { cursor } => {
-                    self.say(MergeMessage::Older { cursor });
-                    return Err(Ended::Refused(format!(
+                    self.send(FullSyncMessage::Older { cursor });
+                    return Err(ReceiveError::Refused(format!(
                         "a receiving group is already at {cursor}"
                     )));
                 }
-                verdict => self.covers |= verdict == StateVerdict::Covers,
+                verdict => self.rejoining |= verdict == StateVerdict::Covers,
             }
         }
-        self.say(MergeMessage::Opened { covers: self.covers });
+        self.send(FullSyncMessage::Opened { rejoining: self.rejoining });
         loop {
-            match self.wire.next().await.map_err(Ended::Lost)? {
-                Message::Merge(MergeMessage::States(states)) => {
+            match self.wire.next().await.map_err(ReceiveError::Lost)? {
+                Message::FullSync(FullSyncMessage::States(states)) => {
                     let different = self.different(states).await?;
-                    self.say(MergeMessage::Different(different));
+                    self.send(FullSyncMessage::Different(different));
                 }
-                Message::Merge(MergeMessage::Keys(keys)) => {
+                Message::FullSync(FullSyncMessage::Keys(keys)) => {
                     let wanted = self.wanted(keys).await?;
-                    self.say(MergeMessage::Wanted(wanted));
+                    self.send(FullSyncMessage::Wanted(wanted));
                 }
-                Message::Merge(MergeMessage::Rows(rows)) => {
+                Message::FullSync(FullSyncMessage::Rows(rows)) => {
                     self.rows(rows).await?;
-                    self.say(MergeMessage::Merged);
+                    self.send(FullSyncMessage::Merged);
                 }
-                Message::Merge(MergeMessage::Close) => {
+                Message::FullSync(FullSyncMessage::Close) => {
                     let (origin, group) = (self.origin, self.group);
                     for (target, _) in self.targets.clone() {
                         self.step(target, StateStep::Close { origin, group }).await?;
                     }
                     return Ok(());
                 }
-                _ => return Err(Ended::Refused("unexpected message during a full sync".into())),
+                _ => {
+                    return Err(ReceiveError::Refused(
+                        "unexpected message during a full sync".into(),
+                    ));
+                }
             }
         }
     }
@@ -131,13 +135,15 @@ impl Merging {
         &self,
         all: Vec<T>,
         stretch: impl Fn(&T) -> &Stretch,
-    ) -> Result<BTreeMap<GroupId, Vec<T>>, Ended> {
+    ) -> Result<BTreeMap<GroupId, Vec<T>>, ReceiveError> {
         let mut parted: BTreeMap<GroupId, Vec<T>> = BTreeMap::new();
         for one in all {
             let slot = stretch(&one).slot;
             let owner = self.targets.iter().find(|(_, slots)| slots.contains(slot));
             let Some((owner, _)) = owner.filter(|_| self.slots.contains(slot)) else {
-                return Err(Ended::Refused(format!("slot {slot} is not part of this full sync")));
+                return Err(ReceiveError::Refused(format!(
+                    "slot {slot} is not part of this full sync"
+                )));
             };
             parted.entry(*owner).or_default().push(one);
         }
@@ -146,13 +152,13 @@ impl Merging {
 
     /// Commits the rows in one entry per group. A rejoin, which also drops deleted rows, may need
     /// several.
-    async fn rows(&mut self, rows: Vec<StretchRows>) -> Result<(), Ended> {
+    async fn rows(&mut self, rows: Vec<StretchRows>) -> Result<(), ReceiveError> {
         for (target, rows) in self.by_owner(rows, |one| &one.stretch)? {
             let count = rows.iter().map(|one| one.effects.len() as u64).sum();
             metrics::counter!("flotilla_merge_received_rows_total").increment(count);
             let (origin, group) = (self.origin, self.group);
-            if self.covers {
-                self.cover(target, rows).await?;
+            if self.rejoining {
+                self.rejoin_rows(target, rows).await?;
             } else if count > 0 {
                 let effects = rows.into_iter().flat_map(|one| one.effects).collect();
                 self.step(target, StateStep::Chunk { origin, group, effects }).await?;
@@ -161,7 +167,11 @@ impl Merging {
         Ok(())
     }
 
-    async fn cover(&mut self, target: GroupId, mut rows: Vec<StretchRows>) -> Result<(), Ended> {
+    async fn rejoin_rows(
+        &mut self,
+        target: GroupId,
+        mut rows: Vec<StretchRows>,
+    ) -> Result<(), ReceiveError> {
         let (origin, group) = (self.origin, self.group);
         loop {
             let step = StateStep::Cover { origin, group, rows: rows.clone() };
@@ -177,7 +187,11 @@ impl Merging {
 
     /// Has a leader commit a step. Steps are idempotent, so the request is retried until a leader
     /// answers.
-    async fn step(&mut self, target: GroupId, step: StateStep) -> Result<StateVerdict, Ended> {
+    async fn step(
+        &mut self,
+        target: GroupId,
+        step: StateStep,
+    ) -> Result<StateVerdict, ReceiveError> {
         let payload = StateRequest { target, id: self.id, step }.encode();
         let slow = Duration::from_secs((payload.len() / COMMIT_BYTES_PER_SECOND) as u64);
         let (mut began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_LAST));
@@ -191,20 +205,20 @@ impl Merging {
             );
             let wait = match asked.await {
                 Ok(StateVerdict::NotOpen) => {
-                    return Err(Ended::Refused(
+                    return Err(ReceiveError::Refused(
                         "another full sync of this group has started".into(),
                     ));
                 }
                 Ok(StateVerdict::Parked { ahead_ms }) => {
                     began = Instant::now();
-                    self.say(MergeMessage::Parked { ahead_ms });
+                    self.send(FullSyncMessage::Parked { ahead_ms });
                     Duration::from_millis(ahead_ms.clamp(PARKED_WAIT_MS.0, PARKED_WAIT_MS.1))
                 }
                 Ok(verdict) => return Ok(verdict),
-                Err(Failure::Refused(reason)) => return Err(Ended::Refused(reason)),
-                Err(Failure::Again) if began.elapsed() > STEP_PATIENCE => {
-                    let what = format!("no leader of group {target} for {STEP_PATIENCE:?}");
-                    return Err(Ended::Refused(what));
+                Err(Failure::Refused(reason)) => return Err(ReceiveError::Refused(reason)),
+                Err(Failure::Again) if began.elapsed() > STEP_RETRY_MAX => {
+                    let what = format!("no leader of group {target} for {STEP_RETRY_MAX:?}");
+                    return Err(ReceiveError::Refused(what));
                 }
                 Err(Failure::Again) => backoff.next_pause(),
             };
@@ -216,28 +230,29 @@ impl Merging {
         &self,
         target: GroupId,
         request: SourceRequest,
-    ) -> Result<SourceAnswer, Ended> {
+    ) -> Result<SourceAnswer, ReceiveError> {
         let asked = self.leaders.ask_until_answered::<SourceAnswer>(
             target,
             kinds::FULL_STATE,
             request.encode(),
             STEP_DEADLINE,
         );
-        match tokio::time::timeout(STEP_PATIENCE, asked).await {
-            Ok(answer) => answer.map_err(Ended::Refused),
-            Err(_) => Err(Ended::Refused(format!("group {target} does not answer"))),
+        match tokio::time::timeout(STEP_RETRY_MAX, asked).await {
+            Ok(answer) => answer.map_err(ReceiveError::Refused),
+            Err(_) => Err(ReceiveError::Refused(format!("group {target} does not answer"))),
         }
     }
 
-    async fn different(&self, states: Vec<StretchState>) -> Result<Vec<Different>, Ended> {
+    async fn different(&self, states: Vec<StretchState>) -> Result<Vec<Different>, ReceiveError> {
         let mut different = Vec::new();
         let numbered = states.into_iter().enumerate().collect();
         for (group, numbered) in self.by_owner(numbered, |(_, state)| &state.stretch)? {
             let (places, states): (Vec<usize>, Vec<_>) = numbered.into_iter().unzip();
             match self.compare(group, SourceRequest::CompareStates { group, states }).await? {
                 SourceAnswer::Different(some) => {
-                    let told = |one: Different| Some(Different { at: *places.get(one.at)?, ..one });
-                    different.extend(some.into_iter().filter_map(told));
+                    let renumber =
+                        |one: Different| Some(Different { at: *places.get(one.at)?, ..one });
+                    different.extend(some.into_iter().filter_map(renumber));
                 }
                 other => return Err(unexpected(other)),
             }
@@ -245,7 +260,7 @@ impl Merging {
         Ok(different)
     }
 
-    async fn wanted(&self, keys: Vec<StretchKeys>) -> Result<Vec<Wanted>, Ended> {
+    async fn wanted(&self, keys: Vec<StretchKeys>) -> Result<Vec<Wanted>, ReceiveError> {
         let mut wanted = Vec::new();
         for (group, keys) in self.by_owner(keys, |one| &one.stretch)? {
             match self.compare(group, SourceRequest::CompareKeys { group, keys }).await? {
@@ -257,6 +272,6 @@ impl Merging {
     }
 }
 
-fn unexpected(answer: impl std::fmt::Debug) -> Ended {
-    Ended::Refused(super::unexpected(answer))
+fn unexpected(answer: impl std::fmt::Debug) -> ReceiveError {
+    ReceiveError::Refused(super::unexpected(answer))
 }

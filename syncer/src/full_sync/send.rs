@@ -11,7 +11,7 @@ use crate::local::Failure;
 use crate::local::leaders::Leaders;
 use crate::route::Route;
 use crate::wire::Message;
-use crate::wire::full_sync::MergeMessage;
+use crate::wire::full_sync::FullSyncMessage;
 use flotilla_group::messages::sync::LinkFloor;
 use flotilla_group::replica::export::CUT_IDLE;
 use flotilla_group::sync::full::compare::{Different, States, StretchKeys, StretchState, Wanted};
@@ -38,7 +38,7 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 /// The full sync is reported as stalled after this long.
 const STALLED_AFTER: Duration = Duration::from_secs(7);
 /// How often progress is checked while an answer is awaited.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the sync snapshot is touched meanwhile: a replica drops one that is not read.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(CUT_IDLE.as_secs() / 4);
 /// A refusal after this much silence means that the peer's syncer found no leader for its groups.
@@ -46,12 +46,12 @@ const LEADERLESS: Duration = Duration::from_secs(25);
 /// The most chunks in flight. Each has at most 512 KiB.
 const CHUNKS_MAX: usize = 8;
 /// The attempts to find a replica that can take a sync snapshot, and the pause between them.
-const CUT_TRIES: usize = 20;
-const CUT_PAUSE: Duration = Duration::from_millis(250);
+const SNAPSHOT_TRIES: usize = 20;
+const SNAPSHOT_PAUSE: Duration = Duration::from_millis(250);
 
 /// The progress of a full sync.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct MergeProgress {
+pub struct FullSyncProgress {
     /// Share of the slots that are done, 0 to 1.
     pub done: f64,
     /// The rows that were sent.
@@ -74,50 +74,50 @@ pub async fn run(
     link: Arc<Link>,
     leaders: Leaders,
     order: Order,
-    progress: watch::Sender<MergeProgress>,
+    progress: watch::Sender<FullSyncProgress>,
 ) -> Result<(), Unmerged> {
     route.check_shape(&link).map_err(Unmerged::there)?;
     divergence::check(&link, &route, &leaders).await?;
     let mut after = order.after;
-    for _ in 0..CUT_TRIES {
-        let cut = cut(&leaders, &route, after, true).await;
+    for _ in 0..SNAPSHOT_TRIES {
+        let cut = take_snapshot(&leaders, &route, after, true).await;
         let (node, cut, state) = cut.map_err(Unmerged::here)?;
-        let kept = KeptCut { leaders: leaders.clone(), node, cut };
-        let floor = pin::floor(&state, route.peer, order.had_ms);
+        let kept = SnapshotGuard { leaders: leaders.clone(), node, cut };
+        let acked = pin::position(&state, route.peer, order.had_ms);
         let wire = open(&link, &route).await.map_err(Unmerged::there)?;
         let (route, link, progress) = (&route, &link, &progress);
-        let (under_way, taken, covers, touched) = (0, None, false, Instant::now());
+        let (in_flight, taken, rejoining, touched) = (0, None, false, Instant::now());
         let sending =
-            Sending { route, link, kept, wire, progress, under_way, taken, covers, touched };
-        match sending.run(state, &floor).await {
+            Sending { route, link, kept, wire, progress, in_flight, taken, rejoining, touched };
+        match sending.run(state, &acked).await {
             Ok(()) => {
-                let done = LinkFloor { merged: Some(order.request), ..floor };
+                let done = LinkFloor { merged: Some(order.request), ..acked };
                 return write(&leaders, &done).await.map_err(Unmerged::here);
             }
-            Err(Ended::Older(cursor)) => after = cursor,
-            Err(Ended::Here(reason)) => return Err(Unmerged::here(reason)),
-            Err(Ended::There(reason)) => return Err(Unmerged::there(reason)),
+            Err(SendError::Older(cursor)) => after = cursor,
+            Err(SendError::Local(reason)) => return Err(Unmerged::here(reason)),
+            Err(SendError::Remote(reason)) => return Err(Unmerged::there(reason)),
         }
-        sleep(CUT_PAUSE).await;
+        sleep(SNAPSHOT_PAUSE).await;
     }
     Err(Unmerged::here("the peer is ahead of every snapshot taken here".into()))
 }
 
 /// A sync snapshot that a replica keeps for this full sync. It is released on drop, because a
 /// replica keeps only a few and would otherwise hold this one for another minute.
-struct KeptCut {
+struct SnapshotGuard {
     leaders: Leaders,
     node: String,
     cut: u64,
 }
 
-impl KeptCut {
+impl SnapshotGuard {
     async fn ask(&self, request: SourceRequest) -> Result<SourceAnswer, String> {
         ask(&self.leaders, &self.node, request).await
     }
 }
 
-impl Drop for KeptCut {
+impl Drop for SnapshotGuard {
     fn drop(&mut self) {
         let Ok(runtime) = Handle::try_current() else { return };
         let (leaders, node, cut) = (self.leaders.clone(), self.node.clone(), self.cut);
@@ -127,8 +127,8 @@ impl Drop for KeptCut {
 
 /// Records a position in the group. The wait is bounded, because other groups need this full sync's
 /// permit.
-async fn write(leaders: &Leaders, floor: &LinkFloor) -> Result<(), String> {
-    let (group, payload) = (floor.group, floor.encode());
+async fn write(leaders: &Leaders, acked: &LinkFloor) -> Result<(), String> {
+    let (group, payload) = (acked.group, acked.encode());
     let written = leaders.ask_until_answered::<()>(group, kinds::LINK_FLOOR, payload, ASK_DEADLINE);
     let nobody = |_| format!("no leader of group {group} here for {ANSWER_DEADLINE:?}");
     timeout(ANSWER_DEADLINE, written).await.map_err(nobody)?
@@ -137,14 +137,14 @@ async fn write(leaders: &Leaders, floor: &LinkFloor) -> Result<(), String> {
 /// Takes a sync snapshot on a replica that has applied `after`, preferably a follower. With `keep`
 /// (for a full sync), each replica is asked only once, because other groups are waiting for the
 /// permit.
-pub async fn cut(
+pub async fn take_snapshot(
     leaders: &Leaders,
     route: &Route,
     after: LogId,
     keep: bool,
 ) -> Result<(String, u64, StateCut), String> {
     let mut last = "its group is not in the map".to_owned();
-    for left in (0..if keep { 1 } else { CUT_TRIES }).rev() {
+    for left in (0..if keep { 1 } else { SNAPSHOT_TRIES }).rev() {
         for node in leaders.replicas(route.group) {
             let peer = if keep { route.peer } else { ClusterId(0) };
             let mesh = leaders.map().filter(|_| keep).map_or(0, |map| map.mesh_version);
@@ -156,7 +156,7 @@ pub async fn cut(
             }
         }
         if left > 0 {
-            sleep(CUT_PAUSE).await;
+            sleep(SNAPSHOT_PAUSE).await;
         }
     }
     Err(format!("cannot snapshot group {}: {last}", route.group))
@@ -182,104 +182,106 @@ async fn open(link: &Link, route: &Route) -> Result<Wire, String> {
     Ok(Wire::start(send, receive, move |bytes| sent.increment(bytes as u64)))
 }
 
-enum Ended {
+enum SendError {
     /// The peer is already at this position, so a newer snapshot is needed.
     Older(LogId),
     /// The failure is in the local nodes.
-    Here(String),
+    Local(String),
     /// The failure is on the peer's side.
-    There(String),
+    Remote(String),
 }
 
-impl From<LinkError> for Ended {
-    fn from(error: LinkError) -> Ended {
-        Ended::There(error.to_string())
+impl From<LinkError> for SendError {
+    fn from(error: LinkError) -> SendError {
+        SendError::Remote(error.to_string())
     }
 }
 
 struct Sending<'a> {
     route: &'a Route,
     link: &'a Link,
-    kept: KeptCut,
+    kept: SnapshotGuard,
     wire: Wire,
-    progress: &'a watch::Sender<MergeProgress>,
+    progress: &'a watch::Sender<FullSyncProgress>,
     /// Chunks that the peer has not committed yet.
-    under_way: usize,
+    in_flight: usize,
     /// Set while the peer's nodes have accepted the full sync and keep answering.
-    taken: Option<served::Merge<'a>>,
+    taken: Option<served::FullSyncGuard<'a>>,
     /// The peer is rejoining after a fence.
-    covers: bool,
+    rejoining: bool,
     /// When the sync snapshot was last touched.
     touched: Instant,
 }
 
-fn unexpected(answer: impl std::fmt::Debug) -> Ended {
-    Ended::There(super::unexpected(answer))
+fn unexpected(answer: impl std::fmt::Debug) -> SendError {
+    SendError::Remote(super::unexpected(answer))
 }
 
 impl Sending<'_> {
-    fn say(&self, message: MergeMessage) {
-        self.wire.send(Message::Merge(message));
+    fn send(&self, message: FullSyncMessage) {
+        self.wire.send(Message::FullSync(message));
     }
 
     /// Reads the next message. Handles `Merged` and `Parked` itself, and returns `None` for them.
-    async fn next(&mut self) -> Result<Option<MergeMessage>, Ended> {
-        let (heard, silence) = self.hear().await?;
-        let parked_until = match heard {
-            Message::Merge(MergeMessage::Parked { ahead_ms }) => {
+    async fn next(&mut self) -> Result<Option<FullSyncMessage>, SendError> {
+        let (received, silence) = self.receive().await?;
+        let parked_until = match received {
+            Message::FullSync(FullSyncMessage::Parked { ahead_ms }) => {
                 Instant::now().checked_add(Duration::from_millis(ahead_ms))
             }
             _ => None,
         };
         self.progress.send_modify(|now| (now.stalled, now.parked_until) = (false, parked_until));
-        match heard {
+        match received {
             Message::Refused { .. } if silence > LEADERLESS => {
-                self.waited_in_vain();
+                self.timed_out();
             }
             _ => self.link.served.note(),
         }
-        match heard {
-            Message::Merge(MergeMessage::Merged) if self.under_way > 0 => self.under_way -= 1,
-            Message::Merge(MergeMessage::Parked { .. }) => {}
-            Message::Merge(MergeMessage::Older { cursor }) => return Err(Ended::Older(cursor)),
-            Message::Merge(message) => return Ok(Some(message)),
-            Message::Refused { reason } => return Err(Ended::There(reason)),
+        match received {
+            Message::FullSync(FullSyncMessage::Merged) if self.in_flight > 0 => self.in_flight -= 1,
+            Message::FullSync(FullSyncMessage::Parked { .. }) => {}
+            Message::FullSync(FullSyncMessage::Older { cursor }) => {
+                return Err(SendError::Older(cursor));
+            }
+            Message::FullSync(message) => return Ok(Some(message)),
+            Message::Refused { reason } => return Err(SendError::Remote(reason)),
             other => return Err(unexpected(other)),
         }
         Ok(None)
     }
 
     /// Waits for a message for as long as bytes move. Also returns the silence before it.
-    async fn hear(&mut self) -> Result<(Message, Duration), Ended> {
+    async fn receive(&mut self) -> Result<(Message, Duration), SendError> {
         let (mut progress, mut moved) = (Progress::start(self.link, &self.wire), Instant::now());
         loop {
             if self.touched.elapsed() >= TOUCH_INTERVAL {
                 self.touched = Instant::now();
                 let touch = SourceRequest::Keys { cut: self.kept.cut, stretches: Vec::new() };
-                self.kept.ask(touch).await.map_err(Ended::Here)?;
+                self.kept.ask(touch).await.map_err(SendError::Local)?;
             }
-            if let Ok(heard) = timeout(LOOK_INTERVAL, self.wire.next()).await {
-                return Ok((heard?, moved.elapsed()));
+            if let Ok(received) = timeout(PROGRESS_INTERVAL, self.wire.next()).await {
+                return Ok((received?, moved.elapsed()));
             }
             if progress.moved(self.link, &self.wire) {
                 moved = Instant::now();
             }
             self.progress.send_modify(|now| now.stalled = moved.elapsed() >= STALLED_AFTER);
             if moved.elapsed() >= ANSWER_DEADLINE {
-                self.waited_in_vain();
-                return Err(Ended::There(format!("no answer for {ANSWER_DEADLINE:?}")));
+                self.timed_out();
+                return Err(SendError::Remote(format!("no answer for {ANSWER_DEADLINE:?}")));
             }
         }
     }
 
-    fn waited_in_vain(&mut self) {
+    fn timed_out(&mut self) {
         self.taken = None; // nothing to keep the connection for
-        self.link.served.waited_in_vain();
+        self.link.served.timed_out();
     }
 
     /// Sends a request and waits for its reply. Only one request is outstanding at a time.
-    async fn ask(&mut self, question: MergeMessage) -> Result<MergeMessage, Ended> {
-        self.say(question);
+    async fn ask(&mut self, question: FullSyncMessage) -> Result<FullSyncMessage, SendError> {
+        self.send(question);
         loop {
             if let Some(answer) = self.next().await? {
                 return Ok(answer);
@@ -288,8 +290,8 @@ impl Sending<'_> {
     }
 
     /// Waits until at most `most` chunks are in flight.
-    async fn room(&mut self, most: usize) -> Result<(), Ended> {
-        while self.under_way > most {
+    async fn wait_for_window(&mut self, most: usize) -> Result<(), SendError> {
+        while self.in_flight > most {
             if let Some(message) = self.next().await? {
                 return Err(unexpected(message));
             }
@@ -297,27 +299,27 @@ impl Sending<'_> {
         Ok(())
     }
 
-    async fn source(&self, request: SourceRequest) -> Result<SourceAnswer, Ended> {
-        self.kept.ask(request).await.map_err(Ended::Here)
+    async fn source(&self, request: SourceRequest) -> Result<SourceAnswer, SendError> {
+        self.kept.ask(request).await.map_err(SendError::Local)
     }
 
     /// `acked` pins the log after the snapshot until the peer has passed it.
-    async fn run(mut self, state: StateCut, floor: &LinkFloor) -> Result<(), Ended> {
+    async fn run(mut self, state: StateCut, acked: &LinkFloor) -> Result<(), SendError> {
         let slots = state.slots;
-        let id = merge_id(self.route.tenure, ATTEMPTS.fetch_add(1, Ordering::Relaxed));
+        let id = merge_id(self.route.assignment_epoch, ATTEMPTS.fetch_add(1, Ordering::Relaxed));
         let namespace = self.route.namespace.clone();
         match self
-            .ask(MergeMessage::Open { namespace, id, cut: state, shape: self.route.shape })
+            .ask(FullSyncMessage::Open { namespace, id, cut: state, shape: self.route.shape })
             .await?
         {
-            MergeMessage::Opened { covers } => {
-                (self.covers, self.taken) = (covers, Some(self.link.served.merge()));
+            FullSyncMessage::Opened { rejoining } => {
+                (self.rejoining, self.taken) = (rejoining, Some(self.link.served.full_sync()));
             }
             other => return Err(unexpected(other)),
         }
         // Pin only after the peer has accepted. If it refuses because a later assignment is running
         // a full sync, our position could allow the log after that one's snapshot to be purged.
-        write(&self.kept.leaders, floor).await.map_err(Ended::Here)?;
+        write(&self.kept.leaders, acked).await.map_err(SendError::Local)?;
         let mut done = 0;
         for part in self.parts(slots) {
             let mut next = Some(Stretch::of_slot(part.first));
@@ -329,9 +331,9 @@ impl Sending<'_> {
             }
             done += part.last.0 - part.first.0 + 1;
         }
-        self.room(0).await?;
-        match self.ask(MergeMessage::Close).await? {
-            MergeMessage::Closed => Ok(()),
+        self.wait_for_window(0).await?;
+        match self.ask(FullSyncMessage::Close).await? {
+            FullSyncMessage::Closed => Ok(()),
             other => Err(unexpected(other)),
         }
     }
@@ -345,7 +347,7 @@ impl Sending<'_> {
         sources.push(self.route.origin.cluster);
         sources.sort_unstable();
         let rank = sources.iter().position(|id| *id == self.route.origin.cluster);
-        in_turn(slots, rank.unwrap_or(0), sources.len())
+        rotate_slots(slots, rank.unwrap_or(0), sources.len())
     }
 
     /// Compares one read's worth of rows and sends those that differ. Returns where to continue.
@@ -353,8 +355,8 @@ impl Sending<'_> {
         &mut self,
         slots: SlotRange,
         from: Option<Resume>,
-    ) -> Result<Option<Stretch>, Ended> {
-        let (cut, all) = (self.kept.cut, self.covers);
+    ) -> Result<Option<Stretch>, SendError> {
+        let (cut, all) = (self.kept.cut, self.rejoining);
         let States { states, next } =
             match self.source(SourceRequest::States { cut, slots, from, all }).await? {
                 SourceAnswer::States(states) => states,
@@ -363,8 +365,8 @@ impl Sending<'_> {
         if states.is_empty() {
             return Ok(next);
         }
-        let stretches: Vec<Stretch> = states.iter().map(|state| state.stretch.clone()).collect();
-        let wanted = self.wanted(states, &stretches).await?;
+        let ranges: Vec<Stretch> = states.iter().map(|state| state.stretch.clone()).collect();
+        let wanted = self.wanted(states, &ranges).await?;
         self.rows(wanted).await?;
         Ok(next)
     }
@@ -374,17 +376,17 @@ impl Sending<'_> {
     async fn wanted(
         &mut self,
         states: Vec<StretchState>,
-        stretches: &[Stretch],
-    ) -> Result<Vec<Wanted>, Ended> {
-        let different = match self.ask(MergeMessage::States(states)).await? {
-            MergeMessage::Different(different) => different,
+        ranges: &[Stretch],
+    ) -> Result<Vec<Wanted>, SendError> {
+        let different = match self.ask(FullSyncMessage::States(states)).await? {
+            FullSyncMessage::Different(different) => different,
             other => return Err(unexpected(other)),
         };
         let (mut wanted, mut compared) = (Vec::new(), Vec::new());
         for Different { at, empty } in different {
-            let stretch = stretches.get(at).cloned();
+            let stretch = ranges.get(at).cloned();
             let stretch = stretch.ok_or_else(|| unexpected("a row range that was not offered"))?;
-            match empty || self.covers {
+            match empty || self.rejoining {
                 true => wanted.push(Wanted::all(stretch)),
                 false => compared.push(stretch),
             }
@@ -393,8 +395,8 @@ impl Sending<'_> {
         while !compared.is_empty() {
             let keys = self.keys(compared).await?;
             compared = &compared[keys.len()..];
-            match self.ask(MergeMessage::Keys(keys)).await? {
-                MergeMessage::Wanted(some) => wanted.extend(some),
+            match self.ask(FullSyncMessage::Keys(keys)).await? {
+                FullSyncMessage::Wanted(some) => wanted.extend(some),
                 other => return Err(unexpected(other)),
             }
         }
@@ -402,19 +404,19 @@ impl Sending<'_> {
     }
 
     /// The key digests of a non-empty prefix of `ranges`.
-    async fn keys(&self, stretches: &[Stretch]) -> Result<Vec<StretchKeys>, Ended> {
-        let request = SourceRequest::Keys { cut: self.kept.cut, stretches: stretches.to_vec() };
+    async fn keys(&self, ranges: &[Stretch]) -> Result<Vec<StretchKeys>, SendError> {
+        let request = SourceRequest::Keys { cut: self.kept.cut, stretches: ranges.to_vec() };
         match self.source(request).await? {
-            SourceAnswer::Keys(keys) if (1..=stretches.len()).contains(&keys.len()) => Ok(keys),
+            SourceAnswer::Keys(keys) if (1..=ranges.len()).contains(&keys.len()) => Ok(keys),
             other => Err(unexpected(other)),
         }
     }
 
     /// Reads the wanted rows from the snapshot, and sends each read as one chunk.
-    async fn rows(&mut self, mut wanted: Vec<Wanted>) -> Result<(), Ended> {
+    async fn rows(&mut self, mut wanted: Vec<Wanted>) -> Result<(), SendError> {
         wanted.reverse(); // consumed from the end
         while !wanted.is_empty() {
-            let request = SourceRequest::Rows { cut: self.kept.cut, wanted: few(&wanted) };
+            let request = SourceRequest::Rows { cut: self.kept.cut, wanted: next_wanted(&wanted) };
             let rows = match self.source(request).await? {
                 SourceAnswer::Rows(rows) if (1..=wanted.len()).contains(&rows.len()) => rows,
                 other => return Err(unexpected(other)),
@@ -432,26 +434,26 @@ impl Sending<'_> {
     }
 
     /// Sends rows once the window has space. Each chunk costs the peer a log entry and an fsync.
-    async fn chunk(&mut self, rows: Vec<StretchRows>) -> Result<(), Ended> {
+    async fn chunk(&mut self, rows: Vec<StretchRows>) -> Result<(), SendError> {
         let effects = rows.iter().flat_map(|one| &one.effects);
         let (count, bytes) =
             effects.fold((0, 0), |(count, bytes), effect| (count + 1, bytes + effect.len() as u64));
-        if count == 0 && !self.covers {
+        if count == 0 && !self.rejoining {
             return Ok(());
         }
         self.progress.send_modify(|now| {
             now.rows += count;
             now.bytes += bytes;
         });
-        self.room(CHUNKS_MAX - 1).await?;
-        self.under_way += 1;
-        self.say(MergeMessage::Rows(rows));
+        self.wait_for_window(CHUNKS_MAX - 1).await?;
+        self.in_flight += 1;
+        self.send(FullSyncMessage::Rows(rows));
         Ok(())
     }
 }
 
 /// Rotates `slots` so that they start at part `rank` of `parts` equal parts.
-fn in_turn(slots: SlotRange, rank: usize, parts: usize) -> Vec<SlotRange> {
+fn rotate_slots(slots: SlotRange, rank: usize, parts: usize) -> Vec<SlotRange> {
     let total = usize::from(slots.last.0 - slots.first.0) + 1;
     let begin = slots.first.0 + (total * rank / parts) as u16;
     if begin == slots.first.0 {
@@ -464,7 +466,7 @@ fn in_turn(slots: SlotRange, rank: usize, parts: usize) -> Vec<SlotRange> {
 }
 
 /// Copies as many items from the end of `wanted` as one reply can hold.
-fn few(wanted: &[Wanted]) -> Vec<Wanted> {
+fn next_wanted(wanted: &[Wanted]) -> Vec<Wanted> {
     let mut keys = 0;
     let next = wanted.iter().rev().take(PARTS_MAX).take_while(|want| {
         let fits = keys < ROWS_MAX;
@@ -485,7 +487,7 @@ mod tests {
             for sources in 1..5 {
                 let mut begins = Vec::new();
                 for rank in 0..sources {
-                    let parts = in_turn(slots, rank, sources);
+                    let parts = rotate_slots(slots, rank, sources);
                     begins.push(parts[0].first);
                     let all = parts.iter().flat_map(|part| part.first.0..=part.last.0);
                     let mut all: Vec<u16> = all.collect();
@@ -503,8 +505,12 @@ mod tests {
     fn a_request_for_rows_is_bounded() {
         let stretch = || Stretch::of_slot(Slot(1));
         let of = |keys: usize| Wanted { stretch: stretch(), keys: Some(vec![7; keys]) };
-        assert_eq!(few(&[of(1), of(1), of(5000)]).len(), 1, "a large one alone");
-        assert_eq!(few(&[of(5000), of(1), of(1)]).len(), 3, "the last item may exceed the limit");
-        assert_eq!(few(&vec![Wanted::all(stretch()); 2000]).len(), PARTS_MAX);
+        assert_eq!(next_wanted(&[of(1), of(1), of(5000)]).len(), 1, "a large one alone");
+        assert_eq!(
+            next_wanted(&[of(5000), of(1), of(1)]).len(),
+            3,
+            "the last item may exceed the limit"
+        );
+        assert_eq!(next_wanted(&vec![Wanted::all(stretch()); 2000]).len(), PARTS_MAX);
     }
 }

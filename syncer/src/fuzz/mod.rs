@@ -2,7 +2,7 @@
 //! formats. The fuzz runner's module (`fuzz` in `node/base`) describes what is checked.
 
 use crate::wire::audit::{AuditMessage, Part as AuditPart};
-use crate::wire::full_sync::MergeMessage;
+use crate::wire::full_sync::FullSyncMessage;
 use crate::wire::packed::{Packer, Unpacker};
 use crate::wire::{Batch, Hello, Message};
 use bytes::Bytes;
@@ -32,7 +32,7 @@ pub fn fuzzer() -> Result<Fuzzer, Finding> {
 
 /// Like [`fuzzer`], with additional targets from crates that the syncer does not use.
 pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
-    let mut all = vec![messages(), batches(), packed_batches(), merges(), audits()];
+    let mut all = vec![messages(), batches(), packed_batches(), full_syncs(), audits()];
     all.extend(more);
     all.extend(flotilla_group::fuzz::targets());
     Fuzzer::new(all)
@@ -128,54 +128,54 @@ fn sample_batches() -> Vec<Batch> {
         fence: FENCE,
         vector: sample::vector(),
         sent_ms: 9,
-        born_ms: 5,
+        evaluated_ms: 5,
         effects: (AT.index + 1..).zip(bodies).map(effect).collect(),
     };
     let few = effects().into_iter().take(3).collect();
     vec![batch(few), batch(effects()), batch(Vec::new())]
 }
 
-fn merges() -> Target {
+fn full_syncs() -> Target {
     let few = || effects().into_iter().take(3).collect::<Vec<Bytes>>();
     let [whole, part] = sample::stretches();
     let state = |stretch: &Stretch| StretchState { stretch: stretch.clone(), sum: 1, rows: 300 };
     let rows = |stretch: &Stretch, effects| StretchRows { stretch: stretch.clone(), effects };
     let keys = vec![KeyState { key: 1, sum: 2 }; 2];
     let all = vec![
-        MergeMessage::Open {
+        FullSyncMessage::Open {
             namespace: "default".into(),
             id: 9,
             cut: sample::cut(),
             shape: COLOCATED,
         },
-        MergeMessage::Opened { covers: true },
-        MergeMessage::Older { cursor: AT },
-        MergeMessage::States(vec![state(&whole), state(&part)]),
-        MergeMessage::Different(vec![Different { at: 1, empty: false }; 2]),
-        MergeMessage::Keys(vec![StretchKeys { stretch: part.clone(), keys }; 2]),
-        MergeMessage::Wanted(vec![
+        FullSyncMessage::Opened { rejoining: true },
+        FullSyncMessage::Older { cursor: AT },
+        FullSyncMessage::States(vec![state(&whole), state(&part)]),
+        FullSyncMessage::Different(vec![Different { at: 1, empty: false }; 2]),
+        FullSyncMessage::Keys(vec![StretchKeys { stretch: part.clone(), keys }; 2]),
+        FullSyncMessage::Wanted(vec![
             Wanted::all(whole.clone()),
             Wanted { stretch: part.clone(), keys: Some(vec![1, 2]) },
         ]),
-        MergeMessage::Rows(vec![
+        FullSyncMessage::Rows(vec![
             rows(&whole, few()),
             rows(&part, Vec::new()),
             rows(&part, effects()),
         ]),
-        MergeMessage::Merged,
-        MergeMessage::Parked { ahead_ms: 700 },
-        MergeMessage::Close,
-        MergeMessage::Closed,
+        FullSyncMessage::Merged,
+        FullSyncMessage::Parked { ahead_ms: 700 },
+        FullSyncMessage::Close,
+        FullSyncMessage::Closed,
     ];
-    target("merge message", all.into_iter().map(Message::Merge).collect())
+    target("merge message", all.into_iter().map(Message::FullSync).collect())
 }
 
 fn audits() -> Target {
-    let part = |of| AuditPart { slots: SlotRange::partition(of, 3), look: sample::look() };
+    let part = |of| AuditPart { slots: SlotRange::partition(of, 3), sample: sample::look() };
     let all = vec![
         AuditMessage::Open { namespace: "default".into() },
-        AuditMessage::Look { number: 300, at_ms: 301, cells: sample::cells() },
-        AuditMessage::Holds { number: 300, parts: vec![part(0), part(1)] },
+        AuditMessage::AskSample { number: 300, at_ms: 301, cells: sample::cells() },
+        AuditMessage::Sample { number: 300, parts: vec![part(0), part(1)] },
         AuditMessage::NotNow { number: 300, reason: "no leader".into() },
     ];
     target("audit message", all.into_iter().map(Message::Audit).collect())

@@ -28,7 +28,7 @@ use tokio::time::sleep_until;
 /// the sender.
 pub const PENDING_BYTES_MAX: usize = 32 << 20;
 /// How often a throttled stream checks whether the memory budget has space again.
-const ROOM_LOOK: Duration = Duration::from_millis(20);
+const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A sub-batch is resent if its leader has not answered within this time.
 const BATCH_DEADLINE: Duration = Duration::from_secs(5);
 /// The deadline grows by one second per this many bytes queued for the leaders. Otherwise a slow
@@ -37,7 +37,7 @@ pub const COMMIT_BYTES_PER_SECOND: usize = 4 << 20;
 /// The deadline of a cursor request to a leader.
 const CURSOR_DEADLINE: Duration = Duration::from_secs(2);
 /// How often an idle stream wakes up.
-const IDLE_LOOK: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory limit for sub-batches that await their leaders, over all streams of the process.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ impl Budget {
         Budget { used: Arc::default(), limit }
     }
 
-    fn has_room(&self) -> bool {
+    fn has_space(&self) -> bool {
         self.used.load(Ordering::Relaxed) < self.limit
     }
 }
@@ -204,16 +204,17 @@ impl Inbound {
         loop {
             self.share.hold(receiver.bytes());
             for action in actions.drain(..) {
-                if let Some(refusal) = self.carry_out(action) {
+                if let Some(refusal) = self.execute(action) {
                     return self.refuse(refusal);
                 }
             }
-            let room = receiver.bytes() < PENDING_BYTES_MAX && self.share.budget.has_room();
-            let look = Instant::now() + if room { IDLE_LOOK } else { ROOM_LOOK };
-            let wake = receiver.deadline().map_or(look, |deadline| deadline.min(look));
+            let has_space = receiver.bytes() < PENDING_BYTES_MAX && self.share.budget.has_space();
+            let poll_at =
+                Instant::now() + if has_space { IDLE_POLL_INTERVAL } else { BUDGET_POLL_INTERVAL };
+            let wake = receiver.deadline().map_or(poll_at, |deadline| deadline.min(poll_at));
             let event = tokio::select! {
                 Some(event) = answers.recv() => event,
-                message = self.wire.next(), if room => match self.take(message) {
+                message = self.wire.next(), if has_space => match self.take(message) {
                     Ok(event) => event,
                     Err(LinkError::Lost(_)) => return,
                     Err(error) => return self.refuse(error.to_string()),
@@ -292,21 +293,21 @@ impl Inbound {
     }
 
     /// Executes an action of the receiver. Returns a reason if the stream must be closed.
-    fn carry_out(&self, action: Action) -> Option<String> {
+    fn execute(&self, action: Action) -> Option<String> {
         let group = self.source.1;
         match action {
             Action::Ask(target) => self.ask(target),
             Action::Forward { round, batch } => self.forward(round, &batch),
-            Action::TellCursor(cursor) => self.wire.send(Message::Cursor { group, cursor }),
-            Action::TellAck(cursor, received_ms) => {
+            Action::SendCursor(cursor) => self.wire.send(Message::Cursor { group, cursor }),
+            Action::SendAck(cursor, received_ms) => {
                 let committed_ms = clock::wall_ms();
                 self.wire.send(Message::Ack { group, cursor, received_ms, committed_ms });
             }
-            Action::TellGap(cursor) => {
+            Action::SendGap(cursor) => {
                 metrics::counter!("flotilla_link_gaps_total").increment(1);
                 self.wire.send(Message::Gap { group, cursor });
             }
-            Action::TellParked(ahead_ms) => {
+            Action::SendParked(ahead_ms) => {
                 metrics::counter!("flotilla_link_parked_total").increment(1);
                 self.wire.send(Message::Parked { group, ahead_ms });
             }

@@ -56,13 +56,13 @@ pub enum Action {
         batch: Arc<RemoteBatch>,
     },
     /// Answer the sender's `Open` with this cursor.
-    TellCursor(LogId),
+    SendCursor(LogId),
     /// Acknowledge everything up to this position, with the arrival time of its last batch.
-    TellAck(LogId, u64),
+    SendAck(LogId, u64),
     /// Ask the sender to resend from this position.
-    TellGap(LogId),
+    SendGap(LogId),
     /// Report that the sender's timestamps are this many milliseconds ahead of our clock.
-    TellParked(u64),
+    SendParked(u64),
     /// Send this reason and close the stream.
     Refuse(String),
 }
@@ -94,7 +94,7 @@ pub struct Receiver {
     /// When the batches ending at these positions arrived.
     arrivals: VecDeque<(LogId, u64)>,
     bytes: usize,
-    told_gap: bool,
+    gap_reported: bool,
     refused: bool,
 }
 
@@ -115,7 +115,7 @@ impl Receiver {
             position: LogId::default(),
             arrivals: VecDeque::new(),
             bytes: 0,
-            told_gap: false,
+            gap_reported: false,
             refused: false,
         }
     }
@@ -196,7 +196,7 @@ impl Receiver {
         {
             self.acked = Some(cursor);
             self.position = cursor;
-            actions.push(Action::TellCursor(cursor));
+            actions.push(Action::SendCursor(cursor));
         }
     }
 
@@ -217,15 +217,15 @@ impl Receiver {
         if batch.from.index > self.position.index {
             // Report the gap only once. The batches that are already in flight end up here too, and
             // each report would rewind the sender again.
-            if !std::mem::replace(&mut self.told_gap, true) {
-                actions.push(Action::TellGap(self.position));
+            if !std::mem::replace(&mut self.gap_reported, true) {
+                actions.push(Action::SendGap(self.position));
             }
             return;
         }
-        self.told_gap = false;
+        self.gap_reported = false;
         if batch.to.index <= self.position.index {
             if batch.to.index <= acked.index {
-                actions.push(Action::TellAck(acked, wall_ms));
+                actions.push(Action::SendAck(acked, wall_ms));
             }
             return;
         }
@@ -264,7 +264,7 @@ impl Receiver {
                     let reason = format!("group {target} fell back to {cursor}: reopen the stream");
                     self.refuse(reason, actions);
                 } else if !covered {
-                    self.begin_anew(actions);
+                    self.request_resend(actions);
                 }
             }
             Ok(Verdict::Parked { .. }) if flaws::has(Flaw::ParkedSkipped) => {
@@ -277,7 +277,7 @@ impl Receiver {
                     lane.back_off(now);
                     let wait = ahead_ms.clamp(PARKED_WAIT_MS.0, PARKED_WAIT_MS.1);
                     lane.retry_at = Some(now + Duration::from_millis(wait));
-                    actions.push(Action::TellParked(ahead_ms));
+                    actions.push(Action::SendParked(ahead_ms));
                 }
             }
             Err(Failure::Again) => {
@@ -313,12 +313,12 @@ impl Receiver {
             {
                 arrived_ms = at;
             }
-            actions.push(Action::TellAck(smallest, arrived_ms));
+            actions.push(Action::SendAck(smallest, arrived_ms));
         }
     }
 
     /// A leader lacks entries that we do not hold any more: the sender must send them again.
-    fn begin_anew(&mut self, actions: &mut Vec<Action>) {
+    fn request_resend(&mut self, actions: &mut Vec<Action>) {
         let Some(smallest) = self.smallest() else { return };
         for lane in &mut self.lanes {
             lane.queue.clear();
@@ -329,8 +329,8 @@ impl Receiver {
         self.bytes = 0;
         self.arrivals.clear();
         self.position = smallest;
-        self.told_gap = true;
-        actions.push(Action::TellGap(smallest));
+        self.gap_reported = true;
+        actions.push(Action::SendGap(smallest));
     }
 
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {

@@ -25,15 +25,15 @@ pub const HELD_BYTES_MAX: usize = 32 << 20;
 
 /// Counts the unacknowledged bytes of one link of a group.
 #[derive(Clone, Default)]
-pub struct Gate {
+pub struct BacklogCounter {
     bytes: Arc<AtomicUsize>,
     moved: Arc<Notify>,
 }
 
-impl Gate {
+impl BacklogCounter {
     /// A counter for another link, which wakes the same [`AppendThrottle`].
-    pub fn beside(&self) -> Gate {
-        Gate { bytes: Arc::default(), moved: Arc::clone(&self.moved) }
+    pub fn sibling(&self) -> BacklogCounter {
+        BacklogCounter { bytes: Arc::default(), moved: Arc::clone(&self.moved) }
     }
 
     /// Counts newly learned bytes.
@@ -44,7 +44,7 @@ impl Gate {
     /// Releases bytes that were acknowledged or discarded.
     pub fn sub(&self, bytes: usize) {
         self.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.moved.notify_one(); // stores a permit if `release_held` is busy
+        self.moved.notify_one(); // stores a permit if `tend` is busy
     }
 
     pub fn bytes(&self) -> usize {
@@ -55,31 +55,37 @@ impl Gate {
 type Append = (u16, Bytes, ReplyTo);
 
 /// Holds back the appends of one group's learner while any of its links is at the limit.
-pub struct Door {
-    gates: Vec<Gate>,
+pub struct AppendThrottle {
+    counters: Vec<BacklogCounter>,
     /// The unacknowledged bytes per link at which appends are held back.
     limit: usize,
     /// The held appends, with their arrival times.
     held: Mutex<VecDeque<(Instant, Append)>>,
     /// How long a leader waits for the reply to an append.
-    patience: Duration,
+    append_timeout: Duration,
     pass: Box<dyn Fn(Append) + Send + Sync>,
 }
 
-impl Door {
+impl AppendThrottle {
     /// A throttle in front of `pass`, which must not block. All counters must be siblings of the
     /// first.
     pub fn new(
-        gates: Vec<Gate>,
+        counters: Vec<BacklogCounter>,
         limit: usize,
         pass: impl Fn((u16, Bytes, ReplyTo)) + Send + Sync + 'static,
-    ) -> Door {
-        let patience = Duration::from_millis(Settings::default().append_stall_ms);
-        Door { gates, limit, held: Mutex::default(), patience, pass: Box::new(pass) }
+    ) -> AppendThrottle {
+        let append_timeout = Duration::from_millis(Settings::default().append_stall_ms);
+        AppendThrottle {
+            counters,
+            limit,
+            held: Mutex::default(),
+            append_timeout,
+            pass: Box::new(pass),
+        }
     }
 
     fn open(&self) -> bool {
-        self.gates.iter().all(|gate| gate.bytes() < self.limit)
+        self.counters.iter().all(|counter| counter.bytes() < self.limit)
     }
 
     /// Lets an append pass, or holds it, in the order of arrival.
@@ -88,7 +94,7 @@ impl Door {
             return (self.pass)((kind, payload, reply));
         }
         let mut held = self.held.lock();
-        while held.pop_front_if(|(came, _)| came.elapsed() >= self.patience).is_some() {}
+        while held.pop_front_if(|(came, _)| came.elapsed() >= self.append_timeout).is_some() {}
         if held.is_empty() && self.open() {
             return (self.pass)((kind, payload, reply));
         }
@@ -107,9 +113,9 @@ impl Door {
     /// Passes held appends on as the backlogs shrink. Exactly one task runs this, for the learner's
     /// lifetime.
     pub async fn tend(&self) {
-        let Some(gate) = self.gates.first() else { return };
+        let Some(counter) = self.counters.first() else { return };
         loop {
-            gate.moved.notified().await;
+            counter.moved.notified().await;
             let mut held = self.held.lock();
             while self.open()
                 && let Some((_, append)) = held.pop_front()
@@ -128,32 +134,36 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_link_holds_appends_back_in_order_and_refuses_too_many() {
-        let gate = Gate::default();
+        let counter = BacklogCounter::default();
         let passed: Arc<Mutex<Vec<u8>>> = Arc::default();
         let seen = Arc::clone(&passed);
-        let door = Arc::new(Door::new(vec![gate.clone()], 100, move |(_, payload, reply)| {
-            seen.lock().push(payload[0]);
-            reply.send(Ok(Bytes::new()));
-        }));
+        let throttle = Arc::new(AppendThrottle::new(
+            vec![counter.clone()],
+            100,
+            move |(_, payload, reply)| {
+                seen.lock().push(payload[0]);
+                reply.send(Ok(Bytes::new()));
+            },
+        ));
         let send = |number: u8| {
             let (reply, answer) = ReplyTo::local();
-            door.append(1, Bytes::from(vec![number]), reply);
+            throttle.append(1, Bytes::from(vec![number]), reply);
             answer
         };
         send(0).await.unwrap().unwrap();
-        gate.add(100);
+        counter.add(100);
         let mut waiting: Vec<_> = (1..=HELD_MAX as u8).map(send).collect();
         assert!(send(99).await.unwrap().is_err(), "one too many");
         assert!(waiting[0].try_recv().is_err());
-        let tender = tokio::spawn({
-            let door = Arc::clone(&door);
-            async move { door.tend().await }
+        let releaser = tokio::spawn({
+            let throttle = Arc::clone(&throttle);
+            async move { throttle.tend().await }
         });
-        gate.sub(1);
+        counter.sub(1);
         let last = waiting.pop().unwrap();
         tokio::time::timeout(Duration::from_secs(5), last).await.unwrap().unwrap().unwrap();
         assert_eq!(*passed.lock(), (0..=HELD_MAX as u8).collect::<Vec<_>>());
-        tender.abort();
+        releaser.abort();
     }
 
     /// An append in the nodes' wire format, with `entries` blank entries. Stream 0 means a
@@ -182,23 +192,25 @@ mod tests {
 
     #[tokio::test]
     async fn heartbeats_bypass_the_throttle_and_abandoned_appends_are_dropped() {
-        let gate = Gate::default();
+        let counter = BacklogCounter::default();
         let pass = |(_, _, reply): Append| reply.send(Ok(Bytes::new()));
-        let mut door = Door::new(vec![gate.clone()], 100, pass);
-        let send = |door: &Door, payload: Bytes| {
+        let mut throttle = AppendThrottle::new(vec![counter.clone()], 100, pass);
+        let send = |throttle: &AppendThrottle, payload: Bytes| {
             let (reply, answer) = ReplyTo::local();
-            door.append(1, payload, reply);
+            throttle.append(1, payload, reply);
             answer
         };
-        gate.add(100);
+        counter.add(100);
         for _ in 0..2 * HELD_MAX {
-            let answer = send(&door, append(0, 0)).try_recv();
+            let answer = send(&throttle, append(0, 0)).try_recv();
             assert!(matches!(answer, Ok(Ok(_))), "a heartbeat must be answered: {answer:?}");
         }
-        let mut held: Vec<_> = (0..HELD_MAX).map(|_| send(&door, append(9, 1))).collect();
-        assert!(held[0].try_recv().is_err() && send(&door, append(9, 1)).await.unwrap().is_err());
-        door.patience = Duration::ZERO;
-        let mut next = send(&door, append(11, 1));
+        let mut held: Vec<_> = (0..HELD_MAX).map(|_| send(&throttle, append(9, 1))).collect();
+        assert!(
+            held[0].try_recv().is_err() && send(&throttle, append(9, 1)).await.unwrap().is_err()
+        );
+        throttle.append_timeout = Duration::ZERO;
+        let mut next = send(&throttle, append(11, 1));
         assert!(next.try_recv().is_err(), "it waits, and is not refused");
         assert!(held[0].try_recv().unwrap().is_err());
     }

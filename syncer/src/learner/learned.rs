@@ -32,11 +32,11 @@ pub struct Learned {
     /// Bytes of the effects.
     pub bytes: usize,
     /// When the entry was evaluated, by its timestamp; 0 if it originated in another cluster.
-    pub born_ms: u64,
+    pub evaluated_ms: u64,
     /// Whether peers wait for this range, because it has effects or a tick. Other ranges are sent
     /// with the next urgent one: shipping them alone would make two clusters answer each other
     /// forever.
-    pub news: bool,
+    pub urgent: bool,
 }
 
 impl Learned {
@@ -46,8 +46,12 @@ impl Learned {
         let silent = self.effects.is_empty() && next.effects.is_empty();
         silent.then(|| Learned {
             prev: self.prev,
-            born_ms: if self.born_ms == 0 { next.born_ms } else { self.born_ms },
-            news: self.news || next.news,
+            evaluated_ms: if self.evaluated_ms == 0 {
+                next.evaluated_ms
+            } else {
+                self.evaluated_ms
+            },
+            urgent: self.urgent || next.urgent,
             ..next.clone()
         })
     }

@@ -16,7 +16,7 @@ pub(crate) mod backpressure;
 pub(crate) mod following;
 pub(crate) mod learned;
 
-use crate::learner::backpressure::Gate;
+use crate::learner::backpressure::BacklogCounter;
 use crate::learner::learned::{Learned, Position};
 use bytes::Bytes;
 use flotilla_base::codec::Encoder;
@@ -42,7 +42,7 @@ use tokio::sync::mpsc;
 
 /// An event that the learner sends to the shippers of its group.
 #[derive(Debug, Clone)]
-pub enum News {
+pub enum LearnerEvent {
     /// Newly committed entries.
     Committed(Vec<Arc<Learned>>),
     /// A Raft snapshot replaced the entries up to this position, so they will never be delivered.
@@ -51,35 +51,35 @@ pub enum News {
 
 /// The learner's output: one queue per peer, each with a backlog counter.
 #[derive(Clone, Default)]
-pub struct Outlets {
-    queues: Arc<Mutex<Vec<Outlet>>>,
+pub struct PeerQueues {
+    queues: Arc<Mutex<Vec<PeerQueue>>>,
 }
 
-type Outlet = (mpsc::UnboundedSender<News>, Gate);
+type PeerQueue = (mpsc::UnboundedSender<LearnerEvent>, BacklogCounter);
 
-impl Outlets {
+impl PeerQueues {
     /// Adds a peer. The channel is unbounded, but backpressure on `counter` limits its contents.
-    pub fn add(&self, gate: Gate) -> mpsc::UnboundedReceiver<News> {
-        let (queue, news) = mpsc::unbounded_channel();
-        self.queues.lock().push((queue, gate));
-        news
+    pub fn add(&self, counter: BacklogCounter) -> mpsc::UnboundedReceiver<LearnerEvent> {
+        let (queue, events) = mpsc::unbounded_channel();
+        self.queues.lock().push((queue, counter));
+        events
     }
 
     /// Sends the event to every peer's link.
-    pub fn tell(&self, news: &News) {
-        let bytes = match news {
-            News::Committed(entries) => entries.iter().map(|entry| entry.bytes).sum(),
-            News::Jumped(_) => 0,
+    pub fn send(&self, event: &LearnerEvent) {
+        let bytes = match event {
+            LearnerEvent::Committed(entries) => entries.iter().map(|entry| entry.bytes).sum(),
+            LearnerEvent::Jumped(_) => 0,
         };
-        self.queues.lock().retain(|(queue, gate)| {
-            gate.add(bytes);
-            queue.send(news.clone()).is_ok()
+        self.queues.lock().retain(|(queue, counter)| {
+            counter.add(bytes);
+            queue.send(event.clone()).is_ok()
         });
     }
 }
 
 /// The learner's state machine.
-pub struct Tap {
+pub struct ChangeCapture {
     group: GroupId,
     /// This cluster. Only writes that originated here are shipped.
     own: Origin,
@@ -90,28 +90,34 @@ pub struct Tap {
     /// Watermarks as of the seed, until later cursor rows say more. The entry of this cluster is
     /// the id of the group's history, once its row was seen.
     seeded: BTreeMap<flotilla_topology::ids::ClusterId, Stamp>,
-    outlets: Outlets,
+    queues: PeerQueues,
     jumped: bool,
 }
 
 /// Where a learner starts, from what a peer has acknowledged; `None` is the log's start.
-pub fn seed_position(floor: Option<&LinkFloor>) -> Position {
-    floor.map_or_else(Position::default, |floor| Position {
-        id: floor.position,
-        fence: floor.fence,
-        closed: floor.closed,
-        vector: Arc::new(floor.vector.clone()),
+pub fn seed_position(acked: Option<&LinkFloor>) -> Position {
+    acked.map_or_else(Position::default, |acked| Position {
+        id: acked.position,
+        fence: acked.fence,
+        closed: acked.closed,
+        vector: Arc::new(acked.vector.clone()),
     })
 }
 
-impl Tap {
+impl ChangeCapture {
     /// The state machine of a learner whose log starts after `seed`.
-    pub fn new(group: GroupId, own: Origin, slots: SlotRange, seed: Position, out: Outlets) -> Tap {
+    pub fn new(
+        group: GroupId,
+        own: Origin,
+        slots: SlotRange,
+        seed: Position,
+        out: PeerQueues,
+    ) -> ChangeCapture {
         // In an acknowledged position, this cluster's own entry is no watermark: see
         // `full_sync::pin`.
         let others = seed.vector.iter().copied().filter(|(cluster, _)| *cluster != own.cluster);
         let seed = Position { vector: Arc::new(others.collect()), ..seed };
-        Tap {
+        ChangeCapture {
             group,
             own,
             slots,
@@ -119,7 +125,7 @@ impl Tap {
             seeded: seed.vector.iter().copied().collect(),
             at: seed,
             cursors: Cursors::new(),
-            outlets: out,
+            queues: out,
             jumped: false,
         }
     }
@@ -131,8 +137,8 @@ impl Tap {
             at: Position::default(),
             effects: Vec::new(),
             bytes: 0,
-            born_ms: 0,
-            news: false,
+            evaluated_ms: 0,
+            urgent: false,
         };
         let mut outcome = Outcome::TookEffect;
         match entry.body {
@@ -154,8 +160,8 @@ impl Tap {
         let own = entry.header.origin.cluster == self.own.cluster;
         if own {
             self.at.closed = self.at.closed.max(entry.header.last);
-            to.born_ms = entry.header.last.hlc.ms();
-            to.news = entry.ops.is_empty(); // a tick: peers wait for its timestamp
+            to.evaluated_ms = entry.header.last.hlc.ms();
+            to.urgent = entry.ops.is_empty(); // a tick: peers wait for its timestamp
         }
         let mut moved = false;
         for op in &entry.ops {
@@ -179,7 +185,7 @@ impl Tap {
             {
                 // Receivers must learn of a new history no later than of its first timestamp.
                 self.seeded.insert(self.own.cluster, Stamp { hlc, cluster: self.own.cluster });
-                (moved, to.news) = (true, true);
+                (moved, to.urgent) = (true, true);
             }
             let row = cursor::read_row(key, value).map_err(|error| self.unreadable(id, &error))?;
             if let Some((name, cursor)) = row {
@@ -189,7 +195,7 @@ impl Tap {
                 let row = HomeRow::decode(value).map_err(|error| self.unreadable(id, &error))?;
                 let body = row.statement.encode();
                 to.bytes += body.len() + 64;
-                to.born_ms = entry.header.clock.ms();
+                to.evaluated_ms = entry.header.clock.ms();
                 to.effects.push(RemoteEffect { index: id.index, slot: None, body });
             } else if own {
                 let effect = effect_of(entry.header.origin, key, value, Parts(*parts))
@@ -205,7 +211,7 @@ impl Tap {
         if moved {
             self.at.vector = Arc::new(self.vector());
         }
-        to.news |= !to.effects.is_empty();
+        to.urgent |= !to.effects.is_empty();
         Ok(Outcome::TookEffect)
     }
 
@@ -241,26 +247,26 @@ fn portable(id: LogId, effect: &Effect) -> RemoteEffect {
     RemoteEffect { index: id.index, slot: Some(effect.slot()), body: body.into_bytes() }
 }
 
-impl StateMachine for Tap {
+impl StateMachine for ChangeCapture {
     fn applied(&mut self) -> io::Result<Applied> {
         Ok(self.applied_now())
     }
 
     fn apply(&mut self, entries: Vec<Committed>) -> io::Result<Vec<Outcome>> {
         let mut outcomes = Vec::with_capacity(entries.len());
-        let mut news: Vec<Arc<Learned>> = Vec::new();
+        let mut ranges: Vec<Arc<Learned>> = Vec::new();
         for entry in entries {
             let (learned, outcome) = self.learn(entry)?;
             outcomes.push(outcome);
-            match news.last().and_then(|last| last.merged(&learned)) {
+            match ranges.last().and_then(|last| last.merged(&learned)) {
                 Some(merged) => {
-                    *news.last_mut().expect("the last entry was just read") = Arc::new(merged)
+                    *ranges.last_mut().expect("the last entry was just read") = Arc::new(merged)
                 }
-                None => news.push(Arc::new(learned)),
+                None => ranges.push(Arc::new(learned)),
             }
         }
-        if !self.jumped && !news.is_empty() {
-            self.outlets.tell(&News::Committed(news));
+        if !self.jumped && !ranges.is_empty() {
+            self.queues.send(&LearnerEvent::Committed(ranges));
         }
         Ok(outcomes)
     }
@@ -284,7 +290,7 @@ impl StateMachine for Tap {
         self.jumped = true;
         self.at = Position { id: applied.log_id, fence: Fence::default(), ..self.at.clone() };
         self.membership = applied.membership;
-        self.outlets.tell(&News::Jumped(applied.log_id));
+        self.queues.send(&LearnerEvent::Jumped(applied.log_id));
         Ok(())
     }
 }

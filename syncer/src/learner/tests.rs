@@ -43,24 +43,26 @@ fn entry(origin: Origin, seq: u64, ms: u64, ops: Vec<RowOp>) -> Body {
     Body::Normal(Entry { header, ops }.encode())
 }
 
-fn tap(seed: Position) -> (Tap, mpsc::UnboundedReceiver<News>, Gate) {
-    let (outlets, gate) = (Outlets::default(), Gate::default());
-    let news = outlets.add(gate.clone());
-    (Tap::new(GroupId(7), OWN, SlotRange::ALL, seed, outlets), news, gate)
+fn capture(
+    seed: Position,
+) -> (ChangeCapture, mpsc::UnboundedReceiver<LearnerEvent>, BacklogCounter) {
+    let (queues, counter) = (PeerQueues::default(), BacklogCounter::default());
+    let events = queues.add(counter.clone());
+    (ChangeCapture::new(GroupId(7), OWN, SlotRange::ALL, seed, queues), events, counter)
 }
 
-fn apply(tap: &mut Tap, bodies: Vec<Body>) -> Vec<Outcome> {
-    let first = tap.at.id.index + 1;
+fn apply(capture: &mut ChangeCapture, bodies: Vec<Body>) -> Vec<Outcome> {
+    let first = capture.at.id.index + 1;
     let committed = |(body, index)| Committed { log_id: LogId { term: 3, index }, body };
-    tap.apply(bodies.into_iter().zip(first..).map(committed).collect()).unwrap()
+    capture.apply(bodies.into_iter().zip(first..).map(committed).collect()).unwrap()
 }
 
-fn heard(news: &mut mpsc::UnboundedReceiver<News>) -> Vec<Arc<Learned>> {
+fn received(events: &mut mpsc::UnboundedReceiver<LearnerEvent>) -> Vec<Arc<Learned>> {
     let mut all = Vec::new();
-    while let Ok(news) = news.try_recv() {
-        match news {
-            News::Committed(entries) => all.extend(entries),
-            News::Jumped(to) => panic!("jumped to {to}"),
+    while let Ok(event) = events.try_recv() {
+        match event {
+            LearnerEvent::Committed(entries) => all.extend(entries),
+            LearnerEvent::Jumped(to) => panic!("jumped to {to}"),
         }
     }
     all
@@ -72,21 +74,21 @@ fn only_own_messages_marked_for_shipping_are_shipped_and_others_are_no_tick() {
         let (kind, channel, payload) = (flotilla_model::MessageKind::Plain, "c".into(), "v".into());
         flotilla_model::Message { kind, channel, payload, ships }
     };
-    let (mut tap, mut news, _gate) = tap(Position::default());
+    let (mut capture, mut events, _counter) = capture(Position::default());
     let of = |origin, seq, ships| entry(origin, seq, 10, vec![RowOp::Message(message(ships))]);
-    apply(&mut tap, vec![Body::Blank, of(OWN, 1, false), of(OTHER, 2, true), of(OWN, 3, true)]);
-    let heard = heard(&mut news);
-    let [silent, shipped] = &heard[..] else { panic!("{heard:?}") };
-    assert!(silent.effects.is_empty() && !silent.news);
+    apply(&mut capture, vec![Body::Blank, of(OWN, 1, false), of(OTHER, 2, true), of(OWN, 3, true)]);
+    let received = received(&mut events);
+    let [silent, shipped] = &received[..] else { panic!("{received:?}") };
+    assert!(silent.effects.is_empty() && !silent.urgent);
     let [effect] = &shipped.effects[..] else { panic!("{shipped:?}") };
     let expected = ShippedMessage { published: Hlc::from_ms(10), message: message(true) };
     assert_eq!(ShippedMessage::decode(&effect.body).unwrap(), expected);
-    assert!(shipped.news && effect.slot == Some(Slot(0)));
+    assert!(shipped.urgent && effect.slot == Some(Slot(0)));
 }
 
 #[test]
 fn local_effects_are_shipped_and_other_entries_only_advance_the_position() {
-    let (mut tap, mut news, gate) = tap(Position::default());
+    let (mut capture, mut events, counter) = capture(Position::default());
     let bodies = vec![
         Body::Blank,
         entry(OWN, 1, 10, vec![put(5, 10)]),
@@ -94,40 +96,40 @@ fn local_effects_are_shipped_and_other_entries_only_advance_the_position() {
         entry(OWN, 3, 12, vec![]),
         entry(OWN, 4, 13, vec![put(7, 13)]),
     ];
-    assert!(apply(&mut tap, bodies).iter().all(|outcome| *outcome == Outcome::TookEffect));
-    let heard = heard(&mut news);
+    assert!(apply(&mut capture, bodies).iter().all(|outcome| *outcome == Outcome::TookEffect));
+    let received = received(&mut events);
     let shape: Vec<_> =
-        heard.iter().map(|l| (l.prev.index, l.at.id.index, l.effects.len(), l.news)).collect();
+        received.iter().map(|l| (l.prev.index, l.at.id.index, l.effects.len(), l.urgent)).collect();
     assert_eq!(shape, [(0, 1, 0, false), (1, 2, 1, true), (2, 4, 0, true), (4, 5, 1, true)]);
-    assert_eq!(heard[1].effects[0].slot, Some(Slot(5)));
-    assert_eq!(heard[1].born_ms, 10);
-    assert_eq!(heard[3].at.closed, stamp(OWN, 13), "only local entries move the watermark");
-    assert_eq!(*heard[1].at.vector, vec![]);
-    assert_eq!(*heard[2].at.vector, vec![(ClusterId(2), stamp(OTHER, 11))]);
-    assert_eq!(heard[3].at.fence, Fence { term: 3, next_seq: 5 });
-    assert_eq!(gate.bytes(), heard[1].bytes + heard[3].bytes);
+    assert_eq!(received[1].effects[0].slot, Some(Slot(5)));
+    assert_eq!(received[1].evaluated_ms, 10);
+    assert_eq!(received[3].at.closed, stamp(OWN, 13), "only local entries move the watermark");
+    assert_eq!(*received[1].at.vector, vec![]);
+    assert_eq!(*received[2].at.vector, vec![(ClusterId(2), stamp(OTHER, 11))]);
+    assert_eq!(received[3].at.fence, Fence { term: 3, next_seq: 5 });
+    assert_eq!(counter.bytes(), received[1].bytes + received[3].bytes);
 }
 
 #[test]
 fn an_entry_rejected_by_the_sequence_guard_ships_nothing() {
-    let (mut tap, mut news, _) = tap(Position::default());
+    let (mut capture, mut events, _) = capture(Position::default());
     let bodies = vec![
         Body::Blank,
         entry(OWN, 2, 10, vec![put(5, 10)]), // 1 was refused
         entry(OWN, 1, 11, vec![put(5, 11)]),
         entry(OWN, 1, 12, vec![put(5, 12)]), // a repeat
     ];
-    let outcomes = apply(&mut tap, bodies);
+    let outcomes = apply(&mut capture, bodies);
     use Outcome::{Fenced, TookEffect};
     assert_eq!(outcomes, [TookEffect, Fenced, TookEffect, Fenced]);
     let effects: Vec<u64> =
-        heard(&mut news).iter().flat_map(|l| l.effects.iter().map(|e| e.index)).collect();
+        received(&mut events).iter().flat_map(|l| l.effects.iter().map(|e| e.index)).collect();
     assert_eq!(effects, [3]);
 }
 
 #[test]
 fn a_learner_resumes_with_the_sequence_guard_and_version_vector_of_its_seed() {
-    let floor = LinkFloor {
+    let acked = LinkFloor {
         group: GroupId(7),
         peer: ClusterId(2),
         position: LogId { term: 3, index: 40 },
@@ -137,36 +139,36 @@ fn a_learner_resumes_with_the_sequence_guard_and_version_vector_of_its_seed() {
         vector: vec![(ClusterId(2), stamp(OTHER, 50)), (OWN.cluster, stamp(OWN, 4))],
         merged: None,
     };
-    let (mut tap, mut news, _) = tap(seed_position(Some(&floor)));
-    assert_eq!(tap.applied().unwrap().log_id, floor.position);
+    let (mut capture, mut events, _) = capture(seed_position(Some(&acked)));
+    assert_eq!(capture.applied().unwrap().log_id, acked.position);
     let bodies =
         vec![entry(OWN, 6, 10, vec![put(5, 10)]), entry(OTHER, 7, 11, vec![cursor_row(OTHER, 11)])];
-    apply(&mut tap, bodies);
-    let heard = heard(&mut news);
-    assert_eq!((heard[0].prev.index, heard[0].effects.len()), (40, 1));
-    let vector = &heard[1].at.vector;
+    apply(&mut capture, bodies);
+    let received = received(&mut events);
+    assert_eq!((received[0].prev.index, received[0].effects.len()), (40, 1));
+    let vector = &received[1].at.vector;
     assert_eq!(**vector, vec![(ClusterId(2), stamp(OTHER, 50))], "a watermark never decreases");
 }
 
 #[test]
 fn an_entry_that_cannot_be_read_stops_the_learner() {
-    let (mut tap, mut news, _) = tap(Position::default());
+    let (mut capture, mut events, _) = capture(Position::default());
     let garbage = Committed {
         log_id: LogId { term: 3, index: 1 },
         body: Body::Normal(Bytes::from_static(b"what is this?")),
     };
-    assert!(tap.apply(vec![garbage]).is_err());
-    assert!(heard(&mut news).is_empty());
+    assert!(capture.apply(vec![garbage]).is_err());
+    assert!(received(&mut events).is_empty());
 }
 
 #[test]
 fn nothing_is_shipped_after_a_raft_snapshot() {
-    let (mut tap, mut news, _) = tap(Position::default());
+    let (mut capture, mut events, _) = capture(Position::default());
     let applied = Applied { log_id: LogId { term: 3, index: 90 }, ..Applied::default() };
-    let sink = tap.receiver().open(&applied).unwrap();
-    assert!(!tap.receiver().wants_data());
-    tap.install(applied, sink).unwrap();
-    assert!(matches!(news.try_recv(), Ok(News::Jumped(to)) if to.index == 90));
-    apply(&mut tap, vec![Body::Blank, entry(OWN, 1, 10, vec![put(5, 10)])]);
-    assert!(news.try_recv().is_err());
+    let sink = capture.receiver().open(&applied).unwrap();
+    assert!(!capture.receiver().wants_data());
+    capture.install(applied, sink).unwrap();
+    assert!(matches!(events.try_recv(), Ok(LearnerEvent::Jumped(to)) if to.index == 90));
+    apply(&mut capture, vec![Body::Blank, entry(OWN, 1, 10, vec![put(5, 10)])]);
+    assert!(events.try_recv().is_err());
 }

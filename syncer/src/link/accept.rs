@@ -2,12 +2,12 @@
 //! dispatches each group's stream.
 
 use super::dial::check_hello;
-use super::handshake_limit::{Doorstep, Handshake, Reception};
+use super::handshake_limit::{Admission, Handshake, HandshakeLimiter};
 use super::stream::Wire;
-use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, GREETING_TIMEOUT, LinkError, peer_of};
+use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, HANDSHAKE_TIMEOUT, LinkError, peer_of};
 use crate::wire::MESH_APPLIED_VERSION;
 use crate::wire::audit::AuditMessage;
-use crate::wire::full_sync::MergeMessage;
+use crate::wire::full_sync::FullSyncMessage;
 use crate::wire::{HISTORY_VERSION, Hello, LEVEL_VERSION, Message, Shape};
 use flotilla_base::clock;
 use flotilla_group::sync::full::import_request::StateCut;
@@ -61,7 +61,7 @@ pub trait Host: Send + Sync + 'static {
     /// Takes a group's stream; must not block.
     fn opened(&self, stream: Opened);
     /// Takes a full-sync stream; must not block.
-    fn merges(&self, merge: OpenedMerge);
+    fn full_syncs(&self, merge: OpenedFullSync);
     /// Takes the stream of an audit; must not block.
     fn audits(&self, audit: OpenedAudit);
     /// Takes a request for histories; must not block.
@@ -72,24 +72,25 @@ pub trait Host: Send + Sync + 'static {
 
 /// Accepts until the endpoint is closed.
 pub async fn run(endpoint: Endpoint, host: Arc<dyn Host>) {
-    let (doorstep, room) = (Doorstep::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
+    let (limiter, permits) =
+        (HandshakeLimiter::default(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
     while let Some(incoming) = endpoint.accept().await {
         let from = incoming.remote_address();
-        let handshake = match doorstep.receive(from.ip(), incoming.remote_address_validated()) {
-            Reception::Greet(handshake) => handshake,
-            Reception::Prove => {
+        let handshake = match limiter.receive(from.ip(), incoming.remote_address_validated()) {
+            Admission::Accept(handshake) => handshake,
+            Admission::Retry => {
                 let _ = incoming.retry(); // cannot fail for an unvalidated address
                 continue;
             }
-            Reception::Refuse => {
+            Admission::Refuse => {
                 count_refused("too_many");
                 incoming.refuse();
                 continue;
             }
         };
-        let (host, room) = (Arc::clone(&host), Arc::clone(&room));
+        let (host, permits) = (Arc::clone(&host), Arc::clone(&permits));
         tokio::spawn(async move {
-            if let Err(error) = take(incoming, handshake, &host, &room).await {
+            if let Err(error) = take(incoming, handshake, &host, &permits).await {
                 tracing::warn!(%from, reason = %error, "incoming link ended");
             }
         });
@@ -102,14 +103,14 @@ fn count_refused(reason: &'static str) {
 
 async fn take(
     incoming: Incoming,
-    under_way: Handshake,
+    pending: Handshake,
     host: &Arc<dyn Host>,
-    room: &Semaphore,
+    permits: &Semaphore,
 ) -> Result<(), LinkError> {
-    let handshake = timeout(GREETING_TIMEOUT, incoming);
+    let handshake = timeout(HANDSHAKE_TIMEOUT, incoming);
     let connection = handshake.await.map_err(LinkError::lost)?.map_err(LinkError::handshake)?;
-    drop(under_way); // the peer has presented a valid certificate
-    let result = serve(&connection, host, room).await;
+    drop(pending); // the peer has presented a valid certificate
+    let result = serve(&connection, host, permits).await;
     if let Err(error) = &result {
         count_refused(match error {
             LinkError::Identity(_) => "identity",
@@ -125,7 +126,7 @@ async fn take(
 async fn serve(
     connection: &Connection,
     host: &Arc<dyn Host>,
-    room: &Semaphore,
+    permits: &Semaphore,
 ) -> Result<(), LinkError> {
     let peer = peer_of(connection)?;
     let ours = host.hello();
@@ -135,10 +136,10 @@ async fn serve(
         )));
     }
     host.admits(peer.cluster).map_err(LinkError::Identity)?;
-    let _room = room.try_acquire().map_err(|_| LinkError::Full)?;
+    let _permit = permits.try_acquire().map_err(|_| LinkError::Full)?;
     // The first stream is the control stream. Nothing is accepted before its handshake.
-    let greeted = timeout(GREETING_TIMEOUT, greet(connection, &**host, &peer));
-    let (theirs, mut control) = greeted.await.map_err(LinkError::lost)??;
+    let exchanged = timeout(HANDSHAKE_TIMEOUT, exchange_hellos(connection, &**host, &peer));
+    let (theirs, mut control) = exchanged.await.map_err(LinkError::lost)??;
     let origin = Origin { cluster: peer.cluster, incarnation: theirs.incarnation };
     tracing::info!(%peer, at = %connection.remote_address(), "accepted a link");
     let mut reported_applied = 0;
@@ -171,13 +172,13 @@ async fn serve(
                 let (send, receive) = stream.map_err(LinkError::lost)?;
                 let wire = Wire::accept(send, receive, theirs.newest >= HISTORY_VERSION);
                 // In a task of its own: a lost packet of one stream must not hold up the others.
-                tokio::spawn(hand_on(wire, origin, peer.clone(), connection.clone(), host.clone()));
+                tokio::spawn(dispatch(wire, origin, peer.clone(), connection.clone(), host.clone()));
             }
         }
     }
 }
 
-async fn greet(
+async fn exchange_hellos(
     connection: &Connection,
     host: &dyn Host,
     peer: &Identity,
@@ -198,19 +199,19 @@ async fn greet(
 }
 
 /// Dispatches a stream by its first message, which the sender writes when it opens the stream.
-async fn hand_on(
+async fn dispatch(
     mut wire: Wire,
     origin: Origin,
     from: Identity,
     connection: Connection,
     host: Arc<dyn Host>,
 ) {
-    match wire.next_unless_silent(GREETING_TIMEOUT).await {
+    match wire.next_unless_silent(HANDSHAKE_TIMEOUT).await {
         Ok(Message::Open { namespace, group, slots, shape }) => {
             host.opened(Opened { origin, from, namespace, group, slots, shape, wire });
         }
-        Ok(Message::Merge(MergeMessage::Open { namespace, id, cut, shape })) => {
-            host.merges(OpenedMerge { origin, from, namespace, id, cut, shape, wire });
+        Ok(Message::FullSync(FullSyncMessage::Open { namespace, id, cut, shape })) => {
+            host.full_syncs(OpenedFullSync { origin, from, namespace, id, cut, shape, wire });
         }
         Ok(Message::Audit(AuditMessage::Open { namespace })) => {
             host.audits(OpenedAudit { from, namespace, wire });
@@ -244,7 +245,7 @@ pub struct AskedMarks {
 }
 
 /// A full sync that another cluster's syncer wants to begin.
-pub struct OpenedMerge {
+pub struct OpenedFullSync {
     /// The cluster of the certificate, at the incarnation given in its handshake.
     pub origin: Origin,
     /// The sending syncer.

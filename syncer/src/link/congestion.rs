@@ -246,8 +246,8 @@ mod tests {
                 self.now += Duration::from_millis(1);
                 delivered = if ms % 1000 == 0 { 0 } else { delivered };
                 let flying: u64 = self.flying.iter().map(|piece| piece.2).sum();
-                let room = self.cap.bytes().saturating_sub(flying);
-                let mut left = offered.min(room);
+                let available = self.cap.bytes().saturating_sub(flying);
+                let mut left = offered.min(available);
                 while left > 0 {
                     let bytes = left.min(per_ms);
                     let takes = Duration::from_micros(bytes * 1000 / per_ms);
@@ -257,7 +257,7 @@ mod tests {
                     left -= bytes;
                 }
                 while let Some((sent, _, bytes)) = self.flying.pop_front_if(|p| p.1 <= self.now) {
-                    self.cap.acknowledged(self.now, sent, bytes, offered < room);
+                    self.cap.acknowledged(self.now, sent, bytes, offered < available);
                     self.cap.update(self.now);
                     delivered += bytes;
                 }

@@ -6,8 +6,8 @@ use super::congestion::Meter;
 use super::served::{KEPT_FOR, Served};
 use super::stream::Wire;
 use super::{
-    CONTROL_PRIORITY, LinkError, PING_INTERVAL, REDIAL_MAX, REDIAL_MIN, dial_timeout, patience,
-    peer_of, transport,
+    CONTROL_PRIORITY, LinkError, PING_INTERVAL, REDIAL_MAX, REDIAL_MIN, dial_timeout, peer_of,
+    ping_timeout, transport,
 };
 use crate::link::lag::ClockOffset;
 use crate::wire::{Hello, Message};
@@ -47,7 +47,7 @@ pub struct Link {
     /// The peer's format level; valid once `knows` is set.
     pub level: Mutex<FormatLevel>,
     /// The peer's incarnation at the handshake.
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     /// The newest wire version that the peer reads.
     pub version: u8,
     /// Counts the bytes that the peer has acknowledged.
@@ -117,7 +117,7 @@ impl Dialer {
     /// Resolves when groups get no answers through this syncer and the peer has another one.
     async fn useless(&self, link: &Link) -> LinkError {
         loop {
-            link.served.over().await;
+            link.served.switch_due().await;
             if self.peer.borrow().syncers.len() > 1 {
                 let what = "this syncer answers, but some nodes behind it do not: trying the next";
                 return LinkError::Lost(what.into());
@@ -160,14 +160,14 @@ impl Dialer {
         let connecting =
             endpoint.connect_with(config, address, "flotilla").map_err(LinkError::lost)?;
         let connection = connecting.await.map_err(LinkError::handshake)?;
-        let result = self.greet(peer, &connection).await.map_err(|error| {
+        let result = self.exchange_hellos(peer, &connection).await.map_err(|error| {
             // The stream error has no cause; the connection has the peer's close reason.
             connection.close_reason().map_or(error, LinkError::handshake)
         });
         if let Err(error) = &result {
             connection.close(1u32.into(), error.to_string().as_bytes());
         }
-        let (control, Hello { incarnation: life, newest: version, .. }) = result?;
+        let (control, Hello { incarnation, newest: version, .. }) = result?;
         let (clock, knows, mesh, mesh_applied, level) = Default::default();
         let served = Served::new(std::time::Instant::now(), kept_for);
         Ok((
@@ -178,7 +178,7 @@ impl Dialer {
                 mesh,
                 mesh_applied,
                 level,
-                life,
+                incarnation,
                 version,
                 meter,
                 served,
@@ -188,7 +188,7 @@ impl Dialer {
     }
 
     /// The control stream, and the peer's handshake.
-    async fn greet(
+    async fn exchange_hellos(
         &self,
         peer: &PeerCluster,
         connection: &Connection,
@@ -249,7 +249,7 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
             _ = ticks.tick() => {
                 // The path may be longer than the topology file says.
                 let measured_ms = link.connection.rtt().as_secs_f64() * 1000.0;
-                let patience = patience(peer.rtt_ms).max(patience(Some(measured_ms)));
+                let limit = ping_timeout(peer.rtt_ms).max(ping_timeout(Some(measured_ms)));
                 let counts = (link.meter.acknowledged(), link.meter.saturated());
                 let before = std::mem::replace(&mut counted, counts);
                 if counts.1 != before.1 {
@@ -259,8 +259,8 @@ async fn keep(peer: &PeerCluster, link: &Link, mut control: Wire) -> LinkError {
                 if counts != before && answered.elapsed() < PONG_TIMEOUT {
                     heard = Instant::now();
                 }
-                if heard.elapsed() > patience {
-                    return LinkError::Lost(format!("no answer to pings for {patience:?}"));
+                if heard.elapsed() > limit {
+                    return LinkError::Lost(format!("no answer to pings for {limit:?}"));
                 }
                 if unanswered < PINGS_UNANSWERED_MAX {
                     unanswered += 1;

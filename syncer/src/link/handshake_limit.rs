@@ -12,52 +12,52 @@ use std::sync::Arc;
 pub const HANDSHAKES_MAX: usize = 256;
 /// Pending handshakes from unvalidated addresses. Above this, a QUIC Retry validates the address,
 /// which costs the client a round trip and us no state.
-pub const UNPROVEN_MAX: usize = 64;
+pub const UNVALIDATED_MAX: usize = 64;
 /// Pending handshakes from one validated address, which several syncers may share.
 pub const SAME_ADDRESS_MAX: usize = 16;
 
-const _: () = assert!(UNPROVEN_MAX + SAME_ADDRESS_MAX < HANDSHAKES_MAX);
+const _: () = assert!(UNVALIDATED_MAX + SAME_ADDRESS_MAX < HANDSHAKES_MAX);
 
 /// Counts by validated address. All unvalidated addresses share the key `None`.
-type UnderWay = HashMap<Option<IpAddr>, usize>;
+type PendingCounts = HashMap<Option<IpAddr>, usize>;
 
 /// Counts pending handshakes.
 #[derive(Default)]
-pub struct Doorstep {
-    under_way: Arc<Mutex<UnderWay>>,
+pub struct HandshakeLimiter {
+    pending: Arc<Mutex<PendingCounts>>,
 }
 
 /// Counts as a pending handshake until it is dropped.
 pub struct Handshake {
-    under_way: Arc<Mutex<UnderWay>>,
+    pending: Arc<Mutex<PendingCounts>>,
     from: Option<IpAddr>,
 }
 
 /// The decision about an incoming connection.
-pub enum Reception {
+pub enum Admission {
     /// Proceed with the handshake.
-    Greet(Handshake),
+    Accept(Handshake),
     /// Send a QUIC Retry to validate the address.
-    Prove,
+    Retry,
     /// The limit is reached.
     Refuse,
 }
 
-impl Doorstep {
+impl HandshakeLimiter {
     /// Decides about a connection attempt. `validated` means that its address cannot be spoofed.
-    pub fn receive(&self, from: IpAddr, proven: bool) -> Reception {
-        let from = proven.then(|| host(from));
-        let mut under_way = self.under_way.lock();
-        let same = under_way.get(&from).copied().unwrap_or(0);
-        let all: usize = under_way.values().sum();
+    pub fn receive(&self, from: IpAddr, validated: bool) -> Admission {
+        let from = validated.then(|| host(from));
+        let mut pending = self.pending.lock();
+        let same = pending.get(&from).copied().unwrap_or(0);
+        let all: usize = pending.values().sum();
         match from {
-            None if same >= UNPROVEN_MAX => return Reception::Prove,
-            Some(_) if same >= SAME_ADDRESS_MAX => return Reception::Refuse,
-            _ if all >= HANDSHAKES_MAX => return Reception::Refuse,
+            None if same >= UNVALIDATED_MAX => return Admission::Retry,
+            Some(_) if same >= SAME_ADDRESS_MAX => return Admission::Refuse,
+            _ if all >= HANDSHAKES_MAX => return Admission::Refuse,
             _ => {}
         }
-        under_way.insert(from, same + 1);
-        Reception::Greet(Handshake { under_way: Arc::clone(&self.under_way), from })
+        pending.insert(from, same + 1);
+        Admission::Accept(Handshake { pending: Arc::clone(&self.pending), from })
     }
 }
 
@@ -71,11 +71,11 @@ fn host(address: IpAddr) -> IpAddr {
 
 impl Drop for Handshake {
     fn drop(&mut self) {
-        let mut under_way = self.under_way.lock();
-        if let Some(same) = under_way.get_mut(&self.from) {
+        let mut pending = self.pending.lock();
+        if let Some(same) = pending.get_mut(&self.from) {
             *same -= 1;
             if *same == 0 {
-                under_way.remove(&self.from);
+                pending.remove(&self.from);
             }
         }
     }
@@ -87,25 +87,25 @@ mod tests {
 
     #[test]
     fn no_source_can_take_all_handshake_slots() {
-        let doorstep = Doorstep::default();
-        let come = |from: &str, proven| doorstep.receive(from.parse().unwrap(), proven);
+        let limiter = HandshakeLimiter::default();
+        let come = |from: &str, validated| limiter.receive(from.parse().unwrap(), validated);
         let mut inside = Vec::new();
-        let mut enter = |from: &str, proven| {
-            while let Reception::Greet(handshake) = come(from, proven) {
+        let mut enter = |from: &str, validated| {
+            while let Admission::Accept(handshake) = come(from, validated) {
                 inside.push(handshake);
             }
             inside.len()
         };
-        assert_eq!(enter("192.0.2.1", false), UNPROVEN_MAX);
-        assert!(matches!(come("192.0.2.9", false), Reception::Prove));
-        assert_eq!(enter("2001:db8::1", true), UNPROVEN_MAX + SAME_ADDRESS_MAX);
-        assert!(matches!(come("2001:db8::ffff:2", true), Reception::Refuse), "the same network");
+        assert_eq!(enter("192.0.2.1", false), UNVALIDATED_MAX);
+        assert!(matches!(come("192.0.2.9", false), Admission::Retry));
+        assert_eq!(enter("2001:db8::1", true), UNVALIDATED_MAX + SAME_ADDRESS_MAX);
+        assert!(matches!(come("2001:db8::ffff:2", true), Admission::Refuse), "the same network");
         for host in 0..=255 {
             enter(&format!("198.51.100.{host}"), true);
         }
         assert_eq!(inside.len(), HANDSHAKES_MAX);
-        assert!(matches!(come("203.0.113.1", true), Reception::Refuse));
+        assert!(matches!(come("203.0.113.1", true), Admission::Refuse));
         inside.clear();
-        assert!(doorstep.under_way.lock().is_empty());
+        assert!(limiter.pending.lock().is_empty());
     }
 }

@@ -57,11 +57,17 @@ pub struct Lag {
 impl Lag {
     /// Records an effect that was evaluated at `evaluated_ms` by our clock and committed at
     /// `committed_ms` by the peer's, which is `offset_ms` ahead of ours.
-    pub fn delivered(&mut self, now: Instant, born_ms: u64, committed_ms: u64, offset_ms: i64) {
+    pub fn delivered(
+        &mut self,
+        now: Instant,
+        evaluated_ms: u64,
+        committed_ms: u64,
+        offset_ms: i64,
+    ) {
         let committed = i64::try_from(committed_ms).unwrap_or(i64::MAX).saturating_sub(offset_ms);
-        let born = i64::try_from(born_ms).unwrap_or(i64::MAX);
+        let evaluated = i64::try_from(evaluated_ms).unwrap_or(i64::MAX);
         // The offset is an estimate, so a very small lag can come out negative.
-        let lag_ms = committed.saturating_sub(born).max(0).unsigned_abs();
+        let lag_ms = committed.saturating_sub(evaluated).max(0).unsigned_abs();
         if self.samples.len() >= SAMPLES_MAX {
             let mut keep = false;
             self.samples.retain(|_| {

@@ -6,8 +6,8 @@
 //! * Certificates prove that both ends are syncers, that the dialer reached the intended cluster,
 //!   and which cluster connected to the acceptor. No syncer can send on behalf of another cluster.
 //! * Control messages never queue behind data: they have their own stream and a higher priority.
-//! * A peer that acknowledges no packet within [`patience`] is considered down, and its next syncer
-//!   is dialed. The same happens when its syncer answers but its nodes do not.
+//! * A peer that acknowledges no packet within [`ping_timeout`] is considered down, and its next
+//!   syncer is dialed. The same happens when its syncer answers but its nodes do not.
 //! * Bytes that move are progress: no timeout ends a transfer for being slow.
 //! * Unauthenticated clients cannot lock peers out: connections that have not presented a
 //!   certificate count against a separate limit.
@@ -34,15 +34,15 @@ pub const KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// nothing by waiting, because the dialing side acts first.
 pub const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The shortest ping timeout: five ping intervals.
-pub const PATIENCE_MIN: Duration = Duration::from_millis(1250);
+pub const PING_TIMEOUT_MIN: Duration = Duration::from_millis(1250);
 /// The ping timeout in round trips. A lost packet is retransmitted after one or two.
-const PATIENCE_ROUND_TRIPS: f64 = 4.0;
+const PING_TIMEOUT_ROUND_TRIPS: f64 = 4.0;
 /// The round trip time that is assumed if the topology file gives none.
 const RTT_MS_UNKNOWN: f64 = 400.0;
 /// Longer round trips do not raise the ping timeout further.
 const RTT_MS_MAX: f64 = 2_000.0;
 /// How long the accepting side waits for the TLS handshake, and for a stream's first message.
-pub const GREETING_TIMEOUT: Duration = Duration::from_secs(4);
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The first backoff pause between dials.
 pub const REDIAL_MIN: Duration = Duration::from_millis(50);
 /// The longest backoff pause between dials.
@@ -60,14 +60,14 @@ pub const CONNECTIONS_MAX: usize = 256;
 
 /// How long a peer at this round trip time may leave pings unanswered. This is the links' share of
 /// the three seconds in which one syncer takes over from another.
-pub fn patience(rtt_ms: Option<f64>) -> Duration {
+pub fn ping_timeout(rtt_ms: Option<f64>) -> Duration {
     let rtt_ms = rtt_ms.unwrap_or(RTT_MS_UNKNOWN).clamp(0.0, RTT_MS_MAX);
-    PATIENCE_MIN.max(Duration::from_secs_f64(rtt_ms * PATIENCE_ROUND_TRIPS / 1000.0))
+    PING_TIMEOUT_MIN.max(Duration::from_secs_f64(rtt_ms * PING_TIMEOUT_ROUND_TRIPS / 1000.0))
 }
 
 /// The time limit of a dial, including the TLS and link handshakes.
 pub fn dial_timeout(rtt_ms: Option<f64>) -> Duration {
-    patience(rtt_ms) * 2
+    ping_timeout(rtt_ms) * 2
 }
 
 /// Why a link cannot be used; the text goes to the other side and into the log.

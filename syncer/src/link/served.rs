@@ -23,30 +23,30 @@ pub struct Served {
     kept_for: Duration,
     last: Mutex<Option<Instant>>,
     /// The number of full syncs that are running over the connection.
-    merges: AtomicUsize,
-    in_vain: Notify,
+    full_syncs: AtomicUsize,
+    should_switch: Notify,
 }
 
 /// Counts a full sync that the peer's nodes have accepted. Switching connections would restart it.
-pub struct Merge<'a>(&'a Served);
+pub struct FullSyncGuard<'a>(&'a Served);
 
-impl Drop for Merge<'_> {
+impl Drop for FullSyncGuard<'_> {
     fn drop(&mut self) {
-        self.0.merges.fetch_sub(1, Ordering::Relaxed);
+        self.0.full_syncs.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Served {
     /// For a connection that was established at `now`.
     pub fn new(now: Instant, kept_for: Duration) -> Served {
-        let (last, merges, in_vain) = Default::default();
-        Served { began: now, kept_for, last, merges, in_vain }
+        let (last, full_syncs, should_switch) = Default::default();
+        Served { began: now, kept_for, last, full_syncs, should_switch }
     }
 
     /// Counts a full sync until the guard is dropped.
-    pub fn merge(&self) -> Merge<'_> {
-        self.merges.fetch_add(1, Ordering::Relaxed);
-        Merge(self)
+    pub fn full_sync(&self) -> FullSyncGuard<'_> {
+        self.full_syncs.fetch_add(1, Ordering::Relaxed);
+        FullSyncGuard(self)
     }
 
     /// The minimum lifetime of the connection that replaces this one.
@@ -63,24 +63,24 @@ impl Served {
     }
 
     /// Records that a group has timed out waiting for the peer's nodes.
-    pub fn waited_in_vain(&self) {
-        if self.is_over(Instant::now()) {
-            self.in_vain.notify_one();
+    pub fn timed_out(&self) {
+        if self.is_switch_due(Instant::now()) {
+            self.should_switch.notify_one();
         }
     }
 
     /// Waits until another syncer should be tried.
-    pub async fn over(&self) {
-        self.in_vain.notified().await;
+    pub async fn switch_due(&self) {
+        self.should_switch.notified().await;
     }
 
     fn serves(&self, now: Instant) -> bool {
         self.last.lock().is_some_and(|at| now.saturating_duration_since(at) <= UNSERVED_AFTER)
     }
 
-    fn is_over(&self, now: Instant) -> bool {
+    fn is_switch_due(&self, now: Instant) -> bool {
         let long = now.saturating_duration_since(self.began) > self.kept_for;
-        !self.serves(now) || long && self.merges.load(Ordering::Relaxed) == 0
+        !self.serves(now) || long && self.full_syncs.load(Ordering::Relaxed) == 0
     }
 }
 
@@ -93,18 +93,18 @@ mod tests {
         let began = Instant::now();
         let after = |seconds| began + Duration::from_secs(seconds);
         let served = Served::new(began, KEPT_FOR);
-        assert!(served.is_over(after(10)), "no group was ever served");
+        assert!(served.is_switch_due(after(10)), "no group was ever served");
         served.note();
-        assert!(!served.is_over(after(10)), "other groups are served");
-        assert!(served.is_over(after(50)), "no group is served any more");
+        assert!(!served.is_switch_due(after(10)), "other groups are served");
+        assert!(served.is_switch_due(after(50)), "no group is served any more");
         *served.last.lock() = Some(after(300));
-        assert!(!served.is_over(after(300)));
-        assert!(served.is_over(after(310)), "the next syncer may reach more nodes");
-        let merge = served.merge();
-        assert!(!served.is_over(after(310)), "the full sync would have to restart");
-        assert!(served.is_over(after(350)), "the full sync gets no answer either");
-        drop(merge);
-        assert!(served.is_over(after(310)));
+        assert!(!served.is_switch_due(after(300)));
+        assert!(served.is_switch_due(after(310)), "the next syncer may reach more nodes");
+        let full_sync = served.full_sync();
+        assert!(!served.is_switch_due(after(310)), "the full sync would have to restart");
+        assert!(served.is_switch_due(after(350)), "the full sync gets no answer either");
+        drop(full_sync);
+        assert!(served.is_switch_due(after(310)));
     }
 
     #[test]

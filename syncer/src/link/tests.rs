@@ -5,12 +5,12 @@ use super::accept::{self, Host, Opened};
 use super::dial::{Dialer, Link, LinkStatus};
 use super::transport;
 use crate::full_sync::Unmerged;
-use crate::learner::backpressure::Gate;
+use crate::learner::backpressure::BacklogCounter;
 use crate::learner::learned::{Learned, Position};
-use crate::learner::{News, Outlets};
-use crate::link::accept::{AskedHistories, OpenedAudit, OpenedMerge};
+use crate::learner::{LearnerEvent, PeerQueues};
+use crate::link::accept::{AskedHistories, OpenedAudit, OpenedFullSync};
 use crate::local::leaders::Leaders;
-use crate::outbound::{Begin, Merges, Outbound};
+use crate::outbound::{GroupFullSyncs, LinkStart, Outbound};
 use crate::route::Route;
 use crate::wire::{Batch, Hello, LINK_VERSION, Message};
 use bytes::Bytes;
@@ -41,8 +41,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until};
 
 mod holds;
-mod strangers;
 mod thin;
+mod unauthenticated;
 mod west;
 
 use west::{Node, west};
@@ -124,12 +124,12 @@ async fn pump(
     from: impl Fn(SocketAddr) + Send + 'static,
 ) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut room = vec![0; 65_536];
+    let mut buffer = vec![0; 65_536];
     loop {
-        let Ok((len, sender)) = socket.recv_from(&mut room).await else { continue };
+        let Ok((len, sender)) = socket.recv_from(&mut buffer).await else { continue };
         from(sender);
         let lost = cut.load(Ordering::SeqCst) || rng.random_bool(loss);
-        if !lost && to.send((Instant::now(), Bytes::copy_from_slice(&room[..len]))).is_err() {
+        if !lost && to.send((Instant::now(), Bytes::copy_from_slice(&buffer[..len]))).is_err() {
             return;
         }
     }
@@ -185,7 +185,7 @@ impl Host for Sink {
         });
     }
 
-    fn merges(&self, _merge: OpenedMerge) {
+    fn full_syncs(&self, _merge: OpenedFullSync) {
         panic!("this test runs no full sync");
     }
 
@@ -259,8 +259,8 @@ async fn a_link_needs_the_right_cluster_role_and_authority() {
     assert!(why.contains("not a peer of this cluster"), "{why}");
     let why = refused(&mut dial(&tls(EAST, Role::Node), west, 10.0)).await;
     assert!(why.contains("not a syncer"), "{why}");
-    let stranger = authority().tls(identity(EAST, Role::Syncer, "s1")).unwrap();
-    refused(&mut dial(&stranger, west, 10.0)).await;
+    let untrusted = authority().tls(identity(EAST, Role::Syncer, "s1")).unwrap();
+    refused(&mut dial(&untrusted, west, 10.0)).await;
     let elsewhere = listen(&tls(ClusterId(9), Role::Syncer), sink);
     let why = refused(&mut dial(&ours, elsewhere, 10.0)).await;
     assert!(why.contains("dialed cluster 2"), "{why}");
@@ -308,7 +308,7 @@ fn batch(group: GroupId, index: u64, body: Bytes) -> Batch {
         fence: Fence::default(),
         vector: vec![],
         sent_ms: 0,
-        born_ms: 1,
+        evaluated_ms: 1,
         effects: vec![RemoteEffect { index, slot: Some(Slot(1)), body }],
     }
 }
@@ -343,8 +343,8 @@ fn learned(index: u64) -> Arc<Learned> {
         at: Position { id: id(index), ..Position::default() },
         effects: vec![effect],
         bytes: 164,
-        born_ms: flotilla_base::clock::wall_ms(),
-        news: true,
+        evaluated_ms: flotilla_base::clock::wall_ms(),
+        urgent: true,
     })
 }
 
@@ -356,10 +356,10 @@ fn route() -> Route {
         group: GroupId(77),
         slots: SlotRange::ALL,
         shape: Default::default(),
-        tenure: 1,
+        assignment_epoch: 1,
         peer: WEST,
         peer_name: "west".into(),
-        shed_bytes: None,
+        detach_bytes: None,
     }
 }
 
@@ -370,33 +370,33 @@ async fn what_was_learned_is_merged_once_over_a_path_that_is_cut_and_heals() {
     let path = Path::start(west, Duration::from_millis(5), 0.001).await;
     let link = dial(&ca.tls(identity(EAST, Role::Syncer, "s1")).unwrap(), path.address, 10.0);
 
-    let (outlets, gate) = (Outlets::default(), Gate::default());
-    let news = outlets.add(gate.clone());
-    let (_told, telling) = watch::channel(PeerCluster::default());
-    let (outbound, window) = Outbound::new(
+    let (queues, counter) = (PeerQueues::default(), BacklogCounter::default());
+    let events = queues.add(counter.clone());
+    let (_record, record_watch) = watch::channel(PeerCluster::default());
+    let (outbound, view) = Outbound::new(
         route(),
-        Begin::default(),
-        gate.clone(),
-        news,
+        LinkStart::default(),
+        counter.clone(),
+        events,
         link,
-        telling,
-        Merges::new(no_merger()),
+        record_watch,
+        GroupFullSyncs::new(failing_runner()),
     );
     tokio::spawn(outbound.run());
     let total = 3000u64;
     for chunk in 0..30 {
         let entries = (chunk * 100 + 1..=chunk * 100 + 100).map(learned).collect();
-        outlets.tell(&News::Committed(entries));
+        queues.send(&LearnerEvent::Committed(entries));
         path.cut((10..13).contains(&chunk));
         sleep(Duration::from_millis(20)).await;
     }
     let deadline = Instant::now() + Duration::from_secs(60);
-    let done = || window.floor.borrow().as_ref().is_some_and(|floor| floor.id.index == total);
+    let done = || view.acked.borrow().as_ref().is_some_and(|acked| acked.id.index == total);
     while !done() && Instant::now() < deadline {
         sleep(Duration::from_millis(20)).await;
     }
-    assert!(done(), "stopped at {:?}, {:?}", window.floor.borrow(), window.status.lock());
-    assert_eq!(gate.bytes(), 0, "all memory is given back");
+    assert!(done(), "stopped at {:?}, {:?}", view.acked.borrow(), view.status.lock());
+    assert_eq!(counter.bytes(), 0, "all memory is given back");
     for (target, (cursor, merged)) in node.groups.lock().iter() {
         assert_eq!(cursor.index, total);
         let slots = SlotRange::partition(target.0, 3);
@@ -404,19 +404,19 @@ async fn what_was_learned_is_merged_once_over_a_path_that_is_cut_and_heals() {
         assert_eq!(*merged, (1..=total).filter(mine).collect::<Vec<_>>(), "{target}");
     }
     let settled = || {
-        let status = window.status.lock();
+        let status = view.status.lock();
         status.state == LinkState::Live && status.backlog_entries == 0
     };
     while !settled() && Instant::now() < deadline {
         sleep(Duration::from_millis(20)).await;
     }
-    let status = window.status.lock().clone();
+    let status = view.status.lock().clone();
     assert_eq!((status.state, status.backlog_entries), (LinkState::Live, 0));
     println!("p50 {:?} s, p99 {:?} s", status.lag_p50_seconds, status.lag_p99_seconds);
 }
 
 /// A runner for tests that need no full sync. It always fails.
-fn no_merger() -> crate::outbound::Merger {
+fn failing_runner() -> crate::outbound::FullSyncRunner {
     std::sync::Arc::new(|_, _, _, _| {
         Box::pin(async { Err(Unmerged::there("these tests have no state to merge".to_owned())) })
     })

@@ -6,7 +6,7 @@
 //! together fill the connection's window.
 
 use super::congestion::{CappedBbr, Meter};
-use super::{IDLE_TIMEOUT, KEEP_ALIVE, LinkError, STREAMS_MAX, patience};
+use super::{IDLE_TIMEOUT, KEEP_ALIVE, LinkError, STREAMS_MAX, ping_timeout};
 use flotilla_net::tls::Tls;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig};
@@ -63,7 +63,7 @@ pub fn client_config(
     let crypto = QuicClientConfig::try_from(tls.quic_client())
         .map_err(|error| LinkError::Tls(error.to_string()))?;
     let mut config = ClientConfig::new(Arc::new(crypto));
-    config.transport_config(Arc::new(tuning(rtt_ms, patience(rtt_ms), meter)));
+    config.transport_config(Arc::new(tuning(rtt_ms, ping_timeout(rtt_ms), meter)));
     Ok(config)
 }
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// A peer, and its view of the mesh.
-pub struct Seen {
+pub struct MeshPeer {
     pub id: ClusterId,
     pub name: String,
     /// False if this cluster has fenced the peer.
@@ -30,7 +30,7 @@ pub struct Seen {
     /// The peer's own peers, once it has answered a ping.
     pub knows: Option<Vec<(ClusterId, View)>>,
     /// The peer's incarnation, known after the handshake.
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     /// The version of `knows`; 0 if the peer reports none.
     pub mesh: u64,
     /// Whether all its synced groups have applied what it knows. Assumed of a peer whose release
@@ -45,7 +45,7 @@ pub struct Seen {
 /// Why the first stream of a cluster is refused, if it is. The clusters of a new mesh may start in
 /// any order, but one that is added later must be counted everywhere before its data is accepted:
 /// its keys could be deleted here, and the tombstones collected elsewhere before the keys arrive.
-pub fn refusal(seen: &[Seen], cluster: ClusterId) -> Option<String> {
+pub fn refusal(seen: &[MeshPeer], cluster: ClusterId) -> Option<String> {
     let added = seen.iter().any(|peer| peer.id == cluster && peer.added);
     gap(seen, cluster).or_else(|| waits_for_mesh(seen, cluster).filter(|_| added))
 }
@@ -57,14 +57,14 @@ pub fn refusal(seen: &[Seen], cluster: ClusterId) -> Option<String> {
 /// own snapshot nor its log would bring the delete to the newcomer. Likewise the newcomer must know
 /// every live cluster, or it could collect a tombstone from this snapshot before a lagging cluster
 /// sends it the deleted value. A cluster that has not been heard from proves neither.
-pub fn waits_for_mesh(seen: &[Seen], newcomer: ClusterId) -> Option<String> {
+pub fn waits_for_mesh(seen: &[MeshPeer], newcomer: ClusterId) -> Option<String> {
     let new = seen.iter().find(|peer| peer.id == newcomer)?;
     let mut others = seen.iter().filter(|peer| peer.counts && peer.id != newcomer);
     others.find_map(|other| lacks(other, new, true).or_else(|| lacks(new, other, false)))
 }
 
 /// Why the groups of `by` may be collecting tombstones without regard to `of`, if they may.
-fn lacks(by: &Seen, of: &Seen, must_count: bool) -> Option<String> {
+fn lacks(by: &MeshPeer, of: &MeshPeer, must_count: bool) -> Option<String> {
     let (name, other) = (&by.name, &of.name);
     let Some(knows) = &by.knows else {
         return Some(format!(
@@ -84,7 +84,7 @@ fn lacks(by: &Seen, of: &Seen, must_count: bool) -> Option<String> {
     }
 }
 
-fn partial(by: &Seen, of: &Seen) -> String {
+fn partial(by: &MeshPeer, of: &MeshPeer) -> String {
     format!(
         "partial mesh: `{}` does not know `{}` (cluster {}): run `flotilla link add {}` there",
         by.name, of.name, of.id, of.name
@@ -92,9 +92,9 @@ fn partial(by: &Seen, of: &Seen) -> String {
 }
 
 /// Describes a missing link between `cluster` and any other unfenced peer, in one line.
-pub fn gap(seen: &[Seen], cluster: ClusterId) -> Option<String> {
+pub fn gap(seen: &[MeshPeer], cluster: ClusterId) -> Option<String> {
     let new = seen.iter().find(|peer| peer.id == cluster)?;
-    let lacks = |who: &Seen, whom: &Seen| {
+    let lacks = |who: &MeshPeer, whom: &MeshPeer| {
         who.knows.as_ref().is_some_and(|knows| knows.iter().all(|(known, _)| *known != whom.id))
     };
     let others = || seen.iter().filter(|peer| peer.counts && peer.id != cluster);
@@ -141,15 +141,15 @@ impl Mesh {
 mod tests {
     use super::*;
 
-    fn seen(id: u8, counts: bool, knows: Option<&[u8]>) -> Seen {
+    fn seen(id: u8, counts: bool, knows: Option<&[u8]>) -> MeshPeer {
         let knows = knows.map(|ids| ids.iter().map(|id| (ClusterId(*id), View::Counts)).collect());
-        let (id, name, life) = (ClusterId(id), format!("c{id}"), Incarnation(1));
-        Seen {
+        let (id, name, incarnation) = (ClusterId(id), format!("c{id}"), Incarnation(1));
+        MeshPeer {
             id,
             name,
             counts,
             knows,
-            life,
+            incarnation,
             mesh: 1,
             applied: true,
             added: false,
@@ -160,7 +160,7 @@ mod tests {
     #[test]
     fn a_silent_cluster_delays_only_a_cluster_that_was_added() {
         let of = |added| {
-            let new = Seen { added, ..seen(3, true, Some(&[1, 2])) };
+            let new = MeshPeer { added, ..seen(3, true, Some(&[1, 2])) };
             refusal(&[seen(2, true, None), new], ClusterId(3))
         };
         assert_eq!(of(false), None);
@@ -169,22 +169,22 @@ mod tests {
 
     #[test]
     fn a_newcomer_gets_no_snapshot_before_every_live_cluster_counts_it() {
-        let waits = |other: Seen, new: Seen| waits_for_mesh(&[other, new], ClusterId(3));
+        let waits = |other: MeshPeer, new: MeshPeer| waits_for_mesh(&[other, new], ClusterId(3));
         let (other, new) = (|| seen(2, true, Some(&[1, 3])), || seen(3, true, Some(&[1, 2])));
         assert_eq!(waits(other(), new()), None);
         assert_eq!(waits_for_mesh(&[seen(3, true, None)], ClusterId(3)), None, "two clusters");
         assert_eq!(waits(seen(2, false, None), seen(3, true, None)), None, "the other is fenced");
 
         let fencing = |cluster| Some(vec![(ClusterId(cluster), View::Fenced)]);
-        assert_eq!(waits(other(), Seen { knows: fencing(2), ..new() }), None);
+        assert_eq!(waits(other(), MeshPeer { knows: fencing(2), ..new() }), None);
         for (other, new, reason) in [
             (seen(2, true, None), new(), "waiting for `c2` to confirm"),
             (other(), seen(3, true, None), "waiting for `c3` to confirm"),
             (seen(2, true, Some(&[1])), new(), "`c2` does not know `c3`"),
             (other(), seen(3, true, Some(&[1])), "`c3` does not know `c2`"),
-            (Seen { knows: fencing(3), ..other() }, new(), "flotilla link return c3"),
-            (Seen { applied: false, ..other() }, new(), "the groups of `c2`"),
-            (other(), Seen { applied: false, ..new() }, "the groups of `c3`"),
+            (MeshPeer { knows: fencing(3), ..other() }, new(), "flotilla link return c3"),
+            (MeshPeer { applied: false, ..other() }, new(), "the groups of `c2`"),
+            (other(), MeshPeer { applied: false, ..new() }, "the groups of `c3`"),
         ] {
             let found = waits(other, new).unwrap_or_default();
             assert!(found.contains(reason), "{reason}: {found}");
@@ -193,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_missing_link_is_reported_in_either_direction() {
-        let of = |seen: &[Seen], id: u8| gap(seen, ClusterId(id)).unwrap_or_default();
+        let of = |seen: &[MeshPeer], id: u8| gap(seen, ClusterId(id)).unwrap_or_default();
         let whole = [seen(2, true, Some(&[1, 3])), seen(3, true, Some(&[1, 2]))];
         assert_eq!((of(&whole, 2), of(&whole, 3), of(&whole, 9)), Default::default());
 
@@ -204,7 +204,7 @@ mod tests {
 
         let silent = [seen(2, true, None), seen(3, true, None)];
         assert_eq!(of(&silent, 3), "", "a peer that has not answered shows no gap");
-        let given_up = [seen(2, false, Some(&[1])), seen(3, true, Some(&[1]))];
-        assert_eq!(of(&given_up, 3), "", "a fenced peer does not count");
+        let fenced = [seen(2, false, Some(&[1])), seen(3, true, Some(&[1]))];
+        assert_eq!(of(&fenced, 3), "", "a fenced peer does not count");
     }
 }

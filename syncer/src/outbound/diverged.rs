@@ -14,7 +14,7 @@ impl Outbound {
             tracing::error!(%group, %peer, detail, "link stopped");
         }
         // Earlier comparisons were with data that is gone.
-        self.audit.forget();
+        self.audit.clear_last_pass();
         self.delivered.send_replace(None);
         self.diverged = Some(diverged);
         self.lost(detail);
@@ -23,15 +23,17 @@ impl Outbound {
     /// The divergence of a receiver that has less than it acknowledged. One that has nothing at all
     /// is rejoining or has created the namespace again, unless its history says otherwise.
     pub(super) fn fell_back(&self, cursor: LogId) -> Option<Diverged> {
-        let (had, live) = (self.acknowledged, self.told.borrow().standing == Standing::Live);
+        let (had, live) = (self.acknowledged, self.record.borrow().standing == Standing::Live);
         (live && (1..had.index).contains(&cursor.index)).then(|| {
-            Diverged::there(format!("it is at {cursor} of our log, but had acknowledged {had}"))
+            Diverged::at_receiver(format!(
+                "it is at {cursor} of our log, but had acknowledged {had}"
+            ))
         })
     }
 
     pub(super) fn stop_at_foreign_cursor(&mut self) {
         if self.shipper.has_foreign_cursor() && self.wire.is_some() {
-            self.diverge(Diverged::here(self.shipper.state().1.to_owned()));
+            self.diverge(Diverged::at_sender(self.shipper.state().1.to_owned()));
         }
     }
 }

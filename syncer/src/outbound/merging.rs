@@ -7,11 +7,11 @@
 //! finishes the work.
 
 use super::Outbound;
-use crate::full_sync::send::MergeProgress;
+use crate::full_sync::send::FullSyncProgress;
 use crate::full_sync::{Order, Unmerged};
 use crate::link::dial::Link;
 use crate::outbound::shipper::Event;
-use crate::route::{Route, Turns, turns};
+use crate::route::{FullSyncPermits, Route, permits};
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
 use futures::future::BoxFuture;
@@ -22,17 +22,17 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
 
 /// How often a queued full sync checks for a free permit.
-const TURN_PAUSE: Duration = Duration::from_millis(500);
+const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failed full sync, which gives the cause time to clear.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs one full sync of a group over a link, then records the completed request in the group.
-pub type Merger = Arc<
+pub type FullSyncRunner = Arc<
     dyn Fn(
             Route,
             Arc<Link>,
             Order,
-            watch::Sender<MergeProgress>,
+            watch::Sender<FullSyncProgress>,
         ) -> BoxFuture<'static, Result<(), Unmerged>>
         + Send
         + Sync,
@@ -41,27 +41,32 @@ pub type Merger = Arc<
 /// Shared by the links of one group: the function that runs a full sync, the number of running full
 /// syncs, and the number of peers that are served from the learner.
 #[derive(Clone)]
-pub struct Merges {
-    merger: Merger,
-    turns: Turns,
-    under_way: Arc<AtomicUsize>,
+pub struct GroupFullSyncs {
+    runner: FullSyncRunner,
+    permits: FullSyncPermits,
+    running: Arc<AtomicUsize>,
     served: Arc<AtomicUsize>,
 }
 
-impl Merges {
+impl GroupFullSyncs {
     /// Starts with no full sync running.
-    pub fn new(merger: Merger) -> Merges {
-        Merges { merger, turns: turns(), under_way: Arc::default(), served: Arc::default() }
+    pub fn new(runner: FullSyncRunner) -> GroupFullSyncs {
+        GroupFullSyncs {
+            runner,
+            permits: permits(),
+            running: Arc::default(),
+            served: Arc::default(),
+        }
     }
 
     /// A handle for one peer, whose `permits` are shared with the other groups that ship to it.
-    pub fn in_turn(&self, turns: &Turns) -> Merges {
-        Merges { turns: Arc::clone(turns), ..self.clone() }
+    pub fn with_permits(&self, permits: &FullSyncPermits) -> GroupFullSyncs {
+        GroupFullSyncs { permits: Arc::clone(permits), ..self.clone() }
     }
 
     /// Whether a full sync of this group is running, to any peer.
     pub fn any(&self) -> bool {
-        self.under_way.load(Ordering::Relaxed) > 0
+        self.running.load(Ordering::Relaxed) > 0
     }
 }
 
@@ -82,22 +87,22 @@ impl Drop for Counted {
 }
 
 /// A running full sync.
-struct UnderWay {
+struct RunningSync {
     task: JoinHandle<Result<(), Unmerged>>,
     _counted: Counted,
-    _turn: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The full-sync state of one group and peer.
-pub struct Merging {
-    merges: Merges,
-    under_way: Option<UnderWay>,
-    progress: watch::Receiver<MergeProgress>,
+pub struct FullSyncScheduler {
+    full_syncs: GroupFullSyncs,
+    running: Option<RunningSync>,
+    progress: watch::Receiver<FullSyncProgress>,
     retry_at: Instant,
     /// The number of the latest operator request.
-    asked: u64,
+    requested: u64,
     /// The request that was the latest when the running full sync started.
-    carries: u64,
+    running_request: u64,
     /// The last completed request.
     done: u64,
     /// A full sync is required even without an operator request, and even if the log is retained.
@@ -112,17 +117,17 @@ pub struct Merging {
     served: Option<Counted>,
 }
 
-impl Merging {
+impl FullSyncScheduler {
     /// `requested` is the latest operator request, and `done` the last completed one.
-    pub fn new(merges: Merges, asked: u64, done: u64) -> Merging {
-        let (_, progress) = watch::channel(MergeProgress::default());
-        Merging {
-            merges,
-            under_way: None,
+    pub fn new(full_syncs: GroupFullSyncs, requested: u64, done: u64) -> FullSyncScheduler {
+        let (_, progress) = watch::channel(FullSyncProgress::default());
+        FullSyncScheduler {
+            full_syncs,
+            running: None,
             progress,
             retry_at: Instant::now(),
-            asked,
-            carries: done,
+            requested,
+            running_request: done,
             done,
             needed: false,
             ended: false,
@@ -133,8 +138,8 @@ impl Merging {
     }
 
     /// Records the number of the latest operator request.
-    pub fn asked(&mut self, epoch: u64) {
-        self.asked = epoch;
+    pub fn requested(&mut self, epoch: u64) {
+        self.requested = epoch;
     }
 
     /// Requires a full sync without an operator request.
@@ -142,7 +147,7 @@ impl Merging {
         self.needed = true;
     }
 
-    /// As [`Merging::need`], but not before this pause has passed.
+    /// As [`FullSyncScheduler::need`], but not before this pause has passed.
     pub fn need_after(&mut self, pause: Duration) {
         self.needed = true;
         self.retry_at = self.retry_at.max(Instant::now() + pause);
@@ -162,19 +167,19 @@ impl Merging {
     pub fn serve(&mut self, served: bool) {
         match served {
             true if self.served.is_some() => {}
-            true => self.served = Some(Counted::by(&self.merges.served)),
+            true => self.served = Some(Counted::by(&self.full_syncs.served)),
             false => self.served = None,
         }
     }
 
     /// Whether any other peer of the group is served from the learner.
     pub fn others_served(&self) -> bool {
-        self.merges.served.load(Ordering::Relaxed) > usize::from(self.served.is_some())
+        self.full_syncs.served.load(Ordering::Relaxed) > usize::from(self.served.is_some())
     }
 
     /// Whether a full sync is pending, even if the log could serve the peer.
     pub fn is_wanted(&self) -> bool {
-        self.needed || self.asked != self.done
+        self.needed || self.requested != self.done
     }
 
     /// Whether a full sync must complete before any batch is sent.
@@ -183,7 +188,7 @@ impl Merging {
     }
 
     /// What delays a pending full sync, if that is known.
-    pub fn kept_by(&self) -> Option<(LinkState, &str)> {
+    pub fn delayed_by(&self) -> Option<(LinkState, &str)> {
         if self.waits {
             return Some((LinkState::Merging, "queued behind other groups' full syncs"));
         }
@@ -192,25 +197,25 @@ impl Merging {
 
     /// Whether a full sync of this group is running, to any peer.
     pub fn any_active(&self) -> bool {
-        self.merges.any()
+        self.full_syncs.any()
     }
 
     /// Whether a full sync to this peer is running.
     pub fn is_active(&self) -> bool {
-        self.under_way.is_some()
+        self.running.is_some()
     }
 
     /// Takes one of the peer's permits, if a full sync may start now.
-    fn turn(&mut self) -> Option<OwnedSemaphorePermit> {
+    fn permit(&mut self) -> Option<OwnedSemaphorePermit> {
         if self.is_active() || Instant::now() < self.retry_at {
             return None;
         }
-        let turn = Arc::clone(&self.merges.turns).try_acquire_owned().ok();
-        self.waits = turn.is_none();
+        let permit = Arc::clone(&self.full_syncs.permits).try_acquire_owned().ok();
+        self.waits = permit.is_none();
         if self.waits {
-            self.retry_at = Instant::now() + TURN_PAUSE;
+            self.retry_at = Instant::now() + PERMIT_POLL_INTERVAL;
         }
-        turn
+        permit
     }
 
     /// When the next full sync may start.
@@ -221,31 +226,31 @@ impl Merging {
     /// Starts a full sync to a peer that has the log up to `after` and our writes up to `had_ms`.
     fn begin(
         &mut self,
-        turn: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         route: Route,
         link: Arc<Link>,
         (after, had_ms): (LogId, u64),
     ) {
-        let (tell, progress) = watch::channel(MergeProgress::default());
+        let (reporter, progress) = watch::channel(FullSyncProgress::default());
         self.progress = progress;
-        self.carries = self.asked;
-        let order = Order { after, had_ms, request: self.carries };
-        let task = tokio::spawn((self.merges.merger)(route, link, order, tell));
-        let counted = Counted::by(&self.merges.under_way);
-        self.under_way = Some(UnderWay { task, _counted: counted, _turn: turn });
+        self.running_request = self.requested;
+        let order = Order { after, had_ms, request: self.running_request };
+        let task = tokio::spawn((self.full_syncs.runner)(route, link, order, reporter));
+        let counted = Counted::by(&self.full_syncs.running);
+        self.running = Some(RunningSync { task, _counted: counted, _permit: permit });
     }
 
     /// Waits for the running full sync to end. Never resolves if none is running.
     pub async fn ended(&mut self) -> Result<(), Unmerged> {
-        let Some(under_way) = &mut self.under_way else { return std::future::pending().await };
-        let ended = (&mut under_way.task).await;
+        let Some(running) = &mut self.running else { return std::future::pending().await };
+        let ended = (&mut running.task).await;
         let ended = ended.unwrap_or_else(|error| Err(Unmerged::there(error.to_string())));
-        self.under_way = None;
+        self.running = None;
         self.failed = ended.clone().err().filter(|failed| failed.diverged.is_none());
         match &ended {
             Ok(()) => {
                 (self.needed, self.ended) = (false, true);
-                self.done = self.carries;
+                self.done = self.running_request;
             }
             Err(_) => self.retry_at = Instant::now() + RETRY_PAUSE,
         }
@@ -254,59 +259,59 @@ impl Merging {
 
     /// Aborts the running full sync.
     pub fn stop(&mut self) {
-        if let Some(under_way) = self.under_way.take() {
-            under_way.task.abort();
+        if let Some(running) = self.running.take() {
+            running.task.abort();
         }
     }
 
-    pub fn progress(&self) -> MergeProgress {
+    pub fn progress(&self) -> FullSyncProgress {
         self.progress.borrow().clone()
     }
 }
 
-impl Drop for Merging {
+impl Drop for FullSyncScheduler {
     fn drop(&mut self) {
         self.stop();
     }
 }
 
 impl Outbound {
-    pub(super) fn needs_merge(&self) -> bool {
-        self.merging.is_wanted() || self.shipper.state().0 == LinkState::NeedsMerge
+    pub(super) fn needs_full_sync(&self) -> bool {
+        self.full_sync.is_wanted() || self.shipper.state().0 == LinkState::NeedsMerge
     }
 
     /// Whether log shipping must wait for a full sync. A queued operator request alone does not
     /// stop it.
-    pub(super) fn waits_for_merge(&self) -> bool {
+    pub(super) fn waits_for_full_sync(&self) -> bool {
         if self.diverged.is_some() {
             return false; // a stream is opened first, to check again
         }
-        let shed = self.merging.is_wanted() && self.shipper.is_shed();
-        shed || self.merging.is_needed() || self.shipper.state().0 == LinkState::NeedsMerge
+        let detached = self.full_sync.is_wanted() && self.shipper.is_detached();
+        detached || self.full_sync.is_needed() || self.shipper.state().0 == LinkState::NeedsMerge
     }
 
     /// Starts a full sync if the log cannot serve the peer or an operator has requested one.
     /// Entries that are learned meanwhile are not buffered, but re-read from the log afterwards.
-    pub(super) fn merge_if_due(&mut self) {
+    pub(super) fn start_full_sync_if_due(&mut self) {
         let may = self.held.is_none() && self.diverged.is_none();
-        let Some(link) = self.up.clone().filter(|_| may && self.needs_merge()) else { return };
-        let Some(turn) = self.merging.turn() else { return };
+        let Some(link) = self.up.clone().filter(|_| may && self.needs_full_sync()) else { return };
+        let Some(permit) = self.full_sync.permit() else { return };
         self.close("a full sync is in progress".into());
-        self.step(Event::Shed);
+        self.step(Event::Detach);
         let (group, peer) = (self.route.group, &self.route.peer_name);
         let has = (self.shipper.cursor(), self.shipper.had_ms());
         tracing::info!(%group, %peer, from = %has.0, "outgoing full sync started");
-        self.merging.begin(turn, self.route.clone(), link, has);
+        self.full_sync.begin(permit, self.route.clone(), link, has);
     }
 
-    pub(super) fn merged(&mut self, ended: Result<(), Unmerged>) {
+    pub(super) fn full_sync_ended(&mut self, ended: Result<(), Unmerged>) {
         let (group, peer) = (self.route.group, &self.route.peer_name);
-        let progress = self.merging.progress();
+        let progress = self.full_sync.progress();
         match ended {
             Ok(()) => {
                 let (rows, bytes) = (progress.rows, progress.bytes);
                 tracing::info!(%group, %peer, rows, bytes, "outgoing full sync finished");
-                self.step(Event::Merged);
+                self.step(Event::FullSyncDone);
                 self.reopen_at = Instant::now();
                 self.reopen_backoff.reset();
             }

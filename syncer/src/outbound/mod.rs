@@ -10,13 +10,13 @@ mod stream;
 mod traffic;
 mod unsent;
 
-pub use merging::{Merger, Merges};
-pub use slow_peer::SHED_AFTER;
+pub use merging::{FullSyncRunner, GroupFullSyncs};
+pub use slow_peer::DETACH_AFTER;
 
-use crate::audit::shown::Shown;
+use crate::audit::results::AuditResults;
 use crate::divergence::{Blocked, Diverged};
-use crate::learner::News;
-use crate::learner::backpressure::Gate;
+use crate::learner::LearnerEvent;
+use crate::learner::backpressure::BacklogCounter;
 use crate::learner::following::Following;
 use crate::learner::learned::Position;
 use crate::link::LinkError;
@@ -33,9 +33,9 @@ use flotilla_base::clock;
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::stamp::Hlc;
-use merging::Merging;
+use merging::FullSyncScheduler;
 use parking_lot::Mutex;
-use slow_peer::Patience;
+use slow_peer::SlowPeerDetector;
 use status::Gauges;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,11 +54,11 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 /// How often the status is refreshed.
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a restart of the learner for one peer waits for full syncs to other peers.
-const REWIND_PATIENCE: Duration = Duration::from_secs(30);
+const REWIND_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The state of a link at the start of an assignment.
 #[derive(Debug, Clone, Default)]
-pub struct Begin {
+pub struct LinkStart {
     /// The learner delivers the entries after this position.
     pub base: Position,
     /// The peer's acknowledged position, if the group has recorded one.
@@ -70,24 +70,24 @@ pub struct Begin {
     pub merged: u64,
     /// The peer is unreachable or paused, and the learner starts past its cursor: see
     /// [`Event::Detach`].
-    pub shed: bool,
+    pub detached: bool,
     /// Whether the group's learner keeps up.
     pub following: Following,
 }
 
 /// The state of an outgoing link that other tasks can read.
 #[derive(Clone)]
-pub struct Window {
+pub struct LinkView {
     /// Link status, for PD and operators.
     pub status: Arc<Mutex<LinkStatus>>,
     /// The last position that the receiver has committed, to be recorded in the group.
-    pub floor: watch::Receiver<Option<Position>>,
+    pub acked: watch::Receiver<Option<Position>>,
     /// The receiving cluster.
     pub peer: ClusterId,
     /// The timestamp up to which the peer has acknowledged the group's writes in this assignment.
     pub delivered: watch::Receiver<Option<Hlc>>,
     /// Audit results.
-    pub audit: Shown,
+    pub audit: AuditResults,
     /// Whether the group's learner keeps up.
     pub following: Following,
 }
@@ -96,22 +96,22 @@ pub struct Window {
 pub struct Outbound {
     route: Route,
     shipper: Shipper,
-    gate: Gate,
-    news: mpsc::UnboundedReceiver<News>,
+    counter: BacklogCounter,
+    events: mpsc::UnboundedReceiver<LearnerEvent>,
     link: watch::Receiver<Connection>,
     /// PD's record of the peer, which carries the operator's requests.
-    told: watch::Receiver<PeerCluster>,
+    record: watch::Receiver<PeerCluster>,
     held: Option<Hold>,
     rewind_epoch: u64,
     up: Option<Arc<Link>>,
     /// The dialer's latest reason for having no connection.
     why_down: String,
     /// Since when the peer has had no open stream.
-    away_since: Option<Instant>,
-    patience: Patience,
+    disconnected_since: Option<Instant>,
+    slow_peer: SlowPeerDetector,
     /// Since when this link has needed the learner to restart at the peer's cursor.
     rewind: Option<Instant>,
-    merging: Merging,
+    full_sync: FullSyncScheduler,
     wire: Option<Wire>,
     progress: Option<Progress>,
     opening: Option<Opening>,
@@ -125,7 +125,7 @@ pub struct Outbound {
     following: Following,
     /// When the receiver's clock reaches the timestamps that it last parked.
     parked_until: Option<Instant>,
-    audit: Shown,
+    audit: AuditResults,
     reopen_at: Instant,
     reopen_backoff: Backoff,
     lag: Lag,
@@ -137,7 +137,7 @@ pub struct Outbound {
     acknowledged_at: Option<Instant>,
     status: Arc<Mutex<LinkStatus>>,
     gauges: Option<Gauges>,
-    floor: watch::Sender<Option<Position>>,
+    acked: watch::Sender<Option<Position>>,
     delivered: watch::Sender<Option<Hlc>>,
 }
 
@@ -145,19 +145,19 @@ impl Outbound {
     /// Ships the learner's `events` to the peer that `record` describes.
     pub fn new(
         route: Route,
-        begin: Begin,
-        gate: Gate,
-        news: mpsc::UnboundedReceiver<News>,
+        begin: LinkStart,
+        counter: BacklogCounter,
+        events: mpsc::UnboundedReceiver<LearnerEvent>,
         link: watch::Receiver<Connection>,
-        told: watch::Receiver<PeerCluster>,
-        merges: Merges,
-    ) -> (Outbound, Window) {
+        record: watch::Receiver<PeerCluster>,
+        full_syncs: GroupFullSyncs,
+    ) -> (Outbound, LinkView) {
         let now = Instant::now();
         let (rewind_epoch, merge_epoch) = {
-            let told = told.borrow();
-            (told.rewind_epoch, told.merge_epoch)
+            let record = record.borrow();
+            (record.rewind_epoch, record.merge_epoch)
         };
-        let (floor, floors) = watch::channel(None);
+        let (acked, acked_watch) = watch::channel(None);
         let status = Arc::new(Mutex::new(LinkStatus {
             detail: "not connected yet".into(),
             lag_unknown: true,
@@ -165,12 +165,12 @@ impl Outbound {
             cursor: begin.had.as_ref().unwrap_or(&begin.base).id,
             ..LinkStatus::new(route.group, route.peer, LinkState::Disconnected)
         }));
-        let audit = Shown::default();
+        let audit = AuditResults::default();
         let following = begin.following.clone();
         let delivered = watch::Sender::new(None);
-        let window = Window {
+        let view = LinkView {
             status: Arc::clone(&status),
-            floor: floors,
+            acked: acked_watch,
             peer: route.peer,
             delivered: delivered.subscribe(),
             audit: audit.clone(),
@@ -181,27 +181,27 @@ impl Outbound {
         let acknowledged = acknowledged.map_or(LogId::default(), |had| had.id);
         let mut shipper = Shipper::new(begin.base, now);
         if let Some(had) = &begin.had {
-            shipper = shipper.remembering(had, begin.lacks_since);
+            shipper = shipper.with_acked(had, begin.lacks_since);
         }
-        if begin.shed {
-            shipper.step(now, Event::Shed, &mut Vec::new());
+        if begin.detached {
+            shipper.step(now, Event::Detach, &mut Vec::new());
         }
         let gauges = Some(Gauges::of(&route));
         let outbound = Outbound {
             route,
             shipper,
-            gate,
-            news,
+            counter,
+            events,
             link,
             held: None,
             rewind_epoch,
-            told,
+            record,
             up: None,
             why_down: String::new(),
-            away_since: Some(now),
-            patience: Patience::new(now),
+            disconnected_since: Some(now),
+            slow_peer: SlowPeerDetector::new(now),
             rewind: None,
-            merging: Merging::new(merges, merge_epoch, begin.merged),
+            full_sync: FullSyncScheduler::new(full_syncs, merge_epoch, begin.merged),
             wire: None,
             progress: None,
             opening: None,
@@ -221,10 +221,10 @@ impl Outbound {
             acknowledged_at: None,
             status,
             gauges,
-            floor,
+            acked,
             delivered,
         };
-        (outbound, window)
+        (outbound, view)
     }
 
     /// Compares the group's history with the peer's before each stream.
@@ -236,32 +236,32 @@ impl Outbound {
     pub async fn run(mut self) {
         let mut publish_at = Instant::now();
         loop {
-            self.look_at_peer();
-            self.look_at_link();
-            self.merge_if_due();
+            self.apply_peer_record();
+            self.apply_connection();
+            self.start_full_sync_if_due();
             self.open_if_due();
             if self.must_rewind() {
                 return;
             }
             if Instant::now() >= publish_at {
-                self.look_at_progress();
-                self.shed_if_due();
+                self.check_progress();
+                self.detach_if_due();
                 self.publish();
                 publish_at = Instant::now() + STATUS_INTERVAL;
             }
             let wake = self.wake_at().min(publish_at);
             tokio::select! {
-                news = self.news.recv() => match news {
-                    Some(news) => self.take_news(news),
+                event = self.events.recv() => match event {
+                    Some(event) => self.handle_learner_event(event),
                     None => return,
                 },
-                changed = self.link.changed() => if changed.is_err() { return self.pour_away().await },
-                changed = self.told.changed() => if changed.is_err() { return self.pour_away().await },
+                changed = self.link.changed() => if changed.is_err() { return self.discard_entries().await },
+                changed = self.record.changed() => if changed.is_err() { return self.discard_entries().await },
                 opened = opened(&mut self.opening) => self.opened(opened),
                 message = next(&mut self.wire) => self.message(message),
-                merged = self.merging.ended() => self.merged(merged),
+                result = self.full_sync.ended() => self.full_sync_ended(result),
                 () = sleep_until(wake.into()) => {
-                    self.look_at_progress();
+                    self.check_progress();
                     self.step(Event::Tick);
                 }
             }
@@ -272,16 +272,16 @@ impl Outbound {
     /// again. The restart therefore waits for them, up to [`REWIND_WAIT_MAX`].
     fn must_rewind(&self) -> bool {
         self.rewind
-            .is_some_and(|since| !self.merging.any_active() || since.elapsed() > REWIND_PATIENCE)
+            .is_some_and(|since| !self.full_sync.any_active() || since.elapsed() > REWIND_WAIT_MAX)
     }
 
     fn wake_at(&self) -> Instant {
         let far = Instant::now() + STATUS_INTERVAL;
         let may_open = self.up.is_some() && self.held.is_none();
         let idle = may_open && self.wire.is_none() && self.opening.is_none();
-        let idle = idle && !self.merging.is_active();
-        let reopen = match self.waits_for_merge() {
-            true => idle.then(|| self.merging.retry_at()),
+        let idle = idle && !self.full_sync.is_active();
+        let reopen = match self.waits_for_full_sync() {
+            true => idle.then(|| self.full_sync.retry_at()),
             false => idle.then_some(self.reopen_at),
         };
         self.shipper.deadline().into_iter().chain(reopen).min().unwrap_or(far)
@@ -289,25 +289,25 @@ impl Outbound {
 
     /// Runs after the peer was removed. Discards this link's entries as they are learned, so that
     /// backpressure does not stop the group's other links.
-    async fn pour_away(mut self) {
+    async fn discard_entries(mut self) {
         // Links that need the learner restarted would otherwise wait for this full sync.
-        self.merging.stop();
+        self.full_sync.stop();
         self.gauges = None;
         self.close("the peer was removed".into());
-        self.step(Event::Shed);
-        while let Some(news) = self.news.recv().await {
-            if let News::Committed(entries) = news {
-                self.gate.sub(entries.iter().map(|entry| entry.bytes).sum());
+        self.step(Event::Detach);
+        while let Some(event) = self.events.recv().await {
+            if let LearnerEvent::Committed(entries) = event {
+                self.counter.sub(entries.iter().map(|entry| entry.bytes).sum());
             }
         }
     }
 
-    fn look_at_peer(&mut self) {
+    fn apply_peer_record(&mut self) {
         let (held, epoch, merge_epoch) = {
-            let peer = self.told.borrow_and_update();
+            let peer = self.record.borrow_and_update();
             (Hold::of(&peer), peer.rewind_epoch, peer.merge_epoch)
         };
-        self.merging.asked(merge_epoch);
+        self.full_sync.requested(merge_epoch);
         let rewound = std::mem::replace(&mut self.rewind_epoch, epoch) != epoch;
         if held == self.held && !rewound {
             return;
@@ -317,7 +317,7 @@ impl Outbound {
         tracing::info!(%group, %peer, why = if held.is_some() || rewound { why } else { "resumed" });
         self.close(why.into());
         if held.is_some() {
-            self.merging.stop();
+            self.full_sync.stop();
         }
         self.held = held;
         self.reopen_at = Instant::now();
@@ -325,11 +325,11 @@ impl Outbound {
         if held == Some(Hold::Fenced) {
             // A fenced peer must not hold memory or delay the learner. It gets a full sync when it
             // returns.
-            self.step(Event::Shed);
+            self.step(Event::Detach);
         }
     }
 
-    fn look_at_link(&mut self) {
+    fn apply_connection(&mut self) {
         let (up, detail) = match &*self.link.borrow_and_update() {
             Connection::Up(link) => (Some(Arc::clone(link)), "opening the stream".into()),
             Connection::Down(reason) => (None, reason.clone()),
@@ -357,7 +357,7 @@ impl Outbound {
     fn open_if_due(&mut self) {
         let Some(link) = &self.up else { return };
         let busy = self.wire.is_some() || self.opening.is_some();
-        let busy = busy || self.waits_for_merge() || self.merging.is_active();
+        let busy = busy || self.waits_for_full_sync() || self.full_sync.is_active();
         if busy || self.held.is_some() || Instant::now() < self.reopen_at {
             return;
         }
@@ -383,9 +383,9 @@ impl Outbound {
             opening.abort();
         }
         (self.wire, self.progress) = (None, None);
-        self.away_since = self.away_since.or_else(|| Some(Instant::now()));
+        self.disconnected_since = self.disconnected_since.or_else(|| Some(Instant::now()));
         self.step(Event::LinkDown(reason));
-        self.tell_others();
+        self.update_served();
     }
 
     /// Closes a failed stream and schedules its reopening. The connection may still be up.
@@ -397,9 +397,9 @@ impl Outbound {
         self.reopen_at = Instant::now() + pause;
     }
 
-    fn take_news(&mut self, news: News) {
-        match news {
-            News::Committed(entries) => {
+    fn handle_learner_event(&mut self, event: LearnerEvent) {
+        match event {
+            LearnerEvent::Committed(entries) => {
                 let first = entries.first().map_or(0, |entry| entry.prev.index);
                 let last = entries.last().map_or(first, |entry| entry.at.id.index);
                 self.learned.0 += entries.iter().map(|entry| entry.bytes).sum::<usize>();
@@ -412,7 +412,7 @@ impl Outbound {
                 self.step(Event::Committed(entries));
                 self.stop_at_foreign_cursor();
             }
-            News::Jumped(to) => {
+            LearnerEvent::Jumped(to) => {
                 self.unsent.skipped(to.index);
                 self.step(Event::Jumped(to));
                 self.lost("the required log entries were purged".into());
@@ -430,7 +430,7 @@ impl Outbound {
                 stage("commit_there", committed_ms.saturating_sub(received_ms));
                 self.traffic.acked(cursor.index, received_ms, committed_ms, offset_ms);
                 self.served();
-                self.acked(Event::Acked(cursor), committed_ms, offset_ms);
+                self.step_with_clock(Event::Acked(cursor), committed_ms, offset_ms);
                 self.unsent.reached(self.shipper.cursor().index);
             }
             Ok(Message::Gap { group, cursor }) if group == route.group => {
@@ -438,7 +438,7 @@ impl Outbound {
                 self.step(Event::Gap(cursor));
             }
             Ok(Message::Parked { group, ahead_ms }) if group == route.group => {
-                self.patience.parked(Instant::now());
+                self.slow_peer.parked(Instant::now());
                 self.parked_until = Instant::now().checked_add(Duration::from_millis(ahead_ms));
                 self.step(Event::Parked { ahead_ms });
             }
@@ -461,19 +461,19 @@ impl Outbound {
         }
         self.diverged = None;
         self.unsent.reached(cursor.index);
-        if cursor == LogId::default() && self.begins_with_state() {
-            self.merging.need();
+        if cursor == LogId::default() && self.needs_initial_full_sync() {
+            self.full_sync.need();
         }
-        let merges_first = self.waits_for_merge();
-        if merges_first {
+        let full_sync_first = self.waits_for_full_sync();
+        if full_sync_first {
             self.wire = None; // no batch may get ahead of the full sync
         }
-        self.away_since = None;
+        self.disconnected_since = None;
         self.traffic.reopened();
         self.step(Event::LinkUp(cursor));
-        self.tell_others();
+        self.update_served();
         self.reopen_backoff.reset();
-        if merges_first || self.shipper.state().0 == LinkState::NeedsMerge {
+        if full_sync_first || self.shipper.state().0 == LinkState::NeedsMerge {
             self.lost("the peer needs a full sync first".into());
         }
         self.stop_at_foreign_cursor();
@@ -481,8 +481,8 @@ impl Outbound {
 
     /// Whether the log alone would be wrong for a peer that has nothing of it: the peer was added
     /// later, one of the two is rejoining, or the peer has created the namespace again.
-    fn begins_with_state(&self) -> bool {
-        let rejoins = self.told.borrow().merge_epoch > 0 || self.route.origin.incarnation.0 > 1;
+    fn needs_initial_full_sync(&self) -> bool {
+        let rejoins = self.record.borrow().merge_epoch > 0 || self.route.origin.incarnation.0 > 1;
         rejoins || self.acknowledged.index > 0
     }
 
@@ -496,10 +496,10 @@ impl Outbound {
     }
 
     fn step(&mut self, event: Event) {
-        self.acked(event, 0, 0);
+        self.step_with_clock(event, 0, 0);
     }
 
-    fn acked(&mut self, event: Event, committed_ms: u64, offset_ms: i64) {
+    fn step_with_clock(&mut self, event: Event, committed_ms: u64, offset_ms: i64) {
         let fresh = match &event {
             Event::Committed(entries) => entries.iter().map(|entry| entry.bytes).sum(),
             _ => 0,
@@ -510,26 +510,26 @@ impl Outbound {
         if let Some(hlc) = self.shipper.delivered() {
             self.delivered.send_if_modified(|known| known.replace(hlc) != Some(hlc));
         }
-        self.gate.sub((before + fresh).saturating_sub(self.shipper.backlog().bytes));
+        self.counter.sub((before + fresh).saturating_sub(self.shipper.backlog().bytes));
         for action in actions {
             match action {
-                Action::Send(parcel) => self.send(parcel),
-                Action::Floor(position) => {
+                Action::Send(outgoing) => self.send(outgoing),
+                Action::RecordAck(position) => {
                     self.acknowledged_at = Some(now);
                     self.acknowledged = position.id;
-                    self.floor.send_replace(Some(position));
+                    self.acked.send_replace(Some(position));
                 }
-                Action::Delivered(born) => {
-                    for born_ms in born {
-                        self.lag.delivered(now, born_ms, committed_ms, offset_ms);
-                        let lag = committed_ms as f64 - offset_ms as f64 - born_ms as f64;
+                Action::Delivered(evaluated) => {
+                    for evaluated_ms in evaluated {
+                        self.lag.delivered(now, evaluated_ms, committed_ms, offset_ms);
+                        let lag = committed_ms as f64 - offset_ms as f64 - evaluated_ms as f64;
                         metrics::histogram!(
                             "flotilla_link_lag_seconds", "peer" => self.route.peer_name.clone()
                         )
                         .record((lag / 1000.0).max(0.0));
                     }
                 }
-                Action::Rewind => self.begin_anew(now),
+                Action::Rewind => self.rewind_or_full_sync(now),
                 Action::Reset(reason) => {
                     let (group, peer) = (self.route.group, &self.route.peer_name);
                     tracing::warn!(%group, %peer, %reason, "reopening the stream");

@@ -14,9 +14,9 @@
 //! If the entries after the receiver's cursor have been purged, the link stops with `needs-merge`,
 //! because continuing would leave a gap.
 
-mod shown;
+mod status;
 
-pub use shown::Backlog;
+pub use status::Backlog;
 
 use crate::learner::learned::{Learned, Position};
 use flotilla_group::messages::sync::RemoteEffect;
@@ -59,9 +59,9 @@ pub enum Event {
     Jumped(LogId),
     /// Drop the backlog of a disconnected peer to free memory. When the peer returns, the learner
     /// must re-read the log.
-    Shed,
+    Detach,
     /// A full sync has completed. The receiver reports its new cursor on the next stream.
-    Merged,
+    FullSyncDone,
     /// A stream is open, and the receiver has committed everything up to this position.
     LinkUp(LogId),
     /// The stream has closed, and its in-flight batches count as lost.
@@ -85,13 +85,13 @@ pub enum Event {
 
 /// A batch of whole entries. The I/O loop adds the origin, the group and the send time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parcel {
+pub struct OutgoingBatch {
     /// Everything up to here was sent earlier.
     pub from: LogId,
     /// The position after the batch's last entry.
     pub to: Position,
     /// When its oldest effect was evaluated; 0 without effects.
-    pub born_ms: u64,
+    pub evaluated_ms: u64,
     /// Its effects, in order.
     pub effects: Vec<RemoteEffect>,
 }
@@ -100,9 +100,9 @@ pub struct Parcel {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send this on the stream.
-    Send(Parcel),
+    Send(OutgoingBatch),
     /// The receiver has committed everything up to here, which the group may now record.
-    Floor(Position),
+    RecordAck(Position),
     /// The receiver has committed the entries that were evaluated at these times, in milliseconds.
     Delivered(Vec<u64>),
     /// Reopen the stream, for this reason.
@@ -135,7 +135,7 @@ pub struct Shipper {
     /// Where the next batch begins.
     sent: LogId,
     up: bool,
-    shed: bool,
+    detached: bool,
     /// A stream stalled, and nothing has moved since. Reopening it proves nothing.
     stalled: bool,
     /// The last cursor that named an entry which our log does not have.
@@ -162,7 +162,7 @@ impl Shipper {
             next: 0,
             backlog: Backlog::default(),
             up: false,
-            shed: false,
+            detached: false,
             stalled: false,
             foreign: None,
             had_ms: 0,
@@ -179,7 +179,7 @@ impl Shipper {
     /// Sets the receiver's acknowledged position, as recorded in the group. If an unfinished full
     /// sync recorded it, `lacks_since` is the time, in milliseconds, up to which the receiver
     /// really has our writes.
-    pub fn remembering(mut self, had: &Position, lacks_since: Option<u64>) -> Shipper {
+    pub fn with_acked(mut self, had: &Position, lacks_since: Option<u64>) -> Shipper {
         self.had_ms = lacks_since.unwrap_or(had.closed.hlc.ms());
         if had.id.index < self.base.id.index {
             (self.cursor, self.sent) = (had.id, had.id);
@@ -192,8 +192,8 @@ impl Shipper {
         match event {
             Event::Committed(entries) => self.committed(entries),
             Event::Jumped(to) => self.jumped(to, actions),
-            Event::Shed => self.shed(),
-            Event::Merged => {
+            Event::Detach => self.detach(),
+            Event::FullSyncDone => {
                 self.stop(LinkState::Disconnected, "full sync finished, opening the stream".into())
             }
             Event::LinkUp(cursor) => self.link_up(now, cursor, actions),
@@ -229,7 +229,7 @@ impl Shipper {
         assert!(self.next <= self.entries.len(), "only learned entries can have been sent");
         if let Some(first) = self.entries.front() {
             assert_eq!(first.prev, self.base.id, "the buffer must start right after the base");
-            assert!(!self.shed, "nothing may be buffered for a detached peer");
+            assert!(!self.detached, "nothing may be buffered for a detached peer");
         } else {
             assert_eq!(self.backlog, Backlog::default(), "an empty buffer must have no backlog");
         }
@@ -272,7 +272,7 @@ impl Shipper {
         assert!(self.base.id.index < u64::MAX, "entries arrived after a skip in the log");
         for entry in entries {
             assert_eq!(entry.prev, self.committed_at(), "the learner skipped or repeated an entry");
-            if self.shed {
+            if self.detached {
                 self.base = entry.at.clone();
                 continue;
             }
@@ -296,14 +296,14 @@ impl Shipper {
         }
     }
 
-    fn shed(&mut self) {
+    fn detach(&mut self) {
         assert!(!self.up, "a connected peer is never detached");
         if let Some(last) = self.entries.back() {
             self.base = last.at.clone();
         }
         self.entries.clear();
         self.backlog = Backlog::default();
-        self.shed = true;
+        self.detached = true;
         self.detail = "unreachable for too long: will catch up from the log on return".into();
     }
 
@@ -321,7 +321,7 @@ impl Shipper {
         if !self.up {
             return self.stop(LinkState::NeedsMerge, detail);
         }
-        self.shed = true;
+        self.detached = true;
         self.stop(LinkState::CatchingUp, detail);
         actions.push(Action::Rewind);
     }
@@ -345,7 +345,7 @@ impl Shipper {
         self.foreign = None;
         self.stalled &= cursor.index <= self.cursor.index;
         self.stop(LinkState::Live, String::new());
-        if self.shed && cursor.index < self.base.id.index {
+        if self.detached && cursor.index < self.base.id.index {
             (self.cursor, self.sent) = (cursor, cursor);
             self.stop(
                 LinkState::CatchingUp,
@@ -353,7 +353,7 @@ impl Shipper {
             );
             return actions.push(Action::Rewind);
         }
-        self.shed = false;
+        self.detached = false;
         if cursor.index < self.base.id.index {
             let base = self.base.id;
             let detail = format!("the receiver is at {cursor}, but our log starts after {base}");
@@ -365,7 +365,7 @@ impl Shipper {
         self.cursor = cursor;
         self.sent = cursor;
         self.check_term(self.base.id);
-        self.drop_behind(cursor, actions);
+        self.drop_through(cursor, actions);
         self.next = 0;
     }
 
@@ -390,9 +390,9 @@ impl Shipper {
         while let Some(flight) = self.flights.pop_front_if(|f| f.to.index <= cursor.index) {
             self.flight_bytes -= flight.bytes;
         }
-        let born = self.drop_behind(cursor, actions);
-        if !born.is_empty() {
-            actions.push(Action::Delivered(born));
+        let evaluated = self.drop_through(cursor, actions);
+        if !evaluated.is_empty() {
+            actions.push(Action::Delivered(evaluated));
         }
     }
 
@@ -448,8 +448,8 @@ impl Shipper {
     }
 
     /// Drops the entries up to `cursor`. Returns the evaluation times of those with effects.
-    fn drop_behind(&mut self, cursor: LogId, actions: &mut Vec<Action>) -> Vec<u64> {
-        let mut born = Vec::new();
+    fn drop_through(&mut self, cursor: LogId, actions: &mut Vec<Action>) -> Vec<u64> {
+        let mut evaluated = Vec::new();
         let before = self.base.id;
         while let Some(entry) = self.entries.pop_front_if(|e| e.at.id.index <= cursor.index) {
             self.check_term(entry.at.id);
@@ -457,7 +457,7 @@ impl Shipper {
             if !entry.effects.is_empty() {
                 self.backlog.entries -= 1;
                 self.backlog.bytes -= entry.bytes;
-                born.push(entry.born_ms);
+                evaluated.push(entry.evaluated_ms);
             }
             self.base = entry.at.clone();
         }
@@ -465,17 +465,17 @@ impl Shipper {
         if self.foreign.is_none() {
             self.had_ms = self.had_ms.max(self.base.closed.hlc.ms());
             if self.base.id != before {
-                actions.push(Action::Floor(self.base.clone()));
+                actions.push(Action::RecordAck(self.base.clone()));
             }
         }
-        born
+        evaluated
     }
 
     /// Whether the window has space and the unsent entries justify a batch.
     fn waits_to_send(&self) -> bool {
-        let room = self.flights.len() < WINDOW_BATCHES && self.flight_bytes < WINDOW_BYTES;
+        let has_space = self.flights.len() < WINDOW_BATCHES && self.flight_bytes < WINDOW_BYTES;
         let silent = self.committed_at().index.saturating_sub(self.sent.index);
-        self.up && room && (silent >= SILENT_ENTRIES_MAX || self.unsent().any(|e| e.news))
+        self.up && has_space && (silent >= SILENT_ENTRIES_MAX || self.unsent().any(|e| e.urgent))
     }
 
     /// The earliest time at which a small batch may be sent.
@@ -495,9 +495,9 @@ impl Shipper {
             if self.flights.is_empty() {
                 self.last_progress = now; // the stall timeout starts with the first batch
             }
-            let parcel = self.pack();
+            let outgoing = self.pack();
             self.last_send = Some(now);
-            actions.push(Action::Send(parcel));
+            actions.push(Action::Send(outgoing));
         }
     }
 
@@ -510,15 +510,15 @@ impl Shipper {
     }
 
     /// Builds the next batch from as many whole entries as fit, and at least one.
-    fn pack(&mut self) -> Parcel {
+    fn pack(&mut self) -> OutgoingBatch {
         let mut effects = Vec::new();
-        let (mut bytes, mut born_ms, mut taken) = (0, 0, 0);
+        let (mut bytes, mut evaluated_ms, mut taken) = (0, 0, 0);
         for entry in self.entries.range(self.next..) {
             if taken > 0 && bytes + entry.bytes > BATCH_BYTES_MAX {
                 break;
             }
-            if born_ms == 0 && !entry.effects.is_empty() {
-                born_ms = entry.born_ms;
+            if evaluated_ms == 0 && !entry.effects.is_empty() {
+                evaluated_ms = entry.evaluated_ms;
             }
             bytes += entry.bytes;
             effects.extend(entry.effects.iter().cloned());
@@ -530,13 +530,13 @@ impl Shipper {
             "a batch must not skip an entry"
         );
         let to = self.entries[self.next + taken - 1].at.clone();
-        let parcel = Parcel { from: self.sent, to, born_ms, effects };
-        assert!(parcel.from.index < parcel.to.id.index, "a batch must move the cursor");
+        let outgoing = OutgoingBatch { from: self.sent, to, evaluated_ms, effects };
+        assert!(outgoing.from.index < outgoing.to.id.index, "a batch must move the cursor");
         self.next += taken;
-        self.sent = parcel.to.id;
-        self.flights.push_back(Flight { to: parcel.to.id, bytes });
+        self.sent = outgoing.to.id;
+        self.flights.push_back(Flight { to: outgoing.to.id, bytes });
         self.flight_bytes += bytes;
-        parcel
+        outgoing
     }
 }
 

@@ -36,25 +36,25 @@ impl Drop for Gauges {
 
 impl Outbound {
     fn state(&self, follows: Follows, lag: Duration) -> (LinkState, Option<LinkReason>, String) {
-        let (progress, full_sync) = (self.merging.progress(), self.merging.is_active());
+        let (progress, syncing) = (self.full_sync.progress(), self.full_sync.is_active());
         let (state, detail) = match (self.held, &self.diverged) {
             (Some(hold), _) => (hold.state(), hold.reason()),
             (None, Some(diverged)) => {
                 return (LinkState::Refused, Some(diverged.reason), diverged.detail(&self.route));
             }
-            _ if full_sync && progress.stalled => {
+            _ if syncing && progress.stalled => {
                 (LinkState::Stalled, "the receiver does not answer the full sync")
             }
-            _ if full_sync && progress.parked_until.is_some() => {
+            _ if syncing && progress.parked_until.is_some() => {
                 (LinkState::Parked, "the full sync has timestamps ahead of the receiver's clock")
             }
-            _ if full_sync => {
+            _ if syncing => {
                 let (rows, bytes) = (progress.rows, progress.bytes);
                 let detail = format!("full sync: {rows} rows, {bytes} bytes sent so far");
                 return (LinkState::Merging, None, detail);
             }
-            _ if self.up.is_some() && self.needs_merge() => {
-                self.merging.kept_by().unwrap_or(self.shipper.state())
+            _ if self.up.is_some() && self.needs_full_sync() => {
+                self.full_sync.delayed_by().unwrap_or(self.shipper.state())
             }
             _ => self.shipper.state(),
         };
@@ -79,13 +79,13 @@ impl Outbound {
 
     pub(super) fn publish(&mut self) {
         let now = Instant::now();
-        self.tell_others();
+        self.update_served();
         let backlog = self.shipper.backlog();
-        let (progress, merging) = (self.merging.progress(), self.merging.is_active());
+        let (progress, syncing) = (self.full_sync.progress(), self.full_sync.is_active());
         let follows = self.following.state(now);
         let (lag, lag_unknown) = self.lag(now, follows);
         let (state, reason, mut detail) = self.state(follows, lag);
-        let parked = progress.parked_until.filter(|_| merging).or(self.parked_until);
+        let parked = progress.parked_until.filter(|_| syncing).or(self.parked_until);
         let parked = parked.filter(|_| state == LinkState::Parked);
         let parked = parked.map(|until| until.saturating_duration_since(now));
         if let Some(left) = parked {
@@ -100,14 +100,14 @@ impl Outbound {
             parked_seconds_left: parked.map(|left| left.as_secs_f64()),
             lag_p50_seconds: self.lag.quantile(now, 0.5),
             lag_p99_seconds: self.lag.quantile(now, 0.99),
-            traffic: Some(self.traffic.measure(now, if merging { progress.bytes } else { 0 })),
+            traffic: Some(self.traffic.measure(now, if syncing { progress.bytes } else { 0 })),
             backlog_entries: backlog.entries,
             backlog_bytes: backlog.bytes as u64,
             cursor: self.shipper.cursor(),
             entry_bytes: learned_bytes as f64 / learned_entries.max(1) as f64,
             floor_age_seconds: self.acknowledged_at.map(|at| at.elapsed().as_secs_f64()),
-            merge_done: merging.then_some(progress.done),
-            merged: Some(self.merging.done()),
+            merge_done: syncing.then_some(progress.done),
+            merged: Some(self.full_sync.done()),
             clock_offset_ms: self.up.as_ref().map(|link| link.clock.lock().offset_ms()),
             ..LinkStatus::new(self.route.group, self.route.peer, state)
         };

@@ -7,7 +7,7 @@ use crate::link::dial::Link;
 use crate::link::progress::Progress;
 use crate::link::stream::Wire;
 use crate::local::leaders::Leaders;
-use crate::outbound::shipper::{Event, Parcel};
+use crate::outbound::shipper::{Event, OutgoingBatch};
 use crate::route::Route;
 use crate::wire::{Batch, Message, PACKED_VERSION};
 use flotilla_base::clock;
@@ -33,7 +33,7 @@ pub(super) async fn open(
     route.check_shape(&link).map_err(Blocked::Refused)?;
     let opened = async {
         timeout(OPEN_TIMEOUT, ask_for_cursor(&link, &route)).await.unwrap_or_else(|_| {
-            link.served.waited_in_vain();
+            link.served.timed_out();
             Err(Blocked::Failed(format!("the receiver sent no cursor within {OPEN_TIMEOUT:?}")))
         })
     };
@@ -76,7 +76,7 @@ pub(super) async fn next(wire: &mut Option<Wire>) -> Result<Message, LinkError> 
 
 impl Outbound {
     /// Tells the shipper if the batches in flight have moved since the last call.
-    pub(super) fn look_at_progress(&mut self) {
+    pub(super) fn check_progress(&mut self) {
         let (Some(link), Some(wire)) = (&self.up, &self.wire) else { return };
         let Some(progress) = self.progress.as_mut().filter(|_| self.shipper.has_flights()) else {
             self.progress = Some(Progress::start(link, wire));
@@ -87,26 +87,31 @@ impl Outbound {
         }
     }
 
-    pub(super) fn send(&mut self, parcel: Parcel) {
+    pub(super) fn send(&mut self, outgoing: OutgoingBatch) {
         let Some(wire) = &self.wire else { return };
-        if parcel.born_ms > 0 {
-            stage("learn", clock::wall_ms().saturating_sub(parcel.born_ms));
+        if outgoing.evaluated_ms > 0 {
+            stage("learn", clock::wall_ms().saturating_sub(outgoing.evaluated_ms));
             if let Some(queued_ms) = self.queued_ms.take() {
-                stage("to_syncer", queued_ms.saturating_sub(parcel.born_ms));
+                stage("to_syncer", queued_ms.saturating_sub(outgoing.evaluated_ms));
                 stage("queue", clock::wall_ms().saturating_sub(queued_ms));
             }
         }
         let peer = || self.route.peer_name.clone();
-        let raw: usize = parcel.effects.iter().map(|effect| effect.body.len()).sum();
+        let raw: usize = outgoing.effects.iter().map(|effect| effect.body.len()).sum();
         metrics::counter!("flotilla_link_sent_batches_total", "peer" => peer()).increment(1);
         metrics::counter!("flotilla_link_sent_effects_total", "peer" => peer())
-            .increment(parcel.effects.len() as u64);
+            .increment(outgoing.effects.len() as u64);
         metrics::counter!("flotilla_link_sent_raw_bytes_total", "peer" => peer())
             .increment(raw as u64);
-        let Parcel { from, to, born_ms, effects } = parcel;
+        let OutgoingBatch { from, to, evaluated_ms, effects } = outgoing;
         let (index, sent_ms) = (to.id.index, clock::wall_ms());
-        let sent =
-            super::traffic::Sent { index, effects: effects.len(), bytes: raw, born_ms, sent_ms };
+        let sent = super::traffic::Sent {
+            index,
+            effects: effects.len(),
+            bytes: raw,
+            evaluated_ms,
+            sent_ms,
+        };
         self.traffic.sent(from.index, sent);
         wire.send(Message::Batch(Batch {
             origin: self.route.origin,
@@ -118,7 +123,7 @@ impl Outbound {
             fence: to.fence,
             vector: to.vector.to_vec(),
             sent_ms,
-            born_ms,
+            evaluated_ms,
             effects,
         }));
     }

@@ -17,7 +17,7 @@ pub(super) struct Sent {
     pub effects: usize,
     pub bytes: usize,
     /// When its oldest write was evaluated.
-    pub born_ms: u64,
+    pub evaluated_ms: u64,
     pub sent_ms: u64,
 }
 
@@ -78,7 +78,7 @@ impl Traffic {
             totals.batches += 1;
             totals.effects += batch.effects;
             totals.bytes += batch.bytes;
-            totals.stages_ms[0] += batch.sent_ms.saturating_sub(batch.born_ms) as f64;
+            totals.stages_ms[0] += batch.sent_ms.saturating_sub(batch.evaluated_ms) as f64;
             // The offset is an estimate, so a very short transit time can come out negative.
             totals.stages_ms[1] += (arrived_ms - batch.sent_ms as f64).max(0.0);
             if batch.index == index {
@@ -119,7 +119,8 @@ mod tests {
     fn only_acknowledged_batches_count_and_a_repeated_one_counts_once() {
         let start = Instant::now();
         let mut traffic = Traffic::new(start);
-        let batch = |index, sent_ms| Sent { index, effects: 4, bytes: 100, born_ms: 1000, sent_ms };
+        let batch =
+            |index, sent_ms| Sent { index, effects: 4, bytes: 100, evaluated_ms: 1000, sent_ms };
         traffic.sent(0, batch(5, 1002));
         traffic.sent(5, batch(9, 1003));
         traffic.sent(0, batch(5, 1010));

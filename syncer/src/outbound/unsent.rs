@@ -5,7 +5,7 @@
 //! the monotonic clock, so neither a clock jump nor a timestamp in the future can hide it. The
 //! checkpoints are independent of the shipper's entries and outlast a detached peer's backlog.
 
-use super::Begin;
+use super::LinkStart;
 use crate::learner::learned::Learned;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// Writes this close together share a checkpoint.
 const RESOLUTION: Duration = Duration::from_millis(10);
 /// Above this many checkpoints, neighbours are joined, which can only overstate the lag.
-const MARKS_MAX: usize = 4096;
+const CHECKPOINTS_MAX: usize = 4096;
 
 /// The age of a write, as measured at one instant.
 #[derive(Debug, Clone, Copy)]
@@ -38,7 +38,7 @@ pub(super) struct Unsent {
     /// The peer's cursor.
     has: u64,
     /// For each run of writes, the index of the last and the age of the first. Oldest first.
-    marks: VecDeque<(u64, Age)>,
+    checkpoints: VecDeque<(u64, Age)>,
     /// The checkpoints cover the log after this index.
     covered_from: u64,
     /// When the peer last had every write, if its cursor is before `covered_from` and the time is
@@ -48,7 +48,7 @@ pub(super) struct Unsent {
 
 impl Unsent {
     /// `clocks` are the monotonic and the wall clock.
-    pub(super) fn new(begin: &Begin, clocks: (Instant, u64)) -> Unsent {
+    pub(super) fn new(begin: &LinkStart, clocks: (Instant, u64)) -> Unsent {
         let had = begin.had.as_ref();
         let had_ms = begin.lacks_since.or(had.map(|had| had.closed.hlc.ms()));
         // An unfinished full sync has recorded a position that the peer does not have.
@@ -56,7 +56,7 @@ impl Unsent {
         let covered_from = begin.base.id.index.max(had.map_or(0, |had| had.id.index));
         let complete_until = had_ms.filter(|ms| *ms > 0 && has < covered_from);
         let complete_until = complete_until.map(|ms| Age::of(ms, clocks));
-        Unsent { has, marks: VecDeque::new(), covered_from, complete_until }
+        Unsent { has, checkpoints: VecDeque::new(), covered_from, complete_until }
     }
 
     pub(super) fn learned(&mut self, entry: &Learned, clocks: (Instant, u64)) {
@@ -64,21 +64,21 @@ impl Unsent {
         if entry.effects.is_empty() || index <= self.covered_from {
             return;
         }
-        let age = Age::of(entry.born_ms, clocks);
-        match self.marks.back_mut() {
+        let age = Age::of(entry.evaluated_ms, clocks);
+        match self.checkpoints.back_mut() {
             Some((last, first)) if first.now(now) < age.was + RESOLUTION => *last = index,
-            _ => self.marks.push_back((index, age)),
+            _ => self.checkpoints.push_back((index, age)),
         }
-        if self.marks.len() > MARKS_MAX {
-            let pairs = self.marks.make_contiguous().chunks(2);
-            self.marks = pairs.map(|pair| (pair[pair.len() - 1].0, pair[0].1)).collect();
+        if self.checkpoints.len() > CHECKPOINTS_MAX {
+            let pairs = self.checkpoints.make_contiguous().chunks(2);
+            self.checkpoints = pairs.map(|pair| (pair[pair.len() - 1].0, pair[0].1)).collect();
         }
     }
 
     /// The learner has skipped the entries up to `index`.
     pub(super) fn skipped(&mut self, index: u64) {
         if self.has >= self.covered_from {
-            self.complete_until = self.marks.front().map(|(_, age)| *age);
+            self.complete_until = self.checkpoints.front().map(|(_, age)| *age);
         }
         self.covered_from = self.covered_from.max(index);
     }
@@ -90,13 +90,13 @@ impl Unsent {
         }
         self.has = index;
         self.covered_from = self.covered_from.max(index);
-        while self.marks.pop_front_if(|(last, _)| *last <= index).is_some() {}
+        while self.checkpoints.pop_front_if(|(last, _)| *last <= index).is_some() {}
     }
 
     /// The lag, and whether it is only a lower bound. For a peer that lacks entries which the
     /// learner has not read, it is the time since the peer last had everything.
     pub(super) fn lag(&self, now: Instant) -> (Duration, bool) {
-        let oldest = self.complete_until.or(self.marks.front().map(|(_, age)| *age));
+        let oldest = self.complete_until.or(self.checkpoints.front().map(|(_, age)| *age));
         let unknown = self.has < self.covered_from && self.complete_until.is_none();
         (oldest.map_or(Duration::ZERO, |age| age.now(now)), unknown)
     }
@@ -115,11 +115,11 @@ mod tests {
         Position { id: LogId { term: 1, index }, closed, ..Position::default() }
     }
 
-    fn entry(index: u64, born_ms: u64, write: bool) -> Learned {
+    fn entry(index: u64, evaluated_ms: u64, write: bool) -> Learned {
         let effect = RemoteEffect { index, slot: None, body: bytes::Bytes::new() };
         let effects = write.then_some(effect).into_iter().collect();
         let prev = LogId { term: 1, index: index - 1 };
-        Learned { prev, at: at(index, born_ms), effects, bytes: 0, born_ms, news: true }
+        Learned { prev, at: at(index, evaluated_ms), effects, bytes: 0, evaluated_ms, urgent: true }
     }
 
     fn seconds(count: u64) -> Duration {
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn only_client_writes_count() {
         let now = Instant::now();
-        let mut unsent = Unsent::new(&Begin::default(), (now, 1000));
+        let mut unsent = Unsent::new(&LinkStart::default(), (now, 1000));
         unsent.learned(&entry(1, 1000, false), (now, 1000));
         assert_eq!(unsent.lag(now + seconds(40)), (seconds(0), false));
         unsent.learned(&entry(2, 40_000, true), (now + seconds(40), 41_000));
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_write_with_a_future_timestamp_ages_too() {
         let now = Instant::now();
-        let mut unsent = Unsent::new(&Begin::default(), (now, 1000));
+        let mut unsent = Unsent::new(&LinkStart::default(), (now, 1000));
         unsent.learned(&entry(1, 3_601_000, true), (now, 1000));
         assert_eq!(unsent.lag(now + seconds(9)), (seconds(9), false));
     }
@@ -155,7 +155,8 @@ mod tests {
     fn a_peer_behind_the_learner_lags_since_it_last_had_everything() {
         let now = Instant::now();
         let lag = |had, lacks_since| {
-            let begin = Begin { base: at(100, 90_000), had, lacks_since, ..Begin::default() };
+            let begin =
+                LinkStart { base: at(100, 90_000), had, lacks_since, ..LinkStart::default() };
             Unsent::new(&begin, (now, 91_000)).lag(now)
         };
         assert_eq!(lag(Some(at(100, 90_000)), None), (seconds(0), false));
@@ -167,11 +168,11 @@ mod tests {
     #[test]
     fn checkpoints_are_bounded_and_never_understate_the_lag() {
         let now = Instant::now();
-        let mut unsent = Unsent::new(&Begin::default(), (now, 0));
+        let mut unsent = Unsent::new(&LinkStart::default(), (now, 0));
         for index in 1..=10_000 {
             unsent.learned(&entry(index, index * 1000, true), (now + seconds(index), index * 1000));
         }
-        assert!(unsent.marks.len() <= MARKS_MAX);
+        assert!(unsent.checkpoints.len() <= CHECKPOINTS_MAX);
         unsent.reached(9000);
         assert!((999..1010).contains(&unsent.lag(now + seconds(10_000)).0.as_secs()));
     }

@@ -8,14 +8,16 @@
 use crate::audit::Audits;
 use crate::audit::run::{Audit, run as run_audit};
 use crate::full_sync::{Unmerged, pin, send};
-use crate::learner::backpressure::{Door, Gate};
+use crate::learner::backpressure::{AppendThrottle, BacklogCounter};
 use crate::learner::following::Following;
 use crate::learner::learned::Position;
-use crate::learner::{Outlets, Tap, seed_position};
+use crate::learner::{ChangeCapture, PeerQueues, seed_position};
 use crate::link::dial::LinkStatus as Connection;
 use crate::local::leaders::Leaders;
 use crate::local::mesh;
-use crate::outbound::{Begin, Merger, Merges, Outbound, SHED_AFTER, Window};
+use crate::outbound::{
+    DETACH_AFTER, FullSyncRunner, GroupFullSyncs, LinkStart, LinkView, Outbound,
+};
 use crate::process::peers::Peers;
 use crate::process::poll;
 use crate::process::ports::Doors;
@@ -37,7 +39,7 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// How often new acknowledged positions are recorded in the group.
-const FLOOR_INTERVAL: Duration = Duration::from_secs(1);
+const RECORD_ACKS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the size of the learner's log is checked.
 const PURGE_INTERVAL: Duration = Duration::from_millis(200);
 /// Applied entries are purged from the learner's log when it reaches this size.
@@ -49,7 +51,7 @@ const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
 /// How long a lagging peer may take to connect before it counts as unreachable. A syncer that has
 /// just started is still dialing.
-const LINK_PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_WAIT: Duration = Duration::from_secs(2);
 
 /// Up to this many log entries are cheap to re-read, even for an unreachable peer.
 const NEAR_ENTRIES: u64 = 1024;
@@ -63,7 +65,7 @@ pub struct Context {
     /// The learners of this process.
     pub groups: RaftGroups,
     /// The learners' backpressure handles.
-    pub doors: Doors,
+    pub throttles: Doors,
     /// Where Raft runs.
     pub runtime: Handle,
     /// The settings and limits of audits.
@@ -90,15 +92,13 @@ pub struct Task {
 }
 
 /// The states of an assignment's links, for heartbeats.
-pub type Windows = Arc<Mutex<Vec<Window>>>;
+pub type LinkViews = Arc<Mutex<Vec<LinkView>>>;
 
 /// The status of each link, including its audit results.
-pub fn statuses(windows: &Windows) -> Vec<LinkStatus> {
-    let status = |window: &Window| LinkStatus {
-        audit: window.audit.status(),
-        ..window.status.lock().clone()
-    };
-    windows.lock().iter().map(status).collect()
+pub fn statuses(link_views: &LinkViews) -> Vec<LinkStatus> {
+    let status =
+        |view: &LinkView| LinkStatus { audit: view.audit.status(), ..view.status.lock().clone() };
+    link_views.lock().iter().map(status).collect()
 }
 
 /// Runs an assignment until it cannot continue, and returns the reason; dropping the future ends it
@@ -106,11 +106,11 @@ pub fn statuses(windows: &Windows) -> Vec<LinkStatus> {
 pub async fn run(
     context: Context,
     task: Task,
-    windows: Windows,
+    link_views: LinkViews,
     ready: impl AsyncFnOnce() -> Result<(), String>,
 ) -> String {
     let group = task.assignment.group;
-    let (base, seed, away) = match base(&context, &task).await {
+    let (base, seed, absent) = match base(&context, &task).await {
         Ok(found) => found,
         Err(reason) => return format!("cannot get a start position from the group: {reason}"),
     };
@@ -118,30 +118,30 @@ pub async fn run(
         %group, learner = %task.assignment.learner, from = %base.id,
         "group assignment started"
     );
-    let (mut links, outlets, mut gates) = (JoinSet::new(), Outlets::default(), Vec::new());
+    let (mut links, queues, mut counters) = (JoinSet::new(), PeerQueues::default(), Vec::new());
     let mut audits = JoinSet::new();
-    let merges = Merges::new(merger(&context));
+    let full_syncs = GroupFullSyncs::new(runner(&context));
     let following = Following::start(Instant::now());
     for peer in &task.peers {
         // A peer without a recorded position has completed no full sync.
-        let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
-        let begin = Begin {
+        let acked = seed.floors.iter().find(|acked| acked.peer == peer.id);
+        let begin = LinkStart {
             base: base.clone(),
-            had: floor.map(|floor| seed_position(Some(floor))),
-            lacks_since: floor.and_then(|floor| pin::had_ms(floor, context.own.cluster)),
-            merged: floor.and_then(|floor| floor.merged).unwrap_or_default(),
-            shed: away.contains(&peer.id),
+            had: acked.map(|acked| seed_position(Some(acked))),
+            lacks_since: acked.and_then(|acked| pin::had_ms(acked, context.own.cluster)),
+            merged: acked.and_then(|acked| acked.merged).unwrap_or_default(),
+            detached: absent.contains(&peer.id),
             following: following.clone(),
         };
-        let ends = (&outlets, &mut gates);
-        let window = start_link(&context, &task, peer, begin, &merges, ends, &mut links);
-        if let Some(audit) = audit(&context, &task, peer, &window) {
+        let ends = (&queues, &mut counters);
+        let view = start_link(&context, &task, peer, begin, &full_syncs, ends, &mut links);
+        if let Some(audit) = audit(&context, &task, peer, &view) {
             audits.spawn(audit);
         }
-        windows.lock().push(window);
+        link_views.lock().push(view);
     }
     let log = MemoryLog::seeded(base.id);
-    let tap = Tap::new(group, context.own, task.slots, base.clone(), outlets);
+    let capture = ChangeCapture::new(group, context.own, task.slots, base.clone(), queues);
     let start = Start {
         group,
         me: task.assignment.learner,
@@ -149,18 +149,18 @@ pub async fn run(
         network: Arc::new(context.leaders.clone()),
         runtime: context.runtime.clone(),
     };
-    let raft = match RaftGroup::start(start, log.clone(), Box::new(tap)).await {
+    let raft = match RaftGroup::start(start, log.clone(), Box::new(capture)).await {
         Ok((raft, _completions)) => raft,
         Err(error) => return error.to_string(),
     };
-    let _guard = Guard::open(&context, raft.clone(), gates, task.memory);
+    let _guard = Guard::open(&context, raft.clone(), counters, task.memory);
     if let Err(reason) = ready().await {
         return reason;
     }
     let end = tokio::select! {
-        reason = tend(&raft, &log, &following) => reason,
+        reason = purge_log(&raft, &log, &following) => reason,
         reason = poll::run(&context.leaders, group, &following) => reason,
-        () = tell_floors(&context, group, &windows) => "no links".into(),
+        () = record_acks(&context, group, &link_views) => "no links".into(),
         ended = links.join_next() => match ended {
             Some(Err(error)) => format!("a link failed: {error}"),
             _ => "the log must be re-read for a peer".into(),
@@ -174,29 +174,34 @@ pub async fn run(
 struct Guard {
     context: Context,
     raft: RaftGroup,
-    tender: tokio::task::AbortHandle,
+    releaser: tokio::task::AbortHandle,
 }
 
 impl Guard {
-    fn open(context: &Context, raft: RaftGroup, gates: Vec<Gate>, memory: usize) -> Guard {
-        let behind = raft.clone();
-        let pass = move |(kind, payload, reply)| behind.handle(kind, &payload, reply);
-        let door = Arc::new(Door::new(gates, memory, pass));
-        context.doors.lock().insert(raft.group(), Arc::clone(&door));
+    fn open(
+        context: &Context,
+        raft: RaftGroup,
+        counters: Vec<BacklogCounter>,
+        memory: usize,
+    ) -> Guard {
+        let learner = raft.clone();
+        let pass = move |(kind, payload, reply)| learner.handle(kind, &payload, reply);
+        let throttle = Arc::new(AppendThrottle::new(counters, memory, pass));
+        context.throttles.lock().insert(raft.group(), Arc::clone(&throttle));
         context.groups.insert(raft.clone());
-        let tender = tokio::spawn(async move { door.tend().await }).abort_handle();
-        Guard { context: context.clone(), raft, tender }
+        let releaser = tokio::spawn(async move { throttle.tend().await }).abort_handle();
+        Guard { context: context.clone(), raft, releaser }
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.tender.abort();
+        self.releaser.abort();
         let (group, me) = (self.raft.group(), self.raft.me());
         // A later assignment may have replaced this learner already.
         if self.context.groups.get(group).is_some_and(|raft| raft.me() == me) {
             self.context.groups.remove(group);
-            self.context.doors.lock().remove(&group);
+            self.context.throttles.lock().remove(&group);
         }
         let raft = self.raft.clone();
         self.context.runtime.spawn(async move { raft.shutdown().await });
@@ -204,7 +209,7 @@ impl Drop for Guard {
 }
 
 /// Runs full syncs. A peer that is joining or rejoining first waits until the mesh is complete.
-fn merger(context: &Context) -> Merger {
+fn runner(context: &Context) -> FullSyncRunner {
     let (leaders, peers) = (context.leaders.clone(), Arc::clone(&context.peers));
     Arc::new(move |route, link, order, progress| {
         let is_returning =
@@ -227,10 +232,10 @@ fn route_to(context: &Context, task: &Task, peer: ClusterId) -> Route {
         group: task.assignment.group,
         slots: task.slots,
         shape: task.shape,
-        tenure: task.assignment.epoch,
+        assignment_epoch: task.assignment.epoch,
         peer,
         peer_name: String::new(),
-        shed_bytes: None,
+        detach_bytes: None,
     }
 }
 
@@ -238,22 +243,22 @@ fn start_link(
     context: &Context,
     task: &Task,
     peer: &Peer,
-    begin: Begin,
-    merges: &Merges,
-    (outlets, gates): (&Outlets, &mut Vec<Gate>),
+    begin: LinkStart,
+    full_syncs: &GroupFullSyncs,
+    (queues, counters): (&PeerQueues, &mut Vec<BacklogCounter>),
     links: &mut JoinSet<()>,
-) -> Window {
-    let shed_bytes = (task.peers.len() > 1).then_some(task.memory / 2);
+) -> LinkView {
+    let detach_bytes = (task.peers.len() > 1).then_some(task.memory / 2);
     let route =
-        Route { peer_name: peer.name.clone(), shed_bytes, ..route_to(context, task, peer.id) };
-    let gate = gates.first().map_or_else(Gate::default, Gate::beside);
-    let news = outlets.add(gate.clone());
-    gates.push(gate.clone());
-    let (link, told) = (peer.link.clone(), peer.told.clone());
-    let merges = merges.in_turn(&peer.turns);
-    let (outbound, window) = Outbound::new(route, begin, gate, news, link, told, merges);
+        Route { peer_name: peer.name.clone(), detach_bytes, ..route_to(context, task, peer.id) };
+    let counter = counters.first().map_or_else(BacklogCounter::default, BacklogCounter::sibling);
+    let events = queues.add(counter.clone());
+    counters.push(counter.clone());
+    let (link, record) = (peer.link.clone(), peer.record.clone());
+    let full_syncs = full_syncs.with_permits(&peer.permits);
+    let (outbound, view) = Outbound::new(route, begin, counter, events, link, record, full_syncs);
     links.spawn(outbound.checking(context.leaders.clone()).run());
-    window
+    view
 }
 
 /// The audit task for one peer, unless audits are disabled.
@@ -261,7 +266,7 @@ fn audit(
     context: &Context,
     task: &Task,
     peer: &Peer,
-    window: &Window,
+    view: &LinkView,
 ) -> Option<impl Future<Output = ()> + Send + 'static> {
     if context.audits.every.is_zero() {
         return None;
@@ -271,8 +276,8 @@ fn audit(
         peer: peer.clone(),
         leaders: context.leaders.clone(),
         audits: context.audits.clone(),
-        status: Arc::clone(&window.status),
-        shown: window.audit.clone(),
+        status: Arc::clone(&view.status),
+        results: view.audit.clone(),
     }))
 }
 
@@ -285,41 +290,42 @@ async fn seed(context: &Context, group: GroupId) -> Result<Seed, String> {
 /// peer, the assignment starts at the end of the log, and lagging peers get a full sync.
 async fn base(context: &Context, task: &Task) -> Result<(Position, Seed, Vec<ClusterId>), String> {
     let seed = seed(context, task.assignment.group).await?;
-    let away = away(&seed, &task.peers).await;
-    let there = task.peers.iter().filter(|peer| !away.contains(&peer.id));
-    if let Some(lowest) = lowest(&seed, &there.cloned().collect::<Vec<_>>()) {
-        return Ok((lowest, seed, away));
+    let absent = absent(&seed, &task.peers).await;
+    let present = task.peers.iter().filter(|peer| !absent.contains(&peer.id));
+    if let Some(lowest) = lowest(&seed, &present.cloned().collect::<Vec<_>>()) {
+        return Ok((lowest, seed, absent));
     }
     let route = route_to(context, task, task.peers.first().map_or(ClusterId(0), |peer| peer.id));
-    let (_, _, cut) = send::cut(&context.leaders, &route, seed.start, false).await?;
-    let vector = Arc::new(cut.vector);
-    let base = Position { id: cut.position, fence: cut.fence, closed: cut.closed, vector };
+    let (_, _, snapshot) = send::take_snapshot(&context.leaders, &route, seed.start, false).await?;
+    let vector = Arc::new(snapshot.vector);
+    let base =
+        Position { id: snapshot.position, fence: snapshot.fence, closed: snapshot.closed, vector };
     Ok((base, seed, Vec::new()))
 }
 
 /// The peers that lag far behind the others and are unreachable or paused. Starting at their
 /// position would delay the others for nothing, so the log is re-read only when they return.
-async fn away(seed: &Seed, peers: &[Peer]) -> Vec<ClusterId> {
-    let waits = behind(seed, peers).into_iter().map(|mut peer| async move {
+async fn absent(seed: &Seed, peers: &[Peer]) -> Vec<ClusterId> {
+    let waits = far_behind(seed, peers).into_iter().map(|mut peer| async move {
         let up = peer.link.wait_for(|link| matches!(link, Connection::Up(_)));
-        let up = timeout(LINK_PATIENCE, up).await.is_ok_and(|up| up.is_ok());
-        (!up || peer.told.borrow().paused).then_some(peer.id)
+        let up = timeout(CONNECT_WAIT, up).await.is_ok_and(|up| up.is_ok());
+        (!up || peer.record.borrow().paused).then_some(peer.id)
     });
     futures::future::join_all(waits).await.into_iter().flatten().collect()
 }
 
 /// The peers that the log can still serve, but that lag far behind another peer.
-fn behind(seed: &Seed, peers: &[Peer]) -> Vec<Peer> {
+fn far_behind(seed: &Seed, peers: &[Peer]) -> Vec<Peer> {
     // The peer's acknowledged time and log index.
     let had = |peer: &Peer| {
-        let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
-        floor.map_or((0, 0), |floor| (floor.closed.hlc.ms(), floor.position.index))
+        let acked = seed.floors.iter().find(|acked| acked.peer == peer.id);
+        acked.map_or((0, 0), |acked| (acked.closed.hlc.ms(), acked.position.index))
     };
-    let live = || peers.iter().filter(|peer| counts(seed, peer));
+    let live = || peers.iter().filter(|peer| needs_log(seed, peer));
     let newest = live().map(had).max().unwrap_or_default();
     let old = |peer: &&Peer| {
         let (ms, index) = had(peer);
-        u128::from(newest.0.saturating_sub(ms)) > SHED_AFTER.as_millis()
+        u128::from(newest.0.saturating_sub(ms)) > DETACH_AFTER.as_millis()
             && newest.1.saturating_sub(index) > NEAR_ENTRIES
             && index >= seed.start.index
     };
@@ -328,12 +334,12 @@ fn behind(seed: &Seed, peers: &[Peer]) -> Vec<Peer> {
 
 /// Whether the log is read for a peer. A returning peer gets a full sync first, and becomes live
 /// only after it has also received the log that follows the snapshot.
-fn counts(seed: &Seed, peer: &Peer) -> bool {
-    let told = peer.told.borrow();
-    let merged = || seed.floors.iter().find(|floor| floor.peer == peer.id)?.merged;
-    match told.standing {
+fn needs_log(seed: &Seed, peer: &Peer) -> bool {
+    let record = peer.record.borrow();
+    let merged = || seed.floors.iter().find(|acked| acked.peer == peer.id)?.merged;
+    match record.standing {
         Standing::Live => true,
-        Standing::Returning => merged() == Some(told.merge_epoch),
+        Standing::Returning => merged() == Some(record.merge_epoch),
         Standing::Fenced => false,
     }
 }
@@ -344,12 +350,12 @@ fn counts(seed: &Seed, peer: &Peer) -> bool {
 fn lowest(seed: &Seed, peers: &[Peer]) -> Option<Position> {
     let served = |first: bool| {
         let mut positions = Vec::new();
-        let fenced = |peer: &Peer| peer.told.borrow().standing == Standing::Fenced;
-        for peer in peers.iter().filter(|peer| !fenced(peer) && counts(seed, peer) == first) {
-            let floor = seed.floors.iter().find(|floor| floor.peer == peer.id);
-            let at = floor.map_or(0, |floor| floor.position.index);
+        let fenced = |peer: &Peer| peer.record.borrow().standing == Standing::Fenced;
+        for peer in peers.iter().filter(|peer| !fenced(peer) && needs_log(seed, peer) == first) {
+            let acked = seed.floors.iter().find(|acked| acked.peer == peer.id);
+            let at = acked.map_or(0, |acked| acked.position.index);
             if at >= seed.start.index {
-                positions.push((at, seed_position(floor)));
+                positions.push((at, seed_position(acked)));
             }
         }
         positions.into_iter().min_by_key(|(at, _)| *at).map(|(_, position)| position)
@@ -358,7 +364,7 @@ fn lowest(seed: &Seed, peers: &[Peer]) -> Option<Position> {
 }
 
 /// Purges applied entries from the learner's log until the learner stops, and returns the reason.
-async fn tend(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> String {
+async fn purge_log(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> String {
     let mut ticks = interval(PURGE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last = Instant::now();
@@ -380,27 +386,27 @@ async fn tend(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> Strin
 
 /// Records the peers' acknowledged positions in the group, so that its log can be purged and the
 /// next assignment starts there.
-async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
-    let mut ticks = interval(FLOOR_INTERVAL);
+async fn record_acks(context: &Context, group: GroupId, link_views: &LinkViews) {
+    let mut ticks = interval(RECORD_ACKS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told: BTreeMap<ClusterId, u64> = BTreeMap::new();
+    let mut recorded: BTreeMap<ClusterId, u64> = BTreeMap::new();
     loop {
         ticks.tick().await;
-        let floors: Vec<(ClusterId, Option<Position>)> = windows
+        let floors: Vec<(ClusterId, Option<Position>)> = link_views
             .lock()
             .iter()
-            .map(|window| (window.status.lock().peer, window.floor.borrow().clone()))
+            .map(|view| (view.status.lock().peer, view.acked.borrow().clone()))
             .collect();
         for (peer, position) in floors {
             let Some(position) = position else { continue };
-            if told.get(&peer).is_some_and(|index| *index >= position.id.index) {
+            if recorded.get(&peer).is_some_and(|index| *index >= position.id.index) {
                 continue;
             }
             let index = position.id.index;
             // In an acknowledged position, the group's own entry would mark a full sync (`pin`).
             let mut vector = position.vector.to_vec();
             vector.retain(|(cluster, _)| *cluster != context.own.cluster);
-            let floor = LinkFloor {
+            let acked = LinkFloor {
                 group,
                 peer,
                 position: position.id,
@@ -409,12 +415,12 @@ async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
                 vector,
                 merged: None,
             };
-            let (leaders, payload) = (&context.leaders, floor.encode());
-            let told_it = leaders
+            let (leaders, payload) = (&context.leaders, acked.encode());
+            let result = leaders
                 .ask::<()>(group, Class::Control, kinds::LINK_FLOOR, payload, ASK_DEADLINE)
                 .await;
-            match told_it {
-                Ok(()) => drop(told.insert(peer, index)),
+            match result {
+                Ok(()) => drop(recorded.insert(peer, index)),
                 // The next round retries with the latest position.
                 Err(error) => {
                     tracing::debug!(%group, %peer, ?error, "acknowledged position not recorded")
@@ -427,14 +433,14 @@ async fn tell_floors(context: &Context, group: GroupId, windows: &Windows) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::route::turns;
+    use crate::route::permits;
     use flotilla_model::entry::Fence;
     use flotilla_topology::api::PeerCluster;
     use flotilla_topology::ids::LogId;
     use flotilla_topology::stamp::{Hlc, Stamp};
     use tokio::sync::watch;
 
-    fn floor(peer: u8, index: u64) -> LinkFloor {
+    fn acked(peer: u8, index: u64) -> LinkFloor {
         LinkFloor {
             group: GroupId(1),
             peer: ClusterId(peer),
@@ -450,16 +456,16 @@ mod tests {
     fn an_assignment_starts_at_the_position_of_the_slowest_peer() {
         let peer = |id: u8| {
             let (_, link) = watch::channel(Connection::Down(String::new()));
-            let (_, told) = watch::channel(PeerCluster::default());
-            let (name, turns) = (format!("c{id}"), turns());
-            Peer { id: ClusterId(id), name, number: 0, link, told, turns }
+            let (_, record) = watch::channel(PeerCluster::default());
+            let (name, permits) = (format!("c{id}"), permits());
+            Peer { id: ClusterId(id), name, number: 0, link, record, permits }
         };
         let with = |id: u8, standing| {
-            let (_, told) = watch::channel(PeerCluster { standing, ..PeerCluster::default() });
-            Peer { told, ..peer(id) }
+            let (_, record) = watch::channel(PeerCluster { standing, ..PeerCluster::default() });
+            Peer { record, ..peer(id) }
         };
         let seed = |start: u64| Seed {
-            floors: vec![floor(2, 70), floor(3, 50), floor(4, 10)],
+            floors: vec![acked(2, 70), acked(3, 50), acked(4, 10)],
             start: LogId { term: 1, index: start },
         };
         let at = |start, peers: &[Peer]| lowest(&seed(start), peers).map(|base| base.id.index);
@@ -477,7 +483,7 @@ mod tests {
 
         // Starting past the snapshot that the peer has merged would cause full syncs without end.
         let merged = Seed {
-            floors: vec![floor(2, 70), LinkFloor { merged: Some(0), ..floor(3, 50) }],
+            floors: vec![acked(2, 70), LinkFloor { merged: Some(0), ..acked(3, 50) }],
             ..seed(0)
         };
         assert_eq!(lowest(&merged, &[peer(2), returning(3)]).unwrap().id.index, 50);
@@ -487,18 +493,18 @@ mod tests {
     async fn an_unreachable_peer_far_behind_the_others_starts_detached() {
         let peer = |id: u8| {
             let (_, link) = watch::channel(Connection::Down(String::new()));
-            let (_, told) = watch::channel(PeerCluster::default());
-            let (name, turns) = (format!("c{id}"), turns());
-            Peer { id: ClusterId(id), name, number: 0, link, told, turns }
+            let (_, record) = watch::channel(PeerCluster::default());
+            let (name, permits) = (format!("c{id}"), permits());
+            Peer { id: ClusterId(id), name, number: 0, link, record, permits }
         };
         let had = |id: u8, seconds: u64, entries: u64| {
             let closed = Stamp { hlc: Hlc::from_ms(seconds * 1000), cluster: ClusterId(1) };
-            LinkFloor { closed, ..floor(id, seconds * entries) }
+            LinkFloor { closed, ..acked(id, seconds * entries) }
         };
         let seed = |floors| Seed { floors, start: LogId::default() };
         let peers = [peer(2), peer(3)];
         let of = async |floors, peers: &[Peer]| {
-            away(&seed(floors), peers).await.into_iter().map(|id| id.0).collect::<Vec<u8>>()
+            absent(&seed(floors), peers).await.into_iter().map(|id| id.0).collect::<Vec<u8>>()
         };
         let two = |seconds, entries| vec![had(2, 100, entries), had(3, seconds, entries)];
         assert_eq!(of(two(80, 1000), &peers).await, [3]);

@@ -2,8 +2,8 @@
 //! each stream.
 
 use super::Shared;
-use crate::link::accept::{AskedHistories, AskedMarks, Host, Opened, OpenedAudit, OpenedMerge};
-use crate::local::mesh::{self, Mesh, Seen};
+use crate::link::accept::{AskedHistories, AskedMarks, Host, Opened, OpenedAudit, OpenedFullSync};
+use crate::local::mesh::{self, Mesh, MeshPeer};
 use crate::wire::{Hello, LINK_VERSION};
 use crate::{audit, divergence, full_sync, inbound};
 use flotilla_topology::api::{PeerView, Standing, View};
@@ -61,7 +61,7 @@ impl Host for Shared {
         tokio::spawn(inbound::run(stream, leaders, map, self.mesh(), self.budget.clone()));
     }
 
-    fn merges(&self, merge: OpenedMerge) {
+    fn full_syncs(&self, merge: OpenedFullSync) {
         let (leaders, map) = (self.leaders.clone(), self.map.clone());
         tokio::spawn(full_sync::receive::run(merge, leaders, map, self.mesh()));
     }
@@ -83,8 +83,8 @@ impl Host for Shared {
 impl Shared {
     /// Each peer's view of the other clusters.
     pub(super) fn views(&self) -> Vec<PeerView> {
-        let views = |seen: Seen| {
-            let (by, life, mesh, level) = (seen.id, seen.life, seen.mesh, seen.level);
+        let views = |seen: MeshPeer| {
+            let (by, life, mesh, level) = (seen.id, seen.incarnation, seen.mesh, seen.level);
             seen.knows.map(|of| PeerView { by, of, life, mesh, level })
         };
         self.peers.seen().into_iter().filter_map(views).collect()

@@ -71,10 +71,11 @@ type Delivered = (ClusterId, watch::Receiver<Option<Hlc>>);
 
 impl Shared {
     async fn delivery(&self, request: DeliveryRequest) -> Answer<Peers> {
-        let windows = self.tenures.lock().get(&request.group).map(|it| Arc::clone(&it.windows));
+        let link_views =
+            self.assignments.lock().get(&request.group).map(|it| Arc::clone(&it.link_views));
         let mut links: Vec<Delivered> = Vec::new();
-        if let Some(windows) = windows {
-            links.extend(windows.lock().iter().map(|it| (it.peer, it.delivered.clone())));
+        if let Some(link_views) = link_views {
+            links.extend(link_views.lock().iter().map(|it| (it.peer, it.delivered.clone())));
         }
         let answered = peers_with_writes(links, &request).await;
         answered.map_or(Answer::NotLeader(LeaderIs::default()), Answer::Done)
@@ -89,7 +90,7 @@ impl Shared {
             Some(Connection::Down(why)) => return Probe::Unreachable(why),
             None => return Probe::Unreachable("the syncer does not know the peer yet".into()),
         };
-        let origin = Origin { cluster: request.peer, incarnation: link.life };
+        let origin = Origin { cluster: request.peer, incarnation: link.incarnation };
         match timeout(PROBE_TIMEOUT, ask_for_marks(&link, request.namespace)).await {
             Ok(Ok(marks)) => Probe::Marks(origin, marks),
             Ok(Err(why)) => Probe::Unreachable(why),

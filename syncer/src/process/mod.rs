@@ -19,7 +19,7 @@ use crate::inbound::Budget;
 use crate::link::accept::{self, Host};
 use crate::link::dial::Dialer;
 use crate::local::leaders::{Leaders, MapWatch};
-use crate::process::assignment::{Context, Task, Windows};
+use crate::process::assignment::{Context, LinkViews, Task};
 use crate::process::config::Config;
 use crate::process::peers::{PeerSet, Peers};
 use crate::process::ports::{
@@ -51,9 +51,9 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 /// The heartbeat interval. PD reassigns our groups after one second of silence.
 const HEARTBEAT: Duration = Duration::from_millis(250);
 /// One in this many heartbeats includes the link statuses.
-const BEATS_PER_TELL: u32 = 4;
+const BEATS_PER_LINK_REPORT: u32 = 4;
 /// The exit code when the cluster's incarnation is raised.
-const EXIT_OTHER_LIFE: i32 = 1;
+const EXIT_NEW_INCARNATION: i32 = 1;
 /// Wait before PD is asked again after it failed.
 const PD_PAUSE: Duration = Duration::from_secs(1);
 /// A group gets a new assignment at most this often: each changes the group's membership twice.
@@ -78,7 +78,7 @@ struct Shared {
     map: MapWatch,
     leaders: Leaders,
     groups: RaftGroups,
-    doors: Doors,
+    throttles: Doors,
     /// Memory of the receiving side.
     budget: Budget,
     audits: Audits,
@@ -87,13 +87,13 @@ struct Shared {
     peers: Arc<Peers>,
     /// The highest mesh version that all synced groups have applied.
     mesh_applied: Arc<AtomicU64>,
-    tenures: Mutex<BTreeMap<GroupId, KeptTenure>>,
+    assignments: Mutex<BTreeMap<GroupId, RunningAssignment>>,
     raft: tokio::runtime::Handle,
 }
 
-struct KeptTenure {
+struct RunningAssignment {
     assignment: Assignment,
-    windows: Windows,
+    link_views: LinkViews,
     task: AbortHandle,
 }
 
@@ -123,14 +123,14 @@ impl Syncer {
         let raft = threads.handle();
         let here = config.datacenter.clone();
         let leaders = Leaders::new(tls.clone(), here, map.clone(), raft.clone());
-        let (groups, doors) = (RaftGroups::default(), Doors::default());
-        let door = RpcDoor { groups: groups.clone(), doors: Arc::clone(&doors) };
+        let (groups, throttles) = (RaftGroups::default(), Doors::default());
+        let service = RpcDoor { groups: groups.clone(), doors: Arc::clone(&throttles) };
         let (started, runtime) =
             (Arc::new(std::sync::OnceLock::new()), tokio::runtime::Handle::current());
-        let door = marks::RpcService { raft: door, shared: Arc::clone(&started), runtime };
+        let service = marks::RpcService { raft: service, shared: Arc::clone(&started), runtime };
         let (addr, own) = (&config.listen.rpc, config.cluster);
         let allow = move |peer: &Identity| peer.cluster == own && peer.role == Role::Node;
-        let rpc = bind_rpc(addr, &tls, allow, Arc::new(door), &raft).await?;
+        let rpc = bind_rpc(addr, &tls, allow, Arc::new(service), &raft).await?;
         let mut info = config.info();
         let addresses = [rpc.local_addr(), endpoint.local_addr()?];
         info.rpc = with_port(&info.rpc, addresses[0]);
@@ -143,14 +143,14 @@ impl Syncer {
             map,
             leaders,
             groups,
-            doors,
+            throttles,
             budget: Budget::new(usize::try_from(config.memory).unwrap_or(usize::MAX)),
             audits: Audits::new(config.audit_every),
             endpoint,
             config,
             peers: Arc::default(),
             mesh_applied: Arc::default(),
-            tenures: Mutex::default(),
+            assignments: Mutex::default(),
             raft,
         });
         started.get_or_init(|| Arc::downgrade(&shared));
@@ -225,10 +225,10 @@ impl Shared {
     /// removed.
     fn links(&self) -> Vec<LinkStatus> {
         let all: Vec<LinkStatus> = self
-            .tenures
+            .assignments
             .lock()
             .values()
-            .flat_map(|kept| assignment::statuses(&kept.windows))
+            .flat_map(|kept| assignment::statuses(&kept.link_views))
             .collect();
         all.into_iter().filter(|link| self.peers.has(link.peer)).collect()
     }
@@ -239,7 +239,7 @@ impl Shared {
         let live = links.iter().filter(|link| link.state.moves());
         let details = serde_json::json!({
             "name": self.info.name,
-            "groups": self.tenures.lock().len(),
+            "groups": self.assignments.lock().len(),
             "links": links.len(),
             "links_live": live.count(),
             "detail": if known { "serving" } else { "no map yet: PD has not answered" },
@@ -248,7 +248,7 @@ impl Shared {
     }
 
     fn end_all(&self) {
-        for (_, kept) in std::mem::take(&mut *self.tenures.lock()) {
+        for (_, kept) in std::mem::take(&mut *self.assignments.lock()) {
             kept.task.abort();
         }
         self.peers.end_all();
@@ -257,20 +257,19 @@ impl Shared {
     /// Keeps a dialer for each peer of the map.
     async fn follow_map(self: Arc<Self>) {
         let mut map = self.map.clone();
-        let mut life = None;
+        let mut incarnation = None;
         loop {
             let now = map.borrow_and_update().clone();
             if let Some(now) = &now {
                 // Assignments ship the writes of a single incarnation. A supervisor restarts the
                 // process.
-                let began = *life.get_or_insert(now.incarnation);
+                let began = *incarnation.get_or_insert(now.incarnation);
                 if began < now.incarnation {
-                    let life = now.incarnation;
                     tracing::error!(
-                        %life,
+                        life = %now.incarnation,
                         "the cluster's incarnation was raised: the syncer exits, restart it"
                     );
-                    std::process::exit(EXIT_OTHER_LIFE);
+                    std::process::exit(EXIT_NEW_INCARNATION);
                 }
             }
             if let Some(now) = now {
@@ -284,8 +283,8 @@ impl Shared {
 
     fn update_peers(self: &Arc<Self>, map: &ClusterMap) {
         self.peers.update(map, |peer| {
-            let (shared, nobody) = (Arc::downgrade(self), self.hello());
-            let hello = move || shared.upgrade().map_or(nobody.clone(), |shared| shared.hello());
+            let (shared, fallback) = (Arc::downgrade(self), self.hello());
+            let hello = move || shared.upgrade().map_or(fallback.clone(), |shared| shared.hello());
             let (endpoint, tls) = (self.endpoint.clone(), self.tls.clone());
             Dialer { endpoint, tls, hello: Box::new(hello), peer }
         });
@@ -294,22 +293,22 @@ impl Shared {
     /// Registers with PD and follows its assignments. Registers again whenever PD refuses this
     /// syncer.
     async fn serve_pd(self: Arc<Self>) {
-        let mut told = None;
+        let mut logged = None;
         loop {
             if let Err(error) = self.register().await {
                 // Log each error once: a PD that has lost its store refuses every attempt
                 // immediately.
-                if told.as_ref() != Some(&error) {
+                if logged.as_ref() != Some(&error) {
                     tracing::warn!("cannot register with PD: {error}");
-                    told = Some(error);
+                    logged = Some(error);
                 }
                 sleep(PD_PAUSE).await;
                 continue;
             }
-            told = None;
+            logged = None;
             tokio::select! {
                 () = self.heartbeats() => {}
-                () = self.assignments() => {}
+                () = self.watch_assignments() => {}
             }
         }
     }
@@ -318,7 +317,7 @@ impl Shared {
         let syncer = self.info.clone();
         let registered = self.pd.call(PdRequest::RegisterSyncer { syncer }).await?;
         // Registering has ended all earlier assignments at PD.
-        self.tenures.lock().retain(|_, kept| {
+        self.assignments.lock().retain(|_, kept| {
             kept.task.abort();
             false
         });
@@ -341,7 +340,7 @@ impl Shared {
         let mut beat = 0u32;
         loop {
             beats.tick().await;
-            let links = beat.is_multiple_of(BEATS_PER_TELL).then(|| self.links());
+            let links = beat.is_multiple_of(BEATS_PER_LINK_REPORT).then(|| self.links());
             let views = if links.is_some() { self.views() } else { Vec::new() };
             let name = self.info.name.clone();
             match self.pd.call(PdRequest::SyncerHeartbeat { name, links, views }).await {
@@ -358,7 +357,7 @@ impl Shared {
 
     /// Follows the assignments until PD no longer knows this syncer. An assignment that has moved
     /// to another syncer ends as soon as PD reports that.
-    async fn assignments(self: &Arc<Self>) {
+    async fn watch_assignments(self: &Arc<Self>) {
         let (mut version, mut groups) = (0, Vec::new());
         let mut peer_set = self.peers.set();
         loop {
@@ -401,8 +400,8 @@ impl Shared {
         if peers.is_empty() {
             return true; // this is called again when a peer appears
         }
-        let mut tenures = self.tenures.lock();
-        tenures.retain(|_, kept| {
+        let mut assignments = self.assignments.lock();
+        assignments.retain(|_, kept| {
             let stays = wanted.contains(&kept.assignment);
             if !stays {
                 kept.task.abort();
@@ -412,12 +411,12 @@ impl Shared {
         let memory = self.config.stream_memory(wanted.len() * peers.len());
         let mut complete = true;
         for assignment in wanted {
-            if tenures.contains_key(&assignment.group) {
+            if assignments.contains_key(&assignment.group) {
                 continue;
             }
             match task_for(&map, assignment, &peers, memory) {
                 Some(task) => {
-                    tenures.insert(assignment.group, self.keep_tenure(&map, task));
+                    assignments.insert(assignment.group, self.start_assignment(&map, task));
                 }
                 None => complete = false,
             }
@@ -425,28 +424,28 @@ impl Shared {
         complete
     }
 
-    fn keep_tenure(self: &Arc<Self>, map: &ClusterMap, task: Task) -> KeptTenure {
+    fn start_assignment(self: &Arc<Self>, map: &ClusterMap, task: Task) -> RunningAssignment {
         let context = Context {
             own: Origin { cluster: map.cluster, incarnation: map.incarnation },
             leaders: self.leaders.clone(),
             groups: self.groups.clone(),
-            doors: Arc::clone(&self.doors),
+            throttles: Arc::clone(&self.throttles),
             runtime: self.raft.clone(),
             audits: self.audits.clone(),
             peers: Arc::clone(&self.peers),
         };
-        let (windows, assignment) = (Windows::default(), task.assignment.clone());
-        let (shared, shown) = (Arc::clone(self), Arc::clone(&windows));
+        let (link_views, assignment) = (LinkViews::default(), task.assignment.clone());
+        let (shared, shown) = (Arc::clone(self), Arc::clone(&link_views));
         let ready = {
             let (pd, name) = (self.pd.clone(), self.info.name.clone());
             let (group, learner) = (assignment.group, assignment.learner);
-            async move || tell_ready(&pd, name, group, learner).await
+            async move || report_ready(&pd, name, group, learner).await
         };
         let task = tokio::spawn(async move {
             let (began, assignment) = (Instant::now(), task.assignment.clone());
             let known: PeerSet = task.peers.iter().map(|peer| (peer.id, peer.number)).collect();
             let mut peer_set = shared.peers.set();
-            let somebody_new = async {
+            let peer_added = async {
                 // This cannot fail, because `shared` keeps the sender alive.
                 let _ = peer_set.wait_for(|set| !set.is_subset(&known)).await;
             };
@@ -462,7 +461,7 @@ impl Shared {
             };
             let reason = tokio::select! {
                 reason = assignment::run(context, task, shown, ready) => reason,
-                () = somebody_new => "a cluster was added".to_owned(),
+                () = peer_added => "a cluster was added".to_owned(),
                 () = reshaped => "the colocation of the namespace changed".to_owned(),
             };
             tracing::warn!(
@@ -472,7 +471,7 @@ impl Shared {
             sleep(RENEW_PAUSE.saturating_sub(began.elapsed())).await;
             shared.renew(&assignment).await;
         });
-        KeptTenure { assignment, windows, task: task.abort_handle() }
+        RunningAssignment { assignment, link_views, task: task.abort_handle() }
     }
 }
 
@@ -493,7 +492,7 @@ impl Shared {
     }
 }
 
-async fn tell_ready(
+async fn report_ready(
     pd: &PdClient,
     name: String,
     group: GroupId,

@@ -4,8 +4,8 @@
 //! peer is noticed by every assignment that started without it.
 
 use crate::link::dial::{Dialer, LinkStatus as Connection};
-use crate::local::mesh::Seen;
-use crate::route::{Peer, Turns, turns};
+use crate::local::mesh::MeshPeer;
+use crate::route::{FullSyncPermits, Peer, permits};
 use crate::wire::MESH_APPLIED_VERSION;
 use flotilla_topology::api::{ClusterMap, PeerCluster};
 use flotilla_topology::ids::ClusterId;
@@ -35,10 +35,10 @@ struct Kept {
 
 struct KeptPeer {
     number: u64,
-    told: watch::Sender<PeerCluster>,
+    record: watch::Sender<PeerCluster>,
     link: watch::Receiver<Connection>,
     dialer: AbortHandle,
-    turns: Turns,
+    permits: FullSyncPermits,
 }
 
 impl Drop for KeptPeer {
@@ -58,19 +58,19 @@ impl Peers {
         kept.peers.retain(|id, _| map.peers.iter().any(|peer| peer.id == *id));
         for peer in &map.peers {
             if let Some(known) = kept.peers.get(&peer.id) {
-                known.told.send_if_modified(|told| {
-                    let new = told != peer;
-                    told.clone_from(peer);
+                known.record.send_if_modified(|record| {
+                    let new = record != peer;
+                    record.clone_from(peer);
                     new
                 });
                 continue;
             }
-            let (told, telling) = watch::channel(peer.clone());
+            let (record, record_watch) = watch::channel(peer.clone());
             let (status, link) = watch::channel(Connection::Down("not dialed yet".into()));
-            let dialer = tokio::spawn(dialer(telling).run(status)).abort_handle();
+            let dialer = tokio::spawn(dialer(record_watch).run(status)).abort_handle();
             kept.numbers += 1;
             let number = kept.numbers;
-            let kept_peer = KeptPeer { number, told, link, dialer, turns: turns() };
+            let kept_peer = KeptPeer { number, record, link, dialer, permits: permits() };
             kept.peers.insert(peer.id, kept_peer);
         }
         let set: PeerSet = kept.peers.iter().map(|(id, peer)| (*id, peer.number)).collect();
@@ -92,29 +92,29 @@ impl Peers {
     }
 
     /// Every peer, with its view of the mesh.
-    pub fn seen(&self) -> Vec<Seen> {
+    pub fn seen(&self) -> Vec<MeshPeer> {
         let seen = |(id, kept): (&ClusterId, &KeptPeer)| {
-            let told = kept.told.borrow();
-            let (knows, life, mesh, applied, level) = match &*kept.link.borrow() {
+            let record = kept.record.borrow();
+            let (knows, incarnation, mesh, applied, level) = match &*kept.link.borrow() {
                 Connection::Up(link) => {
                     // Read the list first, so that the version is at least as new as the list.
                     let knows = link.knows.lock().clone();
                     let mesh = link.mesh.load(Ordering::Relaxed);
                     let applied = link.version < MESH_APPLIED_VERSION
                         || link.mesh_applied.load(Ordering::Relaxed) >= mesh;
-                    (knows, link.life, mesh, applied, *link.level.lock())
+                    (knows, link.incarnation, mesh, applied, *link.level.lock())
                 }
                 Connection::Down(_) => Default::default(),
             };
-            Seen {
+            MeshPeer {
                 id: *id,
-                name: told.name.clone(),
-                counts: told.counts(),
+                name: record.name.clone(),
+                counts: record.counts(),
                 knows,
-                life,
+                incarnation,
                 mesh,
                 applied,
-                added: told.merge_epoch > 0,
+                added: record.merge_epoch > 0,
                 level,
             }
         };
@@ -125,11 +125,11 @@ impl Peers {
     pub fn all(&self) -> Vec<Peer> {
         let peer = |(id, kept): (&ClusterId, &KeptPeer)| Peer {
             id: *id,
-            name: kept.told.borrow().name.clone(),
+            name: kept.record.borrow().name.clone(),
             number: kept.number,
             link: kept.link.clone(),
-            told: kept.told.subscribe(),
-            turns: Arc::clone(&kept.turns),
+            record: kept.record.subscribe(),
+            permits: Arc::clone(&kept.permits),
         };
         self.kept.lock().peers.iter().map(peer).collect()
     }
@@ -186,13 +186,13 @@ mod tests {
         map.peers[0].standing = Standing::Fenced;
         peers.update(&map, dialer);
         assert!(!set.has_changed().unwrap(), "the same peers");
-        assert!(all[0].told.has_changed().unwrap() && !all[1].told.has_changed().unwrap());
-        assert_eq!(all[0].told.borrow_and_update().standing, Standing::Fenced);
+        assert!(all[0].record.has_changed().unwrap() && !all[1].record.has_changed().unwrap());
+        assert_eq!(all[0].record.borrow_and_update().standing, Standing::Fenced);
 
         map.peers.remove(0);
         peers.update(&map, dialer);
-        assert!(all[0].told.changed().await.is_err(), "it is gone");
-        assert!(!all[1].told.has_changed().unwrap() && !peers.has(ClusterId(2)));
+        assert!(all[0].record.changed().await.is_err(), "it is gone");
+        assert!(!all[1].record.has_changed().unwrap() && !peers.has(ClusterId(2)));
         assert!(set.borrow_and_update().is_subset(&known), "nobody is new");
         map.peers.push(peer(2));
         peers.update(&map, dialer);

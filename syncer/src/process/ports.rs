@@ -1,6 +1,6 @@
 //! The syncer's listeners and its startup errors.
 
-use crate::learner::backpressure::Door;
+use crate::learner::backpressure::AppendThrottle;
 use crate::link::{LinkError, transport};
 use crate::process::config::Config;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// The append throttles of all learners of a process.
-pub type Doors = Arc<Mutex<BTreeMap<GroupId, Arc<Door>>>>;
+pub type Doors = Arc<Mutex<BTreeMap<GroupId, Arc<AppendThrottle>>>>;
 
 /// Why a syncer cannot start. Each message is one line that says what to do.
 #[derive(Debug, thiserror::Error)]
@@ -104,12 +104,12 @@ impl Service for RpcDoor {
             let code = RpcRefused::UNKNOWN_KIND;
             return reply.send(Err(RpcRefused::new(code, "a syncer accepts only Raft messages")));
         }
-        let door = (kind == kinds::RAFT_APPEND)
+        let throttle = (kind == kinds::RAFT_APPEND)
             .then(|| group_of(&payload).ok())
             .flatten()
             .and_then(|group| self.doors.lock().get(&group).cloned());
-        match door {
-            Some(door) => door.append(kind, payload, reply),
+        match throttle {
+            Some(throttle) => throttle.append(kind, payload, reply),
             None => self.groups.handle(kind, &payload, reply),
         }
     }

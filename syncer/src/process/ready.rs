@@ -25,8 +25,8 @@ impl Shared {
             return vec!["no map yet: PD has not answered".into()];
         };
         let (now, mut reasons) = (Instant::now(), Vec::new());
-        for (group, kept) in self.tenures.lock().iter() {
-            let follows = kept.windows.lock().first().map(|window| window.following.state(now));
+        for (group, kept) in self.assignments.lock().iter() {
+            let follows = kept.link_views.lock().first().map(|view| view.following.state(now));
             if kept.task.is_finished() || follows.is_none_or(|state| state == Follows::Nothing) {
                 reasons.push(format!("group {group} is assigned here but not followed"));
             }

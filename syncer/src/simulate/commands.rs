@@ -1,9 +1,9 @@
 //! Random commands and their expected results. A command must behave as it does in an unsynced
 //! namespace, which other tests compare with a real Redis.
 
-use super::dice::Dice;
 use super::fields;
 use super::group::{MemoryRows, SimGroup};
+use super::rng::SimRng;
 use super::streams;
 use bytes::Bytes;
 use flotilla_eval::{EvalContext, Txn};
@@ -33,45 +33,45 @@ pub struct Mix {
 
 impl Mix {
     /// A random mix.
-    pub fn new(dice: &mut Dice) -> Mix {
-        Mix { streams: 0, favours: dice.roll(15), down: dice.chance(30), field_expiry: 0 }
+    pub fn new(rng: &mut SimRng) -> Mix {
+        Mix { streams: 0, favours: rng.roll(15), down: rng.chance(30), field_expiry: 0 }
     }
 
     /// A mix of a single command: HSET, HDEL or SADD.
-    pub fn of_one(dice: &mut Dice) -> Mix {
-        Mix { favours: dice.pick(&[15, 16, 17]), ..Mix::RESTS }
+    pub fn of_one(rng: &mut SimRng) -> Mix {
+        Mix { favours: rng.pick(&[15, 16, 17]), ..Mix::IDLE }
     }
 
     /// Only SADD.
-    pub const FILLS_SET: Mix = Mix { favours: 17, ..Mix::RESTS };
+    pub const FILLS_SET: Mix = Mix { favours: 17, ..Mix::IDLE };
     /// Only PERSIST, which usually writes nothing.
-    pub const RESTS: Mix = Mix { streams: 0, favours: 18, down: false, field_expiry: 0 };
+    pub const IDLE: Mix = Mix { streams: 0, favours: 18, down: false, field_expiry: 0 };
 
     /// Field expiry, among commands that meet it: on hashes, counters, key expiry and other types.
-    pub fn with_field_expiry(self, dice: &mut Dice) -> Mix {
-        let favours = dice.pick(&[0, 1, 2, 2, 3, 4, 6, 12, 14]);
-        Mix { favours, field_expiry: dice.pick(&[20, 40, 70]), ..self }
+    pub fn with_field_expiry(self, rng: &mut SimRng) -> Mix {
+        let favours = rng.pick(&[0, 1, 2, 2, 3, 4, 6, 12, 14]);
+        Mix { favours, field_expiry: rng.pick(&[20, 40, 70]), ..self }
     }
 
     /// Streams, among deletes, expiries and other types.
-    pub fn with_streams(self, dice: &mut Dice) -> Mix {
-        let favours = dice.pick(&[0, 4, 4, 6, 6, 13]);
-        Mix { favours, streams: dice.pick(&[60, 80, 80, 100]), ..self }
+    pub fn with_streams(self, rng: &mut SimRng) -> Mix {
+        let favours = rng.pick(&[0, 4, 4, 6, 6, 13]);
+        Mix { favours, streams: rng.pick(&[60, 80, 80, 100]), ..self }
     }
 
     /// A command on `key`.
-    pub fn command(self, dice: &mut Dice, key: &str, now_ms: u64) -> String {
-        if self.field_expiry > 0 && dice.chance(self.field_expiry) {
-            return fields::command(dice, key, now_ms);
+    pub fn command(self, rng: &mut SimRng, key: &str, now_ms: u64) -> String {
+        if self.field_expiry > 0 && rng.chance(self.field_expiry) {
+            return fields::command(rng, key, now_ms);
         }
-        if self.streams > 0 && dice.chance(self.streams) {
-            return streams::command(dice, key, now_ms);
+        if self.streams > 0 && rng.chance(self.streams) {
+            return streams::command(rng, key, now_ms);
         }
         let one = matches!(self.favours, 1..4 | 15..18);
-        let field = FIELDS[if one { 0 } else { dice.roll(2) }];
-        let value = dice.roll(40) as i64;
+        let field = FIELDS[if one { 0 } else { rng.roll(2) }];
+        let value = rng.roll(40) as i64;
         let added = if self.down { value - 20 } else { 1 + value % 9 };
-        let end = now_ms + 1 + dice.roll(8) as u64;
+        let end = now_ms + 1 + rng.roll(8) as u64;
         let of: &[usize] = match self.favours {
             1 => &[10, 10, 13, 13],                             // fields set and removed
             2 => &[10, 15, 13, 14, 7],                          // counters and removals
@@ -92,7 +92,7 @@ impl Mix {
             18 => &[20],
             _ => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21],
         };
-        match dice.pick(of) {
+        match rng.pick(of) {
             0 => format!("SET {key} {value}"),
             1 => format!("SET {key} {value} PXAT {end}"),
             2 => format!("SET {key} {value} KEEPTTL"),
@@ -159,10 +159,10 @@ fn text(reply: &Reply) -> String {
 /// there are any, and the expiry of the key.
 pub type Seen = Vec<String>;
 
-fn look(ask: &mut dyn FnMut(&str) -> String, key: &str) -> Seen {
+fn inspect(ask: &mut dyn FnMut(&str) -> String, key: &str) -> Seen {
     let ty = ask(&format!("TYPE {key}"));
     let mut seen = vec![ty.clone()];
-    let looks: &[&str] = match ty.as_str() {
+    let reads: &[&str] = match ty.as_str() {
         "string" => &["GET *"],
         "hash" => &["HGETALL *", "HLEN *"],
         "set" => &["SMEMBERS *", "SCARD *"],
@@ -171,17 +171,17 @@ fn look(ask: &mut dyn FnMut(&str) -> String, key: &str) -> Seen {
         "stream" => &["XRANGE * - +", "XLEN *"],
         _ => &[],
     };
-    seen.extend(looks.iter().map(|line| ask(&line.replace('*', key))));
-    seen.extend((ty == "stream").then(|| streams::look(ask, key)));
+    seen.extend(reads.iter().map(|line| ask(&line.replace('*', key))));
+    seen.extend((ty == "stream").then(|| streams::inspect(ask, key)));
     if ty == "hash" {
-        seen.extend(fields::look(ask, key, &seen[1]));
+        seen.extend(fields::inspect(ask, key, &seen[1]));
     }
     seen.push(ask(&format!("PEXPIRETIME {key}")));
     seen
 }
 
 /// A key as the group's leader sees it, including its in-flight writes.
-pub fn look_at(group: &mut SimGroup, key: &str, now_ms: u64) -> Seen {
+pub fn inspect_key(group: &mut SimGroup, key: &str, now_ms: u64) -> Seen {
     let context = group.context.clone();
     let stamp = context.stamp(Hlc::from_ms(now_ms));
     let (origin, slots, synced) = (context.origin, context.slots, Synced::Always);
@@ -197,7 +197,7 @@ pub fn look_at(group: &mut SimGroup, key: &str, now_ms: u64) -> Seen {
         chance: stamp.hlc.0,
     };
     let (rows, overlay) = (&group.state.rows, &mut group.leader.run.overlay);
-    look(&mut |line| run(rows, overlay, at, line), key)
+    inspect(&mut |line| run(rows, overlay, at, line), key)
 }
 
 fn run(rows: &dyn Rows, overlay: &mut Overlay, at: EvalContext, line: &str) -> String {
@@ -244,5 +244,5 @@ pub fn expected(before: &Seen, ms: u64, key: &str, line: &str) -> Seen {
         ask(1, &format!("PEXPIREAT {key} {end}"));
     }
     ask(ms, line);
-    look(&mut |line| ask(ms, line), key)
+    inspect(&mut |line| ask(ms, line), key)
 }

@@ -49,7 +49,7 @@ impl World {
     /// Checks that no counter includes increments from before its key was deleted. Skipped in
     /// histories with decrements, where the bound does not hold.
     pub fn check_counters(&self) -> Step {
-        if self.taste.mixes.iter().any(|mix| mix.down) {
+        if self.profile.mixes.iter().any(|mix| mix.down) {
             return Ok(());
         }
         let rows = self.oracle.rows();

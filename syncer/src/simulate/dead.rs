@@ -3,7 +3,7 @@
 //! and soon goes quiet; full syncs run only in the direction opposite to the dead link.
 
 use super::commands::{KEYS, Mix};
-use super::dice::Dice;
+use super::rng::SimRng;
 use super::world::{OFFSET_MAX_MS, Step, World};
 use flotilla_topology::slot::Slot;
 use std::collections::BTreeSet;
@@ -28,21 +28,21 @@ enum Before {
     /// All clusters have a list of one element. `from` overwrites the element without `to`
     /// receiving that, while `to` pops it and creates a set under the same key. This can leave a
     /// type register that is newer than all other writes to the key and has no elements left.
-    EndedList,
+    PoppedList,
     /// `to` creates a set, and `from` a hash under the same key, which `to` does not receive. The
     /// third cluster lets the hash expire, and then `to` sets a later expiry on its set. An expiry
     /// that has passed is thus replaced in a cluster that has not received the writes that it hid.
-    EndedUnheard,
+    UnseenExpiry,
 }
 
 impl Dead {
     /// A random scenario for three clusters.
-    pub fn new(dice: &mut Dice) -> Dead {
-        let from = dice.roll(3);
-        let to = (from + 1 + dice.roll(2)) % 3;
-        let before = match dice.roll(100) {
-            0..35 => Before::EndedList,
-            35..45 => Before::EndedUnheard,
+    pub fn new(rng: &mut SimRng) -> Dead {
+        let from = rng.roll(3);
+        let to = (from + 1 + rng.roll(2)) % 3;
+        let before = match rng.roll(100) {
+            0..35 => Before::PoppedList,
+            35..45 => Before::UnseenExpiry,
             _ => Before::Nothing,
         };
         Dead { from, to, before }
@@ -54,30 +54,30 @@ impl Dead {
     }
 
     /// The slow links, as (receiver, sender), and their delivery probability in percent.
-    pub fn slow(&self, dice: &mut Dice) -> (BTreeSet<(usize, usize)>, usize) {
-        let ended_list = self.before == Before::EndedList;
+    pub fn slow(&self, rng: &mut SimRng) -> (BTreeSet<(usize, usize)>, usize) {
+        let popped_list = self.before == Before::PoppedList;
         let dead = (self.to, self.from);
         let late = (self.third(), self.to);
-        let late = Some(late).filter(|_| ended_list && dice.chance(50));
-        (late.into_iter().chain([dead]).collect(), if ended_list { 5 } else { 0 })
+        let late = Some(late).filter(|_| popped_list && rng.chance(50));
+        (late.into_iter().chain([dead]).collect(), if popped_list { 5 } else { 0 })
     }
 
     /// The number of steps until the faults end, and how many of them may write.
-    pub fn length(&self, dice: &mut Dice) -> (usize, usize) {
+    pub fn length(&self, rng: &mut SimRng) -> (usize, usize) {
         let writes = match self.before {
-            Before::Nothing => 20 + dice.roll(60),
-            Before::EndedList => 5 + dice.roll(25),
-            Before::EndedUnheard => 0,
+            Before::Nothing => 20 + rng.roll(60),
+            Before::PoppedList => 5 + rng.roll(25),
+            Before::UnseenExpiry => 0,
         };
-        (150 + dice.roll(350), writes)
+        (150 + rng.roll(350), writes)
     }
 
     /// What each cluster does.
-    pub fn mixes(&self, dice: &mut Dice) -> Vec<Mix> {
+    pub fn mixes(&self, rng: &mut SimRng) -> Vec<Mix> {
         let mut mix = |cluster| match cluster {
-            _ if self.before == Before::Nothing => Mix::of_one(dice),
+            _ if self.before == Before::Nothing => Mix::of_one(rng),
             cluster if cluster == self.to => Mix::FILLS_SET,
-            _ => Mix::RESTS,
+            _ => Mix::IDLE,
         };
         (0..3).map(&mut mix).collect()
     }
@@ -86,12 +86,12 @@ impl Dead {
 impl World {
     /// Runs the scripted events of a dead-link history.
     pub(super) fn before_it_dies(&mut self) -> Step {
-        let Some(dead) = self.taste.dead else { return Ok(()) };
+        let Some(dead) = self.profile.dead else { return Ok(()) };
         self.faults = false;
         match dead.before {
             Before::Nothing => {}
-            Before::EndedList => self.ended_list(dead)?,
-            Before::EndedUnheard => self.ended_unheard(dead)?,
+            Before::PoppedList => self.popped_list(dead)?,
+            Before::UnseenExpiry => self.unseen_expiry(dead)?,
         }
         self.faults = true;
         Ok(())
@@ -102,7 +102,7 @@ impl World {
         (cluster, self.group_of(cluster, Slot::of(KEY.as_bytes())))
     }
 
-    fn ended_list(&mut self, dead: Dead) -> Step {
+    fn popped_list(&mut self, dead: Dead) -> Step {
         let (Dead { from, to, .. }, third) = (dead, dead.third());
         let (ahead, behind) = (self.home(from), self.home(to));
         self.command(ahead, KEY, &format!("RPUSH {KEY} 0"))?;
@@ -129,7 +129,7 @@ impl World {
         Ok(())
     }
 
-    fn ended_unheard(&mut self, dead: Dead) -> Step {
+    fn unseen_expiry(&mut self, dead: Dead) -> Step {
         let (Dead { from, to, .. }, third) = (dead, dead.third());
         self.command(self.home(to), KEY, &format!("SADD {KEY} f"))?;
         self.tick_cluster(to);

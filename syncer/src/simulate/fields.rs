@@ -1,8 +1,8 @@
 //! Hash field expiry in the simulator: random commands, and a check of the local indexes.
 
-use super::dice::Dice;
 use super::group::MemoryRows;
 use super::oracle::dump;
+use super::rng::SimRng;
 use super::world::{Broken, Step, World};
 use bytes::Bytes;
 use flotilla_model::keys::fields::{self, FieldIndex};
@@ -17,31 +17,31 @@ pub fn is_used_by(seed: u64) -> bool {
 
 /// A random command on `key`. Most expiries pass within the history, and some are in the past for
 /// a leader whose clock is ahead.
-pub fn command(dice: &mut Dice, key: &str, now_ms: u64) -> String {
-    let spread = dice.pick(&[4, 8, 8, 40]);
-    let (ms, value) = (now_ms + 1 + dice.roll(spread) as u64, dice.roll(40));
-    let (names, pairs) = match dice.pick(&["f", "f", "f", "g", "both"]) {
+pub fn command(rng: &mut SimRng, key: &str, now_ms: u64) -> String {
+    let spread = rng.pick(&[4, 8, 8, 40]);
+    let (ms, value) = (now_ms + 1 + rng.roll(spread) as u64, rng.roll(40));
+    let (names, pairs) = match rng.pick(&["f", "f", "f", "g", "both"]) {
         "both" => ("2 f g".to_owned(), format!("2 f {value} g {value}")),
         field => (format!("1 {field}"), format!("1 {field} {value}")),
     };
-    match dice.roll(12) {
+    match rng.roll(12) {
         0..=2 => format!("HPEXPIREAT {key} {ms} FIELDS {names}"),
         3 => {
-            let condition = dice.pick(&["NX", "XX", "GT", "LT"]);
+            let condition = rng.pick(&["NX", "XX", "GT", "LT"]);
             format!("HPEXPIREAT {key} {ms} {condition} FIELDS {names}")
         }
         4 => format!("HPERSIST {key} FIELDS {names}"),
         5..=7 => format!("HSETEX {key} PXAT {ms} FIELDS {pairs}"),
-        8 => format!("HSETEX {key} {} PXAT {ms} FIELDS {pairs}", dice.pick(&["FNX", "FXX"])),
+        8 => format!("HSETEX {key} {} PXAT {ms} FIELDS {pairs}", rng.pick(&["FNX", "FXX"])),
         9 => format!("HSETEX {key} KEEPTTL FIELDS {pairs}"),
-        10 if dice.chance(70) => format!("HGETEX {key} PXAT {ms} FIELDS {names}"),
+        10 if rng.chance(70) => format!("HGETEX {key} PXAT {ms} FIELDS {names}"),
         10 => format!("HGETEX {key} PERSIST FIELDS {names}"),
         _ => format!("HGETDEL {key} FIELDS {names}"),
     }
 }
 
 /// The expiries of a hash with these names and values, as `name@time` words, if it has any.
-pub fn look(ask: &mut dyn FnMut(&str) -> String, key: &str, pairs: &str) -> Option<String> {
+pub fn inspect(ask: &mut dyn FnMut(&str) -> String, key: &str, pairs: &str) -> Option<String> {
     let names: Vec<&str> = pairs.split(' ').step_by(2).collect();
     let times = ask(&format!("HPEXPIRETIME {key} FIELDS {} {}", names.len(), names.join(" ")));
     let expiring = names.iter().zip(times.split(' ')).filter(|(_, ms)| *ms != "-1");

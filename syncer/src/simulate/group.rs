@@ -2,8 +2,8 @@
 //! itself is modelled as a list of proposals that are committed in order, refused, or lost with
 //! their leader.
 
-use super::checker::Heard;
-use super::dice::Dice;
+use super::checker::EvaluatedWork;
+use super::rng::SimRng;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::tablet::TabletId;
 use flotilla_group::context::GroupContext;
@@ -70,7 +70,7 @@ pub struct SimGroup {
     /// The present leader.
     pub leader: Leader,
     /// The work that its leaders have evaluated and the checker has not read yet.
-    pub heard: Vec<Heard>,
+    pub observed: Vec<EvaluatedWork>,
     /// How far its clock is off, in milliseconds.
     pub offset_ms: i64,
     term: u64,
@@ -91,7 +91,7 @@ impl SimGroup {
             state,
             lagging: Replica::new(),
             log: vec![blank],
-            heard: Vec::new(),
+            observed: Vec::new(),
             offset_ms: 0,
             term: 1,
             flying: VecDeque::new(),
@@ -110,15 +110,16 @@ impl SimGroup {
             return work.refuse(None, self.term);
         }
         let now = self.leader.run.clock_at(clock.wall_ms).ms();
-        let heard = Heard::of(&work, now, self.log.len());
+        let observed = EvaluatedWork::of(&work, now, self.log.len());
         let evaluated = self.leader.evaluate(&self.state.rows, clock, work);
         evaluated.expect("rows in memory can be read");
         self.leader.close();
-        let under_way = self.flying.len();
+        let in_flight = self.flying.len();
         self.fly();
         let newest = self.flying.back().map(|proposal| proposal.bytes.clone());
-        let heard = heard.map(|heard| heard.goes_into(newest, self.flying.len() > under_way));
-        self.heard.extend(heard);
+        let observed =
+            observed.map(|observed| observed.goes_into(newest, self.flying.len() > in_flight));
+        self.observed.extend(observed);
     }
 
     /// Runs the leader's maintenance, such as ticks and garbage collection.
@@ -145,11 +146,11 @@ impl SimGroup {
     }
 
     /// Commits up to `most` proposals; with `refusals`, Raft may refuse one and take the next.
-    pub fn commit(&mut self, dice: &mut Dice, most: usize, refusals: bool) {
+    pub fn commit(&mut self, rng: &mut SimRng, most: usize, refusals: bool) {
         self.confirm();
         for _ in 0..most {
             let Some(proposal) = self.flying.pop_front() else { break };
-            if refusals && dice.chance(4) {
+            if refusals && rng.chance(4) {
                 self.leader.run.complete(proposal.seq, Verdict::NotApplied);
             } else {
                 let verdict = self.append(&proposal);
@@ -157,13 +158,13 @@ impl SimGroup {
             }
         }
         if self.leader.run.is_stopped() && self.flying.is_empty() {
-            self.begin_run();
+            self.start_proposer();
         }
     }
 
     /// Commits all in-flight proposals.
-    pub fn commit_all(&mut self, dice: &mut Dice) {
-        self.commit(dice, usize::MAX, false);
+    pub fn commit_all(&mut self, rng: &mut SimRng) {
+        self.commit(rng, usize::MAX, false);
         assert!(self.flying.is_empty(), "everything was committed");
     }
 
@@ -177,7 +178,7 @@ impl SimGroup {
         }
     }
 
-    fn begin_run(&mut self) {
+    fn start_proposer(&mut self) {
         let (fence, clock) = (self.state.meta.fence, self.state.meta.clock);
         let run = Run::start(self.term, fence, clock, self.context.origin);
         let policy = self.leader.policy;
@@ -194,17 +195,17 @@ impl SimGroup {
     }
 
     /// Restarts all nodes at a new incarnation of their cluster.
-    pub fn begin_life(&mut self, dice: &mut Dice, origin: Origin) {
+    pub fn restart_at_incarnation(&mut self, rng: &mut SimRng, origin: Origin) {
         let GroupContext { group, slots, born_synced, max_skew_ms, .. } = *self.context;
         self.context = Arc::new(GroupContext { group, slots, born_synced, origin, max_skew_ms });
-        self.elect(dice, self.offset_ms);
+        self.elect(rng, self.offset_ms);
     }
 
     /// Elects a leader with another clock offset. A random prefix of the in-flight proposals
     /// commits.
-    pub fn elect(&mut self, dice: &mut Dice, offset_ms: i64) {
-        let kept = dice.roll(self.flying.len() + 1);
-        self.commit(dice, kept, false);
+    pub fn elect(&mut self, rng: &mut SimRng, offset_ms: i64) {
+        let kept = rng.roll(self.flying.len() + 1);
+        self.commit(rng, kept, false);
         self.flying.clear();
         self.leader.run.stop();
         self.leader.run.give_up(Instant::now() + std::time::Duration::from_secs(1 << 20));
@@ -214,13 +215,13 @@ impl SimGroup {
         let blank = Committed { log_id: at, body: Body::Blank };
         self.log.push(blank.clone());
         self.state.apply(&self.context, blank);
-        self.begin_run();
+        self.start_proposer();
     }
 
     /// Lets the lagging replica apply some of what it lacks.
-    pub fn catch_up(&mut self, dice: &mut Dice) {
+    pub fn catch_up(&mut self, rng: &mut SimRng) {
         let done = self.lagging.meta.applied.index as usize;
-        let until = done + dice.roll(self.log.len() - done + 1);
+        let until = done + rng.roll(self.log.len() - done + 1);
         for entry in self.log[done..until].iter().cloned() {
             self.lagging.apply(&self.context, entry);
         }

@@ -11,7 +11,7 @@
 
 use super::commands::{self, KEYS};
 use super::world::{Broken, OFFSET_MAX_MS, Step, World, origin};
-use super::{SETTLE_ROUNDS, story};
+use super::{SETTLE_ROUNDS, event_log};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::leader::Work;
 use flotilla_group::messages::exec::Outcome;
@@ -62,7 +62,8 @@ pub fn run(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<Tally, B
 pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>) {
     let mut world = World::with_homes(seed, true);
     let end = flaws::with(flaw, || world.home_history());
-    let lines = world.story.take().map(|story: story::Story| story.end(&world.clusters));
+    let lines =
+        world.event_log.take().map(|event_log: event_log::EventLog| event_log.end(&world.clusters));
     (lines.unwrap_or_default(), end)
 }
 
@@ -117,21 +118,21 @@ impl World {
     }
 
     fn home_history(&mut self) -> Step {
-        if self.dice.chance(70) {
+        if self.rng.chance(70) {
             // Created with a home everywhere. Otherwise all clusters write until the first one.
-            let home = Home { epoch: 1, cluster: origin(self.dice.roll(CLUSTERS)).cluster };
+            let home = Home { epoch: 1, cluster: origin(self.rng.roll(CLUSTERS)).cluster };
             (0..CLUSTERS).for_each(|cluster| self.assign(cluster, home));
             self.publish_maps();
             self.carry_over(|_| true);
         }
-        let (switchovers, deliveries) = (self.dice.pick(&[5, 12, 40]), 1 + self.dice.roll(4));
-        for _ in 0..200 + self.dice.roll(500) {
+        let (switchovers, deliveries) = (self.rng.pick(&[5, 12, 40]), 1 + self.rng.roll(4));
+        for _ in 0..200 + self.rng.roll(500) {
             self.step(false)?;
             (0..deliveries).for_each(|_| self.deliver_some());
-            match self.dice.roll(1000) {
+            match self.rng.roll(1000) {
                 0..350 => self.write_somewhere(),
                 350..600 => self.publish_map_to_some_group(),
-                600..606 if self.taste.fences > 0 => self.fail_over(),
+                600..606 if self.profile.fences > 0 => self.fail_over(),
                 roll if roll >= 1000 - switchovers => self.switch_over(),
                 _ => {}
             }
@@ -154,7 +155,7 @@ impl World {
             let (namespace, name) = (NamespaceId(1), home.cluster.to_string());
             let discard = map.as_ref().and_then(|known| known.discard);
             *map = Some(NamespaceHome { namespace, home, name, failed_over_from: None, discard });
-            self.tell(|| format!("the map of cluster {cluster} has {home:?}"));
+            self.log(|| format!("the map of cluster {cluster} has {home:?}"));
         }
     }
 
@@ -165,7 +166,7 @@ impl World {
     }
 
     fn publish_map_to_some_group(&mut self) {
-        let at = self.dice.pick(&self.groups());
+        let at = self.rng.pick(&self.groups());
         self.publish_map(at);
         self.maybe_commit(at);
     }
@@ -177,9 +178,9 @@ impl World {
     }
 
     fn publish_and_commit(&mut self, at: (usize, usize)) {
-        self.clusters[at.0][at.1].commit_all(&mut self.dice);
+        self.clusters[at.0][at.1].commit_all(&mut self.rng);
         self.publish_map(at);
-        self.clusters[at.0][at.1].commit_all(&mut self.dice);
+        self.clusters[at.0][at.1].commit_all(&mut self.rng);
     }
 
     /// The greatest assignment in the maps of the live clusters.
@@ -191,8 +192,8 @@ impl World {
     /// One operator, or two at once. Choosing the previous home aborts a switchover.
     fn switch_over(&mut self) {
         let epoch = self.latest_home().map_or(1, |home| home.epoch + 1);
-        for _ in 0..if self.dice.chance(30) { 2 } else { 1 } {
-            let target = self.dice.pick(&self.settled());
+        for _ in 0..if self.rng.chance(30) { 2 } else { 1 } {
+            let target = self.rng.pick(&self.settled());
             self.assign(target, Home { epoch, cluster: origin(target).cluster });
         }
     }
@@ -209,7 +210,7 @@ impl World {
     /// Sometimes runs a failback for a rejoining cluster that needs one. Returns whether it did.
     pub(super) fn fail_back(&mut self) -> bool {
         let returning = self.mesh.moving().filter(|cluster| self.mesh.live().contains(cluster));
-        let Some(cluster) = returning.filter(|_| self.dice.chance(15)) else { return false };
+        let Some(cluster) = returning.filter(|_| self.rng.chance(15)) else { return false };
         let rows = |of: usize| (0..self.clusters[of].len()).map(move |group| (of, group));
         let marks = self.settled().into_iter().flat_map(rows).filter_map(|at| {
             let row = self.home_row(at)?;
@@ -221,7 +222,7 @@ impl World {
         else {
             return false;
         };
-        self.tell(|| format!("cluster {cluster} discards what was cut off at {cut_off_ms}"));
+        self.log(|| format!("cluster {cluster} discards what was cut off at {cut_off_ms}"));
         self.homes().tally.failbacks += 1;
         // Restarting a cluster takes longer than clocks differ.
         self.now_ms = self.now_ms.max(cut_off_ms) + 2 * OFFSET_MAX_MS as u64 + 1;
@@ -238,7 +239,7 @@ impl World {
     // ---- clients ----
 
     fn write_somewhere(&mut self) {
-        let (cluster, key) = (self.dice.roll(CLUSTERS), KEYS[self.dice.roll(KEYS_USED)]);
+        let (cluster, key) = (self.rng.roll(CLUSTERS), KEYS[self.rng.roll(KEYS_USED)]);
         let at = self.place(cluster, key);
         let live = self.mesh.live();
         let open =
@@ -250,14 +251,14 @@ impl World {
         homes.next_id += 1;
         let write = Write { id: homes.next_id, key, cluster, cut_off, at_risk: false };
         let follows = if is_checked { homes.acknowledged.len() } else { 0 };
-        let line = match cut_off && self.dice.chance(30) {
+        let line = match cut_off && self.rng.chance(30) {
             true => format!("DEL {key}"),
             false => format!("HSET {key} {} 1", write.field()),
         };
         let commands = vec![commands::parse(&line), commands::parse(&format!("HKEYS {key}"))];
         let (answer, reply) = oneshot::channel();
         self.submit(at, Work::Exec { commands, answer });
-        self.tell(|| format!("{at:?}: {line}"));
+        self.log(|| format!("{at:?}: {line}"));
         let rival = open.filter(|_| is_checked);
         self.homes().in_flight.push(InFlight { write, follows, rival, reply });
         self.maybe_commit(at);
@@ -380,7 +381,7 @@ impl World {
         for key in &KEYS[..KEYS_USED] {
             let shown = [0, 1, 2].map(|cluster| {
                 let at = self.place(cluster, key);
-                commands::look_at(&mut self.clusters[at.0][at.1], key, self.now_ms).join(" ")
+                commands::inspect_key(&mut self.clusters[at.0][at.1], key, self.now_ms).join(" ")
             });
             if shown.iter().any(|one| *one != shown[0]) {
                 return broken("converge", format!("{key} is {shown:?}"));

@@ -2,9 +2,9 @@
 //! lose in-flight data, and deliver duplicates.
 
 use crate::inbound::receiver::{self, Receiver};
-use crate::learner::backpressure::Gate;
-use crate::learner::{News, Outlets, Tap, seed_position};
-use crate::outbound::shipper::{self, Parcel, Shipper};
+use crate::learner::backpressure::BacklogCounter;
+use crate::learner::{ChangeCapture, LearnerEvent, PeerQueues, seed_position};
+use crate::outbound::shipper::{self, OutgoingBatch, Shipper};
 use crate::wire::Batch;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::messages::sync::{LinkFloor, RemoteAnswer, RemoteBatch};
@@ -44,46 +44,47 @@ pub struct Stream {
 }
 
 /// The link of an assignment to one peer.
-pub struct Ship {
+pub struct PeerLink {
     pub shipper: Shipper,
     /// The open stream, if any.
     pub stream: Option<Stream>,
     /// The last position that the receiver has committed.
-    pub floor: Option<Position>,
-    news: mpsc::UnboundedReceiver<News>,
+    pub acked: Option<Position>,
+    events: mpsc::UnboundedReceiver<LearnerEvent>,
 }
 
 /// One syncer's learner in one group.
-pub struct Tenure {
-    tap: Tap,
+pub struct Assignment {
+    capture: ChangeCapture,
     learned: usize,
     /// By the peer's cluster index.
-    pub ships: BTreeMap<usize, Ship>,
+    pub links: BTreeMap<usize, PeerLink>,
 }
 
-impl Tenure {
+impl Assignment {
     /// Starts at the lowest acknowledged position that the group has recorded.
     pub fn begin(
         group: &SimGroup,
         floors: &[LinkFloor],
         peers: &[(usize, u8)],
         now: Instant,
-    ) -> Tenure {
-        let of = |peer: u8| floors.iter().find(|floor| floor.peer.0 == peer);
+    ) -> Assignment {
+        let of = |peer: u8| floors.iter().find(|acked| acked.peer.0 == peer);
         let all: Option<Vec<&LinkFloor>> = peers.iter().map(|(_, id)| of(*id)).collect();
-        let lowest = all.and_then(|all| all.into_iter().min_by_key(|floor| floor.position.index));
+        let lowest = all.and_then(|all| all.into_iter().min_by_key(|acked| acked.position.index));
         let base = seed_position(lowest);
-        let outlets = Outlets::default();
-        let ships = peers.iter().map(|(place, _)| {
-            let news = outlets.add(Gate::default());
+        let queues = PeerQueues::default();
+        let links = peers.iter().map(|(place, _)| {
+            let events = queues.add(BacklogCounter::default());
             let shipper = Shipper::new(base.clone(), now);
-            (*place, Ship { shipper, stream: None, floor: None, news })
+            (*place, PeerLink { shipper, stream: None, acked: None, events })
         });
-        let ships = ships.collect();
+        let links = links.collect();
         let context = &group.context;
         let learned = base.id.index as usize;
-        let tap = Tap::new(context.group, context.origin, context.slots, base, outlets);
-        Tenure { tap, learned, ships }
+        let capture =
+            ChangeCapture::new(context.group, context.origin, context.slots, base, queues);
+        Assignment { capture, learned, links }
     }
 
     /// Learns up to `most` further entries, and returns the resulting events for each peer's
@@ -93,19 +94,19 @@ impl Tenure {
         if until > self.learned {
             let entries = group.log[self.learned..until].to_vec();
             self.learned = until;
-            self.tap.apply(entries).expect("entries of the simulation are readable");
+            self.capture.apply(entries).expect("entries of the simulation are readable");
         }
-        let told = self.ships.iter_mut().map(|(place, ship)| {
+        let by_peer = self.links.iter_mut().map(|(place, ship)| {
             let mut events = Vec::new();
-            while let Ok(news) = ship.news.try_recv() {
-                events.push(match news {
-                    News::Committed(entries) => shipper::Event::Committed(entries),
-                    News::Jumped(to) => shipper::Event::Jumped(to),
+            while let Ok(event) = ship.events.try_recv() {
+                events.push(match event {
+                    LearnerEvent::Committed(entries) => shipper::Event::Committed(entries),
+                    LearnerEvent::Jumped(to) => shipper::Event::Jumped(to),
                 });
             }
             (*place, events)
         });
-        told.collect()
+        by_peer.collect()
     }
 }
 
@@ -135,19 +136,24 @@ pub struct Pending {
 }
 
 /// Converts a shipper's batch to its wire form.
-pub fn batch_of(parcel: Parcel, group: &SimGroup, origin: Origin, slots: SlotRange) -> Batch {
+pub fn batch_of(
+    outgoing: OutgoingBatch,
+    group: &SimGroup,
+    origin: Origin,
+    slots: SlotRange,
+) -> Batch {
     let mut batch = Batch {
         origin,
         group: group.context.group,
         slots,
-        from: parcel.from,
-        to: parcel.to.id,
-        closed: parcel.to.closed,
-        fence: parcel.to.fence,
-        vector: parcel.to.vector.to_vec(),
+        from: outgoing.from,
+        to: outgoing.to.id,
+        closed: outgoing.to.closed,
+        fence: outgoing.to.fence,
+        vector: outgoing.to.vector.to_vec(),
         sent_ms: 0,
-        born_ms: parcel.born_ms,
-        effects: parcel.effects,
+        evaluated_ms: outgoing.evaluated_ms,
+        effects: outgoing.effects,
     };
     if flaws::has(Flaw::VectorNow) || flaws::has(Flaw::Overtaking) {
         let cursors = flotilla_group::sync::cursor::read_all(&group.state.rows);

@@ -2,8 +2,8 @@
 //! chunk by chunk into one target group while everything else continues.
 
 use super::commands::KEYS;
-use super::dice::Dice;
 use super::group::{Replica, SimGroup};
+use super::rng::SimRng;
 use flotilla_group::leader::{LeaderClock, Work};
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::replica::export;
@@ -25,34 +25,34 @@ enum Phase {
 }
 
 /// A full sync, which may be running, complete or abandoned.
-pub struct Merge {
+pub struct FullSync {
     /// The indexes of the receiving cluster and group.
     pub to: (usize, usize),
-    cut: StateCut,
+    snapshot: StateCut,
     state: Replica,
     id: u64,
     phase: Phase,
     /// Whether digests are compared, so that equal keys are skipped.
     compares: bool,
-    left: Left,
+    left: Remaining,
     /// The chunks sent so far, from which late duplicates are drawn.
     sent: Vec<StateRequest>,
     answer: Option<Awaited>,
     /// The target is rejoining and drops deleted rows, so empty ranges are included too.
-    covers: bool,
+    rejoining: bool,
     closed: bool,
 }
 
 /// The remaining work of a full sync. Both lists are consumed from the end.
 #[derive(Debug, Clone, Default)]
-struct Left {
+struct Remaining {
     /// Slots that were not compared yet.
     slots: Vec<Slot>,
     /// The rows to send from the slots that were compared.
     wanted: Vec<Wanted>,
 }
 
-impl Left {
+impl Remaining {
     fn is_empty(&self) -> bool {
         self.slots.is_empty() && self.wanted.is_empty()
     }
@@ -63,40 +63,40 @@ struct Awaited {
     /// The phase after the step.
     phase: Phase,
     /// The remaining work after the step.
-    left: Left,
+    left: Remaining,
     /// The row ranges of the step.
     rows: Vec<Stretch>,
     answer: oneshot::Receiver<Answer<StateVerdict>>,
 }
 
-impl Merge {
+impl FullSync {
     /// Starts a full sync by taking a sync snapshot of the source group.
-    pub fn cut(
+    pub fn start(
         source: &SimGroup,
         target: (usize, usize),
         slots: SlotRange,
         id: u64,
-        dice: &mut Dice,
-    ) -> Option<Merge> {
-        let state = if dice.chance(50) { source.lagging.clone() } else { source.state.clone() };
+        rng: &mut SimRng,
+    ) -> Option<FullSync> {
+        let state = if rng.chance(50) { source.lagging.clone() } else { source.state.clone() };
         if state.meta.applied.index == 0 {
             return None;
         }
         let context = &source.context;
-        let cut = export::cut_of(context, &state.meta, &state.rows);
-        let cut = cut.expect("rows in memory can be read");
+        let snapshot = export::cut_of(context, &state.meta, &state.rows);
+        let snapshot = snapshot.expect("rows in memory can be read");
         let slots = slots.common(&context.slots)?;
-        Some(Merge {
+        Some(FullSync {
             to: target,
-            cut,
+            snapshot,
             state,
             id,
             phase: Phase::Open,
-            compares: dice.chance(50),
-            left: Left { slots: slots_in_use(slots), wanted: Vec::new() },
+            compares: rng.chance(50),
+            left: Remaining { slots: slots_in_use(slots), wanted: Vec::new() },
             sent: Vec::new(),
             answer: None,
-            covers: false,
+            rejoining: false,
             closed: false,
         })
     }
@@ -123,10 +123,12 @@ impl Merge {
         match awaited.answer.try_recv() {
             Ok(Answer::Done(verdict @ (StateVerdict::Done | StateVerdict::Covers))) => {
                 self.closed = self.phase == Phase::Close;
-                self.covers |= verdict == StateVerdict::Covers;
+                self.rejoining |= verdict == StateVerdict::Covers;
                 (self.phase, self.left) = (awaited.phase, awaited.left);
             }
-            Ok(Answer::Done(StateVerdict::More { done, from })) => self.go_on(&awaited, done, from),
+            Ok(Answer::Done(StateVerdict::More { done, from })) => {
+                self.requeue_rest(&awaited, done, from)
+            }
             Ok(Answer::Done(StateVerdict::Parked { .. }) | Answer::NotLeader(_)) => {}
             Ok(_) => self.phase = Phase::Done, // stale snapshot, superseded or refused
             Err(oneshot::error::TryRecvError::Empty) => {
@@ -140,7 +142,7 @@ impl Merge {
 
     /// Requeues the rest of a rejoin step that finished `done` ranges, and the next one up to
     /// `from`.
-    fn go_on(&mut self, awaited: &Awaited, done: usize, from: Resume) {
+    fn requeue_rest(&mut self, awaited: &Awaited, done: usize, from: Resume) {
         let mut left = awaited.left.clone();
         let again = awaited.rows[done..].iter().rev().cloned();
         left.wanted.extend(again.map(Wanted::all));
@@ -151,18 +153,18 @@ impl Merge {
     }
 
     /// Takes the next step at the target.
-    pub fn step(&mut self, target: &mut SimGroup, clock: LeaderClock, dice: &mut Dice) {
+    pub fn step(&mut self, target: &mut SimGroup, clock: LeaderClock, rng: &mut SimRng) {
         if !self.take_answer() || self.is_done() {
             return;
         }
-        let (origin, group) = (self.cut.origin, self.cut.group);
-        let (mut stretches, mut left) = (Vec::new(), self.left.clone());
+        let (origin, group) = (self.snapshot.origin, self.snapshot.group);
+        let (mut ranges, mut left) = (Vec::new(), self.left.clone());
         let (step, phase) = match self.phase {
-            Phase::Open => (StateStep::Open(self.cut.clone()), Phase::Rows),
+            Phase::Open => (StateStep::Open(self.snapshot.clone()), Phase::Rows),
             Phase::Rows => {
-                let rows = self.rows(&mut left, target, dice);
+                let rows = self.rows(&mut left, target, rng);
                 let phase = if left.is_empty() { Phase::Close } else { Phase::Rows };
-                stretches = rows.iter().map(|one| one.stretch.clone()).collect();
+                ranges = rows.iter().map(|one| one.stretch.clone()).collect();
                 (self.carry(rows), phase)
             }
             _ => (StateStep::Close { origin, group }, Phase::Done),
@@ -172,12 +174,12 @@ impl Merge {
             self.sent.push(request.clone());
         }
         let answer = submit(target, clock, request);
-        self.answer = Some(Awaited { phase, left, rows: stretches, answer });
+        self.answer = Some(Awaited { phase, left, rows: ranges, answer });
     }
 
     fn carry(&self, rows: Vec<StretchRows>) -> StateStep {
-        let (origin, group) = (self.cut.origin, self.cut.group);
-        if self.covers {
+        let (origin, group) = (self.snapshot.origin, self.snapshot.group);
+        if self.rejoining {
             return StateStep::Cover { origin, group, rows };
         }
         let effects = rows.into_iter().flat_map(|one| one.effects).collect();
@@ -185,14 +187,14 @@ impl Merge {
     }
 
     /// Takes the rows for one step from the remaining work.
-    fn rows(&self, left: &mut Left, target: &SimGroup, dice: &mut Dice) -> Vec<StretchRows> {
+    fn rows(&self, left: &mut Remaining, target: &SimGroup, rng: &mut SimRng) -> Vec<StretchRows> {
         if left.wanted.is_empty() {
             // Compare only a few slots at a time, as a real request does, so that the target may
             // have changed before later slots are compared.
-            let slots = left.slots.len() - left.slots.len().min(1 + dice.roll(3));
-            left.wanted = self.find_wanted(left.slots.split_off(slots), target, dice);
+            let slots = left.slots.len() - left.slots.len().min(1 + rng.roll(3));
+            left.wanted = self.find_wanted(left.slots.split_off(slots), target, rng);
         }
-        let (mut rows, mut most) = (Vec::new(), 1 + dice.roll(4));
+        let (mut rows, mut most) = (Vec::new(), 1 + rng.roll(4));
         while most > 0
             && let Some(mut want) = left.wanted.pop()
         {
@@ -219,11 +221,11 @@ impl Merge {
 
     /// The rows to send from these slots, in reverse order: either all of them, or those that the
     /// real digest comparison selects, with random step sizes.
-    fn find_wanted(&self, slots: Vec<Slot>, target: &SimGroup, dice: &mut Dice) -> Vec<Wanted> {
+    fn find_wanted(&self, slots: Vec<Slot>, target: &SimGroup, rng: &mut SimRng) -> Vec<Wanted> {
         let readable = "rows in memory can be read";
         let (theirs, ours) = (&self.state.rows, &target.state.rows);
         let of = |slot: Slot| SlotRange { first: slot, last: slot };
-        let (stretch_rows, rows) = (1 + dice.roll(4) as u64, 1 + dice.roll(8) as u64);
+        let (stretch_rows, rows) = (1 + rng.roll(4) as u64, 1 + rng.roll(8) as u64);
         let step = Step { stretch_rows, rows, ..Step::USUAL };
         let mut wanted = Vec::new();
         for slot in slots.into_iter().rev() {
@@ -233,15 +235,15 @@ impl Merge {
             }
             let (mut from, mut states) = (None, Vec::new());
             loop {
-                let told = compare::states(theirs, of(slot), from, self.covers, &step);
-                let told = told.expect(readable);
-                states.extend(told.states);
-                let Some(next) = told.next else { break };
+                let page = compare::states(theirs, of(slot), from, self.rejoining, &step);
+                let page = page.expect(readable);
+                states.extend(page.states);
+                let Some(next) = page.next else { break };
                 from = next.from;
             }
             for different in compare::differing(ours, &states).expect(readable) {
                 let stretch = states[different.at].stretch.clone();
-                if different.empty || self.covers {
+                if different.empty || self.rejoining {
                     wanted.push(Wanted::all(stretch));
                     continue;
                 }
@@ -256,9 +258,9 @@ impl Merge {
     }
 
     /// A chunk that was sent long ago arrives once more.
-    pub fn repeat(&self, target: &mut SimGroup, clock: LeaderClock, dice: &mut Dice) {
+    pub fn repeat(&self, target: &mut SimGroup, clock: LeaderClock, rng: &mut SimRng) {
         if !self.sent.is_empty() {
-            let request = self.sent[dice.roll(self.sent.len())].clone();
+            let request = self.sent[rng.roll(self.sent.len())].clone();
             drop(submit(target, clock, request));
         }
     }

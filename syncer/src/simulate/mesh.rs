@@ -11,7 +11,7 @@
 
 use super::commands::KEYS;
 use super::group::SimGroup;
-use super::merge::Merge;
+use super::merge::FullSync;
 use super::world::{Broken, Step, World, origin};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::leader::Work;
@@ -32,7 +32,7 @@ const MOVES_MAX: usize = 100_000;
 type At = (usize, usize);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum PeerStatus {
     Live,
     Fenced,
 }
@@ -45,12 +45,12 @@ enum Phase {
     Exchanging,
 }
 
-struct Moving {
+struct Transition {
     cluster: usize,
     phase: Phase,
     /// The pending full syncs, as (source, target).
     pairs: BTreeSet<(At, At)>,
-    merge: Option<((At, At), Merge)>,
+    merge: Option<((At, At), FullSync)>,
 }
 
 /// The timestamps of a fenced cluster's writes that the others may not see until it rejoins.
@@ -64,10 +64,10 @@ struct Unseen {
 /// The state of fences and rejoins.
 pub(super) struct Mesh {
     version: u64,
-    standing: Vec<Standing>,
-    moving: Option<Moving>,
+    status: Vec<PeerStatus>,
+    moving: Option<Transition>,
     /// Whether a rejoining cluster may be fenced again before its rejoin completes.
-    relapses: bool,
+    refences: bool,
     /// The links that carry nothing, as (sender, receiver).
     blocked: BTreeSet<(usize, usize)>,
     /// The number of fences in this history.
@@ -77,12 +77,12 @@ pub(super) struct Mesh {
 }
 
 impl Mesh {
-    pub(super) fn new(clusters: usize, relapses: bool) -> Mesh {
+    pub(super) fn new(clusters: usize, refences: bool) -> Mesh {
         Mesh {
             version: 1,
-            standing: vec![Standing::Live; clusters],
+            status: vec![PeerStatus::Live; clusters],
             moving: None,
-            relapses,
+            refences,
             blocked: BTreeSet::new(),
             fences: 0,
             unseen: Vec::new(),
@@ -104,7 +104,7 @@ impl Mesh {
 
     /// The clusters that are not fenced.
     pub(super) fn live(&self) -> Vec<usize> {
-        (0..self.standing.len()).filter(|at| self.standing[*at] == Standing::Live).collect()
+        (0..self.status.len()).filter(|at| self.status[*at] == PeerStatus::Live).collect()
     }
 
     /// The cluster that is being fenced, or is rejoining.
@@ -118,13 +118,13 @@ impl Mesh {
     }
 
     /// Whether any cluster is fenced.
-    pub(super) fn is_apart(&self) -> bool {
-        self.away().next().is_some()
+    pub(super) fn has_fenced(&self) -> bool {
+        self.fenced().next().is_some()
     }
 
-    fn away(&self) -> impl Iterator<Item = usize> {
-        let all = self.standing.iter().enumerate();
-        all.filter(|(_, standing)| **standing != Standing::Live).map(|(at, _)| at)
+    fn fenced(&self) -> impl Iterator<Item = usize> {
+        let all = self.status.iter().enumerate();
+        all.filter(|(_, status)| **status != PeerStatus::Live).map(|(at, _)| at)
     }
 
     /// The unseen writes of a cluster's latest fence.
@@ -136,15 +136,15 @@ impl Mesh {
 
     /// The live set that a cluster's PD sends to its groups.
     fn set_for(&self, own: usize) -> LiveSet {
-        let of = |wanted: Standing| {
-            let all = self.standing.iter().enumerate();
-            let some = all.filter(|(at, standing)| *at != own && **standing == wanted);
+        let of = |wanted: PeerStatus| {
+            let all = self.status.iter().enumerate();
+            let some = all.filter(|(at, status)| *at != own && **status == wanted);
             some.map(|(at, _)| origin(at).cluster).collect()
         };
         LiveSet {
             version: self.version,
-            live: of(Standing::Live),
-            fenced: of(Standing::Fenced),
+            live: of(PeerStatus::Live),
+            fenced: of(PeerStatus::Fenced),
             ..LiveSet::default()
         }
     }
@@ -154,19 +154,19 @@ impl World {
     /// Advances the current fence or rejoin, or randomly starts one.
     pub(super) fn step_mesh(&mut self) {
         let live = self.mesh.live();
-        if let Some(Moving { cluster, phase, .. }) = self.mesh.moving {
+        if let Some(Transition { cluster, phase, .. }) = self.mesh.moving {
             let returns = matches!(phase, Phase::Returning | Phase::Exchanging);
-            let relapses = self.mesh.relapses && returns && live.len() > 2 && self.dice.chance(4);
-            return if relapses { self.begin_fence(cluster) } else { self.advance() };
+            let refences = self.mesh.refences && returns && live.len() > 2 && self.rng.chance(4);
+            return if refences { self.begin_fence(cluster) } else { self.advance() };
         }
-        let away: Vec<usize> = self.mesh.away().collect();
+        let fenced: Vec<usize> = self.mesh.fenced().collect();
         // Favour a second fence: two fenced clusters expose bugs that one does not.
-        let fence = if away.is_empty() { 20 } else { 50 };
-        if !away.is_empty() && (live.len() < 2 || self.dice.chance(25)) {
-            let cluster = self.dice.pick(&away);
+        let fence = if fenced.is_empty() { 20 } else { 50 };
+        if !fenced.is_empty() && (live.len() < 2 || self.rng.chance(25)) {
+            let cluster = self.rng.pick(&fenced);
             self.begin_return(cluster);
-        } else if live.len() > 1 && self.dice.chance(fence) {
-            let cluster = self.dice.pick(&live);
+        } else if live.len() > 1 && self.rng.chance(fence) {
+            let cluster = self.rng.pick(&live);
             self.begin_fence(cluster);
         }
     }
@@ -174,10 +174,10 @@ impl World {
     /// Completes the current fence or rejoin. If there is none, may fence a cluster while its
     /// writes are still in flight. Returns whether any cluster is fenced afterwards.
     pub(super) fn settle_apart(&mut self) -> Step<bool> {
-        if self.taste.fences > 0 && self.mesh.moving.is_none() {
+        if self.profile.fences > 0 && self.mesh.moving.is_none() {
             let live = self.mesh.live();
-            if live.len() > 2 && self.dice.chance(50) {
-                let cluster = self.dice.pick(&live);
+            if live.len() > 2 && self.rng.chance(50) {
+                let cluster = self.rng.pick(&live);
                 self.begin_fence(cluster);
             }
         }
@@ -192,8 +192,8 @@ impl World {
             self.advance();
         }
         match &self.mesh.moving {
-            None => self.check_level().map(|()| self.mesh.is_apart()),
-            Some(Moving { cluster, phase, pairs, .. }) => Err(Broken {
+            None => self.check_reconciled().map(|()| self.mesh.has_fenced()),
+            Some(Transition { cluster, phase, pairs, .. }) => Err(Broken {
                 invariant: "stuck",
                 what: format!(
                     "cluster {cluster}, {phase:?}: unfinished full syncs (from, to): {pairs:?}"
@@ -204,11 +204,13 @@ impl World {
 
     /// Checks that every live group is reconciled after the fences. Otherwise it would never
     /// collect garbage.
-    fn check_level(&self) -> Step {
+    fn check_reconciled(&self) -> Step {
         for (cluster, group) in self.groups() {
             let group = &self.clusters[cluster][group];
-            let level = live_set::is_level(&group.state.rows, group.context.slots);
-            if !level.expect("rows in memory can be read") && self.mesh.live().contains(&cluster) {
+            let reconciled = live_set::is_level(&group.state.rows, group.context.slots);
+            if !reconciled.expect("rows in memory can be read")
+                && self.mesh.live().contains(&cluster)
+            {
                 let what = format!("cluster {cluster}, group {}", group.context.group);
                 return Err(Broken { invariant: "level", what });
             }
@@ -219,15 +221,15 @@ impl World {
     /// Completes the current fence or rejoin, and then rejoins every fenced cluster.
     pub(super) fn settle_mesh(&mut self) -> Step {
         while self.end_moves()? {
-            let away: Vec<usize> = self.mesh.away().collect();
-            let cluster = self.dice.pick(&away);
+            let fenced: Vec<usize> = self.mesh.fenced().collect();
+            let cluster = self.rng.pick(&fenced);
             self.begin_return(cluster);
         }
         Ok(())
     }
 
     /// Runs full syncs between all live clusters (`flotilla link merge`).
-    pub(super) fn merge_all(&mut self) -> Step {
+    pub(super) fn full_sync_all(&mut self) -> Step {
         let live = self.mesh.live();
         let pairs = self.pairs(&live, &live);
         self.enter(live[0], Phase::Levelling, pairs);
@@ -235,7 +237,7 @@ impl World {
     }
 
     pub(super) fn begin_fence(&mut self, cluster: usize) {
-        self.tell(|| format!("cluster {cluster} is fenced"));
+        self.log(|| format!("cluster {cluster} is fenced"));
         self.mesh.fences += 1;
         if self.mesh.moving.is_some() {
             self.end_unseen(cluster); // its rejoin did not complete
@@ -243,10 +245,10 @@ impl World {
         let until = Stamp { hlc: Hlc(u64::MAX), cluster: origin(cluster).cluster };
         let unseen = Unseen { cluster: until.cluster, seen: BTreeMap::new(), until };
         self.mesh.unseen.push(unseen);
-        self.mesh.standing[cluster] = Standing::Fenced;
+        self.mesh.status[cluster] = PeerStatus::Fenced;
         self.mesh.version += 1;
         // The fenced cluster may keep sending until each group refuses its streams.
-        let silent = self.dice.chance(50);
+        let silent = self.rng.chance(50);
         self.block(cluster, silent);
         self.enter(cluster, Phase::Barring, BTreeSet::new());
     }
@@ -280,10 +282,10 @@ impl World {
                 let of = |other: &usize| {
                     let groups = self.clusters[*other].iter();
                     let sharing = groups.filter(|group| group.context.slots.intersects(&shared));
-                    sharing.map(|group| heard(group, source.context.group)).min()
+                    sharing.map(|group| watermark_of(group, source.context.group)).min()
                 };
                 let given = others.iter().filter_map(of).max().unwrap_or(Stamp::ZERO);
-                given.max(heard(at, source.context.group))
+                given.max(watermark_of(at, source.context.group))
             });
             (slot, levels.min().unwrap_or(Stamp::ZERO))
         });
@@ -291,19 +293,19 @@ impl World {
     }
 
     pub(super) fn begin_return(&mut self, cluster: usize) {
-        self.mesh.standing[cluster] = Standing::Live;
+        self.mesh.status[cluster] = PeerStatus::Live;
         self.mesh.version += 1;
         for group in 0..self.clusters[cluster].len() {
             let state = &mut self.clusters[cluster][group];
             let life = state.context.origin.incarnation.0 + 1;
             let next = Origin { incarnation: Incarnation(life), ..state.context.origin };
-            state.begin_life(&mut self.dice, next);
+            state.restart_at_incarnation(&mut self.rng, next);
             self.witness((cluster, group));
-            for syncer in 0..self.taste.syncers {
-                self.begin_tenure(cluster, group, syncer);
+            for syncer in 0..self.profile.syncers {
+                self.start_assignment(cluster, group, syncer);
             }
         }
-        self.tell(|| format!("cluster {cluster} returns"));
+        self.log(|| format!("cluster {cluster} returns"));
         let others = self.mesh.others(cluster);
         // Full syncs may reach the rejoining cluster before its groups have applied the new
         // incarnation.
@@ -312,8 +314,8 @@ impl World {
     }
 
     fn enter(&mut self, cluster: usize, phase: Phase, pairs: BTreeSet<(At, At)>) {
-        self.tell(|| format!("cluster {cluster}: {phase:?}"));
-        self.mesh.moving = Some(Moving { cluster, phase, pairs, merge: None });
+        self.log(|| format!("cluster {cluster}: {phase:?}"));
+        self.mesh.moving = Some(Transition { cluster, phase, pairs, merge: None });
     }
 
     fn advance(&mut self) {
@@ -323,17 +325,17 @@ impl World {
         let Some(moving) = &self.mesh.moving else { return };
         let (cluster, phase) = (moving.cluster, moving.phase);
         let others = self.mesh.others(cluster);
-        let told = match phase {
-            Phase::Barring => self.tell_set(&others),
+        let done = match phase {
+            Phase::Barring => self.send_live_set(&others),
             Phase::Returning => {
-                if self.dice.chance(50) {
+                if self.rng.chance(50) {
                     self.merge_pairs();
                 }
-                self.tell_set(&self.mesh.live())
+                self.send_live_set(&self.mesh.live())
             }
             Phase::Levelling | Phase::Exchanging => self.merge_pairs(),
         };
-        if !told {
+        if !done {
             return;
         }
         match phase {
@@ -341,14 +343,14 @@ impl World {
                 self.block(cluster, true);
                 let seen = self.seen_of(cluster, &others);
                 self.mesh.unseen_of(cluster).seen = seen;
-                let level = !flaws::has(Flaw::NoLevel);
-                let pairs = if level { self.pairs(&others, &others) } else { BTreeSet::new() };
+                let reconciled = !flaws::has(Flaw::NoLevel);
+                let pairs = if reconciled { self.pairs(&others, &others) } else { BTreeSet::new() };
                 self.enter(cluster, Phase::Levelling, pairs);
             }
             Phase::Levelling => self.mesh.moving = None,
             Phase::Returning => {
                 let back = self.pairs(&[cluster], &others);
-                self.tell(|| format!("cluster {cluster}: {:?}", Phase::Exchanging));
+                self.log(|| format!("cluster {cluster}: {:?}", Phase::Exchanging));
                 if let Some(moving) = &mut self.mesh.moving {
                     moving.phase = Phase::Exchanging;
                     if !flaws::has(Flaw::NoReissue) {
@@ -362,7 +364,7 @@ impl World {
 
     fn is_back(&mut self, cluster: usize, others: &[usize]) {
         self.end_unseen(cluster);
-        self.tell(|| format!("cluster {cluster} is back"));
+        self.log(|| format!("cluster {cluster} is back"));
         self.mesh.moving = None;
         for other in others {
             self.mesh.blocked.remove(&(cluster, *other));
@@ -396,14 +398,14 @@ impl World {
 
     /// Sends the current live set to the groups of some clusters. Returns whether all have applied
     /// it.
-    fn tell_set(&mut self, clusters: &[usize]) -> bool {
+    fn send_live_set(&mut self, clusters: &[usize]) -> bool {
         let mut all = true;
         for at in self.groups() {
             if !clusters.contains(&at.0) || self.follows(at) {
                 continue;
             }
             all = false;
-            if !self.dice.chance(70) {
+            if !self.rng.chance(70) {
                 continue; // this group gets the set later
             }
             let set = self.mesh.set_for(at.0);
@@ -429,7 +431,7 @@ impl World {
         let Some(mut moving) = self.mesh.moving.take() else { return true };
         if moving.merge.is_none() {
             let pairs = moving.pairs.iter();
-            let Some(pair) = pairs.copied().nth(self.dice.roll(moving.pairs.len().max(1))) else {
+            let Some(pair) = pairs.copied().nth(self.rng.roll(moving.pairs.len().max(1))) else {
                 self.mesh.moving = Some(moving);
                 return true;
             };
@@ -437,28 +439,28 @@ impl World {
             let slots = self.clusters[to.0][to.1].context.slots;
             self.ids += 1;
             let source = &self.clusters[from.0][from.1];
-            let cut = Merge::cut(source, to, slots, self.ids, &mut self.dice);
+            let cut = FullSync::start(source, to, slots, self.ids, &mut self.rng);
             // A lagging replica refuses the snapshot until it has applied the live set and the
             // incarnation.
             let (peer, mesh) = (origin(to.0).cluster, self.mesh.version);
-            let given = |merge: &Merge| merge.is_given(source, peer, mesh);
+            let given = |merge: &FullSync| merge.is_given(source, peer, mesh);
             moving.merge = cut.filter(given).map(|merge| ((from, to), merge));
         }
         if let Some((pair, mut merge)) = moving.merge.take() {
             let (from, to) = pair;
-            for _ in 0..1 + self.dice.roll(6) {
+            for _ in 0..1 + self.rng.roll(6) {
                 let clock = self.clock(to);
                 let target = &mut self.clusters[to.0][to.1];
-                merge.step(target, clock, &mut self.dice);
-                target.commit(&mut self.dice, 4, false);
+                merge.step(target, clock, &mut self.rng);
+                target.commit(&mut self.rng, 4, false);
                 self.witness(to);
             }
-            let given_up = self.faults && self.dice.chance(3);
-            match merge.is_done() || given_up {
+            let abandoned = self.faults && self.rng.chance(3);
+            match merge.is_done() || abandoned {
                 false => moving.merge = Some((pair, merge)),
                 true if merge.is_closed() => {
                     moving.pairs.remove(&pair);
-                    self.tell(|| format!("{to:?} has the state of {from:?}"));
+                    self.log(|| format!("{to:?} has the state of {from:?}"));
                 }
                 true => {}
             }
@@ -470,7 +472,7 @@ impl World {
 }
 
 /// A group's watermark of a remote group, over all incarnations of that group's cluster.
-fn heard(group: &SimGroup, source: GroupId) -> Stamp {
+fn watermark_of(group: &SimGroup, source: GroupId) -> Stamp {
     let cursors = cursor::read_all(&group.state.rows).expect("rows in memory can be read");
     let of = cursors.iter().filter(|((_, group), _)| *group == source);
     of.map(|(_, cursor)| cursor.closed).max().unwrap_or(Stamp::ZERO)

@@ -36,7 +36,7 @@ mod counters;
 
 mod dead;
 
-mod dice;
+mod rng;
 
 mod fields;
 
@@ -54,7 +54,7 @@ mod oracle;
 
 mod scripts;
 
-mod story;
+mod event_log;
 
 mod streams;
 
@@ -94,8 +94,8 @@ pub fn trace(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<(), Broken>)
     }
     let mut world = World::new(seed, true);
     let end = flaws::with(flaw, || history(&mut world, None));
-    let story = world.story.take().map(|story| story.end(&world.clusters));
-    (story.unwrap_or_default(), end)
+    let event_log = world.event_log.take().map(|event_log| event_log.end(&world.clusters));
+    (event_log.unwrap_or_default(), end)
 }
 
 /// Runs `history` for `count` seeds from `first`, on all cores, until one fails. Returns the number
@@ -176,8 +176,8 @@ impl World {
     /// Checks convergence. A difference that a fenced cluster's expiry change has caused is first
     /// repaired with full syncs, as an operator would do after the audit reports it.
     fn converge(&mut self, rounds: usize) -> Result<(), Broken> {
-        if self.differs_by_ends() {
-            self.merge_all()?;
+        if self.differs_by_expiries() {
+            self.full_sync_all()?;
             self.settle(rounds)?;
         }
         self.check_converged()

@@ -30,21 +30,21 @@ pub struct Oracle {
     read: BTreeMap<(usize, usize), (usize, Fence)>,
     pub(super) added: Added,
     pub(super) streams: Committed,
-    ends: BTreeMap<Slot, Ends>,
+    expiries: BTreeMap<Slot, ExpiryHistory>,
     /// Entries of each group with effects, by slots that they touched.
     pub(super) touched: BTreeMap<(usize, usize), Vec<(u64, SlotRange)>>,
 }
 
 /// The expiry history of the keys in one slot.
 #[derive(Default)]
-struct Ends {
+struct ExpiryHistory {
     /// The earliest expiry time that was ever set, in milliseconds.
     first_ms: Option<u64>,
     /// The timestamps of the commands that set or removed an expiry, including key deletes.
     changes: Vec<Stamp>,
 }
 
-impl Ends {
+impl ExpiryHistory {
     fn note(&mut self, effect: &Effect) {
         let Effect::Head { head, .. } = effect else { return };
         if let Some(expiry) = head.expiry {
@@ -108,7 +108,7 @@ impl Oracle {
         for effect in &effects {
             self.added.note(effect);
             self.streams.note(effect);
-            self.ends.entry(effect.slot()).or_default().note(effect);
+            self.expiries.entry(effect.slot()).or_default().note(effect);
             let slots = SlotRange { first: effect.slot(), last: effect.slot() };
             self.touched.entry(at).or_default().push((id.index, slots));
         }
@@ -301,13 +301,13 @@ impl World {
             }
         }
         // The survivors cannot know what a fenced cluster has deleted.
-        if self.mesh.is_apart() { Ok(()) } else { self.check_not_back(now) }
+        if self.mesh.has_fenced() { Ok(()) } else { self.check_not_back(now) }
     }
 
     /// Whether the clusters differ, but only in expired keys whose expiry a fenced cluster changed
     /// unseen. When it rejoins, some clusters may have collected the expired data and others not.
     /// The audit reports this, and full syncs repair it.
-    pub(super) fn differs_by_ends(&self) -> bool {
+    pub(super) fn differs_by_expiries(&self) -> bool {
         let live = self.mesh.live();
         let first = self.shown(live[0], self.now_ms);
         let of = |all: &[SlotDigest], slot| all.iter().find(|digest| digest.slot == slot).copied();
@@ -317,13 +317,13 @@ impl World {
             slots.filter(|slot| of(&shown, *slot) != of(&first, *slot)).collect::<Vec<_>>()
         });
         let mut differing = differing.by_ref().peekable();
-        differing.peek().is_some() && differing.all(|slot| self.has_unseen_end(slot))
+        differing.peek().is_some() && differing.all(|slot| self.has_unseen_expiry(slot))
     }
 
-    fn has_unseen_end(&self, slot: Slot) -> bool {
-        self.oracle.ends.get(&slot).is_some_and(|ends| {
-            let mut changes = ends.changes.iter();
-            ends.first_ms.is_some_and(|at| at <= self.now_ms)
+    fn has_unseen_expiry(&self, slot: Slot) -> bool {
+        self.oracle.expiries.get(&slot).is_some_and(|expiries| {
+            let mut changes = expiries.changes.iter();
+            expiries.first_ms.is_some_and(|at| at <= self.now_ms)
                 && changes.any(|change| self.mesh.may_outlive_deletes(slot, *change))
         })
     }
@@ -375,11 +375,11 @@ impl World {
             for group in groups {
                 let rows = &group.state.rows;
                 let waits = Rows::scan(rows, keys::of_kind(keys::GARBAGE), false).count();
-                let lapsed = Rows::scan(rows, keys::expiries_until(self.now_ms), false).count();
+                let expired = Rows::scan(rows, keys::expiries_until(self.now_ms), false).count();
                 let census = census::count(rows, self.now_ms).expect("rows in memory");
-                if waits + lapsed > 0 || census.garbage() > 0 {
+                if waits + expired > 0 || census.garbage() > 0 {
                     let what = format!(
-                        "cluster {place}, group {}: {waits} uncollected, {lapsed} expired, \
+                        "cluster {place}, group {}: {waits} uncollected, {expired} expired, \
                          {census:?}\n{}\n{}",
                         group.context.group,
                         self.links_text(),

@@ -50,7 +50,7 @@ fn may_follow(lines: &[Line], (key, line): &Line) -> bool {
 impl World {
     /// Runs a script or FLUSHDB in a cluster, in place of a plain command.
     pub(super) fn write_several(&mut self, cluster: usize) -> Step {
-        if self.dice.chance(12) { self.flush(cluster) } else { self.script(cluster) }
+        if self.rng.chance(12) { self.flush(cluster) } else { self.script(cluster) }
     }
 
     /// Flushes the groups one after the other, as the router does, and sometimes fails half way.
@@ -58,7 +58,7 @@ impl World {
         for group in 0..self.clusters[cluster].len() {
             let deletes = KEYS.map(|key| (key, format!("DEL {key}")));
             self.run((cluster, group), FlushStep::default().command(), "FLUSHDB", &deletes)?;
-            if self.dice.chance(15) {
+            if self.rng.chance(15) {
                 break;
             }
         }
@@ -66,24 +66,24 @@ impl World {
     }
 
     fn script(&mut self, cluster: usize) -> Step {
-        let keys = &KEYS[..self.taste.keys];
-        let (declared, colocated) = (self.dice.pick(keys), self.taste.colocated);
+        let keys = &KEYS[..self.profile.keys];
+        let (declared, colocated) = (self.rng.pick(keys), self.profile.colocated);
         let mut lines: Vec<Line> = Vec::new();
-        for _ in 0..1 + self.dice.roll(STEPS_MAX) {
+        for _ in 0..1 + self.rng.roll(STEPS_MAX) {
             // Without colocation another key is refused, and must not reach the log.
-            let is_other = self.dice.chance(if colocated { 60 } else { 10 });
-            let key = if is_other { self.dice.pick(keys) } else { declared };
-            let line = (key, self.taste.mixes[cluster].command(&mut self.dice, key, self.now_ms));
+            let is_other = self.rng.chance(if colocated { 60 } else { 10 });
+            let key = if is_other { self.rng.pick(keys) } else { declared };
+            let line = (key, self.profile.mixes[cluster].command(&mut self.rng, key, self.now_ms));
             if may_follow(&lines, &line) {
                 lines.push(line);
             }
         }
         let mut steps: Vec<String> =
             lines.iter().map(|(_, line)| format!("pcall {line}")).collect();
-        if self.dice.chance(30) {
+        if self.rng.chance(30) {
             let bad_time = format!("call PEXPIREAT {declared} soon");
-            let failing = self.dice.pick(&["error", "call FLUSHDB", bad_time.as_str()]);
-            lines.truncate(self.dice.roll(lines.len() + 1));
+            let failing = self.rng.pick(&["error", "call FLUSHDB", bad_time.as_str()]);
+            lines.truncate(self.rng.roll(lines.len() + 1));
             steps.insert(lines.len(), failing.to_owned());
         }
         lines.retain(|(key, _)| colocated || *key == declared);
@@ -104,17 +104,19 @@ impl World {
             return Ok(());
         }
         let (ms, slots) = (group.leader.run.clock_at(clock.wall_ms).ms(), group.context.slots);
-        let keys = KEYS[..self.taste.keys].iter().copied();
+        let keys = KEYS[..self.profile.keys].iter().copied();
         let keys: Vec<&str> = keys.filter(|key| slots.contains(Slot::of(key.as_bytes()))).collect();
-        let before: Vec<Seen> = keys.iter().map(|key| commands::look_at(group, key, ms)).collect();
+        let before: Vec<Seen> =
+            keys.iter().map(|key| commands::inspect_key(group, key, ms)).collect();
         let (answer, reply) = oneshot::channel();
         self.submit(at, Work::Exec { commands: vec![command], answer });
         let group = &mut self.clusters[at.0][at.1];
-        if let Some(heard) = group.heard.last_mut() {
-            heard.with_reply(reply);
+        if let Some(observed) = group.observed.last_mut() {
+            observed.with_reply(reply);
         }
-        let after: Vec<Seen> = keys.iter().map(|key| commands::look_at(group, key, ms)).collect();
-        self.tell(|| format!("{at:?} at {ms}: {name}: {keys:?} {before:?} -> {after:?}"));
+        let after: Vec<Seen> =
+            keys.iter().map(|key| commands::inspect_key(group, key, ms)).collect();
+        self.log(|| format!("{at:?} at {ms}: {name}: {keys:?} {before:?} -> {after:?}"));
         for ((key, before), after) in keys.into_iter().zip(before).zip(after) {
             let own = lines.iter().filter(|(of, _)| *of == key);
             let want = own.fold(before, |seen, (_, line)| commands::expected(&seen, ms, key, line));

@@ -2,9 +2,9 @@
 //! entries that do not rely on the merge rules.
 
 use super::commands::Seen;
-use super::dice::Dice;
 use super::group::MemoryRows;
 use super::oracle::dump;
+use super::rng::SimRng;
 use super::world::{Broken, Step, World};
 use bytes::Bytes;
 use flotilla_model::{Effect, Type, decode_element, decode_head, keys};
@@ -24,23 +24,23 @@ pub fn is_used_by(seed: u64) -> bool {
 
 /// A random command on `key`. Explicit IDs are few and near the present, so they meet each other
 /// and generated ones. IDs in the future make all clusters generate within one millisecond.
-pub fn command(dice: &mut Dice, key: &str, now_ms: u64) -> String {
-    let value = dice.roll(40);
-    let recent = |dice: &mut Dice| format!("{}-{}", now_ms - dice.roll(6) as u64, dice.roll(4));
-    match dice.roll(16) {
+pub fn command(rng: &mut SimRng, key: &str, now_ms: u64) -> String {
+    let value = rng.roll(40);
+    let recent = |rng: &mut SimRng| format!("{}-{}", now_ms - rng.roll(6) as u64, rng.roll(4));
+    match rng.roll(16) {
         0..=3 => format!("XADD {key} * g {value}"),
-        4..=6 => format!("XADD {key} MAXLEN {} * g {value}", dice.roll(4)),
-        7 | 8 => format!("XADD {key} {} x {value}", recent(dice)),
+        4..=6 => format!("XADD {key} MAXLEN {} * g {value}", rng.roll(4)),
+        7 | 8 => format!("XADD {key} {} x {value}", recent(rng)),
         9 => format!("XADD {key} {}-1 x {value}", now_ms / 8 * 8 + 16),
-        10..=12 => format!("XDEL {key} {} {} {}", recent(dice), recent(dice), recent(dice)),
-        13 => format!("XTRIM {key} MAXLEN {}", dice.roll(3)),
-        14 => format!("XTRIM {key} MINID {}", recent(dice)),
-        _ => format!("XSETID {key} {}", recent(dice)),
+        10..=12 => format!("XDEL {key} {} {} {}", recent(rng), recent(rng), recent(rng)),
+        13 => format!("XTRIM {key} MAXLEN {}", rng.roll(3)),
+        14 => format!("XTRIM {key} MINID {}", recent(rng)),
+        _ => format!("XSETID {key} {}", recent(rng)),
     }
 }
 
 /// The last ID and the highest deleted ID of a stream.
-pub fn look(ask: &mut dyn FnMut(&str) -> String, key: &str) -> String {
+pub fn inspect(ask: &mut dyn FnMut(&str) -> String, key: &str) -> String {
     let info = ask(&format!("XINFO STREAM {key}"));
     let after = |field| info.split(' ').skip_while(|word| *word != field).nth(1).unwrap_or("none");
     format!("{} {}", after("last-generated-id"), after("max-deleted-entry-id"))

@@ -1,7 +1,7 @@
 //! Simulated traffic between clusters: syncer assignments, streams, and calls to leaders with their
 //! replies.
 
-use super::link::{Call, Pending, Route, Ship, Stream, Tenure, batch_of};
+use super::link::{Assignment, Call, PeerLink, Pending, Route, Stream, batch_of};
 use super::world::{World, group_id, origin};
 use crate::inbound::receiver::{self, Receiver};
 use crate::learner::learned::Position;
@@ -21,95 +21,95 @@ impl World {
     pub(super) fn floors(&self, at: (usize, usize)) -> Vec<LinkFloor> {
         let rows = &self.clusters[at.0][at.1].state.rows;
         let rows = Rows::scan(rows, keys::of_kind(keys::LINK_FLOOR), false);
-        let floor = |row: std::io::Result<(bytes::Bytes, bytes::Bytes)>| {
+        let acked = |row: std::io::Result<(bytes::Bytes, bytes::Bytes)>| {
             LinkFloor::decode(&row.expect("rows in memory").1).expect("a valid position")
         };
-        rows.map(floor).collect()
+        rows.map(acked).collect()
     }
 
-    pub(super) fn begin_tenure(&mut self, cluster: usize, group: usize, syncer: usize) {
+    pub(super) fn start_assignment(&mut self, cluster: usize, group: usize, syncer: usize) {
         let peers: Vec<(usize, u8)> = (0..self.clusters.len())
             .filter(|peer| *peer != cluster)
             .map(|peer| (peer, origin(peer).cluster.0))
             .collect();
         let floors = self.floors((cluster, group));
         let state = &self.clusters[cluster][group];
-        let tenure = Tenure::begin(state, &floors, &peers, self.instant);
-        self.tenures.insert((cluster, group, syncer), tenure);
+        let assignment = Assignment::begin(state, &floors, &peers, self.instant);
+        self.assignments.insert((cluster, group, syncer), assignment);
     }
 
     pub(super) fn restart(&mut self, at: (usize, usize)) {
-        let syncer = self.dice.roll(self.taste.syncers);
-        self.begin_tenure(at.0, at.1, syncer);
-        self.tell(|| format!("syncer {syncer} of {at:?} restarts"));
+        let syncer = self.rng.roll(self.profile.syncers);
+        self.start_assignment(at.0, at.1, syncer);
+        self.log(|| format!("syncer {syncer} of {at:?} restarts"));
     }
 
     pub(super) fn learn_some(&mut self, at: (usize, usize)) {
-        let (syncer, most) = (self.dice.roll(self.taste.syncers), 1 + self.dice.roll(6));
+        let (syncer, most) = (self.rng.roll(self.profile.syncers), 1 + self.rng.roll(6));
         self.learn((at.0, at.1, syncer), most);
     }
 
-    pub(super) fn learn(&mut self, tenure: (usize, usize, usize), most: usize) {
-        let group = &self.clusters[tenure.0][tenure.1];
-        let Some(kept) = self.tenures.get_mut(&tenure) else { return };
+    pub(super) fn learn(&mut self, assignment: (usize, usize, usize), most: usize) {
+        let group = &self.clusters[assignment.0][assignment.1];
+        let Some(kept) = self.assignments.get_mut(&assignment) else { return };
         for (to, events) in kept.learn(group, most) {
-            let route = Route { from: tenure.0, group: tenure.1, syncer: tenure.2, to };
+            let route = Route { from: assignment.0, group: assignment.1, syncer: assignment.2, to };
             events.into_iter().for_each(|event| self.ship(route, event));
         }
     }
 
     pub(super) fn routes(&self) -> Vec<Route> {
-        let each = self.tenures.iter().flat_map(|((from, group, syncer), tenure)| {
+        let each = self.assignments.iter().flat_map(|((from, group, syncer), assignment)| {
             let (from, group, syncer) = (*from, *group, *syncer);
-            tenure.ships.keys().map(move |to| Route { from, group, syncer, to: *to })
+            assignment.links.keys().map(move |to| Route { from, group, syncer, to: *to })
         });
         each.collect()
     }
 
     pub(super) fn some_route(&mut self) -> Option<Route> {
         let routes = self.routes();
-        let route = routes[self.dice.roll(routes.len())];
+        let route = routes[self.rng.roll(routes.len())];
         self.passes(route.from, route.to).then_some(route)
     }
 
     /// Whether a link delivers in this step, which a slow one rarely does.
     pub(super) fn passes(&mut self, from: usize, to: usize) -> bool {
-        let slow = self.faults && self.taste.slow.contains(&(to, from));
-        !slow || self.dice.chance(self.taste.slow_pace)
+        let slow = self.faults && self.profile.slow.contains(&(to, from));
+        !slow || self.rng.chance(self.profile.slow_pace)
     }
 
-    pub(super) fn ship_of(&mut self, route: Route) -> Option<&mut Ship> {
-        let tenure = self.tenures.get_mut(&(route.from, route.group, route.syncer))?;
-        tenure.ships.get_mut(&route.to)
+    pub(super) fn link_of(&mut self, route: Route) -> Option<&mut PeerLink> {
+        let assignment = self.assignments.get_mut(&(route.from, route.group, route.syncer))?;
+        assignment.links.get_mut(&route.to)
     }
 
     pub(super) fn stream_of(&mut self, route: Route) -> Option<&mut Stream> {
-        self.ship_of(route)?.stream.as_mut()
+        self.link_of(route)?.stream.as_mut()
     }
 
     pub(super) fn ship(&mut self, route: Route, event: shipper::Event) {
         let (now, mut actions) = (self.instant, Vec::new());
-        let Some(ship) = self.ship_of(route) else { return };
+        let Some(ship) = self.link_of(route) else { return };
         ship.shipper.step(now, event, &mut actions);
         for action in actions {
             match action {
-                shipper::Action::Send(parcel) => {
+                shipper::Action::Send(outgoing) => {
                     let group = &self.clusters[route.from][route.group];
                     let (origin, slots) = (group.context.origin, group.context.slots);
-                    let batch = batch_of(parcel, group, origin, slots);
+                    let batch = batch_of(outgoing, group, origin, slots);
                     if let Some(stream) = self.stream_of(route) {
                         stream.up.push_back(batch);
                     }
                 }
-                shipper::Action::Floor(position) => {
-                    if let Some(ship) = self.ship_of(route) {
-                        ship.floor = Some(position);
+                shipper::Action::RecordAck(position) => {
+                    if let Some(ship) = self.link_of(route) {
+                        ship.acked = Some(position);
                     }
                 }
                 shipper::Action::Delivered(_) => {}
                 shipper::Action::Reset(_) => self.break_stream(route),
                 shipper::Action::Rewind => {
-                    self.begin_tenure(route.from, route.group, route.syncer);
+                    self.start_assignment(route.from, route.group, route.syncer);
                     return;
                 }
             }
@@ -117,7 +117,7 @@ impl World {
     }
 
     pub(super) fn break_stream(&mut self, route: Route) {
-        if self.ship_of(route).and_then(|ship| ship.stream.take()).is_some() {
+        if self.link_of(route).and_then(|ship| ship.stream.take()).is_some() {
             self.ship(route, shipper::Event::LinkDown("cut".into()));
         }
     }
@@ -137,10 +137,10 @@ impl World {
         self.streams += 1;
         let stream =
             Stream { id: self.streams, up: VecDeque::new(), down: VecDeque::new(), receiver };
-        if let Some(ship) = self.ship_of(route) {
+        if let Some(ship) = self.link_of(route) {
             ship.stream = Some(stream);
         }
-        self.carry_out(route, actions);
+        self.execute(route, actions);
     }
 
     pub(super) fn receive(&mut self, route: Route, event: receiver::Event) {
@@ -148,7 +148,7 @@ impl World {
         if let Some(stream) = self.stream_of(route) {
             stream.receiver.step(now, event, &mut actions);
         }
-        self.carry_out(route, actions);
+        self.execute(route, actions);
     }
 
     pub(super) fn place_of(&self, cluster: usize, target: GroupId) -> usize {
@@ -156,11 +156,11 @@ impl World {
         groups.iter().position(|group| group.context.group == target).expect("a known group")
     }
 
-    pub(super) fn carry_out(&mut self, route: Route, actions: Vec<receiver::Action>) {
+    pub(super) fn execute(&mut self, route: Route, actions: Vec<receiver::Action>) {
         for action in actions {
             match action {
                 receiver::Action::Ask(target) => {
-                    let lost = self.faults && self.dice.chance(15);
+                    let lost = self.faults && self.rng.chance(15);
                     let cursor = self.cursor(route, self.place_of(route.to, target));
                     let result = if lost { Err(Failure::Again) } else { Ok(cursor) };
                     self.receive(route, receiver::Event::Cursor { target, result });
@@ -173,9 +173,9 @@ impl World {
                     let call = Call { route, stream, round, batch };
                     self.calls.entry((route.to, place)).or_default().push_back(call);
                 }
-                tell => {
+                reply => {
                     if let Some(stream) = self.stream_of(route) {
-                        stream.down.push_back(tell);
+                        stream.down.push_back(reply);
                     }
                 }
             }
@@ -206,12 +206,12 @@ impl World {
     }
 
     pub(super) fn carry_down(&mut self, route: Route) {
-        let Some(told) = self.stream_of(route).and_then(|s| s.down.pop_front()) else { return };
-        match told {
-            receiver::Action::TellCursor(at) => self.ship(route, shipper::Event::LinkUp(at)),
-            receiver::Action::TellAck(at, _) => self.ship(route, shipper::Event::Acked(at)),
-            receiver::Action::TellGap(at) => self.ship(route, shipper::Event::Gap(at)),
-            receiver::Action::TellParked(ahead_ms) => {
+        let Some(reply) = self.stream_of(route).and_then(|s| s.down.pop_front()) else { return };
+        match reply {
+            receiver::Action::SendCursor(at) => self.ship(route, shipper::Event::LinkUp(at)),
+            receiver::Action::SendAck(at, _) => self.ship(route, shipper::Event::Acked(at)),
+            receiver::Action::SendGap(at) => self.ship(route, shipper::Event::Gap(at)),
+            receiver::Action::SendParked(ahead_ms) => {
                 self.ship(route, shipper::Event::Parked { ahead_ms });
             }
             receiver::Action::Refuse(reason) => {
@@ -229,10 +229,10 @@ impl World {
             self.open_stream(route);
         }
         self.carry_down(route);
-        let most = 1 + self.dice.roll(4);
+        let most = 1 + self.rng.roll(4);
         self.learn((route.from, route.group, route.syncer), most);
         self.tick_link(route);
-        for _ in 0..1 + self.dice.roll(3) {
+        for _ in 0..1 + self.rng.roll(3) {
             let batch = self.stream_of(route).and_then(|stream| stream.up.pop_front());
             if let Some(batch) = batch {
                 self.receive(route, receiver::Event::Batch(Box::new(batch), 0));
@@ -241,13 +241,13 @@ impl World {
         for place in 0..self.clusters[route.to].len() {
             let at = (route.to, place);
             let waits = self.calls.get(&at).map_or(0, VecDeque::len);
-            for _ in 0..self.dice.roll(waits.min(4) + 1) {
+            for _ in 0..self.rng.roll(waits.min(4) + 1) {
                 self.serve(at);
             }
             self.maybe_commit(at);
         }
         self.answers();
-        for _ in 0..self.dice.roll(3) {
+        for _ in 0..self.rng.roll(3) {
             self.carry_down(route);
         }
     }
@@ -256,7 +256,7 @@ impl World {
         let busy: Vec<(usize, usize)> =
             self.calls.iter().filter(|(_, calls)| !calls.is_empty()).map(|(at, _)| *at).collect();
         if !busy.is_empty() {
-            let at = busy[self.dice.roll(busy.len())];
+            let at = busy[self.rng.roll(busy.len())];
             self.serve(at);
         }
     }
@@ -264,8 +264,7 @@ impl World {
     /// Delivers one call to a leader. The call may be lost, or duplicated much later.
     pub(super) fn serve(&mut self, at: (usize, usize)) {
         let Some(call) = self.calls.get_mut(&at).and_then(VecDeque::pop_front) else { return };
-        let (lost, again) =
-            (self.faults && self.dice.chance(8), self.faults && self.dice.chance(6));
+        let (lost, again) = (self.faults && self.rng.chance(8), self.faults && self.rng.chance(6));
         let Call { route, stream, round, batch } = call;
         let target = batch.target;
         if again {
@@ -277,8 +276,8 @@ impl World {
             return self.answered(route, stream, target, round, Err(Failure::Again));
         }
         let (answer, outcome) = oneshot::channel();
-        let lost = self.faults && self.dice.chance(5);
-        self.tell(|| format!("{at:?} takes {} of {route:?} to {}", batch.effects.len(), batch.to));
+        let lost = self.faults && self.rng.chance(5);
+        self.log(|| format!("{at:?} takes {} of {route:?} to {}", batch.effects.len(), batch.to));
         self.submit(at, Work::Remote { batch: (*batch).clone(), answer });
         self.pending.push(Pending { route, stream, round, target, answer: outcome, lost });
     }
@@ -316,7 +315,7 @@ impl World {
 
     pub(super) fn tick_links(&mut self) {
         let routes = self.routes();
-        let route = routes[self.dice.roll(routes.len())];
+        let route = routes[self.rng.roll(routes.len())];
         self.tick_link(route);
     }
 
@@ -330,21 +329,23 @@ impl World {
         let stands = self.stream_of(route).is_some();
         match stands {
             false => self.open_stream(route),
-            true if self.dice.chance(30) => self.break_stream(route),
+            true if self.rng.chance(30) => self.break_stream(route),
             true => {}
         }
     }
 
-    pub(super) fn tell_floors(&mut self, at: (usize, usize)) {
-        for syncer in 0..self.taste.syncers {
-            let Some(tenure) = self.tenures.get_mut(&(at.0, at.1, syncer)) else { continue };
-            let floors: Vec<(usize, Position)> = tenure
-                .ships
+    pub(super) fn record_acks(&mut self, at: (usize, usize)) {
+        for syncer in 0..self.profile.syncers {
+            let Some(assignment) = self.assignments.get_mut(&(at.0, at.1, syncer)) else {
+                continue;
+            };
+            let floors: Vec<(usize, Position)> = assignment
+                .links
                 .iter_mut()
-                .filter_map(|(to, ship)| Some((*to, ship.floor.take()?)))
+                .filter_map(|(to, ship)| Some((*to, ship.acked.take()?)))
                 .collect();
             for (to, position) in floors {
-                let floor = LinkFloor {
+                let acked = LinkFloor {
                     group: group_id(at.0, at.1),
                     peer: origin(to).cluster,
                     position: position.id,
@@ -354,17 +355,17 @@ impl World {
                     merged: None,
                 };
                 let (answer, _) = oneshot::channel();
-                self.submit(at, Work::LinkFloor { floor, answer });
+                self.submit(at, Work::LinkFloor { floor: acked, answer });
             }
         }
     }
 
     /// The states of all links, in one line.
     pub(super) fn links_text(&self) -> String {
-        let each = self.tenures.iter().flat_map(|(tenure, kept)| {
-            kept.ships.iter().map(move |(to, ship)| {
+        let each = self.assignments.iter().flat_map(|(assignment, kept)| {
+            kept.links.iter().map(move |(to, ship)| {
                 let (state, detail) = ship.shipper.state();
-                format!("{tenure:?} to {to}: {state:?} at {} {detail}", ship.shipper.cursor())
+                format!("{assignment:?} to {to}: {state:?} at {} {detail}", ship.shipper.cursor())
             })
         });
         each.collect::<Vec<_>>().join("; ")

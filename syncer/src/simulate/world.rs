@@ -3,16 +3,16 @@
 use super::checker::Checker;
 use super::commands::{self, KEYS, Mix};
 use super::dead::Dead;
-use super::dice::Dice;
+use super::event_log::EventLog;
 use super::fields;
 use super::group::SimGroup;
 use super::homes::{self, Homes};
-use super::link::{Call, Pending, Route, Tenure};
-use super::merge::Merge;
+use super::link::{Assignment, Call, Pending, Route};
+use super::merge::FullSync;
 use super::mesh::Mesh;
 use super::oracle::Oracle;
+use super::rng::SimRng;
 use super::scripts;
-use super::story::Story;
 use super::streams;
 use crate::inbound::receiver;
 use flotilla_group::context::GroupContext;
@@ -36,7 +36,7 @@ pub struct Broken {
 pub(super) type Step<T = ()> = Result<T, Broken>;
 
 /// The randomly chosen parameters of one history.
-pub(super) struct Taste {
+pub(super) struct Profile {
     /// The command mix of each cluster.
     pub(super) mixes: Vec<Mix>,
     pub(super) keys: usize,
@@ -46,16 +46,16 @@ pub(super) struct Taste {
     pub(super) colocated: bool,
     /// The weight of writes among the steps.
     writes: usize,
-    upkeep: usize,
+    maintenance: usize,
     /// Links that are slow, by receiving and sending cluster.
     pub(super) slow: BTreeSet<(usize, usize)>,
     /// The delivery probability of a slow link, in percent.
     pub(super) slow_pace: usize,
     pub(super) dead: Option<Dead>,
     /// The weight of full-sync steps.
-    pub(super) merges: usize,
+    pub(super) full_syncs: usize,
     /// The probability that such a step advances a full sync, in percent.
-    merge_pace: usize,
+    full_sync_pace: usize,
     pub(super) syncers: usize,
     /// The weight of fence and rejoin steps.
     pub(super) fences: usize,
@@ -64,36 +64,36 @@ pub(super) struct Taste {
     max_skew_ms: u64,
 }
 
-impl Taste {
+impl Profile {
     /// Random parameters for `count` clusters. With `parks`, clock skew is enough to park batches.
-    fn new(dice: &mut Dice, count: usize, fences: usize, parks: bool) -> Taste {
+    fn new(rng: &mut SimRng, count: usize, fences: usize, parks: bool) -> Profile {
         let pairs = (0..count * count).map(|pair| (pair / count, pair % count));
-        let dead = (fences == 0 && count == 3 && dice.chance(12)).then(|| Dead::new(dice));
+        let dead = (fences == 0 && count == 3 && rng.chance(12)).then(|| Dead::new(rng));
         // An almost dead link hides one cluster's writes from one other cluster.
         let (slow, slow_pace) = match &dead {
-            Some(dead) => dead.slow(dice),
-            None if dice.chance(25) => (pairs.filter(|_| dice.chance(15)).collect(), 1),
-            None => (pairs.filter(|_| dice.chance(35)).collect(), 20),
+            Some(dead) => dead.slow(rng),
+            None if rng.chance(25) => (pairs.filter(|_| rng.chance(15)).collect(), 1),
+            None => (pairs.filter(|_| rng.chance(35)).collect(), 20),
         };
         let mixes = match &dead {
-            Some(dead) => dead.mixes(dice),
-            None => vec![Mix::new(dice); count],
+            Some(dead) => dead.mixes(rng),
+            None => vec![Mix::new(rng); count],
         };
-        Taste {
+        Profile {
             mixes,
-            keys: if dead.is_some() { 1 } else { 1 + dice.roll(3) },
+            keys: if dead.is_some() { 1 } else { 1 + rng.roll(3) },
             scripts: false,
             colocated: false,
-            writes: 10 + dice.roll(20),
-            upkeep: dice.pick(&[6, 14, 26]),
+            writes: 10 + rng.roll(20),
+            maintenance: rng.pick(&[6, 14, 26]),
             slow,
             slow_pace,
             dead,
-            merges: dice.pick(&[0, 12, 12, 12, 36]),
-            merge_pace: dice.pick(&[100, 100, 20]),
-            syncers: 1 + dice.roll(2),
+            full_syncs: rng.pick(&[0, 12, 12, 12, 36]),
+            full_sync_pace: rng.pick(&[100, 100, 20]),
+            syncers: 1 + rng.roll(2),
             fences,
-            refusals: dice.chance(30),
+            refusals: rng.chance(30),
             max_skew_ms: if parks { 2 } else { SKEW_NEVER_MS },
         }
     }
@@ -106,13 +106,13 @@ const SKEW_NEVER_MS: u64 = 1_000_000;
 
 /// The whole state of one simulated history.
 pub struct World {
-    pub(super) dice: Dice,
-    pub(super) taste: Taste,
+    pub(super) rng: SimRng,
+    pub(super) profile: Profile,
     pub(super) clusters: Vec<Vec<SimGroup>>,
-    pub(super) tenures: BTreeMap<(usize, usize, usize), Tenure>,
+    pub(super) assignments: BTreeMap<(usize, usize, usize), Assignment>,
     pub(super) calls: BTreeMap<(usize, usize), VecDeque<Call>>,
     pub(super) pending: Vec<Pending>,
-    pub(super) merges: Vec<Merge>,
+    pub(super) full_syncs: Vec<FullSync>,
     pub(super) mesh: Mesh,
     pub(super) oracle: Oracle,
     pub(super) checker: Checker,
@@ -125,7 +125,7 @@ pub struct World {
     pub(super) streams: u64,
     pub(super) ids: u64,
     /// The event log, if the history is traced.
-    pub(super) story: Option<Story>,
+    pub(super) event_log: Option<EventLog>,
 }
 
 pub(super) fn origin(place: usize) -> Origin {
@@ -140,50 +140,55 @@ pub(super) fn group_id(cluster: usize, group: usize) -> GroupId {
 impl World {
     /// A history from its seed.
     pub fn new(seed: u64, trace: bool) -> World {
-        let mut dice = Dice::new(seed);
+        let mut rng = SimRng::new(seed);
         // The weight of fence and rejoin steps.
-        let fences = dice.pick(&[0, 0, 0, 20, 140]);
+        let fences = rng.pick(&[0, 0, 0, 20, 140]);
         let count = match fences {
-            0 => 2 + dice.roll(2) + usize::from(dice.chance(8)),
-            _ => dice.pick(&[2, 3, 3, 3, 4]),
+            0 => 2 + rng.roll(2) + usize::from(rng.chance(8)),
+            _ => rng.pick(&[2, 3, 3, 3, 4]),
         };
-        let mut taste = Taste::new(&mut dice, count, fences, seed.is_multiple_of(3));
-        if taste.dead.is_none() && fields::is_used_by(seed) {
-            taste.mixes = vec![taste.mixes[0].with_field_expiry(&mut dice); count];
+        let mut profile = Profile::new(&mut rng, count, fences, seed.is_multiple_of(3));
+        if profile.dead.is_none() && fields::is_used_by(seed) {
+            profile.mixes = vec![profile.mixes[0].with_field_expiry(&mut rng); count];
         }
-        if taste.dead.is_none() && streams::is_used_by(seed) {
-            taste.mixes = vec![taste.mixes[0].with_streams(&mut dice); count];
+        if profile.dead.is_none() && streams::is_used_by(seed) {
+            profile.mixes = vec![profile.mixes[0].with_streams(&mut rng); count];
         }
-        if taste.dead.is_none() && scripts::is_used_by(seed) {
-            (taste.scripts, taste.colocated) = (true, scripts::is_colocated(seed));
-            taste.keys = taste.keys.max(2);
+        if profile.dead.is_none() && scripts::is_used_by(seed) {
+            (profile.scripts, profile.colocated) = (true, scripts::is_colocated(seed));
+            profile.keys = profile.keys.max(2);
         }
-        World::with_taste(seed, trace, (dice, taste), count)
+        World::with_profile(seed, trace, (rng, profile), count)
     }
 
     /// A history of a home namespace from its seed.
     pub(super) fn with_homes(seed: u64, trace: bool) -> World {
-        let mut dice = Dice::new(seed);
-        let fences = dice.pick(&[0, 0, 8, 30]);
-        let taste = Taste::new(&mut dice, homes::CLUSTERS, fences, seed.is_multiple_of(3));
-        let taste = Taste { dead: None, ..taste };
-        let world = World::with_taste(seed, trace, (dice, taste), homes::CLUSTERS);
+        let mut rng = SimRng::new(seed);
+        let fences = rng.pick(&[0, 0, 8, 30]);
+        let profile = Profile::new(&mut rng, homes::CLUSTERS, fences, seed.is_multiple_of(3));
+        let profile = Profile { dead: None, ..profile };
+        let world = World::with_profile(seed, trace, (rng, profile), homes::CLUSTERS);
         World { homes: Some(Homes::default()), ..world }
     }
 
-    fn with_taste(seed: u64, trace: bool, (mut dice, taste): (Dice, Taste), count: usize) -> World {
-        let mut partitions = if taste.colocated { vec![1u32; 4] } else { vec![1, 2, 3, 2] };
+    fn with_profile(
+        seed: u64,
+        trace: bool,
+        (mut rng, profile): (SimRng, Profile),
+        count: usize,
+    ) -> World {
+        let mut partitions = if profile.colocated { vec![1u32; 4] } else { vec![1, 2, 3, 2] };
         for last in (1..4).rev() {
-            partitions.swap(last, dice.roll(last + 1));
+            partitions.swap(last, rng.roll(last + 1));
         }
         let mut world = World {
             clusters: Vec::new(),
-            taste,
-            dice,
-            tenures: BTreeMap::new(),
+            profile,
+            rng,
+            assignments: BTreeMap::new(),
             calls: BTreeMap::new(),
             pending: Vec::new(),
-            merges: Vec::new(),
+            full_syncs: Vec::new(),
             mesh: Mesh::new(count, seed % 5 == 4),
             oracle: Oracle::default(),
             checker: Checker::default(),
@@ -193,7 +198,7 @@ impl World {
             faults: true,
             streams: 0,
             ids: 0,
-            story: trace.then(Story::default),
+            event_log: trace.then(EventLog::default),
         };
         for (place, partitions) in partitions.into_iter().take(count).enumerate() {
             let group = |index: u32| {
@@ -202,12 +207,12 @@ impl World {
                     slots: SlotRange::partition(index, partitions),
                     born_synced: true,
                     origin: origin(place),
-                    max_skew_ms: world.taste.max_skew_ms,
+                    max_skew_ms: world.profile.max_skew_ms,
                 })
             };
             world.clusters.push((0..partitions).map(group).collect());
         }
-        if world.taste.colocated {
+        if world.profile.colocated {
             world.clusters.iter_mut().flatten().for_each(SimGroup::colocate);
         }
         world.checker = Checker::new(&world.clusters);
@@ -223,18 +228,18 @@ impl World {
             let (answer, _) = oneshot::channel();
             self.submit((cluster, group), Work::Live { set, answer });
             let group = &mut self.clusters[cluster][group];
-            group.commit(&mut self.dice, usize::MAX, false);
+            group.commit(&mut self.rng, usize::MAX, false);
         }
         for (cluster, group) in self.groups() {
-            for syncer in 0..self.taste.syncers {
-                self.begin_tenure(cluster, group, syncer);
+            for syncer in 0..self.profile.syncers {
+                self.start_assignment(cluster, group, syncer);
             }
         }
     }
 
-    pub(super) fn tell(&mut self, what: impl FnOnce() -> String) {
-        if let Some(story) = &mut self.story {
-            story.tell(&self.clusters, what());
+    pub(super) fn log(&mut self, what: impl FnOnce() -> String) {
+        if let Some(event_log) = &mut self.event_log {
+            event_log.log(&self.clusters, what());
         }
     }
 
@@ -262,27 +267,27 @@ impl World {
     /// The number of steps until the faults end, and how many of them may write. Fences and rejoins
     /// need extra steps, and should happen both during writes and after most writes have arrived.
     pub(super) fn length(&mut self) -> (usize, usize) {
-        if let Some(dead) = &self.taste.dead {
-            return dead.length(&mut self.dice);
+        if let Some(dead) = &self.profile.dead {
+            return dead.length(&mut self.rng);
         }
-        let fences = if self.taste.fences > 0 { 400 } else { 0 };
-        let steps = 80 + self.dice.roll(320) + self.dice.roll(fences);
-        (steps, if self.dice.chance(50) { steps } else { steps * 2 / 3 })
+        let fences = if self.profile.fences > 0 { 400 } else { 0 };
+        let steps = 80 + self.rng.roll(320) + self.rng.roll(fences);
+        (steps, if self.rng.chance(50) { steps } else { steps * 2 / 3 })
     }
 
     // ---- one step ----
 
     /// Takes one random step.
     pub fn step(&mut self, writes: bool) -> Step {
-        if self.dice.chance(30) {
+        if self.rng.chance(30) {
             self.now_ms += 1;
         }
-        self.instant += Duration::from_millis(self.dice.roll(30) as u64);
-        let cluster = self.dice.roll(self.clusters.len());
-        let group = self.dice.roll(self.clusters[cluster].len());
-        let (w, u) = (self.taste.writes, self.taste.upkeep);
-        let merges = self.taste.merges;
-        let at = self.dice.roll(w + u + 76 + merges + self.taste.fences);
+        self.instant += Duration::from_millis(self.rng.roll(30) as u64);
+        let cluster = self.rng.roll(self.clusters.len());
+        let group = self.rng.roll(self.clusters[cluster].len());
+        let (w, u) = (self.profile.writes, self.profile.maintenance);
+        let full_syncs = self.profile.full_syncs;
+        let at = self.rng.roll(w + u + 76 + full_syncs + self.profile.fences);
         match at {
             at if at < w => {
                 if writes {
@@ -299,13 +304,13 @@ impl World {
                 23..30 => self.serve_some(),
                 30..32 => self.tick_links(),
                 32..35 => self.open_or_break(),
-                35..37 => self.tell_floors((cluster, group)),
+                35..37 => self.record_acks((cluster, group)),
                 37..39 => self.restart((cluster, group)),
-                39 => self.clusters[cluster][group].catch_up(&mut self.dice),
+                39 => self.clusters[cluster][group].catch_up(&mut self.rng),
                 40..76 => self.deliver_some(),
-                at if at >= 76 + merges => self.step_mesh(),
-                at if at < 76 + merges / 4 => self.begin_merge((cluster, group)),
-                _ => self.step_merges(),
+                at if at >= 76 + full_syncs => self.step_mesh(),
+                at if at < 76 + full_syncs / 4 => self.start_full_sync((cluster, group)),
+                _ => self.step_full_syncs(),
             },
         }
         self.answers();
@@ -317,26 +322,26 @@ impl World {
         self.instant += Duration::from_secs(1);
         let clock = self.clock(at);
         self.clusters[at.0][at.1].housekeep(clock);
-        self.tell(|| format!("housekeep {at:?}"));
+        self.log(|| format!("housekeep {at:?}"));
         self.maybe_commit(at);
     }
 
     fn elect(&mut self, at: (usize, usize)) {
-        let offset = self.dice.roll(2 * OFFSET_MAX_MS + 1) as i64 - OFFSET_MAX_MS as i64;
-        self.clusters[at.0][at.1].elect(&mut self.dice, offset);
+        let offset = self.rng.roll(2 * OFFSET_MAX_MS + 1) as i64 - OFFSET_MAX_MS as i64;
+        self.clusters[at.0][at.1].elect(&mut self.rng, offset);
         self.witness(at);
-        self.tell(|| format!("elect {at:?}, clock {offset:+} ms"));
+        self.log(|| format!("elect {at:?}, clock {offset:+} ms"));
     }
 
     fn commit(&mut self, at: (usize, usize)) {
-        let (most, refusals) = (1 + self.dice.roll(4), self.faults && self.taste.refusals);
-        self.clusters[at.0][at.1].commit(&mut self.dice, most, refusals);
+        let (most, refusals) = (1 + self.rng.roll(4), self.faults && self.profile.refusals);
+        self.clusters[at.0][at.1].commit(&mut self.rng, most, refusals);
         self.witness(at);
     }
 
     /// Most of the time what was proposed is committed before anything else happens.
     pub(super) fn maybe_commit(&mut self, at: (usize, usize)) {
-        if self.dice.chance(75) {
+        if self.rng.chance(75) {
             self.commit(at);
         }
     }
@@ -344,20 +349,20 @@ impl World {
     /// Passes a group's new entries to the oracle and the checker.
     pub(super) fn witness(&mut self, at: (usize, usize)) {
         if self.homes.is_some() {
-            return self.clusters[at.0][at.1].heard.clear();
+            return self.clusters[at.0][at.1].observed.clear();
         }
         self.oracle.witness(at, &self.clusters[at.0][at.1]);
         self.checker.witness(at, &mut self.clusters[at.0][at.1]);
     }
 
     fn write(&mut self, cluster: usize) -> Step {
-        if self.taste.scripts && self.dice.chance(45) {
+        if self.profile.scripts && self.rng.chance(45) {
             return self.write_several(cluster);
         }
-        let key = KEYS[self.dice.roll(self.taste.keys)];
+        let key = KEYS[self.rng.roll(self.profile.keys)];
         let slot = Slot::of(key.as_bytes());
         let at = (cluster, self.group_of(cluster, slot));
-        let line = self.taste.mixes[cluster].command(&mut self.dice, key, self.now_ms);
+        let line = self.profile.mixes[cluster].command(&mut self.rng, key, self.now_ms);
         self.command(at, key, &line)?;
         self.maybe_commit(at);
         Ok(())
@@ -371,17 +376,17 @@ impl World {
             return Ok(());
         }
         let ms = group.leader.run.clock_at(clock.wall_ms).ms();
-        let before = commands::look_at(group, key, ms);
+        let before = commands::inspect_key(group, key, ms);
         let (answer, reply) = oneshot::channel();
         let commands = vec![commands::parse(line)];
         self.submit(at, Work::Exec { commands, answer });
-        if let Some(heard) = self.clusters[at.0][at.1].heard.last_mut() {
-            heard.with(before.clone(), reply);
+        if let Some(observed) = self.clusters[at.0][at.1].observed.last_mut() {
+            observed.with(before.clone(), reply);
         }
-        let after = commands::look_at(&mut self.clusters[at.0][at.1], key, ms);
+        let after = commands::inspect_key(&mut self.clusters[at.0][at.1], key, ms);
         let want =
             streams::expected(line, &after, |line| commands::expected(&before, ms, key, line));
-        self.tell(|| format!("{at:?} at {ms}: {line}: {before:?} -> {after:?}"));
+        self.log(|| format!("{at:?} at {ms}: {line}: {before:?} -> {after:?}"));
         if after != want {
             let what =
                 format!("{line} at {ms} left {after:?} of {before:?}, Redis leaves {want:?}");
@@ -391,10 +396,10 @@ impl World {
     }
 
     /// Starts a full sync into a random group of another cluster.
-    fn begin_merge(&mut self, from: (usize, usize)) {
-        let (from, to) = match self.taste.dead {
-            Some(Dead { from, to, .. }) => ((to, self.dice.roll(self.clusters[to].len())), from),
-            None => (from, self.dice.roll(self.clusters.len())),
+    fn start_full_sync(&mut self, from: (usize, usize)) {
+        let (from, to) = match self.profile.dead {
+            Some(Dead { from, to, .. }) => ((to, self.rng.roll(self.clusters[to].len())), from),
+            None => (from, self.rng.roll(self.clusters.len())),
         };
         if to == from.0 || self.mesh.is_blocked(from.0, to) || !self.passes(from.0, to) {
             return;
@@ -403,42 +408,42 @@ impl World {
         let groups = self.clusters[to].iter().enumerate();
         let targets: Vec<usize> =
             groups.filter(|(_, g)| g.context.slots.intersects(&slots)).map(|(at, _)| at).collect();
-        let target = (to, targets[self.dice.roll(targets.len())]);
+        let target = (to, targets[self.rng.roll(targets.len())]);
         let slots = self.clusters[target.0][target.1].context.slots;
         self.ids += 1;
         let source = &self.clusters[from.0][from.1];
-        if let Some(merge) = Merge::cut(source, target, slots, self.ids, &mut self.dice) {
-            self.merges.push(merge);
-            self.tell(|| format!("snapshots {from:?} for {target:?}"));
+        if let Some(merge) = FullSync::start(source, target, slots, self.ids, &mut self.rng) {
+            self.full_syncs.push(merge);
+            self.log(|| format!("snapshots {from:?} for {target:?}"));
         }
     }
 
-    fn step_merges(&mut self) {
-        if self.merges.is_empty() || !self.dice.chance(self.taste.merge_pace) {
+    fn step_full_syncs(&mut self) {
+        if self.full_syncs.is_empty() || !self.rng.chance(self.profile.full_sync_pace) {
             return;
         }
-        let index = self.dice.roll(self.merges.len());
-        for _ in 0..1 + self.dice.roll(4) {
-            let to = self.merges[index].to;
+        let index = self.rng.roll(self.full_syncs.len());
+        for _ in 0..1 + self.rng.roll(4) {
+            let to = self.full_syncs[index].to;
             let clock = self.clock(to);
-            let (merge, target) = (&mut self.merges[index], &mut self.clusters[to.0][to.1]);
+            let (merge, target) = (&mut self.full_syncs[index], &mut self.clusters[to.0][to.1]);
             match merge.is_done() {
-                true if self.dice.chance(20) => merge.repeat(target, clock, &mut self.dice),
+                true if self.rng.chance(20) => merge.repeat(target, clock, &mut self.rng),
                 true => {}
-                false => merge.step(target, clock, &mut self.dice),
+                false => merge.step(target, clock, &mut self.rng),
             }
-            target.commit(&mut self.dice, 4, false);
+            target.commit(&mut self.rng, 4, false);
             self.witness(to);
         }
-        if self.merges.len() > 4 {
-            self.merges.remove(0); // abandoned, or long complete
+        if self.full_syncs.len() > 4 {
+            self.full_syncs.remove(0); // abandoned, or long complete
         }
     }
 
     /// Stops injecting faults, and removes all clock skew.
     pub(super) fn end_faults(&mut self) {
         self.faults = false;
-        self.mend_clocks();
+        self.remove_clock_skew();
     }
 
     /// Runs rounds in which every group ticks and collects garbage, and all in-flight data arrives.
@@ -450,7 +455,7 @@ impl World {
             self.now_ms += 1;
             self.instant += pause;
             self.groups().into_iter().for_each(|at| self.tick(at));
-            self.finish_merges();
+            self.finish_full_syncs();
             self.carry_everything();
             self.check_cursors()?;
             self.check_found()?;
@@ -460,35 +465,35 @@ impl World {
 
     /// Runs a group's maintenance and commits the result.
     pub(super) fn tick(&mut self, at: (usize, usize)) {
-        self.clusters[at.0][at.1].commit_all(&mut self.dice);
+        self.clusters[at.0][at.1].commit_all(&mut self.rng);
         self.housekeep(at);
-        self.clusters[at.0][at.1].commit_all(&mut self.dice);
+        self.clusters[at.0][at.1].commit_all(&mut self.rng);
         self.witness(at);
     }
 
     /// Removes all clock offsets, and advances the time past every timestamp issued so far.
-    fn mend_clocks(&mut self) {
+    fn remove_clock_skew(&mut self) {
         self.now_ms += 2 * OFFSET_MAX_MS as u64;
         for (cluster, group) in self.groups() {
             self.clusters[cluster][group].offset_ms = 0;
         }
     }
 
-    fn finish_merges(&mut self) {
-        for index in 0..self.merges.len() {
-            if self.dice.chance(50) {
+    fn finish_full_syncs(&mut self) {
+        for index in 0..self.full_syncs.len() {
+            if self.rng.chance(50) {
                 continue; // abandoned
             }
             for _ in 0..200 {
-                let to = self.merges[index].to;
+                let to = self.full_syncs[index].to;
                 let clock = self.clock(to);
                 let target = &mut self.clusters[to.0][to.1];
-                self.merges[index].step(target, clock, &mut self.dice);
-                target.commit_all(&mut self.dice);
+                self.full_syncs[index].step(target, clock, &mut self.rng);
+                target.commit_all(&mut self.rng);
                 self.witness(to);
             }
         }
-        self.merges.clear();
+        self.full_syncs.clear();
     }
 
     fn carry_everything(&mut self) {
@@ -505,8 +510,8 @@ impl World {
         }
         for _ in 0..12 {
             self.instant += Duration::from_millis(400);
-            for tenure in self.tenures.keys().copied().collect::<Vec<_>>() {
-                self.learn(tenure, usize::MAX);
+            for assignment in self.assignments.keys().copied().collect::<Vec<_>>() {
+                self.learn(assignment, usize::MAX);
             }
             for route in routes.iter().copied() {
                 while self.stream_of(route).is_some_and(|stream| !stream.down.is_empty()) {
@@ -523,14 +528,14 @@ impl World {
             for at in self.groups() {
                 while self.calls.get(&at).is_some_and(|calls| !calls.is_empty()) {
                     self.serve(at);
-                    self.clusters[at.0][at.1].commit_all(&mut self.dice);
+                    self.clusters[at.0][at.1].commit_all(&mut self.rng);
                     self.witness(at);
                     self.answers();
                 }
             }
             for at in self.groups() {
-                self.tell_floors(at);
-                self.clusters[at.0][at.1].commit_all(&mut self.dice);
+                self.record_acks(at);
+                self.clusters[at.0][at.1].commit_all(&mut self.rng);
                 self.witness(at);
             }
         }

@@ -6,7 +6,7 @@
 use crate::inbound::receiver::{self, Receiver};
 use crate::learner::learned::{Learned, Position};
 use crate::local::Failure;
-use crate::outbound::shipper::{self, Parcel, Shipper};
+use crate::outbound::shipper::{self, OutgoingBatch, Shipper};
 use crate::wire::Batch;
 use bytes::Bytes;
 use flotilla_group::messages::sync::{RemoteBatch, RemoteEffect, Verdict};
@@ -66,7 +66,7 @@ struct World {
     log: Vec<(Option<u16>, bool)>,
     shipper: Shipper,
     learned: LogId,
-    floor: Position,
+    acked: Position,
     stream: Option<Stream>,
     streams: u64,
     targets: Vec<Target>,
@@ -106,7 +106,7 @@ impl World {
             log: Vec::new(),
             shipper: Shipper::new(Position::default(), now),
             learned: LogId::default(),
-            floor: Position::default(),
+            acked: Position::default(),
             stream: None,
             streams: 0,
             faults: true,
@@ -125,21 +125,21 @@ impl World {
     fn commit(&mut self) {
         for _ in 0..self.rng.random_range(1..6) {
             let effect = self.chance(60).then(|| self.rng.random_range(0..SLOT_COUNT));
-            let news = effect.is_some() || self.chance(20);
-            self.log.push((effect, news));
+            let urgent = effect.is_some() || self.chance(20);
+            self.log.push((effect, urgent));
         }
     }
 
     fn learn(&mut self) {
         let until = (self.learned.index + self.rng.random_range(1..9)).min(self.log.len() as u64);
         let fresh = (self.learned.index + 1..=until).map(|index| {
-            let (slot, news) = self.log[index as usize - 1];
+            let (slot, urgent) = self.log[index as usize - 1];
             let body = Bytes::from(vec![0; 200_000 * usize::from(index % 7 == 0)]);
             let effect = |slot| RemoteEffect { index, slot: Some(Slot(slot)), body: body.clone() };
             let effects: Vec<_> = slot.into_iter().map(effect).collect();
             let bytes = effects.iter().map(|effect| effect.body.len()).sum();
             let (prev, at) = (id(index - 1), position(index));
-            Arc::new(Learned { prev, at, effects, bytes, born_ms: index, news })
+            Arc::new(Learned { prev, at, effects, bytes, evaluated_ms: index, urgent })
         });
         let fresh: Vec<_> = fresh.collect();
         self.learned = id(until);
@@ -151,13 +151,13 @@ impl World {
         self.shipper.step(self.now, event, &mut actions);
         for action in actions {
             match action {
-                shipper::Action::Send(parcel) => {
-                    let batch = batch_of(parcel);
+                shipper::Action::Send(outgoing) => {
+                    let batch = batch_of(outgoing);
                     self.stream.as_mut().expect("sends only while up").up.push_back(batch);
                 }
-                shipper::Action::Floor(position) => {
+                shipper::Action::RecordAck(position) => {
                     assert!(
-                        position.id.index >= self.floor.id.index,
+                        position.id.index >= self.acked.id.index,
                         "an acknowledged position decreased"
                     );
                     let smallest = self.targets.iter().map(|t| t.cursor.index).min();
@@ -165,9 +165,9 @@ impl World {
                         position.id.index <= smallest.unwrap(),
                         "acknowledged past a target's cursor"
                     );
-                    self.floor = position;
+                    self.acked = position;
                 }
-                shipper::Action::Delivered(born) => self.delivered += born.len(),
+                shipper::Action::Delivered(evaluated) => self.delivered += evaluated.len(),
                 shipper::Action::Reset(_) => self.break_stream(),
                 shipper::Action::Rewind => self.restart_sender(),
             }
@@ -187,7 +187,7 @@ impl World {
         let receiver = Receiver::new(&layout, &mut actions);
         let (id, up, down) = (self.streams, VecDeque::new(), VecDeque::new());
         self.stream = Some(Stream { id, up, down, receiver });
-        self.carry_out(actions);
+        self.execute(actions);
     }
 
     fn receive(&mut self, event: receiver::Event) {
@@ -195,10 +195,10 @@ impl World {
         if let Some(stream) = &mut self.stream {
             stream.receiver.step(self.now, event, &mut actions);
         }
-        self.carry_out(actions);
+        self.execute(actions);
     }
 
-    fn carry_out(&mut self, actions: Vec<receiver::Action>) {
+    fn execute(&mut self, actions: Vec<receiver::Action>) {
         for action in actions {
             match action {
                 receiver::Action::Ask(target) => {
@@ -213,12 +213,12 @@ impl World {
                     target.calls.push_back((stream, round, batch));
                 }
                 receiver::Action::Refuse(reason) => panic!("refused: {reason}"),
-                tell => self
+                reply => self
                     .stream
                     .as_mut()
                     .expect("replies only on an open stream")
                     .down
-                    .push_back(tell),
+                    .push_back(reply),
             }
         }
     }
@@ -250,20 +250,20 @@ impl World {
     }
 
     fn carry_down(&mut self) {
-        let Some(tell) = self.stream.as_mut().and_then(|s| s.down.pop_front()) else { return };
-        self.ship(match tell {
-            receiver::Action::TellCursor(cursor) => shipper::Event::LinkUp(cursor),
-            receiver::Action::TellAck(cursor, _) => shipper::Event::Acked(cursor),
-            receiver::Action::TellGap(cursor) => shipper::Event::Gap(cursor),
-            receiver::Action::TellParked(ahead_ms) => shipper::Event::Parked { ahead_ms },
+        let Some(reply) = self.stream.as_mut().and_then(|s| s.down.pop_front()) else { return };
+        self.ship(match reply {
+            receiver::Action::SendCursor(cursor) => shipper::Event::LinkUp(cursor),
+            receiver::Action::SendAck(cursor, _) => shipper::Event::Acked(cursor),
+            receiver::Action::SendGap(cursor) => shipper::Event::Gap(cursor),
+            receiver::Action::SendParked(ahead_ms) => shipper::Event::Parked { ahead_ms },
             other => panic!("not for the sender: {other:?}"),
         });
     }
 
     fn restart_sender(&mut self) {
         self.stream = None;
-        self.shipper = Shipper::new(self.floor.clone(), self.now);
-        self.learned = self.floor.id;
+        self.shipper = Shipper::new(self.acked.clone(), self.now);
+        self.learned = self.acked.id;
     }
 
     fn step(&mut self) {
@@ -279,7 +279,7 @@ impl World {
             }
             9 => self.ship(shipper::Event::Tick),
             10 => self.receive(receiver::Event::Tick),
-            _ if self.stream.is_none() && self.faulty(10) => self.ship(shipper::Event::Shed),
+            _ if self.stream.is_none() && self.faulty(10) => self.ship(shipper::Event::Detach),
             _ if self.stream.is_none() => self.open_stream(),
             _ if self.faulty(10) => self.restart_sender(),
             _ if self.faulty(20) => self.break_stream(),
@@ -299,24 +299,24 @@ impl World {
         }
     }
 
-    fn last_news(&self) -> u64 {
-        self.log.iter().rposition(|(_, news)| *news).map_or(0, |at| at as u64 + 1)
+    fn last_urgent(&self) -> u64 {
+        self.log.iter().rposition(|(_, urgent)| *urgent).map_or(0, |at| at as u64 + 1)
     }
 }
 
-fn batch_of(parcel: Parcel) -> Batch {
+fn batch_of(outgoing: OutgoingBatch) -> Batch {
     Batch {
         origin: Origin { cluster: ClusterId(1), incarnation: Incarnation(1) },
         group: SOURCE,
         slots: SlotRange::ALL,
-        from: parcel.from,
-        to: parcel.to.id,
-        closed: parcel.to.closed,
-        fence: parcel.to.fence,
-        vector: parcel.to.vector.to_vec(),
+        from: outgoing.from,
+        to: outgoing.to.id,
+        closed: outgoing.to.closed,
+        fence: outgoing.to.fence,
+        vector: outgoing.to.vector.to_vec(),
         sent_ms: 0,
-        born_ms: parcel.born_ms,
-        effects: parcel.effects,
+        evaluated_ms: outgoing.evaluated_ms,
+        effects: outgoing.effects,
     }
 }
 
@@ -332,17 +332,17 @@ proptest! {
         world.faults = false;
         for _ in 0..20_000 {
             world.step();
-            if world.targets.iter().all(|t| t.cursor.index >= world.last_news())
-                && world.shipper.cursor().index >= world.last_news()
+            if world.targets.iter().all(|t| t.cursor.index >= world.last_urgent())
+                && world.shipper.cursor().index >= world.last_urgent()
                 && world.shipper.state().0 == LinkState::Live
             {
                 break;
             }
         }
         for target in &world.targets {
-            prop_assert!(target.cursor.index >= world.last_news(), "stuck at {}", target.cursor);
+            prop_assert!(target.cursor.index >= world.last_urgent(), "stuck at {}", target.cursor);
         }
-        prop_assert!(world.shipper.cursor().index >= world.last_news());
+        prop_assert!(world.shipper.cursor().index >= world.last_urgent());
         prop_assert_eq!(world.shipper.backlog(), shipper::Backlog::default());
         prop_assert_eq!(world.shipper.state().0, LinkState::Live);
     }

@@ -24,7 +24,7 @@ pub enum AuditMessage {
         namespace: String,
     },
     /// Requests a digest sample. Answered by `Sample` or `NotNow`.
-    Look {
+    AskSample {
         /// Sequence number of the request.
         number: u64,
         /// The group time.
@@ -32,7 +32,7 @@ pub enum AuditMessage {
         cells: Cells,
     },
     /// The digest samples of the groups that own the slots.
-    Holds {
+    Sample {
         /// Sequence number of the request.
         number: u64,
         /// One sample per group.
@@ -55,19 +55,19 @@ impl AuditMessage {
                 out.put_u8(1);
                 out.put_text(namespace);
             }
-            AuditMessage::Look { number, at_ms, cells } => {
+            AuditMessage::AskSample { number, at_ms, cells } => {
                 out.put_u8(2);
                 out.put_varint(*number);
                 out.put_varint(*at_ms);
                 cells.put(out);
             }
-            AuditMessage::Holds { number, parts } => {
+            AuditMessage::Sample { number, parts } => {
                 out.put_u8(3);
                 out.put_varint(*number);
                 out.put_varint(parts.len() as u64);
                 for part in parts {
                     out.put_slots(part.slots);
-                    part.look.put(out);
+                    part.sample.put(out);
                 }
             }
             AuditMessage::NotNow { number, reason } => {
@@ -83,7 +83,7 @@ impl AuditMessage {
         let unknown = from.error("an audit message kind (1 to 4)");
         Ok(match from.u8()? {
             1 => AuditMessage::Open { namespace: from.text(TEXT_BYTES_MAX)?.to_owned() },
-            2 => AuditMessage::Look {
+            2 => AuditMessage::AskSample {
                 number: from.varint()?,
                 at_ms: from.varint()?,
                 cells: Cells::take(from)?,
@@ -92,10 +92,10 @@ impl AuditMessage {
                 let number = from.varint()?;
                 let count = from.count(PARTS_MAX, PART_BYTES_MIN)?;
                 let part = |from: &mut Decoder<'_>| -> Decoded<_> {
-                    Ok(Part { slots: from.slots()?, look: Look::take(from)? })
+                    Ok(Part { slots: from.slots()?, sample: Look::take(from)? })
                 };
                 let parts = (0..count).map(|_| part(from)).collect::<Decoded<_>>()?;
-                AuditMessage::Holds { number, parts }
+                AuditMessage::Sample { number, parts }
             }
             4 => AuditMessage::NotNow {
                 number: from.varint()?,
@@ -112,7 +112,7 @@ pub struct Part {
     /// The group's slots.
     pub slots: SlotRange,
     /// The group's digest sample.
-    pub look: Look,
+    pub sample: Look,
 }
 
 #[cfg(test)]
@@ -124,11 +124,11 @@ mod tests {
 
     #[test]
     fn messages_survive_the_wire_and_garbage_is_refused() {
-        let part = Part { slots: SlotRange::ALL, look: sample::look() };
+        let part = Part { slots: SlotRange::ALL, sample: sample::look() };
         for message in [
             AuditMessage::Open { namespace: "default".into() },
-            AuditMessage::Look { number: 300, at_ms: 301, cells: sample::cells() },
-            AuditMessage::Holds { number: 300, parts: vec![part.clone(), part] },
+            AuditMessage::AskSample { number: 300, at_ms: 301, cells: sample::cells() },
+            AuditMessage::Sample { number: 300, parts: vec![part.clone(), part] },
             AuditMessage::NotNow { number: 300, reason: "no leader".into() },
         ] {
             let frame = Message::Audit(message.clone()).encode().slice(4..);

@@ -17,7 +17,7 @@ type Decoded<T> = Result<T, DecodeError>;
 
 /// A message on a full-sync stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MergeMessage {
+pub enum FullSyncMessage {
     /// The first message: starts a full sync. Answered by `Opened` or `Older`.
     Open {
         /// Name of the namespace, the same in both clusters.
@@ -33,7 +33,7 @@ pub enum MergeMessage {
     Opened {
         /// A target is rejoining after a fence, and must drop the rows that were deleted meanwhile.
         /// Empty slots are then compared too, and a range that differs is sent whole.
-        covers: bool,
+        rejoining: bool,
     },
     /// A target's cursor is past the snapshot, so the sender must take a newer one.
     Older {
@@ -63,82 +63,82 @@ pub enum MergeMessage {
     Closed,
 }
 
-impl MergeMessage {
+impl FullSyncMessage {
     pub fn put(&self, out: &mut Encoder) {
         match self {
-            MergeMessage::Open { namespace, id, cut, shape } => {
+            FullSyncMessage::Open { namespace, id, cut, shape } => {
                 out.put_u8(if shape.is_plain() { 1 } else { 13 });
                 out.put_text(namespace);
                 out.put_u64(*id);
                 cut.put(out);
                 shape.put(out);
             }
-            MergeMessage::Opened { covers } => {
+            FullSyncMessage::Opened { rejoining } => {
                 out.put_u8(2);
-                out.put_bool(*covers);
+                out.put_bool(*rejoining);
             }
-            MergeMessage::Older { cursor } => {
+            FullSyncMessage::Older { cursor } => {
                 out.put_u8(3);
                 out.put_log_id(*cursor);
             }
-            MergeMessage::States(states) => {
+            FullSyncMessage::States(states) => {
                 out.put_u8(4);
                 put_states(out, states);
             }
-            MergeMessage::Different(different) => {
+            FullSyncMessage::Different(different) => {
                 out.put_u8(5);
                 put_different(out, different);
             }
-            MergeMessage::Keys(keys) => {
+            FullSyncMessage::Keys(keys) => {
                 out.put_u8(6);
                 put_keys(out, keys);
             }
-            MergeMessage::Wanted(wanted) => {
+            FullSyncMessage::Wanted(wanted) => {
                 out.put_u8(7);
                 put_wanted(out, wanted);
             }
-            MergeMessage::Rows(rows) => {
+            FullSyncMessage::Rows(rows) => {
                 out.put_u8(8);
                 let mut body = Encoder::new();
                 put_rows(&mut body, rows);
                 put_body(out, body.as_slice());
             }
-            MergeMessage::Merged => out.put_u8(9),
-            MergeMessage::Parked { ahead_ms } => {
+            FullSyncMessage::Merged => out.put_u8(9),
+            FullSyncMessage::Parked { ahead_ms } => {
                 out.put_u8(10);
                 out.put_varint(*ahead_ms);
             }
-            MergeMessage::Close => out.put_u8(11),
-            MergeMessage::Closed => out.put_u8(12),
+            FullSyncMessage::Close => out.put_u8(11),
+            FullSyncMessage::Closed => out.put_u8(12),
         }
     }
 
-    pub fn take(from: &mut Decoder<'_>) -> Decoded<MergeMessage> {
+    pub fn take(from: &mut Decoder<'_>) -> Decoded<FullSyncMessage> {
         let unknown = from.error("a full-sync message kind (1 to 13)");
         Ok(match from.u8()? {
-            kind @ (1 | 13) => MergeMessage::Open {
+            kind @ (1 | 13) => FullSyncMessage::Open {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
                 id: from.u64()?,
                 cut: StateCut::take(from)?,
                 shape: if kind == 1 { Shape::default() } else { Shape::take(from)? },
             },
-            2 => MergeMessage::Opened { covers: from.bool()? },
-            3 => MergeMessage::Older { cursor: from.log_id()? },
-            4 => MergeMessage::States(take_states(from)?),
-            5 => MergeMessage::Different(take_different(from)?),
-            6 => MergeMessage::Keys(take_keys(from)?),
-            7 => MergeMessage::Wanted(take_wanted(from)?),
+            2 => FullSyncMessage::Opened { rejoining: from.bool()? },
+            3 => FullSyncMessage::Older { cursor: from.log_id()? },
+            4 => FullSyncMessage::States(take_states(from)?),
+            5 => FullSyncMessage::Different(take_different(from)?),
+            6 => FullSyncMessage::Keys(take_keys(from)?),
+            7 => FullSyncMessage::Wanted(take_wanted(from)?),
             8 => {
                 let body = take_body(from)?;
                 let mut rows = Decoder::shared(&body);
                 let taken = take_rows(&mut rows)?;
                 rows.finish()?;
-                MergeMessage::Rows(taken)
+                FullSyncMessage::Rows(taken)
             }
-            9 => MergeMessage::Merged,
-            10 => MergeMessage::Parked { ahead_ms: from.varint()? },
-            11 => MergeMessage::Close,
-            12 => MergeMessage::Closed,
+            9 => FullSyncMessage::Merged,
+            10 => FullSyncMessage::Parked { ahead_ms: from.varint()? },
+            11 => FullSyncMessage::Close,
+            12 => FullSyncMessage::Closed,
             _ => return Err(unknown),
         })
     }
@@ -156,7 +156,7 @@ mod tests {
     use flotilla_topology::slot::{Slot, SlotRange};
     use flotilla_topology::stamp::{Hlc, Stamp};
 
-    fn all() -> Vec<MergeMessage> {
+    fn all() -> Vec<FullSyncMessage> {
         let stamp = Stamp { hlc: Hlc(5), cluster: ClusterId(2) };
         let cut = StateCut {
             origin: Origin { cluster: ClusterId(2), incarnation: Incarnation(1) },
@@ -173,7 +173,7 @@ mod tests {
         };
         let stretch = || Stretch::of_slot(Slot(7));
         let effects = vec![Bytes::from(vec![7; 3000]), Bytes::new()];
-        let open = |shape| MergeMessage::Open {
+        let open = |shape| FullSyncMessage::Open {
             namespace: "default".into(),
             id: 9,
             cut: cut.clone(),
@@ -183,25 +183,25 @@ mod tests {
         vec![
             open(Shape::default()),
             open(Shape::COLOCATED),
-            MergeMessage::Opened { covers: true },
-            MergeMessage::Older { cursor: LogId { term: 1, index: 2 } },
-            MergeMessage::States(vec![StretchState { stretch: stretch(), sum: 1, rows: 2 }]),
-            MergeMessage::Different(vec![Different { at: 0, empty: false }]),
-            MergeMessage::Keys(vec![StretchKeys { stretch: stretch(), keys: vec![key] }]),
-            MergeMessage::Wanted(vec![Wanted { stretch: stretch(), keys: Some(vec![1]) }]),
-            MergeMessage::Rows(vec![StretchRows { stretch: stretch(), effects }]),
-            MergeMessage::Merged,
-            MergeMessage::Parked { ahead_ms: 700 },
-            MergeMessage::Close,
-            MergeMessage::Closed,
+            FullSyncMessage::Opened { rejoining: true },
+            FullSyncMessage::Older { cursor: LogId { term: 1, index: 2 } },
+            FullSyncMessage::States(vec![StretchState { stretch: stretch(), sum: 1, rows: 2 }]),
+            FullSyncMessage::Different(vec![Different { at: 0, empty: false }]),
+            FullSyncMessage::Keys(vec![StretchKeys { stretch: stretch(), keys: vec![key] }]),
+            FullSyncMessage::Wanted(vec![Wanted { stretch: stretch(), keys: Some(vec![1]) }]),
+            FullSyncMessage::Rows(vec![StretchRows { stretch: stretch(), effects }]),
+            FullSyncMessage::Merged,
+            FullSyncMessage::Parked { ahead_ms: 700 },
+            FullSyncMessage::Close,
+            FullSyncMessage::Closed,
         ]
     }
 
     #[test]
     fn messages_survive_the_wire_and_garbage_is_refused() {
         for message in all() {
-            let frame = Message::Merge(message.clone()).encode().slice(4..);
-            assert_eq!(Message::decode(&frame), Ok(Message::Merge(message)));
+            let frame = Message::FullSync(message.clone()).encode().slice(4..);
+            assert_eq!(Message::decode(&frame), Ok(Message::FullSync(message)));
             for end in 0..frame.len() {
                 assert!(Message::decode(&frame.slice(..end)).is_err());
             }

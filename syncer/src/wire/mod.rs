@@ -12,7 +12,7 @@ pub mod full_sync;
 pub mod packed;
 
 use crate::wire::audit::AuditMessage;
-use crate::wire::full_sync::MergeMessage;
+use crate::wire::full_sync::FullSyncMessage;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal_bytes};
 use flotilla_group::messages::sync::{
@@ -80,7 +80,7 @@ pub struct Batch {
     /// The sender's wall clock when it sent.
     pub sent_ms: u64,
     /// When the oldest effect was evaluated, by its timestamp; 0 without effects.
-    pub born_ms: u64,
+    pub evaluated_ms: u64,
     /// The effects, in order.
     pub effects: Vec<RemoteEffect>,
 }
@@ -219,7 +219,7 @@ pub enum Message {
         ahead_ms: u64,
     },
     /// On a full-sync stream.
-    Merge(MergeMessage),
+    FullSync(FullSyncMessage),
     /// On an audit (anti-entropy) stream.
     Audit(AuditMessage),
     /// First on a stream of its own: asks for the histories of the groups that own these slots.
@@ -258,7 +258,7 @@ const KIND_ACK: u8 = 7;
 const KIND_GAP: u8 = 8;
 const KIND_PARKED: u8 = 9;
 const KIND_REFUSED: u8 = 10;
-const KIND_MERGE: u8 = 11;
+const KIND_FULL_SYNC: u8 = 11;
 const KIND_AUDIT: u8 = 12;
 const KIND_ASK_HISTORIES: u8 = 13;
 const KIND_HISTORIES: u8 = 14;
@@ -280,7 +280,8 @@ impl Message {
     pub fn encode(&self) -> Bytes {
         let version = match self {
             Message::Pong { level, .. } if !level.is_default() => LEVEL_VERSION,
-            Message::Open { shape, .. } | Message::Merge(MergeMessage::Open { shape, .. })
+            Message::Open { shape, .. }
+            | Message::FullSync(FullSyncMessage::Open { shape, .. })
                 if !shape.is_plain() =>
             {
                 LEVEL_VERSION
@@ -339,8 +340,8 @@ impl Message {
                 out.put_group(*group);
                 out.put_varint(*ahead_ms);
             }
-            Message::Merge(message) => {
-                out.put_u8(KIND_MERGE);
+            Message::FullSync(message) => {
+                out.put_u8(KIND_FULL_SYNC);
                 message.put(out);
             }
             Message::Audit(message) => {
@@ -423,7 +424,7 @@ impl Message {
             KIND_GAP => Message::Gap { group: from.group()?, cursor: from.log_id()? },
             KIND_PARKED => Message::Parked { group: from.group()?, ahead_ms: from.varint()? },
             KIND_REFUSED => Message::Refused { reason: from.text(TEXT_BYTES_MAX)?.to_owned() },
-            KIND_MERGE => Message::Merge(MergeMessage::take(&mut from)?),
+            KIND_FULL_SYNC => Message::FullSync(FullSyncMessage::take(&mut from)?),
             KIND_AUDIT => Message::Audit(AuditMessage::take(&mut from)?),
             KIND_ASK_HISTORIES => Message::AskHistories {
                 namespace: from.text(TEXT_BYTES_MAX)?.to_owned(),
@@ -525,7 +526,7 @@ impl Batch {
         self.fence.encode(out);
         put_vector(out, &self.vector);
         out.put_varint(self.sent_ms);
-        out.put_varint(self.born_ms);
+        out.put_varint(self.evaluated_ms);
         out.put_varint(self.effects.len() as u64);
         let mut body = Encoder::with_capacity(self.body_bytes());
         self.effects.iter().for_each(|effect| effect.put(&mut body));
@@ -543,7 +544,7 @@ impl Batch {
             fence: Fence::decode(from)?,
             vector: take_vector(from)?,
             sent_ms: from.varint()?,
-            born_ms: from.varint()?,
+            evaluated_ms: from.varint()?,
             effects: Vec::new(),
         };
         let error = from.error("as many effects as the body holds");

@@ -14,7 +14,7 @@ fn batch(effects: Vec<RemoteEffect>) -> Batch {
         fence: Fence { term: 2, next_seq: 2 },
         vector: vec![(ClusterId(1), Stamp { hlc: Hlc::from_ms(4), cluster: ClusterId(1) })],
         sent_ms: 9,
-        born_ms: 5,
+        evaluated_ms: 5,
         effects,
     }
 }

@@ -3,7 +3,7 @@
 
 mod world;
 
-use super::pass::{Found, Next, Pass, Question, Seen};
+use super::pass::{Next, Pass, Request, SamplePair, SlotVerdict};
 use crate::wire::audit::Part;
 use flotilla_group::inspect::digest::Look;
 use flotilla_topology::ids::ClusterId;
@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use world::{KEYS, Lie, SLOTS, World};
+use world::{KEYS, ModelBug, SLOTS, World};
 
 const HISTORIES: u64 = 120;
 /// The most steps that one pass may take.
@@ -23,7 +23,7 @@ fn slots() -> SlotRange {
 }
 
 /// Samples clusters 1 and 2, one after the other, while the model keeps running.
-fn ask(world: &mut World, random: &mut StdRng, question: &Question) -> Seen {
+fn ask(world: &mut World, random: &mut StdRng, request: &Request) -> SamplePair {
     let at_ms = world.wall_ms(0);
     let ours_first = random.random_bool(0.5);
     let (mut ours, mut theirs) = (Vec::new(), Vec::new());
@@ -32,16 +32,16 @@ fn ask(world: &mut World, random: &mut StdRng, question: &Question) -> Seen {
             world.step(random);
         }
         if ours_now {
-            ours = world.look(0, at_ms, &question.cells);
+            ours = world.sample(0, at_ms, &request.cells);
         } else {
-            theirs = world.look(1, at_ms, &question.cells);
+            theirs = world.sample(1, at_ms, &request.cells);
         }
     }
-    Seen { at_ms, ours, theirs }
+    SamplePair { at_ms, ours, theirs }
 }
 
 /// Walks over all slots once.
-fn pass(world: &mut World, random: &mut StdRng) -> BTreeMap<Slot, Found> {
+fn pass(world: &mut World, random: &mut StdRng) -> BTreeMap<Slot, SlotVerdict> {
     let base = Instant::now();
     let start = world.now_ms;
     let now = |world: &World| base + Duration::from_millis(world.now_ms - start);
@@ -56,10 +56,10 @@ fn pass(world: &mut World, random: &mut StdRng) -> BTreeMap<Slot, Found> {
                     world.step(random);
                 }
             }
-            Next::Ask(question) => {
-                let seen = ask(world, random, &question);
+            Next::Ask(request) => {
+                let pair = ask(world, random, &request);
                 let took = Duration::from_millis(random.random_range(1..10));
-                let decided = pass.answered(&question, &seen, took, now(world)).unwrap();
+                let decided = pass.answered(&request, &pair, took, now(world)).unwrap();
                 for (slot, verdict) in decided {
                     assert_eq!(found.insert(slot, verdict), None, "slot {slot} was decided");
                 }
@@ -69,15 +69,15 @@ fn pass(world: &mut World, random: &mut StdRng) -> BTreeMap<Slot, Found> {
     panic!("a pass does not end: {found:?}");
 }
 
-fn different(found: &BTreeMap<Slot, Found>) -> Vec<Slot> {
-    let different = found.iter().filter(|(_, found)| **found == Found::Different);
+fn different(found: &BTreeMap<Slot, SlotVerdict>) -> Vec<Slot> {
+    let different = found.iter().filter(|(_, found)| **found == SlotVerdict::Different);
     different.map(|(slot, _)| *slot).collect()
 }
 
 /// Generates a history from the seed, and runs a pass while it continues.
-fn history(seed: u64, lie: Lie) -> (World, StdRng, BTreeMap<Slot, Found>) {
+fn history(seed: u64, bug: ModelBug) -> (World, StdRng, BTreeMap<Slot, SlotVerdict>) {
     let mut random = StdRng::seed_from_u64(seed);
-    let mut world = World::new(&mut random, lie);
+    let mut world = World::new(&mut random, bug);
     for _ in 0..random.random_range(0..2000) {
         world.step(&mut random);
     }
@@ -92,13 +92,13 @@ fn history(seed: u64, lie: Lie) -> (World, StdRng, BTreeMap<Slot, Found>) {
 fn in_flight_writes_are_never_reported_as_a_difference() {
     let mut undecided = 0;
     for seed in 0..HISTORIES {
-        let (mut world, mut random, found) = history(seed, Lie::None);
+        let (mut world, mut random, found) = history(seed, ModelBug::None);
         assert_eq!(found.len(), usize::from(SLOTS), "seed {seed}: every slot is decided");
         assert_eq!(different(&found), [], "seed {seed}");
-        undecided += found.values().filter(|found| **found == Found::Undecided).count();
+        undecided += found.values().filter(|found| **found == SlotVerdict::Undecided).count();
         world.quiet = true;
         let found = pass(&mut world, &mut random);
-        assert!(found.values().all(|found| *found == Found::Equal), "seed {seed}: {found:?}");
+        assert!(found.values().all(|found| *found == SlotVerdict::Equal), "seed {seed}: {found:?}");
     }
     // Only a few slots may be too hot to decide.
     let slots = HISTORIES as usize * usize::from(SLOTS);
@@ -109,9 +109,9 @@ fn in_flight_writes_are_never_reported_as_a_difference() {
 /// vectors, causes false alarms.
 #[test]
 fn without_a_part_of_the_rule_there_are_false_alarms() {
-    for lie in [Lie::VisibleOnly, Lie::VectorsAhead] {
-        let alarms = (0..600).any(|seed| !different(&history(seed, lie).2).is_empty());
-        assert!(alarms, "no history needs {lie:?}");
+    for bug in [ModelBug::VisibleOnly, ModelBug::VectorsAhead] {
+        let alarms = (0..600).any(|seed| !different(&history(seed, bug).2).is_empty());
+        assert!(alarms, "no history needs {bug:?}");
     }
 }
 
@@ -120,7 +120,7 @@ fn without_a_part_of_the_rule_there_are_false_alarms() {
 fn a_lost_effect_is_found() {
     for seed in 0..100 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new(&mut random, Lie::None);
+        let mut world = World::new(&mut random, ModelBug::None);
         for _ in 0..500 {
             world.step(&mut random);
         }
@@ -143,7 +143,7 @@ fn a_link_that_is_cut_gives_no_verdict() {
     let mut undecided = 0;
     for seed in 0..20 {
         let mut random = StdRng::seed_from_u64(seed);
-        let mut world = World::new(&mut random, Lie::None);
+        let mut world = World::new(&mut random, ModelBug::None);
         world.cut = true;
         for _ in 0..500 {
             world.step(&mut random);
@@ -151,7 +151,7 @@ fn a_link_that_is_cut_gives_no_verdict() {
         world.still = true;
         let found = pass(&mut world, &mut random);
         assert_eq!(different(&found), [], "seed {seed}");
-        undecided += found.values().filter(|found| **found == Found::Undecided).count();
+        undecided += found.values().filter(|found| **found == SlotVerdict::Undecided).count();
     }
     assert!(undecided > 0, "some writes must be in flight");
 }
@@ -160,25 +160,25 @@ fn a_link_that_is_cut_gives_no_verdict() {
 #[test]
 fn unusable_samples_are_rejected() {
     let mut random = StdRng::seed_from_u64(1);
-    let mut world = World::new(&mut random, Lie::None);
+    let mut world = World::new(&mut random, ModelBug::None);
     let (now, clusters) = (Instant::now(), (world.id(0), world.id(1)));
     let begun = || Pass::new(clusters, [slots()], 1, now);
-    let Next::Ask(question) = begun().next(now) else { panic!("a pass starts with a request") };
-    let seen = ask(&mut world, &mut random, &question);
-    let refused = |change: &dyn Fn(&mut Seen)| {
-        let mut seen = seen.clone();
-        change(&mut seen);
-        begun().answered(&question, &seen, Duration::ZERO, now).unwrap_err()
+    let Next::Ask(request) = begun().next(now) else { panic!("a pass starts with a request") };
+    let pair = ask(&mut world, &mut random, &request);
+    let refused = |change: &dyn Fn(&mut SamplePair)| {
+        let mut pair = pair.clone();
+        change(&mut pair);
+        begun().answered(&request, &pair, Duration::ZERO, now).unwrap_err()
     };
-    let unsettled = |seen: &mut Seen| {
-        seen.theirs[0].look.unsettled = Some("reconciling".to_owned());
+    let unsettled = |pair: &mut SamplePair| {
+        pair.theirs[0].sample.unsettled = Some("reconciling".to_owned());
     };
     assert!(refused(&unsettled).contains("reconciling"));
-    let others = |seen: &mut Seen| {
-        seen.theirs[0].look.live.insert(ClusterId(9));
+    let others = |pair: &mut SamplePair| {
+        pair.theirs[0].sample.live.insert(ClusterId(9));
     };
     assert!(refused(&others).contains("the same clusters"));
-    let nobody = |seen: &mut Seen| seen.theirs.clear();
+    let nobody = |pair: &mut SamplePair| pair.theirs.clear();
     assert!(refused(&nobody).contains("has no group"));
 }
 
@@ -189,14 +189,14 @@ fn sparse_stripes_grow_and_samples_are_paced() {
     let now = Instant::now();
     let mut pass = Pass::new((ClusterId(1), ClusterId(2)), [SlotRange::ALL], 1, now);
     let empty = |other| {
-        let look = Look { live: [ClusterId(other)].into(), ..Look::default() };
-        vec![Part { slots: SlotRange::ALL, look }]
+        let sample = Look { live: [ClusterId(other)].into(), ..Look::default() };
+        vec![Part { slots: SlotRange::ALL, sample }]
     };
-    let seen = Seen { at_ms: 1, ours: empty(2), theirs: empty(1) };
+    let pair = SamplePair { at_ms: 1, ours: empty(2), theirs: empty(1) };
     let (mut at, mut widths, mut slots) = (now, Vec::new(), 0);
     loop {
-        let question = match pass.next(at) {
-            Next::Ask(question) => question,
+        let request = match pass.next(at) {
+            Next::Ask(request) => request,
             Next::Wait(until) => {
                 assert_eq!(until - at, Duration::from_millis(900));
                 at = until;
@@ -204,9 +204,9 @@ fn sparse_stripes_grow_and_samples_are_paced() {
             }
             Next::Done => break,
         };
-        let range = question.cells.slots;
+        let range = request.cells.slots;
         widths.push(range.last.0 - range.first.0 + 1);
-        slots += pass.answered(&question, &seen, Duration::from_millis(100), at).unwrap().len();
+        slots += pass.answered(&request, &pair, Duration::from_millis(100), at).unwrap().len();
     }
     assert_eq!(slots, 16_384);
     assert_eq!(widths[..7], [64, 128, 256, 512, 1024, 2048, 2048]);

@@ -19,7 +19,7 @@ pub const KEYS: u32 = 24;
 
 /// A bug injected into the model, to check that the histories detect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lie {
+pub enum ModelBug {
     None,
     /// The row digest includes only visible rows.
     VisibleOnly,
@@ -33,17 +33,17 @@ struct Row {
     /// None: deleted.
     value: Option<u32>,
     /// The expiry time.
-    end_ms: u64,
+    expires_ms: u64,
 }
 
 /// Watermarks by cluster index.
-type Closed = BTreeMap<usize, Stamp>;
+type Watermarks = BTreeMap<usize, Stamp>;
 
 #[derive(Debug, Clone)]
 struct Entry {
     stamp: Stamp,
     effect: Option<(u32, Row)>,
-    vector: Closed,
+    vector: Watermarks,
     arrives_ms: u64,
 }
 
@@ -52,9 +52,9 @@ struct Cluster {
     clock: Hlc,
     skew_ms: u64,
     rows: BTreeMap<u32, Row>,
-    closed: Closed,
+    closed: Watermarks,
     /// The version vector that each other cluster has reported.
-    told: BTreeMap<usize, Closed>,
+    reported: BTreeMap<usize, Watermarks>,
     moved: bool,
 }
 
@@ -76,7 +76,7 @@ pub struct World {
     hot: u32,
     /// The lost key, which is not written again.
     lost: Option<u32>,
-    lie: Lie,
+    bug: ModelBug,
 }
 
 pub fn slot_of(key: u32) -> Slot {
@@ -94,7 +94,7 @@ fn hash(of: impl Hash) -> u64 {
 }
 
 impl World {
-    pub fn new(random: &mut StdRng, lie: Lie) -> World {
+    pub fn new(random: &mut StdRng, bug: ModelBug) -> World {
         let count: usize = random.random_range(2..=4);
         let mut delay = || [5, 60, 800, 2500][random.random_range(0..4)];
         let (all, each) = (delay(), [delay(), delay(), delay(), delay()]);
@@ -114,7 +114,7 @@ impl World {
             delays_ms,
             hot: random.random_range(0..4),
             lost: None,
-            lie,
+            bug,
         }
     }
 
@@ -179,7 +179,7 @@ impl World {
         let row = Row {
             stamp,
             value: (!visible || random.random_bool(0.5)).then(|| random.random()),
-            end_ms: if ends { stamp.hlc.ms() + random.random_range(1..2000) } else { u64::MAX },
+            expires_ms: if ends { stamp.hlc.ms() + random.random_range(1..2000) } else { u64::MAX },
         };
         self.clusters[at].rows.insert(key, row);
         self.clusters[at].moved = true;
@@ -202,7 +202,7 @@ impl World {
         let cluster = &mut self.clusters[at];
         cluster.clock = cluster.clock.max(stamp.hlc);
         cluster.closed.insert(from, stamp);
-        cluster.told.insert(from, vector);
+        cluster.reported.insert(from, vector);
         if let Some((key, row)) = effect {
             cluster.moved = true;
             let known = cluster.rows.entry(key).or_insert(row);
@@ -218,8 +218,8 @@ impl World {
     fn collect(&mut self, at: usize) {
         let others: Vec<usize> = self.others(at).collect();
         let cluster = &mut self.clusters[at];
-        let (closed, told, clock) = (&cluster.closed, &cluster.told, cluster.clock);
-        let reached = |closed: &Closed, of: usize, stamp: Stamp| {
+        let (closed, reported, clock) = (&cluster.closed, &cluster.reported, cluster.clock);
+        let reached = |closed: &Watermarks, of: usize, stamp: Stamp| {
             closed.get(&of).is_some_and(|closed| *closed >= stamp)
         };
         cluster.rows.retain(|_, row| {
@@ -227,13 +227,14 @@ impl World {
             let here = origin == at || reached(closed, origin, row.stamp);
             let stable = here
                 && others.iter().filter(|other| **other != origin).all(|other| {
-                    told.get(other).is_some_and(|told| reached(told, origin, row.stamp))
+                    reported.get(other).is_some_and(|reported| reached(reported, origin, row.stamp))
                 });
-            let passed = |end_ms: u64| {
-                let everywhere = |of: &usize| closed.get(of).is_some_and(|c| c.hlc.ms() >= end_ms);
-                clock.ms() >= end_ms && others.iter().all(everywhere)
+            let passed = |expires_ms: u64| {
+                let everywhere =
+                    |of: &usize| closed.get(of).is_some_and(|c| c.hlc.ms() >= expires_ms);
+                clock.ms() >= expires_ms && others.iter().all(everywhere)
             };
-            !(stable && (row.value.is_none() || passed(row.end_ms)))
+            !(stable && (row.value.is_none() || passed(row.expires_ms)))
         });
     }
 
@@ -241,7 +242,7 @@ impl World {
     pub fn lose(&mut self, key: u32, side: usize) {
         self.lost = Some(key);
         let stamp = self.issue(1 - side, self.wall_ms(1 - side));
-        let row = Row { stamp, value: Some(7), end_ms: u64::MAX };
+        let row = Row { stamp, value: Some(7), expires_ms: u64::MAX };
         for at in 0..self.clusters.len() {
             if at != side {
                 self.clusters[at].rows.insert(key, row);
@@ -256,7 +257,7 @@ impl World {
     }
 
     /// Samples a cluster's groups. The first cluster has one group, and the second has two.
-    pub fn look(&mut self, at: usize, at_ms: u64, cells: &Cells) -> Vec<Part> {
+    pub fn sample(&mut self, at: usize, at_ms: u64, cells: &Cells) -> Vec<Part> {
         if self.clusters[at].clock < Hlc::from_ms(at_ms) && !self.still {
             self.tick(at, at_ms);
         }
@@ -267,7 +268,7 @@ impl World {
         };
         let of = |(first, last)| {
             let slots = SlotRange { first, last };
-            Part { slots, look: self.shown(at, at_ms, &slots, cells) }
+            Part { slots, sample: self.shown(at, at_ms, &slots, cells) }
         };
         ranges.into_iter().map(of).collect()
     }
@@ -281,18 +282,18 @@ impl World {
                 continue;
             }
             let cell = shown.entry((slot, cells.bucket_of(&name(*key)))).or_default();
-            let visible = row.value.is_some() && row.end_ms > at_ms;
+            let visible = row.value.is_some() && row.expires_ms > at_ms;
             if visible {
                 cell.sum = cell.sum.wrapping_add(u128::from(hash((key, row))));
                 cell.keys += 1;
             }
-            if visible || self.lie != Lie::VisibleOnly {
+            if visible || self.bug != ModelBug::VisibleOnly {
                 cell.state = cell.state.wrapping_add(hash((key, row)));
                 cell.rows += 1;
             }
         }
-        let closed = |of: usize| match self.lie {
-            Lie::VectorsAhead => Stamp { hlc: Hlc(u64::MAX), cluster: self.id(of) },
+        let closed = |of: usize| match self.bug {
+            ModelBug::VectorsAhead => Stamp { hlc: Hlc(u64::MAX), cluster: self.id(of) },
             _ => cluster.closed.get(&of).copied().unwrap_or(Stamp::ZERO),
         };
         Look {

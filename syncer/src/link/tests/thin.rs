@@ -1,7 +1,7 @@
 //! Links over paths that are slow rather than broken, and over both address families.
 
 use super::*;
-use crate::outbound::Window;
+use crate::outbound::LinkView;
 
 /// As a router does, the bottleneck drops what would wait longer than this.
 const QUEUE_TIME_MAX: Duration = Duration::from_millis(50);
@@ -57,7 +57,7 @@ impl Host for Acker {
         });
     }
 
-    fn merges(&self, _merge: OpenedMerge) {}
+    fn full_syncs(&self, _merge: OpenedFullSync) {}
 
     fn audits(&self, _audit: OpenedAudit) {}
 
@@ -65,10 +65,10 @@ impl Host for Acker {
 }
 
 struct Sender {
-    outlets: Outlets,
-    window: Window,
+    queues: PeerQueues,
+    view: LinkView,
     written: u64,
-    _told: watch::Sender<PeerCluster>,
+    _record: watch::Sender<PeerCluster>,
 }
 
 impl Sender {
@@ -78,15 +78,15 @@ impl Sender {
         StdRng::seed_from_u64(self.written).fill(&mut noise[..]);
         let mut entry = Learned { bytes, ..(*learned(self.written)).clone() };
         entry.effects[0].body = noise.into();
-        self.outlets.tell(&News::Committed(vec![Arc::new(entry)]));
+        self.queues.send(&LearnerEvent::Committed(vec![Arc::new(entry)]));
     }
 
     fn is_done(&self) -> bool {
-        self.window.floor.borrow().as_ref().is_some_and(|floor| floor.id.index == self.written)
+        self.view.acked.borrow().as_ref().is_some_and(|acked| acked.id.index == self.written)
     }
 
     fn state(&self) -> LinkState {
-        self.window.status.lock().state
+        self.view.status.lock().state
     }
 }
 
@@ -108,14 +108,22 @@ impl Rig {
         let mut status = dial_from(&tls(EAST), "127.0.0.1:0", path.address, version);
         let link = up(&mut status).await;
         let sender = |group| {
-            let (outlets, gate) = (Outlets::default(), Gate::default());
-            let (news, (told, telling)) =
-                (outlets.add(gate.clone()), watch::channel(PeerCluster::default()));
-            let (route, merges) = (Route { group, ..route() }, Merges::new(no_merger()));
-            let (outbound, window) =
-                Outbound::new(route, Begin::default(), gate, news, status.clone(), telling, merges);
+            let (queues, counter) = (PeerQueues::default(), BacklogCounter::default());
+            let (events, (record, record_watch)) =
+                (queues.add(counter.clone()), watch::channel(PeerCluster::default()));
+            let (route, full_syncs) =
+                (Route { group, ..route() }, GroupFullSyncs::new(failing_runner()));
+            let (outbound, view) = Outbound::new(
+                route,
+                LinkStart::default(),
+                counter,
+                events,
+                status.clone(),
+                record_watch,
+                full_syncs,
+            );
             tokio::spawn(outbound.run());
-            Sender { outlets, window, written: 0, _told: told }
+            Sender { queues, view, written: 0, _record: record }
         };
         let senders = (0..groups).map(GroupId).map(sender).collect();
         let rig = Rig { acker, path, link, senders };
@@ -126,7 +134,7 @@ impl Rig {
     async fn until(&self, what: &str, is_so: impl Fn(&Sender) -> bool) {
         let deadline = Instant::now() + Duration::from_secs(90);
         while let Some(sender) = self.senders.iter().find(|sender| !is_so(sender)) {
-            assert!(Instant::now() < deadline, "{what}: {:?}", sender.window.status.lock());
+            assert!(Instant::now() < deadline, "{what}: {:?}", sender.view.status.lock());
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -135,7 +143,7 @@ impl Rig {
     async fn delivers(&self, bytes: usize) {
         let began = Instant::now();
         self.until("all arrive", |sender| {
-            assert!(sender.state().is_served(), "{:?}", sender.window.status.lock());
+            assert!(sender.state().is_served(), "{:?}", sender.view.status.lock());
             sender.is_done()
         })
         .await;
@@ -198,12 +206,12 @@ async fn a_link_that_moves_nothing_stays_stalled_and_shows_its_lag() {
     rig.acker.mute.store(true, Ordering::SeqCst);
     rig.senders[0].write(10);
     rig.until("it stalls", |sender| sender.state() == LinkState::Stalled).await;
-    let status = rig.senders[0].window.status.lock().clone();
+    let status = rig.senders[0].view.status.lock().clone();
     assert!((5.0..10.0).contains(&status.lag_seconds) && !status.lag_unknown, "{status:?}");
     assert!(rig.acker.streams.load(Ordering::SeqCst) > 1, "although its stream was reopened");
     rig.acker.mute.store(false, Ordering::SeqCst);
     rig.until("it recovers", |sender| sender.state() == LinkState::Live).await;
-    assert_eq!(rig.senders[0].window.status.lock().lag_seconds, 0.0);
+    assert_eq!(rig.senders[0].view.status.lock().lag_seconds, 0.0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

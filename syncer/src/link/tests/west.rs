@@ -93,7 +93,7 @@ impl Host for West {
         tokio::spawn(crate::inbound::run(stream, leaders, map, mesh, budget));
     }
 
-    fn merges(&self, _merge: OpenedMerge) {
+    fn full_syncs(&self, _merge: OpenedFullSync) {
         panic!("this test runs no full sync");
     }
 

@@ -13,7 +13,7 @@ fn at(index: u64) -> Position {
     Position { id: id(index), ..Position::default() }
 }
 
-fn entry(index: u64, bytes: usize, news: bool) -> Arc<Learned> {
+fn entry(index: u64, bytes: usize, urgent: bool) -> Arc<Learned> {
     let effect = RemoteEffect { index, slot: None, body: Bytes::from(vec![0; bytes]) };
     let effects: Vec<_> = (bytes > 0).then_some(effect).into_iter().collect();
     Arc::new(Learned {
@@ -21,8 +21,8 @@ fn entry(index: u64, bytes: usize, news: bool) -> Arc<Learned> {
         at: at(index),
         effects,
         bytes,
-        born_ms: index,
-        news: news || bytes > 0,
+        evaluated_ms: index,
+        urgent: urgent || bytes > 0,
     })
 }
 
@@ -49,14 +49,15 @@ impl Rig {
     }
 
     fn learn(&mut self, entries: impl IntoIterator<Item = (u64, usize, bool)>) -> Vec<Action> {
-        let entries = entries.into_iter().map(|(i, bytes, news)| entry(i, bytes, news)).collect();
+        let entries =
+            entries.into_iter().map(|(i, bytes, urgent)| entry(i, bytes, urgent)).collect();
         self.step(Event::Committed(entries))
     }
 }
 
 fn sent(actions: &[Action]) -> Vec<(u64, u64)> {
     let span = |action: &Action| match action {
-        Action::Send(parcel) => Some((parcel.from.index, parcel.to.id.index)),
+        Action::Send(outgoing) => Some((outgoing.from.index, outgoing.to.id.index)),
         _ => None,
     };
     actions.iter().filter_map(span).collect()
@@ -68,7 +69,7 @@ fn an_isolated_commit_is_sent_at_once_even_after_a_long_idle_time() {
     rig.step(Event::LinkUp(id(0)));
     assert_eq!(sent(&rig.learn([(1, 10, true)])), [(0, 1)]);
     let acked = rig.step(Event::Acked(id(1)));
-    assert_eq!(acked, [Action::Floor(at(1)), Action::Delivered(vec![1])]);
+    assert_eq!(acked, [Action::RecordAck(at(1)), Action::Delivered(vec![1])]);
     rig.now += STALL_AFTER * 3;
     assert_eq!(sent(&rig.learn([(2, 10, true)])), [(1, 2)]);
     assert!(rig.step(Event::Tick).is_empty(), "an idle link is not stalled");
@@ -149,7 +150,7 @@ fn another_term_at_the_cursor_is_another_log() {
 fn a_detached_peer_that_returns_restarts_the_learner() {
     let mut rig = Rig::new();
     rig.learn([(1, 10, true), (2, 10, true)]);
-    rig.step(Event::Shed);
+    rig.step(Event::Detach);
     assert_eq!(rig.shipper.backlog(), Backlog::default());
     rig.learn([(3, 10, true)]);
     assert_eq!(rig.shipper.backlog(), Backlog::default(), "nothing is kept any more");
@@ -178,11 +179,11 @@ fn an_unfinished_full_sync_does_not_count_as_delivered() {
     let closed = |ms| Stamp { hlc: Hlc::from_ms(ms), cluster: ClusterId(1) };
     let cut = Position { closed: closed(900_000), ..at(70) };
     let mut rig = Rig::new();
-    rig.shipper = Shipper::new(cut.clone(), rig.now).remembering(&cut, Some(100_000));
+    rig.shipper = Shipper::new(cut.clone(), rig.now).with_acked(&cut, Some(100_000));
     rig.step(Event::LinkUp(id(5)));
     assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
     assert_eq!(rig.shipper.had_ms(), 100_000);
-    rig.step(Event::Merged);
+    rig.step(Event::FullSyncDone);
     rig.step(Event::LinkUp(id(70)));
     assert_eq!(rig.shipper.had_ms(), 900_000);
 }
@@ -228,7 +229,7 @@ fn arbitrary_cursors_from_the_receiver_break_no_invariant() {
                 2 | 3 => Event::Acked(cursor),
                 4 => Event::Gap(cursor),
                 5 => Event::LinkDown("closed".into()),
-                6 if !rig.shipper.is_up() => Event::Shed,
+                6 if !rig.shipper.is_up() => Event::Detach,
                 _ => {
                     learned += 1;
                     let (bytes, tick) = (rng.random_range(0..2), rng.random_bool(0.5));

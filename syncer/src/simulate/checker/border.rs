@@ -1,11 +1,12 @@
 //! Converts the node's entries, effects and replies to the checker's own types, and does nothing
 //! else.
 
-use super::history::{Entry as PlainEntry, Told};
+use super::history::{Entry as PlainEntry, KeyUpdate};
 use super::judge::Written;
 use super::local::Answer;
 use super::plain::{
-    Claim, Counter, Element, Expiry, Floor, Key, Kind, ONLY, Register, Reset, Stamp, Sum, Text,
+    Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, ONLY, Register, Reset, Stamp,
+    Text, TypeRegister,
 };
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
@@ -49,7 +50,7 @@ fn element(from: &flotilla_model::Element) -> Element {
     });
     let sums = from.sums.iter().map(|sum| {
         let (start, stamp) = (plain_stamp(sum.start), plain_stamp(sum.stamp));
-        (counter(sum.slot), Sum { start, stamp, sum: sum.sum })
+        (counter(sum.slot), CounterTotal { start, stamp, sum: sum.sum })
     });
     let resets = from.resets.iter().map(|reset| {
         let (stamp, by) = (plain_stamp(reset.stamp), plain_stamp(reset.by));
@@ -60,8 +61,11 @@ fn element(from: &flotilla_model::Element) -> Element {
 
 fn head(from: &flotilla_model::Head) -> Key {
     let mut key = Key {
-        claim: from.claim.map(|c| Claim { stamp: plain_stamp(c.stamp), kind: kind(c.ty) }),
-        floor: Floor { stamp: plain_stamp(from.floor.stamp), too: from.floor.inclusive },
+        claim: from.claim.map(|c| TypeRegister { stamp: plain_stamp(c.stamp), kind: kind(c.ty) }),
+        floor: KeyTombstone {
+            stamp: plain_stamp(from.floor.stamp),
+            inclusive: from.floor.inclusive,
+        },
         expiry: from.expiry.map(|e| Expiry {
             stamp: plain_stamp(e.stamp),
             kind: kind(e.ty),
@@ -76,8 +80,8 @@ fn head(from: &flotilla_model::Head) -> Key {
     key
 }
 
-fn told(effect: &Effect) -> Told {
-    let said = match effect {
+fn update(effect: &Effect) -> KeyUpdate {
+    let delta = match effect {
         Effect::Head { head: from, .. } => head(from),
         Effect::Element { ty, name, element: from, .. } => {
             let mut key = Key::default();
@@ -85,14 +89,14 @@ fn told(effect: &Effect) -> Told {
             key
         }
     };
-    let written = Written { said, ..Written::default() };
-    Told { key: effect.key().to_vec(), slot: effect.slot().0, written }
+    let written = Written { delta, ..Written::default() };
+    KeyUpdate { key: effect.key().to_vec(), slot: effect.slot().0, written }
 }
 
 /// Converts the rows of a full sync.
-pub fn rows(wire: &[Bytes]) -> Vec<Told> {
+pub fn rows(wire: &[Bytes]) -> Vec<KeyUpdate> {
     let effect = |bytes| Effect::from_wire(&mut Decoder::shared(bytes)).expect(READABLE);
-    wire.iter().map(|bytes| told(&effect(bytes))).collect()
+    wire.iter().map(|bytes| update(&effect(bytes))).collect()
 }
 
 /// The header of an entry.
@@ -102,22 +106,22 @@ pub fn entry(index: u64, header: &Header) -> PlainEntry {
 }
 
 /// An entry's writes, grouped by key.
-pub fn says(entry: &Entry) -> Vec<Told> {
-    let mut all: Vec<Told> = Vec::new();
+pub fn writes(entry: &Entry) -> Vec<KeyUpdate> {
+    let mut all: Vec<KeyUpdate> = Vec::new();
     for op in &entry.ops {
         let RowOp::Put { key, value, parts } = op else { continue };
         let effect = flotilla_model::effect_of(entry.header.origin, key, value, Parts(*parts));
         let Some(effect) = effect.expect(READABLE) else { continue };
-        let mut news = told(&effect);
-        for name in news.written.said.elements.keys() {
-            news.written.holds.insert(name.clone(), holds(key, value));
+        let mut incoming = update(&effect);
+        for name in incoming.written.delta.elements.keys() {
+            incoming.written.holds.insert(name.clone(), holds(key, value));
         }
-        match all.iter_mut().find(|told| told.key == news.key) {
-            Some(told) => {
-                told.written.said.join(&news.written.said);
-                told.written.holds.append(&mut news.written.holds);
+        match all.iter_mut().find(|update| update.key == incoming.key) {
+            Some(update) => {
+                update.written.delta.join(&incoming.written.delta);
+                update.written.holds.append(&mut incoming.written.holds);
             }
-            None => all.push(news),
+            None => all.push(incoming),
         }
     }
     all

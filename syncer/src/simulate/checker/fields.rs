@@ -3,13 +3,13 @@
 //! An expiry is part of the field's register, so changing it writes the visible value again. A time
 //! that is not in the future removes the field.
 
-use super::local::{Answer, Outcome, Writer, error, told};
+use super::local::{Answer, Evaluation, Writer, error, reply_only};
 use super::plain::{Kind, Text, integer};
 
 /// Executes a command; `words` follow its key.
-pub fn carry_out(w: Writer<'_>, name: &str, words: &[&[u8]]) -> Outcome {
+pub fn execute(w: Writer<'_>, name: &str, words: &[&[u8]]) -> Evaluation {
     let Some(keyword) = words.iter().position(|word| *word == b"FIELDS") else {
-        return told(Answer::NoRule);
+        return reply_only(Answer::NoRule);
     };
     if w.is_other_than(Kind::Hash) {
         return error("WRONGTYPE");
@@ -44,11 +44,11 @@ pub fn carry_out(w: Writer<'_>, name: &str, words: &[&[u8]]) -> Outcome {
         ("HSETEX", _) => {
             let mut exist = names.iter().step_by(2).map(|name| w.value(name).is_some());
             match exist.any(|exists| if exists { has("FNX") } else { has("FXX") }) {
-                true => told(Answer::Int(0)),
+                true => reply_only(Answer::Int(0)),
                 false => set(w, names, time, has("KEEPTTL")),
             }
         }
-        _ => told(Answer::NoRule),
+        _ => reply_only(Answer::NoRule),
     }
 }
 
@@ -58,7 +58,7 @@ fn each(
     names: &[&[u8]],
     missing: &Answer,
     act: impl Fn(&mut Writer<'_>, &[u8], Text) -> Answer,
-) -> Outcome {
+) -> Evaluation {
     let answer = |name: &&[u8]| match w.value(name).cloned() {
         Some(value) => act(&mut w, name, value),
         None => missing.clone(),
@@ -86,7 +86,7 @@ fn persist(w: &mut Writer<'_>, name: &[u8], value: Text) -> i64 {
     1
 }
 
-fn set(mut w: Writer<'_>, pairs: &[&[u8]], time: Option<u64>, keeps: bool) -> Outcome {
+fn set(mut w: Writer<'_>, pairs: &[&[u8]], time: Option<u64>, keeps: bool) -> Evaluation {
     let (creates, past) = (!w.exists(), time.is_some_and(|ms| ms <= w.place.now));
     for pair in pairs.chunks_exact(2) {
         let (name, value) = (pair[0], pair[1].to_vec());

@@ -8,7 +8,7 @@
 mod compound;
 
 use super::judge::{Case, Written};
-use super::local::{Answer, Place, carry_out};
+use super::local::{Answer, ExecContext, execute};
 use super::ordered::shown;
 use super::plain::{Counter, Key, Kind, Seen, Stamp, Text};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ pub type At = (usize, usize);
 
 /// The fixed properties of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GroupIs {
+pub struct GroupSpec {
     /// The counter id of its cluster's current incarnation.
     pub counter: Counter,
     /// Its first and last slot.
@@ -27,7 +27,7 @@ pub struct GroupIs {
 
 /// The writes of one entry to one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told {
+pub struct KeyUpdate {
     /// The key's name.
     pub key: Text,
     /// Its slot.
@@ -61,18 +61,18 @@ pub struct Entry {
 
 /// The reference state of a group.
 struct Group {
-    is: GroupIs,
+    is: GroupSpec,
     keys: BTreeMap<Text, Key>,
     clock: u64,
     highest: Stamp,
     /// The writes of its own entries, by log index.
-    said: Vec<(u64, Told)>,
+    own_writes: Vec<(u64, KeyUpdate)>,
     /// How many writes of each source group have arrived.
     arrived: BTreeMap<At, usize>,
 }
 
 /// The error describes a mismatch between the reference rules and the real code.
-pub type Verdict<T = ()> = Result<T, String>;
+pub type CheckResult<T = ()> = Result<T, String>;
 
 /// The reference state of every group.
 #[derive(Default)]
@@ -133,15 +133,15 @@ impl Command {
     }
 
     /// The command's delta to its key, and its reply.
-    fn apply(&self, before: &Key, place: Place<'_>) -> Verdict<(Key, Answer)> {
+    fn apply(&self, before: &Key, place: ExecContext<'_>) -> CheckResult<(Key, Answer)> {
         let words: Vec<&[u8]> = self.words.iter().map(|word| &word[..]).collect();
-        let outcome = carry_out(before, &words, place);
+        let outcome = execute(before, &words, place);
         match outcome.answer {
             Answer::NoRule => Err(format!(
                 "there is no rule for {}: write one in simulate/checker/local.rs",
                 self.line()
             )),
-            answer => Ok((outcome.said, answer)),
+            answer => Ok((outcome.delta, answer)),
         }
     }
 }
@@ -151,9 +151,9 @@ impl Group {
         self.keys.get(name).cloned().unwrap_or_default()
     }
 
-    fn join(&mut self, told: &Told) {
-        self.keys.entry(told.key.clone()).or_default().join(&told.written.said);
-        self.highest = self.highest.max(told.written.said.highest());
+    fn join(&mut self, update: &KeyUpdate) {
+        self.keys.entry(update.key.clone()).or_default().join(&update.written.delta);
+        self.highest = self.highest.max(update.written.delta.highest());
     }
 
     fn owns(&self, slot: u16) -> bool {
@@ -162,18 +162,22 @@ impl Group {
 
     /// Checks that the real leader saw the expected key, then applies the rules. Returns the key
     /// before the command, the delta and the reply.
-    fn carry_out(&self, command: &Command, place: Place<'_>) -> Verdict<(Key, Key, Answer)> {
+    fn execute(
+        &self,
+        command: &Command,
+        place: ExecContext<'_>,
+    ) -> CheckResult<(Key, Key, Answer)> {
         let before = self.key(&command.words[1]);
         let want = lines(&before.seen(place.now));
         if let Some(found) = command.before.as_ref().filter(|found| **found != want) {
             return Err(format!("{} found {found:?}, expected {want:?}", command.line()));
         }
-        let (said, answer) = command.apply(&before, place)?;
-        Ok((before, said, answer))
+        let (delta, answer) = command.apply(&before, place)?;
+        Ok((before, delta, answer))
     }
 
     /// An entry that writes must have a single timestamp, above every one that the group knew.
-    fn check_stamp(&self, entry: &Entry) -> Verdict {
+    fn check_stamp(&self, entry: &Entry) -> CheckResult {
         let Entry { first, last, .. } = *entry;
         let is_new = last > self.highest && last.clock > self.clock;
         if first == last && is_new && last.cluster == self.is.counter.0 {
@@ -188,13 +192,13 @@ impl Group {
 
 impl History {
     /// Adds a group without entries.
-    pub fn add(&mut self, at: At, is: GroupIs) {
+    pub fn add(&mut self, at: At, is: GroupSpec) {
         let group = Group {
             is,
             keys: BTreeMap::new(),
             clock: 0,
             highest: Stamp::default(),
-            said: Vec::new(),
+            own_writes: Vec::new(),
             arrived: BTreeMap::new(),
         };
         self.groups.insert(at, group);
@@ -209,36 +213,36 @@ impl History {
         &mut self,
         at: At,
         entry: &Entry,
-        told: Vec<Told>,
+        updates: Vec<KeyUpdate>,
         command: Option<&Command>,
-    ) -> Verdict<Option<Answer>> {
+    ) -> CheckResult<Option<Answer>> {
         let group = self.groups.get_mut(&at).expect("entries are of groups that were added");
         if entry.clock < group.clock {
             return Err(format!("the clock goes from {} back to {}", group.clock, entry.clock));
         }
         let mut answer = None;
         if let Some(command) = command.filter(|command| command.is_compound()) {
-            answer = Some(group.compound(entry, &told, command, self.colocated)?);
+            answer = Some(group.compound(entry, &updates, command, self.colocated)?);
         } else if let Some(command) = command {
-            if !told.is_empty() {
+            if !updates.is_empty() {
                 group.check_stamp(entry)?;
             }
-            answer = Some(group.command(entry, &told, command)?);
-        } else if let Some(told) = told.first() {
-            return Err(format!("an entry without a command writes {:?}", told.written.said));
+            answer = Some(group.command(entry, &updates, command)?);
+        } else if let Some(update) = updates.first() {
+            return Err(format!("an entry without a command writes {:?}", update.written.delta));
         }
         group.clock = entry.clock;
         group.highest = group.highest.max(entry.last);
-        for told in told {
-            group.join(&told);
-            self.all.entry(told.key.clone()).or_default().join(&told.written.said);
-            group.said.push((entry.index, told));
+        for update in updates {
+            group.join(&update);
+            self.all.entry(update.key.clone()).or_default().join(&update.written.delta);
+            group.own_writes.push((entry.index, update));
         }
         Ok(answer)
     }
 
     /// Checks a command that wrote nothing against the group's current state.
-    pub fn idle(&self, at: At, command: &Command) -> Verdict<Answer> {
+    pub fn idle(&self, at: At, command: &Command) -> CheckResult<Answer> {
         if command.is_compound() {
             return self.idle_compound(at, command);
         }
@@ -248,12 +252,12 @@ impl History {
         // Use a timestamp that the command could have had: a delete at zero would look like a
         // no-op.
         let stamp = Stamp { clock: group.clock.max(now << 16) + 1, cluster: counter.0 };
-        let place = Place { stamp, now, counter, fresh: &[] };
-        let (before, said, answer) = group.carry_out(command, place)?;
-        if said != Key::default() {
-            return Err(format!("{} wrote nothing, expected {said:?}", command.line()));
+        let place = ExecContext { stamp, now, counter, fresh: &[] };
+        let (before, delta, answer) = group.execute(command, place)?;
+        if delta != Key::default() {
+            return Err(format!("{} wrote nothing, expected {delta:?}", command.line()));
         }
-        let logged = Place { now: now.min(group.clock >> 16), ..place };
+        let logged = ExecContext { now: now.min(group.clock >> 16), ..place };
         // An error that the command gets with or without the expiry, such as one about its
         // arguments, shows nothing of the key.
         if matches!(answer, Answer::Error(_)) && command.apply(&before, logged)?.1 == answer {
@@ -278,37 +282,43 @@ impl History {
 
     /// Applies an entry that delivers a source group's writes up to `index`.
     pub fn arrives(&mut self, at: At, entry: &Entry, source: At, index: u64) {
-        let from = &self.groups[&source].said;
+        let from = &self.groups[&source].own_writes;
         let group = &self.groups[&at];
         let had = group.arrived.get(&source).copied().unwrap_or(0);
-        let upto = from.partition_point(|(said, _)| *said <= index).max(had);
-        let news = from[had..upto].iter().filter(|(_, told)| group.owns(told.slot));
-        let news: Vec<Told> = news.map(|(_, told)| told.clone()).collect();
+        let upto = from.partition_point(|(at, _)| *at <= index).max(had);
+        let incoming = from[had..upto].iter().filter(|(_, update)| group.owns(update.slot));
+        let incoming: Vec<KeyUpdate> = incoming.map(|(_, update)| update.clone()).collect();
         let group = self.group(at);
         group.arrived.insert(source, upto);
-        news.iter().for_each(|told| group.join(told));
+        incoming.iter().for_each(|update| group.join(update));
         group.clock = group.clock.max(entry.clock);
     }
 
     /// Checks and applies an entry that delivers full-sync rows from another cluster.
-    pub fn rows_arrive(&mut self, at: At, entry: &Entry, cluster: usize, rows: &[Told]) -> Verdict {
+    pub fn rows_arrive(
+        &mut self,
+        at: At,
+        entry: &Entry,
+        cluster: usize,
+        rows: &[KeyUpdate],
+    ) -> CheckResult {
         for row in rows {
             let mut sources = self.groups.iter().filter(|((of, _), _)| *of == cluster);
             let source = sources.find(|(_, source)| source.owns(row.slot));
             let known = source.map(|(_, source)| source.key(&row.key)).unwrap_or_default();
             let registers =
-                row.written.said.elements.values().flat_map(|element| &element.register);
+                row.written.delta.elements.values().flat_map(|element| &element.register);
             let expired = registers.filter(|register| register.value.is_none());
             if let Some(ms) = expired.map(|register| register.until).max()
                 && ms > entry.clock >> 16
             {
                 return Err(format!("a full sync removes a field before its expiry at {ms}"));
             }
-            let both = known.with(&row.written.said);
+            let both = known.with(&row.written.delta);
             if both != known {
                 return Err(format!(
                     "a full sync carries {:?}, but its source knew {known:?}",
-                    row.written.said
+                    row.written.delta
                 ));
             }
         }
@@ -342,10 +352,10 @@ impl History {
 
 impl Group {
     /// The list positions that are written for the first time.
-    fn fresh(&self, told: &[Told]) -> Vec<Text> {
-        let named = told.iter().flat_map(|told| {
-            let known = self.keys.get(&told.key);
-            let names = told.written.said.elements.keys();
+    fn fresh(&self, updates: &[KeyUpdate]) -> Vec<Text> {
+        let named = updates.iter().flat_map(|update| {
+            let known = self.keys.get(&update.key);
+            let names = update.written.delta.elements.keys();
             names.filter(move |name| known.is_none_or(|key| !key.elements.contains_key(*name)))
         });
         let of_lists = named.filter(|(kind, _)| *kind == Kind::List);
@@ -353,19 +363,24 @@ impl Group {
     }
 
     /// Checks an entry's writes against its command, and returns the expected reply.
-    fn command(&self, entry: &Entry, told: &[Told], command: &Command) -> Verdict<Answer> {
-        let now = if told.is_empty() { command.now } else { entry.last.ms() };
-        let fresh = self.fresh(told);
-        let place = Place { stamp: entry.last, now, counter: self.is.counter, fresh: &fresh };
-        let (before, said, answer) = self.carry_out(command, place)?;
+    fn command(
+        &self,
+        entry: &Entry,
+        updates: &[KeyUpdate],
+        command: &Command,
+    ) -> CheckResult<Answer> {
+        let now = if updates.is_empty() { command.now } else { entry.last.ms() };
+        let fresh = self.fresh(updates);
+        let place = ExecContext { stamp: entry.last, now, counter: self.is.counter, fresh: &fresh };
+        let (before, delta, answer) = self.execute(command, place)?;
         let name = &command.words[1];
-        if let Some(other) = told.iter().find(|told| told.key != *name) {
+        if let Some(other) = updates.iter().find(|update| update.key != *name) {
             let key = String::from_utf8_lossy(&other.key);
             return Err(format!("{} unexpectedly writes to {key}", command.line()));
         }
         let nothing = Written::default();
-        let written = told.first().map_or(&nothing, |told| &told.written);
-        let case = Case { before: &before, rules: &said, entry: written, now };
+        let written = updates.first().map_or(&nothing, |update| &update.written);
+        let case = Case { before: &before, rules: &delta, entry: written, now };
         if let Some(wrong) = case.wrong() {
             return Err(format!(
                 "{} with timestamp {:?}: {wrong}; the key was {before:?}",

@@ -12,13 +12,13 @@
 //!   be missing if everything it would hide is below the key tombstone: an expiry is collected once
 //!   every cluster has everything that it hides.
 
-use super::plain::{Counter, Element, Floor, Key, Kind, Stamp, Text};
+use super::plain::{Counter, Element, Key, KeyTombstone, Kind, Stamp, Text};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What an entry writes to a key.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Written {
-    pub said: Key,
+    pub delta: Key,
     /// The counters whose totals the written elements still hold.
     pub holds: BTreeMap<(Kind, Text), BTreeSet<Counter>>,
 }
@@ -38,12 +38,12 @@ pub struct Case<'a> {
 impl Case<'_> {
     /// Describes the first mismatch, if there is one.
     pub fn wrong(&self) -> Option<String> {
-        let (rules, entry) = (self.rules, &self.entry.said);
+        let (rules, entry) = (self.rules, &self.entry.delta);
         if rules.claim != entry.claim {
             return Some(format!("type register {:?}, not {:?}", entry.claim, rules.claim));
         }
         let known = self.before.with(rules).floor;
-        let derived = rules.floor == Floor::default() && entry.floor <= known;
+        let derived = rules.floor == KeyTombstone::default() && entry.floor <= known;
         if rules.floor != entry.floor && !derived {
             return Some(format!("key tombstone {:?}, not {:?}", entry.floor, rules.floor));
         }
@@ -63,21 +63,21 @@ impl Case<'_> {
     }
 
     fn expiry(&self) -> Option<String> {
-        let (rules, entry) = (self.rules.expiry, self.entry.said.expiry);
+        let (rules, entry) = (self.rules.expiry, self.entry.delta.expiry);
         let wrong = || Some(format!("expiry {entry:?}, not {rules:?}"));
-        let (Some(rule), Some(said)) = (rules, entry) else {
+        let (Some(rule), Some(delta)) = (rules, entry) else {
             return if rules == entry { None } else { wrong() };
         };
-        let same = (rule.stamp, rule.kind, rule.end) == (said.stamp, said.kind, said.end);
+        let same = (rule.stamp, rule.kind, rule.end) == (delta.stamp, delta.kind, delta.end);
         let known = self.before.with(self.rules);
-        let needless = said.low == 0 && !known.ends_any(rule.kind, rule.low);
-        if !same || (said.low < rule.low && !needless) {
+        let needless = delta.low == 0 && !known.expiry_hides_any(rule.kind, rule.low);
+        if !same || (delta.low < rule.low && !needless) {
             return wrong();
         }
         let seen = known.lowest_seen(self.now);
-        let hides = |stamp| said.low > rule.low && stamp < Stamp::before_ms(said.low);
+        let hides = |stamp| delta.low > rule.low && stamp < Stamp::before_ms(delta.low);
         let hidden = seen.filter(|stamp| hides(*stamp))?;
-        Some(format!("low {} hides {hidden:?}, the rule says {}", said.low, rule.low))
+        Some(format!("low {} hides {hidden:?}, the rule says {}", delta.low, rule.low))
     }
 
     fn element(&self, name: &(Kind, Text), rules: &Element, entry: &Element) -> Option<String> {
@@ -89,8 +89,8 @@ impl Case<'_> {
         }
         let before = self.before.elements.get(name);
         let known = |who: &Counter| before.and_then(|element| element.resets.get(who));
-        let mut said = entry.resets.iter();
-        let more = said.find(|(who, reset)| {
+        let mut delta = entry.resets.iter();
+        let more = delta.find(|(who, reset)| {
             let rule = rules.resets.get(who);
             let again = known(who) == Some(*reset) && rule.is_none_or(|rule| rule.loses_to(reset));
             rule != Some(*reset) && !again

@@ -6,15 +6,15 @@
 //! nothing.
 
 use super::plain::{
-    Claim, Counter, Element, Expiry, Floor, Key, Kind, NOBODY, ONLY, Register, Reset, Seen, Stamp,
-    Sum, Text, integer,
+    Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, ONLY, PERMANENT_REMOVAL,
+    Register, Reset, Seen, Stamp, Text, TypeRegister, integer,
 };
 use super::{fields, ordered};
 use std::collections::BTreeMap;
 
 /// Where and when a command is executed.
 #[derive(Debug, Clone, Copy)]
-pub struct Place<'a> {
+pub struct ExecContext<'a> {
     /// The command's timestamp.
     pub stamp: Stamp,
     /// The group's clock, in milliseconds.
@@ -43,24 +43,24 @@ pub enum Answer {
 
 /// The result of a command under the reference rules.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct Evaluation {
     /// The writes to the key; empty if there are none.
-    pub said: Key,
+    pub delta: Key,
     pub answer: Answer,
 }
 
-pub(super) fn told(answer: Answer) -> Outcome {
-    Outcome { said: Key::default(), answer }
+pub(super) fn reply_only(answer: Answer) -> Evaluation {
+    Evaluation { delta: Key::default(), answer }
 }
 
-pub(super) fn error(code: &str) -> Outcome {
-    told(Answer::Error(code.into()))
+pub(super) fn error(code: &str) -> Evaluation {
+    reply_only(Answer::Error(code.into()))
 }
 
 /// Executes a command on a key.
-pub fn carry_out(before: &Key, words: &[&[u8]], place: Place<'_>) -> Outcome {
+pub fn execute(before: &Key, words: &[&[u8]], place: ExecContext<'_>) -> Evaluation {
     let seen = before.seen(place.now);
-    let writer = Writer { before, place, seen, said: Key::default() };
+    let writer = Writer { before, place, seen, delta: Key::default() };
     let name = String::from_utf8_lossy(words[0]).to_uppercase();
     let number = |at: usize| words.get(at).and_then(|word| integer(word));
     match (name.as_str(), words.len()) {
@@ -69,7 +69,7 @@ pub fn carry_out(before: &Key, words: &[&[u8]], place: Place<'_>) -> Outcome {
         ("HINCRBY", 4) => increment(writer, Kind::Hash, words[2], number(3)),
         ("APPEND", 3) => append(writer, words[2]),
         ("GETDEL", 2) => get_and_delete(writer),
-        ("GETEX", 4) if words[2] == b"PXAT" => get_and_end(writer, number(3)),
+        ("GETEX", 4) if words[2] == b"PXAT" => get_and_expire(writer, number(3)),
         ("DEL", 2) => delete(writer),
         ("HSET", 4..) if words.len().is_multiple_of(2) => {
             let pairs = words[2..].chunks_exact(2).map(|pair| (pair[0], pair[1]));
@@ -81,30 +81,30 @@ pub fn carry_out(before: &Key, words: &[&[u8]], place: Place<'_>) -> Outcome {
         ("HDEL", 3..) => remove(writer, Kind::Hash, &words[2..]),
         ("SREM", 3..) => remove(writer, Kind::Set, &words[2..]),
         ("HPEXPIREAT" | "HPERSIST" | "HGETDEL" | "HGETEX" | "HSETEX", 5..) => {
-            fields::carry_out(writer, &name, &words[2..])
+            fields::execute(writer, &name, &words[2..])
         }
         ("XADD" | "XDEL" | "XTRIM" | "XSETID", 3..) => {
-            super::streams::carry_out(writer, &name, &words[2..])
+            super::streams::execute(writer, &name, &words[2..])
         }
         ("SUNIONSTORE", 3) if words[1] == words[2] => store_again(writer),
         ("PEXPIREAT", 3) => expire(writer, number(2)),
         ("PERSIST", 2) => persist(writer),
-        _ => ordered::carry_out(writer, &name, words),
+        _ => ordered::execute(writer, &name, words),
     }
 }
 
 /// Collects the writes of one command.
 pub(super) struct Writer<'a> {
     before: &'a Key,
-    pub(super) place: Place<'a>,
+    pub(super) place: ExecContext<'a>,
     /// The visible state before the command.
     pub(super) seen: Seen,
-    said: Key,
+    delta: Key,
 }
 
 impl Writer<'_> {
-    pub(super) fn done(self, answer: Answer) -> Outcome {
-        Outcome { said: self.said, answer }
+    pub(super) fn done(self, answer: Answer) -> Evaluation {
+        Evaluation { delta: self.delta, answer }
     }
 
     pub(super) fn exists(&self) -> bool {
@@ -122,18 +122,18 @@ impl Writer<'_> {
     /// Writes a key tombstone. The command's other writes survive it, since they have the same
     /// timestamp.
     fn floor(&mut self) {
-        self.said.floor = Floor::below(self.place.stamp);
+        self.delta.floor = KeyTombstone::below(self.place.stamp);
     }
 
     /// Writes the type register. A key that is created must not inherit the expiry of an earlier
     /// key that was emptied.
     pub(super) fn claim(&mut self, kind: Kind, creates: bool) {
-        let Place { stamp, now, .. } = self.place;
-        self.said.claim = Some(Claim { stamp, kind });
-        let floor = self.before.floor.max(self.said.floor);
+        let ExecContext { stamp, now, .. } = self.place;
+        self.delta.claim = Some(TypeRegister { stamp, kind });
+        let floor = self.before.floor.max(self.delta.floor);
         let there = self.before.expiry.filter(|e| e.kind == kind && !floor.hides(e.stamp));
         if let Some(old) = there.filter(|old| creates && old.end > now) {
-            self.said.expiry = Some(Expiry { stamp, kind, end: 0, low: old.low });
+            self.delta.expiry = Some(Expiry { stamp, kind, end: 0, low: old.low });
         }
     }
 
@@ -159,55 +159,55 @@ impl Writer<'_> {
             .map(|(who, sum)| (*who, Reset { stamp: sum.stamp, sum: sum.sum, by: stamp }));
         let resets: BTreeMap<Counter, Reset> = resets.collect();
         let register = Some(Register { stamp, value, until });
-        self.said.elements.insert(name, Element { register, resets, ..Element::default() });
+        self.delta.elements.insert(name, Element { register, resets, ..Element::default() });
     }
 
     /// The removal of an element that no later value brings back.
     pub(super) fn remove_for_good(&mut self, name: &[u8]) {
         let stamp = self.place.stamp;
-        let resets = BTreeMap::from([(NOBODY, Reset { stamp, sum: 0, by: stamp })]);
+        let resets = BTreeMap::from([(PERMANENT_REMOVAL, Reset { stamp, sum: 0, by: stamp })]);
         let register = Some(Register { stamp, value: None, until: 0 });
         let gone = Element { register, resets, ..Element::default() };
-        self.said.elements.insert((Kind::List, name.to_vec()), gone);
+        self.delta.elements.insert((Kind::List, name.to_vec()), gone);
     }
 
     /// Adds to this cluster's counter total, or starts a new total if the old one no longer counts.
     fn add(&mut self, kind: Kind, name: &[u8], amount: i64) {
-        let Place { stamp, now, counter, .. } = self.place;
-        let floor = self.before.with(&self.said).floor_at(now);
+        let ExecContext { stamp, now, counter, .. } = self.place;
+        let floor = self.before.with(&self.delta).floor_at(now);
         let name = (kind, name.to_vec());
         let old = self.before.elements.get(&name);
         let goes_on = old.filter(|element| element.adds(counter, floor).is_some());
         let sum = match goes_on.and_then(|element| element.sums.get(&counter)) {
-            Some(old) => Sum { stamp, sum: old.sum + i128::from(amount), ..*old },
-            None => Sum { start: stamp, stamp, sum: i128::from(amount) },
+            Some(old) => CounterTotal { stamp, sum: old.sum + i128::from(amount), ..*old },
+            None => CounterTotal { start: stamp, stamp, sum: i128::from(amount) },
         };
         let sums = BTreeMap::from([(counter, sum)]);
-        self.said.elements.insert(name, Element { sums, ..Element::default() });
+        self.delta.elements.insert(name, Element { sums, ..Element::default() });
     }
 
     /// Sets the key's expiry to `end`; 0 means never.
-    fn ends(&mut self, kind: Kind, end: u64) {
-        let Place { stamp, now, .. } = self.place;
-        let floor = self.before.floor.max(self.said.floor);
+    fn set_expiry(&mut self, kind: Kind, end: u64) {
+        let ExecContext { stamp, now, .. } = self.place;
+        let floor = self.before.floor.max(self.delta.floor);
         let counts = self.before.counting_expiry().filter(|old| !floor.hides(old.stamp));
         let low = counts.map_or(0, |old| {
             let passed = if old.end <= now { old.end } else { 0 };
             passed.max(old.low)
         });
-        self.said.expiry = Some(Expiry { stamp, kind, end, low });
+        self.delta.expiry = Some(Expiry { stamp, kind, end, low });
     }
 
     /// Sets the key's expiry, or deletes the key if that time has passed.
-    fn ends_at(&mut self, kind: Kind, end: i64) {
+    fn expire_at(&mut self, kind: Kind, end: i64) {
         match u64::try_from(end) {
-            Ok(end) if end > self.place.now => self.ends(kind, end),
+            Ok(end) if end > self.place.now => self.set_expiry(kind, end),
             _ => self.floor(),
         }
     }
 }
 
-fn set(mut w: Writer<'_>, words: &[&[u8]]) -> Outcome {
+fn set(mut w: Writer<'_>, words: &[&[u8]]) -> Evaluation {
     let (mut only_new, mut keeps, mut end) = (false, false, None);
     match &words[3..] {
         [] => {}
@@ -217,10 +217,10 @@ fn set(mut w: Writer<'_>, words: &[&[u8]]) -> Outcome {
             Some(at) if at > 0 => end = Some(at as u64),
             _ => return error("ERR"),
         },
-        _ => return told(Answer::NoRule),
+        _ => return reply_only(Answer::NoRule),
     }
     if only_new && w.exists() {
-        return told(Answer::Null);
+        return reply_only(Answer::Null);
     }
     let value = Some(words[2].to_vec());
     if keeps && w.seen.kind == Some(Kind::Text) {
@@ -238,12 +238,12 @@ fn set(mut w: Writer<'_>, words: &[&[u8]]) -> Outcome {
     w.claim(Kind::Text, true);
     w.register(Kind::Text, ONLY, value);
     if let Some(end) = if keeps { w.seen.end } else { end } {
-        w.ends(Kind::Text, end);
+        w.set_expiry(Kind::Text, end);
     }
     w.done(Answer::Ok)
 }
 
-fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) -> Outcome {
+fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) -> Evaluation {
     if w.is_other_than(kind) {
         return error("WRONGTYPE");
     }
@@ -262,7 +262,7 @@ fn increment(mut w: Writer<'_>, kind: Kind, name: &[u8], amount: Option<i64>) ->
     w.done(Answer::Int(new))
 }
 
-fn append(mut w: Writer<'_>, tail: &[u8]) -> Outcome {
+fn append(mut w: Writer<'_>, tail: &[u8]) -> Evaluation {
     if w.is_other_than(Kind::Text) {
         return error("WRONGTYPE");
     }
@@ -275,7 +275,7 @@ fn append(mut w: Writer<'_>, tail: &[u8]) -> Outcome {
     w.done(Answer::Int(len))
 }
 
-fn delete(mut w: Writer<'_>) -> Outcome {
+fn delete(mut w: Writer<'_>) -> Evaluation {
     let exists = w.exists();
     if exists {
         w.floor();
@@ -283,22 +283,22 @@ fn delete(mut w: Writer<'_>) -> Outcome {
     w.done(Answer::Int(i64::from(exists)))
 }
 
-fn get_and_delete(mut w: Writer<'_>) -> Outcome {
+fn get_and_delete(mut w: Writer<'_>) -> Evaluation {
     if w.is_other_than(Kind::Text) {
         return error("WRONGTYPE");
     }
-    let Some(value) = w.value(ONLY).cloned() else { return told(Answer::Null) };
+    let Some(value) = w.value(ONLY).cloned() else { return reply_only(Answer::Null) };
     w.floor();
     w.done(Answer::Bulk(value))
 }
 
-fn get_and_end(mut w: Writer<'_>, end: Option<i64>) -> Outcome {
+fn get_and_expire(mut w: Writer<'_>, end: Option<i64>) -> Evaluation {
     let Some(end) = end.filter(|end| *end > 0) else { return error("ERR") };
     if w.is_other_than(Kind::Text) {
         return error("WRONGTYPE");
     }
-    let Some(value) = w.value(ONLY).cloned() else { return told(Answer::Null) };
-    w.ends_at(Kind::Text, end);
+    let Some(value) = w.value(ONLY).cloned() else { return reply_only(Answer::Null) };
+    w.expire_at(Kind::Text, end);
     w.done(Answer::Bulk(value))
 }
 
@@ -307,7 +307,7 @@ pub(super) fn put<'a>(
     mut w: Writer<'_>,
     kind: Kind,
     elements: impl Iterator<Item = (&'a [u8], &'a [u8])>,
-) -> Outcome {
+) -> Evaluation {
     if w.is_other_than(kind) {
         return error("WRONGTYPE");
     }
@@ -315,7 +315,7 @@ pub(super) fn put<'a>(
     w.claim(kind, creates);
     let mut created = 0;
     for (name, value) in elements {
-        let again = w.said.elements.contains_key(&(kind, name.to_vec()));
+        let again = w.delta.elements.contains_key(&(kind, name.to_vec()));
         created += i64::from(w.value(name).is_none() && !again);
         w.register(kind, name, Some(value.to_vec()));
     }
@@ -323,13 +323,13 @@ pub(super) fn put<'a>(
 }
 
 /// Stores a set over itself, which deletes the key and writes every member again.
-fn store_again(mut w: Writer<'_>) -> Outcome {
+fn store_again(mut w: Writer<'_>) -> Evaluation {
     if w.is_other_than(Kind::Set) {
         return error("WRONGTYPE");
     }
     let members: Vec<Text> = w.seen.values.keys().cloned().collect();
     if members.is_empty() {
-        return told(Answer::Int(0));
+        return reply_only(Answer::Int(0));
     }
     w.floor();
     w.claim(Kind::Set, true);
@@ -339,13 +339,13 @@ fn store_again(mut w: Writer<'_>) -> Outcome {
     w.done(Answer::Int(members.len() as i64))
 }
 
-pub(super) fn remove(mut w: Writer<'_>, kind: Kind, names: &[&[u8]]) -> Outcome {
+pub(super) fn remove(mut w: Writer<'_>, kind: Kind, names: &[&[u8]]) -> Evaluation {
     if w.is_other_than(kind) {
         return error("WRONGTYPE");
     }
     let mut removed = 0;
     for name in names {
-        let again = w.said.elements.contains_key(&(kind, name.to_vec()));
+        let again = w.delta.elements.contains_key(&(kind, name.to_vec()));
         if w.value(name).is_some() && !again {
             w.register(kind, name, None);
             removed += 1;
@@ -354,15 +354,17 @@ pub(super) fn remove(mut w: Writer<'_>, kind: Kind, names: &[&[u8]]) -> Outcome 
     w.done(Answer::Int(removed))
 }
 
-fn expire(mut w: Writer<'_>, end: Option<i64>) -> Outcome {
+fn expire(mut w: Writer<'_>, end: Option<i64>) -> Evaluation {
     let Some(end) = end else { return error("ERR") };
-    let Some(kind) = w.seen.kind else { return told(Answer::Int(0)) };
-    w.ends_at(kind, end);
+    let Some(kind) = w.seen.kind else { return reply_only(Answer::Int(0)) };
+    w.expire_at(kind, end);
     w.done(Answer::Int(1))
 }
 
-fn persist(mut w: Writer<'_>) -> Outcome {
-    let (Some(kind), Some(_)) = (w.seen.kind, w.seen.end) else { return told(Answer::Int(0)) };
-    w.ends(kind, 0);
+fn persist(mut w: Writer<'_>) -> Evaluation {
+    let (Some(kind), Some(_)) = (w.seen.kind, w.seen.end) else {
+        return reply_only(Answer::Int(0));
+    };
+    w.set_expiry(kind, 0);
     w.done(Answer::Int(1))
 }

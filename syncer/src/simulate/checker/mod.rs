@@ -48,7 +48,7 @@ use flotilla_model::entry::{Entry, Fence};
 use flotilla_raft::Body;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
-use history::{At, Command, GroupIs, History, Verdict};
+use history::{At, CheckResult, Command, GroupSpec, History};
 use local::Answer;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
@@ -57,60 +57,60 @@ use tokio::sync::oneshot;
 type Reply = oneshot::Receiver<Vec<Outcome>>;
 
 /// A request to a leader.
-enum What {
+enum Request {
     Command(Command, Option<Reply>),
     Rows(Vec<Bytes>),
 }
 
 /// Work that a leader has evaluated.
-pub struct Heard {
-    what: What,
+pub struct EvaluatedWork {
+    what: Request,
     /// The length of the log at the time of evaluation.
     log: usize,
     /// The entry that contains the work's writes, or else the in-flight entry that its reply waits
     /// for.
     entry: Option<Bytes>,
     /// The work wrote nothing.
-    rides: bool,
+    wrote_nothing: bool,
 }
 
-impl Heard {
+impl EvaluatedWork {
     /// Records work that is about to be evaluated at group time `now`, if the checker judges its
     /// kind.
-    pub fn of(work: &Work, now: u64, log: usize) -> Option<Heard> {
+    pub fn of(work: &Work, now: u64, log: usize) -> Option<EvaluatedWork> {
         let what = match work {
             Work::Exec { commands, .. } => {
                 let words = border::command(commands.first()?);
-                What::Command(Command { words, now, before: None }, None)
+                Request::Command(Command { words, now, before: None }, None)
             }
             Work::State { request, .. } => match &request.step {
-                StateStep::Chunk { effects, .. } => What::Rows(effects.clone()),
+                StateStep::Chunk { effects, .. } => Request::Rows(effects.clone()),
                 _ => return None,
             },
             _ => return None,
         };
-        Some(Heard { what, log, entry: None, rides: true })
+        Some(EvaluatedWork { what, log, entry: None, wrote_nothing: true })
     }
 
     /// Sets the newest in-flight entry, and whether it contains this work.
-    pub fn goes_into(mut self, entry: Option<Bytes>, is_in_it: bool) -> Heard {
+    pub fn goes_into(mut self, entry: Option<Bytes>, is_in_it: bool) -> EvaluatedWork {
         self.entry = entry;
-        self.rides = !is_in_it;
+        self.wrote_nothing = !is_in_it;
         self
     }
 
     /// Sets the key as the client saw it before its command, and the reply channel.
-    pub fn with(&mut self, seen: Seen, hears: Reply) {
-        if let What::Command(command, reply) = &mut self.what {
+    pub fn with(&mut self, seen: Seen, receiver: Reply) {
+        if let Request::Command(command, reply) = &mut self.what {
             command.before = Some(seen);
-            *reply = Some(hears);
+            *reply = Some(receiver);
         }
     }
 
     /// Sets where the client gets its reply, for a command on several keys.
-    pub fn with_reply(&mut self, hears: Reply) {
-        if let What::Command(_, reply) = &mut self.what {
-            *reply = Some(hears);
+    pub fn with_reply(&mut self, receiver: Reply) {
+        if let Request::Command(_, reply) = &mut self.what {
+            *reply = Some(receiver);
         }
     }
 }
@@ -133,7 +133,7 @@ pub struct Checker {
     /// For each log: the number of entries read, and the sequence guard after them.
     read: BTreeMap<At, (usize, Fence)>,
     /// The in-flight work of each group, in order.
-    under_way: BTreeMap<At, Vec<Heard>>,
+    in_flight: BTreeMap<At, Vec<EvaluatedWork>>,
     awaited: Vec<Awaited>,
     found: Option<String>,
 }
@@ -151,7 +151,7 @@ impl Checker {
             for (group, is) in groups.iter().map(|group| &group.context).enumerate() {
                 let slots = (is.slots.first.0, is.slots.last.0);
                 let counter = border::counter(is.origin);
-                checker.history.add((cluster, group), GroupIs { counter, slots });
+                checker.history.add((cluster, group), GroupSpec { counter, slots });
                 checker.places.insert(is.group, (cluster, group));
             }
         }
@@ -160,17 +160,17 @@ impl Checker {
 
     /// Reads a group's new log entries, and judges the work that its leaders have evaluated.
     pub fn witness(&mut self, at: At, group: &mut SimGroup) {
-        for heard in std::mem::take(&mut group.heard) {
-            self.read(at, group, heard.log);
-            if heard.entry.is_some() {
-                self.under_way.entry(at).or_default().push(heard);
-            } else if let What::Command(command, reply) = heard.what {
-                let told = self.history.idle(at, &command);
-                self.judged(&command, reply, told.map(Some), false);
+        for observed in std::mem::take(&mut group.observed) {
+            self.read(at, group, observed.log);
+            if observed.entry.is_some() {
+                self.in_flight.entry(at).or_default().push(observed);
+            } else if let Request::Command(command, reply) = observed.what {
+                let expected = self.history.idle(at, &command);
+                self.judged(&command, reply, expected.map(Some), false);
             }
         }
         self.read(at, group, group.log.len());
-        self.hear();
+        self.check_replies();
     }
 
     /// The first mismatch between the reference rules and the real code.
@@ -178,7 +178,7 @@ impl Checker {
         self.found.as_deref().map_or(Ok(()), broken)
     }
 
-    fn find(&mut self, verdict: Verdict) {
+    fn find(&mut self, verdict: CheckResult) {
         if let (None, Err(what)) = (&self.found, verdict) {
             self.found = Some(what);
         }
@@ -192,23 +192,23 @@ impl Checker {
             match &logged.body {
                 Body::Blank => {
                     fence.blank(logged.log_id.term);
-                    let lost = std::mem::take(self.under_way.entry(at).or_default());
+                    let lost = std::mem::take(self.in_flight.entry(at).or_default());
                     self.lost(lost);
                 }
                 Body::Membership(_) => {}
                 Body::Normal(bytes) => {
                     let entry = Entry::decode(bytes).expect("entries are readable");
-                    let heard = self.heard_of(at, bytes);
+                    let observed = self.take_work_of(at, bytes);
                     if fence.admit(logged.log_id.term, entry.header.evaluation) {
                         let own = entry.header.origin == group.context.origin;
                         let verdict = match own {
-                            true => self.own(at, read as u64, &entry, heard),
-                            false => self.foreign(at, read as u64, &entry, heard),
+                            true => self.own(at, read as u64, &entry, observed),
+                            false => self.foreign(at, read as u64, &entry, observed),
                         };
-                        let told = |what| format!("group {at:?}, entry {read}: {what}");
-                        self.find(verdict.map_err(told));
+                        let locate = |what| format!("group {at:?}, entry {read}: {what}");
+                        self.find(verdict.map_err(locate));
                     } else {
-                        self.lost(heard);
+                        self.lost(observed);
                     }
                 }
             }
@@ -218,23 +218,24 @@ impl Checker {
 
     /// Takes the work that belongs to an entry. Earlier work whose entry never appeared was
     /// refused.
-    fn heard_of(&mut self, at: At, bytes: &Bytes) -> Vec<Heard> {
-        let under_way = self.under_way.entry(at).or_default();
+    fn take_work_of(&mut self, at: At, bytes: &Bytes) -> Vec<EvaluatedWork> {
+        let in_flight = self.in_flight.entry(at).or_default();
         // Compare by address: a refused tick and the next one may have identical bytes.
-        let is_here =
-            |heard: &Heard| heard.entry.as_ref().is_some_and(|e| e.as_ptr() == bytes.as_ptr());
-        let Some(first) = under_way.iter().position(is_here) else { return Vec::new() };
-        let here = under_way[first..].iter().take_while(|heard| is_here(heard)).count();
-        let rest = under_way.split_off(first + here);
-        let heard = under_way.split_off(first);
-        let lost = std::mem::replace(under_way, rest);
+        let is_here = |observed: &EvaluatedWork| {
+            observed.entry.as_ref().is_some_and(|e| e.as_ptr() == bytes.as_ptr())
+        };
+        let Some(first) = in_flight.iter().position(is_here) else { return Vec::new() };
+        let here = in_flight[first..].iter().take_while(|observed| is_here(observed)).count();
+        let rest = in_flight.split_off(first + here);
+        let observed = in_flight.split_off(first);
+        let lost = std::mem::replace(in_flight, rest);
         self.lost(lost);
-        heard
+        observed
     }
 
-    fn lost(&mut self, heard: Vec<Heard>) {
-        for heard in heard {
-            if let What::Command(command, reply) = heard.what {
+    fn lost(&mut self, observed: Vec<EvaluatedWork>) {
+        for observed in observed {
+            if let Request::Command(command, reply) = observed.what {
                 self.judged(&command, reply, Ok(None), false);
             }
         }
@@ -244,10 +245,10 @@ impl Checker {
         &mut self,
         command: &Command,
         reply: Option<Reply>,
-        told: Verdict<Option<Answer>>,
+        expected: CheckResult<Option<Answer>>,
         wrote: bool,
     ) {
-        match (told, reply) {
+        match (expected, reply) {
             (Ok(want), Some(reply)) => {
                 self.awaited.push(Awaited { line: command.line(), reply, want, wrote });
             }
@@ -257,9 +258,9 @@ impl Checker {
     }
 
     /// Checks the replies that clients have received so far.
-    fn hear(&mut self) {
+    fn check_replies(&mut self) {
         for mut awaited in std::mem::take(&mut self.awaited) {
-            let heard = match awaited.reply.try_recv() {
+            let outcome = match awaited.reply.try_recv() {
                 Ok(outcomes) => outcomes.into_iter().next(),
                 Err(oneshot::error::TryRecvError::Empty) => {
                     self.awaited.push(awaited);
@@ -268,7 +269,7 @@ impl Checker {
                 Err(oneshot::error::TryRecvError::Closed) => continue,
             };
             let Awaited { line, want, wrote, .. } = awaited;
-            self.find(match (heard, want) {
+            self.find(match (outcome, want) {
                 (Some(Outcome::Done(reply)), None) => {
                     Err(format!("{line} answered {reply:?}, and never took effect"))
                 }
@@ -283,36 +284,49 @@ impl Checker {
         }
     }
 
-    fn own(&mut self, at: At, index: u64, entry: &Entry, heard: Vec<Heard>) -> Verdict {
+    fn own(
+        &mut self,
+        at: At,
+        index: u64,
+        entry: &Entry,
+        observed: Vec<EvaluatedWork>,
+    ) -> CheckResult {
         let plain = border::entry(index, &entry.header);
-        let mut says = border::says(entry);
-        let mut heard = heard.into_iter().peekable();
-        let carried = heard.next_if(|heard| !heard.rides && is_command(heard));
-        if let Some(Heard { what: What::Command(command, reply), .. }) = carried {
-            let told = self.history.own(at, &plain, std::mem::take(&mut says), Some(&command));
-            self.judged(&command, reply, told, true);
+        let mut writes = border::writes(entry);
+        let mut observed = observed.into_iter().peekable();
+        let carried = observed.next_if(|observed| !observed.wrote_nothing && is_command(observed));
+        if let Some(EvaluatedWork { what: Request::Command(command, reply), .. }) = carried {
+            let expected =
+                self.history.own(at, &plain, std::mem::take(&mut writes), Some(&command));
+            self.judged(&command, reply, expected, true);
         } else {
-            self.history.own(at, &plain, says, None)?;
+            self.history.own(at, &plain, writes, None)?;
         }
-        self.ride(at, heard);
+        self.judge_no_ops(at, observed);
         Ok(())
     }
 
     /// Judges commands that wrote nothing. They saw everything up to the entry that they waited
     /// for.
-    fn ride(&mut self, at: At, heard: impl Iterator<Item = Heard>) {
-        for heard in heard {
-            if let What::Command(command, reply) = heard.what {
-                let told = self.history.idle(at, &command);
-                self.judged(&command, reply, told.map(Some), false);
+    fn judge_no_ops(&mut self, at: At, observed: impl Iterator<Item = EvaluatedWork>) {
+        for observed in observed {
+            if let Request::Command(command, reply) = observed.what {
+                let expected = self.history.idle(at, &command);
+                self.judged(&command, reply, expected.map(Some), false);
             }
         }
     }
 
-    fn foreign(&mut self, at: At, index: u64, entry: &Entry, heard: Vec<Heard>) -> Verdict {
+    fn foreign(
+        &mut self,
+        at: At,
+        index: u64,
+        entry: &Entry,
+        observed: Vec<EvaluatedWork>,
+    ) -> CheckResult {
         let plain = border::entry(index, &entry.header);
-        let rows = heard.iter().find_map(|heard| match &heard.what {
-            What::Rows(rows) if !heard.rides => Some(border::rows(rows)),
+        let rows = observed.iter().find_map(|observed| match &observed.what {
+            Request::Rows(rows) if !observed.wrote_nothing => Some(border::rows(rows)),
             _ => None,
         });
         let from = usize::from(entry.header.origin.cluster.0) - 1;
@@ -327,13 +341,13 @@ impl Checker {
             }
             (None, None) => self.history.nothing(at, &plain),
         }
-        self.ride(at, heard.into_iter());
+        self.judge_no_ops(at, observed.into_iter());
         Ok(())
     }
 }
 
-fn is_command(heard: &Heard) -> bool {
-    matches!(heard.what, What::Command(..))
+fn is_command(observed: &EvaluatedWork) -> bool {
+    matches!(observed.what, Request::Command(..))
 }
 
 impl World {
@@ -358,7 +372,7 @@ impl World {
                 let want = self.checker.history.shows(key.as_bytes(), ms);
                 for place in 0..self.clusters.len() {
                     let at = self.group_of(place, slot);
-                    let shown = commands::look_at(&mut self.clusters[place][at], key, ms);
+                    let shown = commands::inspect_key(&mut self.clusters[place][at], key, ms);
                     let came = self.checker.history.shows_at((place, at), key.as_bytes(), ms);
                     if came != want {
                         return broken(&format!(
@@ -366,10 +380,10 @@ impl World {
                         ));
                     }
                     if shown != want {
-                        let said = self.checker.history.all_of(key.as_bytes());
+                        let delta = self.checker.history.all_of(key.as_bytes());
                         return broken(&format!(
                             "cluster {place} shows {shown:?} of {key} at {ms}, \
-                             the rules show {want:?} of {said:?}"
+                             the rules show {want:?} of {delta:?}"
                         ));
                     }
                 }

@@ -3,7 +3,7 @@
 //! The rules only constrain list positions: they must be new, and sort where the element belongs.
 //! That depends on what is visible, so positions are taken from the entry and then checked.
 
-use super::local::{Answer, Outcome, Writer, error, put, remove, told};
+use super::local::{Answer, Evaluation, Writer, error, put, remove, reply_only};
 use super::plain::{Kind, Text, integer};
 
 /// Encodes a score as a member's value. The simulator uses only integer scores.
@@ -17,7 +17,7 @@ pub fn shown(value: &[u8]) -> f64 {
 }
 
 /// A command on a sorted set or a list, if there is a rule for it.
-pub fn carry_out(writer: Writer<'_>, name: &str, words: &[&[u8]]) -> Outcome {
+pub fn execute(writer: Writer<'_>, name: &str, words: &[&[u8]]) -> Evaluation {
     let number = |at: usize| words.get(at).and_then(|word| integer(word)).unwrap_or_default();
     match (name, words.len()) {
         ("ZADD", 4..) if words.len().is_multiple_of(2) => {
@@ -35,11 +35,11 @@ pub fn carry_out(writer: Writer<'_>, name: &str, words: &[&[u8]]) -> Outcome {
         ("LSET", 4) => set(writer, number(2), words[3]),
         ("LREM", 4) if words[2] == b"0" => remove_values(writer, words[3]),
         ("LINSERT", 5) if words[2] == b"BEFORE" => insert_before(writer, words[3], words[4]),
-        _ => told(Answer::NoRule),
+        _ => reply_only(Answer::NoRule),
     }
 }
 
-fn add_to_score(mut w: Writer<'_>, amount: i64, member: &[u8]) -> Outcome {
+fn add_to_score(mut w: Writer<'_>, amount: i64, member: &[u8]) -> Evaluation {
     if w.is_other_than(Kind::Scores) {
         return error("WRONGTYPE");
     }
@@ -60,7 +60,7 @@ fn nowhere() -> Text {
     b"a new position at its place".to_vec()
 }
 
-fn push(mut w: Writer<'_>, values: &[&[u8]], left: bool) -> Outcome {
+fn push(mut w: Writer<'_>, values: &[&[u8]], left: bool) -> Evaluation {
     if w.is_other_than(Kind::List) {
         return error("WRONGTYPE");
     }
@@ -83,19 +83,19 @@ fn push(mut w: Writer<'_>, values: &[&[u8]], left: bool) -> Outcome {
     w.done(Answer::Int((there.len() + values.len()) as i64))
 }
 
-fn pop(mut w: Writer<'_>, left: bool) -> Outcome {
+fn pop(mut w: Writer<'_>, left: bool) -> Evaluation {
     if w.is_other_than(Kind::List) {
         return error("WRONGTYPE");
     }
     let there = positions(&w);
     let position = if left { there.first() } else { there.last() };
-    let Some(position) = position else { return told(Answer::Null) };
+    let Some(position) = position else { return reply_only(Answer::Null) };
     let value = w.value(position).cloned().unwrap_or_default();
     w.remove_for_good(position);
     w.done(Answer::Bulk(value))
 }
 
-fn set(mut w: Writer<'_>, index: i64, value: &[u8]) -> Outcome {
+fn set(mut w: Writer<'_>, index: i64, value: &[u8]) -> Evaluation {
     if w.is_other_than(Kind::List) {
         return error("WRONGTYPE");
     }
@@ -108,7 +108,7 @@ fn set(mut w: Writer<'_>, index: i64, value: &[u8]) -> Outcome {
     w.done(Answer::Ok)
 }
 
-fn remove_values(mut w: Writer<'_>, value: &[u8]) -> Outcome {
+fn remove_values(mut w: Writer<'_>, value: &[u8]) -> Evaluation {
     if w.is_other_than(Kind::List) {
         return error("WRONGTYPE");
     }
@@ -121,13 +121,13 @@ fn remove_values(mut w: Writer<'_>, value: &[u8]) -> Outcome {
     w.done(Answer::Int(found.len() as i64))
 }
 
-fn insert_before(mut w: Writer<'_>, pivot: &[u8], value: &[u8]) -> Outcome {
+fn insert_before(mut w: Writer<'_>, pivot: &[u8], value: &[u8]) -> Evaluation {
     if w.is_other_than(Kind::List) {
         return error("WRONGTYPE");
     }
     let there = positions(&w);
     let Some(at) = there.iter().position(|p| w.value(p).is_some_and(|v| v == pivot)) else {
-        return told(Answer::Int(if there.is_empty() { 0 } else { -1 }));
+        return reply_only(Answer::Int(if there.is_empty() { 0 } else { -1 }));
     };
     let fits = |new: &&Text| **new < there[at] && (at == 0 || **new > there[at - 1]);
     let position = w.place.fresh.first().filter(fits).cloned().unwrap_or_else(nowhere);

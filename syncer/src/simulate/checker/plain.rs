@@ -58,31 +58,31 @@ pub type Text = Vec<u8>;
 
 /// A key tombstone: hides all writes with a lower timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Floor {
+pub struct KeyTombstone {
     pub stamp: Stamp,
     /// Writes with exactly this timestamp are hidden too.
-    pub too: bool,
+    pub inclusive: bool,
 }
 
-impl Floor {
+impl KeyTombstone {
     /// The tombstone of a delete.
-    pub fn below(stamp: Stamp) -> Floor {
-        Floor { stamp, too: false }
+    pub fn below(stamp: Stamp) -> KeyTombstone {
+        KeyTombstone { stamp, inclusive: false }
     }
 
     /// The tombstone implied by a type register that lost.
-    pub fn through(stamp: Stamp) -> Floor {
-        Floor { stamp, too: true }
+    pub fn through(stamp: Stamp) -> KeyTombstone {
+        KeyTombstone { stamp, inclusive: true }
     }
 
     pub fn hides(self, stamp: Stamp) -> bool {
-        if self.too { stamp <= self.stamp } else { stamp < self.stamp }
+        if self.inclusive { stamp <= self.stamp } else { stamp < self.stamp }
     }
 }
 
 /// The timestamp and the type of the last value written to a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Claim {
+pub struct TypeRegister {
     pub stamp: Stamp,
     pub kind: Kind,
 }
@@ -113,11 +113,11 @@ pub struct Register {
 pub type Counter = (u8, u32);
 
 /// A reset under this counter id marks a permanent removal.
-pub const NOBODY: Counter = (0, 0);
+pub const PERMANENT_REMOVAL: Counter = (0, 0);
 
 /// What one counter has added from `start` to `stamp`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sum {
+pub struct CounterTotal {
     /// Its first increment.
     pub start: Stamp,
     /// Its last increment.
@@ -150,7 +150,7 @@ pub struct Element {
     /// Value or removal.
     pub register: Option<Register>,
     /// The per-cluster counter totals, which are added to the register.
-    pub sums: BTreeMap<Counter, Sum>,
+    pub sums: BTreeMap<Counter, CounterTotal>,
     /// The absorbed parts of those totals, which no longer count.
     pub resets: BTreeMap<Counter, Reset>,
 }
@@ -186,13 +186,13 @@ impl Element {
     }
 
     /// When the value that is visible will expire.
-    fn until(&self, floor: Floor) -> Option<u64> {
+    fn until(&self, floor: KeyTombstone) -> Option<u64> {
         let register = self.register.as_ref().filter(|r| r.value.is_some() && r.until != 0)?;
         (!floor.hides(register.stamp)).then_some(register.until)
     }
 
     /// A counter's contribution to the value; `None` if its total is hidden or fully absorbed.
-    pub fn adds(&self, who: Counter, floor: Floor) -> Option<i128> {
+    pub fn adds(&self, who: Counter, floor: KeyTombstone) -> Option<i128> {
         let sum = self.sums.get(&who)?;
         if floor.hides(sum.start) {
             return None;
@@ -205,8 +205,8 @@ impl Element {
     }
 
     /// The visible value.
-    pub fn value(&self, floor: Floor) -> Option<Text> {
-        if self.resets.contains_key(&NOBODY) {
+    pub fn value(&self, floor: KeyTombstone) -> Option<Text> {
+        if self.resets.contains_key(&PERMANENT_REMOVAL) {
             return None;
         }
         let register = self.register.as_ref().filter(|register| !floor.hides(register.stamp));
@@ -229,8 +229,8 @@ impl Element {
 
     /// The timestamps of the visible parts. A counter total is represented by its first increment,
     /// which is what key tombstones are compared with.
-    fn seen_stamps(&self, floor: Floor) -> impl Iterator<Item = Stamp> {
-        let gone = self.resets.contains_key(&NOBODY);
+    fn seen_stamps(&self, floor: KeyTombstone) -> impl Iterator<Item = Stamp> {
+        let gone = self.resets.contains_key(&PERMANENT_REMOVAL);
         let register = self.register.iter();
         let register = register.filter(move |register| register.value.is_some() && !gone);
         let register = register.map(|register| register.stamp).filter(move |s| !floor.hides(*s));
@@ -261,9 +261,9 @@ pub const ONLY: &[u8] = b"";
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Key {
     /// The last value write.
-    pub claim: Option<Claim>,
+    pub claim: Option<TypeRegister>,
     /// The last delete.
-    pub floor: Floor,
+    pub floor: KeyTombstone,
     /// The last change of the expiry.
     pub expiry: Option<Expiry>,
     /// The elements of every type that the key has had.
@@ -290,7 +290,7 @@ impl Key {
         if let (Some(mine), Some(theirs)) = (self.claim, other.claim)
             && mine.kind != theirs.kind
         {
-            self.floor = self.floor.max(Floor::through(mine.min(theirs).stamp));
+            self.floor = self.floor.max(KeyTombstone::through(mine.min(theirs).stamp));
         }
         self.claim = self.claim.max(other.claim);
         self.expiry = self.expiry.max(other.expiry);
@@ -313,12 +313,12 @@ impl Key {
     }
 
     /// The effective key tombstone at a time, including expiries that have passed.
-    pub fn floor_at(&self, now: u64) -> Floor {
+    pub fn floor_at(&self, now: u64) -> KeyTombstone {
         let mut floor = self.floor;
         if let Some(expiry) = self.counting_expiry() {
-            floor = floor.max(Floor::below(Stamp::before_ms(expiry.low)));
+            floor = floor.max(KeyTombstone::below(Stamp::before_ms(expiry.low)));
             if expiry.end != 0 && expiry.end <= now {
-                floor = floor.max(Floor::below(Stamp::before_ms(expiry.end)));
+                floor = floor.max(KeyTombstone::below(Stamp::before_ms(expiry.end)));
             }
         }
         floor
@@ -356,7 +356,7 @@ impl Key {
     }
 
     /// Whether an expiry at `end` hides an element of this type that the key tombstone does not.
-    pub fn ends_any(&self, kind: Kind, end: u64) -> bool {
+    pub fn expiry_hides_any(&self, kind: Kind, end: u64) -> bool {
         let of = self.elements.iter().filter(|((of, _), _)| *of == kind);
         let mut stamps = of.flat_map(|(_, element)| element.seen_stamps(self.floor));
         stamps.any(|stamp| stamp < Stamp::before_ms(end))

@@ -3,11 +3,11 @@
 //! An entry is an element named by its ID. Each cluster has one more element, its metadata, which
 //! holds the last ID that it added, the highest ID that it deleted, and how many entries it added.
 
-use super::local::{Answer, Outcome, Writer, error, told};
+use super::local::{Answer, Evaluation, Writer, error, reply_only};
 use super::plain::{Kind, Seen, Text, integer};
 use std::collections::BTreeMap;
 
-const MARK: u8 = 1;
+const META: u8 = 1;
 const ENTRY: u8 = 6;
 
 /// Milliseconds and a sequence number.
@@ -28,17 +28,17 @@ fn name((ms, seq): Id) -> Text {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-struct Mark {
+struct ClusterMeta {
     last: Id,
     deleted: Id,
     /// Never negative here, since the simulator does not use ENTRIESADDED.
     added: u64,
 }
 
-impl Mark {
+impl ClusterMeta {
     /// Five varints, of which the last is signed.
     fn encode(self) -> Text {
-        let mut out = vec![MARK];
+        let mut out = vec![META];
         for mut number in [self.last.0, self.last.1, self.deleted.0, self.deleted.1, 2 * self.added]
         {
             while number >= 128 {
@@ -50,18 +50,18 @@ impl Mark {
         out
     }
 
-    fn decode(value: &[u8]) -> Mark {
+    fn decode(value: &[u8]) -> ClusterMeta {
         let number =
             |bytes: &[u8]| bytes.iter().rev().fold(0, |n, byte| n * 128 + u64::from(byte % 128));
         let all: Vec<u64> = value[1..].split_inclusive(|byte| *byte < 128).map(number).collect();
-        Mark { last: (all[0], all[1]), deleted: (all[2], all[3]), added: all[4] / 2 }
+        ClusterMeta { last: (all[0], all[1]), deleted: (all[2], all[3]), added: all[4] / 2 }
     }
 }
 
 /// A visible stream.
 struct Stream {
     entries: BTreeMap<Id, Text>,
-    marks: BTreeMap<Text, Mark>,
+    metas: BTreeMap<Text, ClusterMeta>,
 }
 
 impl Stream {
@@ -71,17 +71,19 @@ impl Stream {
         let id = |name: &Text| (number(&name[1..9]), number(&name[9..]));
         Stream {
             entries: of_kind(ENTRY).map(|(name, value)| (id(name), value.clone())).collect(),
-            marks: of_kind(MARK).map(|(name, value)| (name.clone(), Mark::decode(value))).collect(),
+            metas: of_kind(META)
+                .map(|(name, value)| (name.clone(), ClusterMeta::decode(value)))
+                .collect(),
         }
     }
 
     fn last(&self) -> Id {
-        let marked = self.marks.values().map(|mark| mark.last);
+        let marked = self.metas.values().map(|meta| meta.last);
         marked.chain(self.entries.keys().copied()).max().unwrap_or_default()
     }
 
     fn deleted(&self) -> Id {
-        self.marks.values().map(|mark| mark.deleted).max().unwrap_or_default()
+        self.metas.values().map(|meta| meta.deleted).max().unwrap_or_default()
     }
 }
 
@@ -102,17 +104,17 @@ struct Edit<'a> {
     w: Writer<'a>,
     stream: Stream,
     own_name: Text,
-    own: Mark,
+    own: ClusterMeta,
 }
 
 /// Executes a stream command. `words` follow the key.
-pub fn carry_out(w: Writer<'_>, command: &str, words: &[&[u8]]) -> Outcome {
+pub fn execute(w: Writer<'_>, command: &str, words: &[&[u8]]) -> Evaluation {
     if w.is_other_than(Kind::Stream) {
         return error("WRONGTYPE");
     }
     let (stream, (cluster, incarnation)) = (Stream::of(&w.seen), w.place.counter);
-    let own_name = [&[MARK, cluster][..], &incarnation.to_be_bytes()].concat();
-    let own = stream.marks.get(&own_name).copied().unwrap_or_default();
+    let own_name = [&[META, cluster][..], &incarnation.to_be_bytes()].concat();
+    let own = stream.metas.get(&own_name).copied().unwrap_or_default();
     let edit = Edit { w, stream, own_name, own };
     let count = |word| integer(word).expect("a number") as usize;
     match (command, words) {
@@ -125,15 +127,15 @@ pub fn carry_out(w: Writer<'_>, command: &str, words: &[&[u8]]) -> Outcome {
         }
         ("XDEL", ids) => edit.delete(ids),
         ("XSETID", [id]) => edit.set_id(parse(id)),
-        _ => told(Answer::NoRule),
+        _ => reply_only(Answer::NoRule),
     }
 }
 
 impl Edit<'_> {
-    fn write_mark(&mut self, mark: Mark) {
+    fn write_meta(&mut self, meta: ClusterMeta) {
         let creates = !self.w.exists();
         self.w.claim(Kind::Stream, creates);
-        self.w.register(Kind::Stream, &self.own_name, Some(mark.encode()));
+        self.w.register(Kind::Stream, &self.own_name, Some(meta.encode()));
     }
 
     /// Removes all but the newest entries, and returns how many it removed.
@@ -142,7 +144,7 @@ impl Edit<'_> {
         old.map(|id| self.w.register(Kind::Stream, &name(*id), None)).count()
     }
 
-    fn add(mut self, id: &[u8], [field, value]: [&[u8]; 2], kept: usize) -> Outcome {
+    fn add(mut self, id: &[u8], [field, value]: [&[u8]; 2], kept: usize) -> Evaluation {
         let last = self.stream.last();
         let id = if id == b"*" {
             let (ms, cluster) = (last.0.max(self.w.place.now), u64::from(self.w.place.counter.0));
@@ -154,7 +156,7 @@ impl Edit<'_> {
         if id <= last {
             return error("ERR");
         }
-        self.write_mark(Mark { last: id, added: self.own.added + 1, ..self.own });
+        self.write_meta(ClusterMeta { last: id, added: self.own.added + 1, ..self.own });
         let entry = [&[ENTRY, field.len() as u8], field, &[value.len() as u8], value].concat();
         self.w.register(Kind::Stream, &name(id), Some(entry.clone()));
         self.stream.entries.insert(id, entry);
@@ -162,28 +164,28 @@ impl Edit<'_> {
         self.w.done(Answer::Bulk(text(id).into_bytes()))
     }
 
-    fn trim(mut self, kept: usize) -> Outcome {
+    fn trim(mut self, kept: usize) -> Evaluation {
         let removed = self.keep(kept);
         self.w.done(Answer::Int(removed as i64))
     }
 
-    fn delete(mut self, ids: &[&[u8]]) -> Outcome {
+    fn delete(mut self, ids: &[&[u8]]) -> Evaluation {
         let mut removed: Vec<Id> = ids.iter().map(|id| parse(id)).collect();
         removed.retain(|id| self.stream.entries.remove(id).is_some());
         removed.iter().for_each(|id| self.w.register(Kind::Stream, &name(*id), None));
         if let Some(&deleted) = removed.iter().max().filter(|id| **id > self.stream.deleted()) {
-            self.write_mark(Mark { deleted, ..self.own });
+            self.write_meta(ClusterMeta { deleted, ..self.own });
         }
         self.w.done(Answer::Int(removed.len() as i64))
     }
 
-    fn set_id(mut self, last: Id) -> Outcome {
+    fn set_id(mut self, last: Id) -> Evaluation {
         let deleted = self.stream.deleted();
-        self.stream.marks.remove(&self.own_name);
+        self.stream.metas.remove(&self.own_name);
         if !self.w.exists() || last < self.stream.last() {
             return error("ERR");
         }
-        self.write_mark(Mark { last, deleted, ..self.own });
+        self.write_meta(ClusterMeta { last, deleted, ..self.own });
         self.w.done(Answer::Ok)
     }
 }

@@ -9,9 +9,9 @@
 //! the rules exactly. For a key that several wrote, it must lead to the same state.
 
 use super::super::judge::{Case, Written};
-use super::super::local::{Answer, Place};
-use super::super::plain::{Element, Floor, Key, Stamp, Text};
-use super::{At, Command, Entry, Group, History, Told, Verdict};
+use super::super::local::{Answer, ExecContext};
+use super::super::plain::{Element, Key, KeyTombstone, Stamp, Text};
+use super::{At, CheckResult, Command, Entry, Group, History, KeyUpdate};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The times after a script, in milliseconds, at which two states must show the same.
@@ -32,8 +32,8 @@ fn interpret(
     group: &Group,
     command: &Command,
     colocated: bool,
-    mut execute: impl FnMut(Command) -> Verdict<Answer>,
-) -> Verdict<Answer> {
+    mut execute: impl FnMut(Command) -> CheckResult<Answer>,
+) -> CheckResult<Answer> {
     let plain = |words| Command { words, now: command.now, before: None };
     if command.is_flush() {
         for key in group.keys.keys() {
@@ -62,7 +62,7 @@ fn interpret(
 
 impl History {
     /// A script or FLUSHDB that wrote nothing: then none of its commands did.
-    pub(super) fn idle_compound(&self, at: At, command: &Command) -> Verdict<Answer> {
+    pub(super) fn idle_compound(&self, at: At, command: &Command) -> CheckResult<Answer> {
         interpret(&self.groups[&at], command, self.colocated, |one| self.idle(at, &one))
             .map_err(|wrong| format!("in {}: {wrong}", command.line()))
     }
@@ -73,11 +73,11 @@ impl Group {
     pub(super) fn compound(
         &self,
         entry: &Entry,
-        told: &[Told],
+        updates: &[KeyUpdate],
         command: &Command,
         colocated: bool,
-    ) -> Verdict<Answer> {
-        if !told.is_empty() {
+    ) -> CheckResult<Answer> {
+        if !updates.is_empty() {
             self.check_stamp(&Entry { last: entry.first, ..entry.clone() })?;
         }
         // The entry's first timestamp is that of the first command that wrote or saw an expiry.
@@ -86,7 +86,7 @@ impl Group {
         let mut wrong = Vec::new();
         for skipped in skipped {
             let first = Stamp { clock: entry.first.clock.saturating_sub(skipped), ..entry.first };
-            match self.compound_from(first, entry, told, command, colocated) {
+            match self.compound_from(first, entry, updates, command, colocated) {
                 Ok(answer) => return Ok(answer),
                 Err(why) => wrong.push(format!("from {first:?} on: {why}")),
             }
@@ -99,41 +99,43 @@ impl Group {
         &self,
         mut stamp: Stamp,
         entry: &Entry,
-        told: &[Told],
+        updates: &[KeyUpdate],
         command: &Command,
         colocated: bool,
-    ) -> Verdict<Answer> {
+    ) -> CheckResult<Answer> {
         let (now, counter) = (command.now, self.is.counter);
         let mut writes: BTreeMap<Text, Vec<Key>> = BTreeMap::new();
         let answer = interpret(self, command, colocated, |one| {
             let name = &one.words[1];
             let earlier = writes.get(name).into_iter().flatten();
-            let before = earlier.fold(self.key(name), |key, said| key.with(said));
-            let of_key: Vec<Told> = told.iter().filter(|told| told.key == *name).cloned().collect();
+            let before = earlier.fold(self.key(name), |key, delta| key.with(delta));
+            let of_key: Vec<KeyUpdate> =
+                updates.iter().filter(|update| update.key == *name).cloned().collect();
             let fresh = self.fresh(&of_key);
-            let (said, answer) =
-                one.apply(&before, Place { stamp, now, counter, fresh: &fresh })?;
-            if said != Key::default() {
+            let (delta, answer) =
+                one.apply(&before, ExecContext { stamp, now, counter, fresh: &fresh })?;
+            if delta != Key::default() {
                 if !(entry.first..=entry.last).contains(&stamp) {
                     return Err(format!("{} writes outside the entry's timestamps", one.line()));
                 }
-                writes.entry(name.clone()).or_default().push(said);
+                writes.entry(name.clone()).or_default().push(delta);
             }
             stamp.clock += u64::from(!command.is_flush());
             Ok(answer)
         })?;
         let nothing = Written::default();
         let names: BTreeSet<&Text> =
-            writes.keys().chain(told.iter().map(|told| &told.key)).collect();
+            writes.keys().chain(updates.iter().map(|update| &update.key)).collect();
         for name in names {
-            let written = told.iter().find(|told| told.key == *name);
-            let (entry, before) = (written.map_or(&nothing, |told| &told.written), self.key(name));
+            let written = updates.iter().find(|update| update.key == *name);
+            let (entry, before) =
+                (written.map_or(&nothing, |update| &update.written), self.key(name));
             let wrong = match writes.get(name).map_or(&[][..], Vec::as_slice) {
-                [] => Some(format!("is written: {:?}", entry.said)),
+                [] => Some(format!("is written: {:?}", entry.delta)),
                 [rules] => Case { before: &before, rules, entry, now }.wrong(),
                 all => {
-                    let rules = all.iter().fold(before.clone(), |key, said| key.with(said));
-                    difference(&before.with(&entry.said), &rules, now)
+                    let rules = all.iter().fold(before.clone(), |key, delta| key.with(delta));
+                    difference(&before.with(&entry.delta), &rules, now)
                 }
             };
             if let Some(wrong) = wrong {
@@ -148,7 +150,7 @@ impl Group {
 }
 
 /// The registers and counter totals that a key tombstone does not hide.
-fn unhidden(element: &Element, floor: Floor) -> Element {
+fn unhidden(element: &Element, floor: KeyTombstone) -> Element {
     let register = element.register.clone().filter(|register| !floor.hides(register.stamp));
     let mut sums = element.sums.clone();
     sums.retain(|who, _| element.adds(*who, floor).is_some());

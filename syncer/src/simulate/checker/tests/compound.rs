@@ -6,27 +6,30 @@ use super::*;
 type Write<'a> = (&'a str, u64, &'a str);
 
 /// A command at 20 ms in cluster 1, where `a` is a hash and `b` a string.
-fn judged(colocated: bool, words: &[&str], writes: &[Write<'_>]) -> Verdict<Answer> {
-    let mut story = Story::new();
-    story.history.colocated = colocated;
-    story.did(1, 10, "HSET a f 1", "hash; f=1").did(1, 11, "SET b 1", "floor; text; .=1");
+fn judged(colocated: bool, words: &[&str], writes: &[Write<'_>]) -> CheckResult<Answer> {
+    let mut scenario = Scenario::new();
+    scenario.history.colocated = colocated;
+    scenario.did(1, 10, "HSET a f 1", "hash; f=1").did(1, 11, "SET b 1", "floor; text; .=1");
     let words = words.iter().map(|word| word.as_bytes().to_vec()).collect();
     let command = Command { words, now: 20, before: None };
     let nth = |number: u64| Stamp { clock: (20 << 16) + number, cluster: 1 };
-    let mut told: Vec<Told> = Vec::new();
+    let mut updates: Vec<KeyUpdate> = Vec::new();
     for (key, number, says) in writes {
-        let written = said(says, nth(*number));
-        match told.iter_mut().find(|told| told.key == key.as_bytes()) {
-            Some(told) => told.written.said.join(&written.said),
-            None => told.push(Told { key: key.as_bytes().to_vec(), slot: 7, written }),
+        let written = parse_delta(says, nth(*number));
+        match updates.iter_mut().find(|update| update.key == key.as_bytes()) {
+            Some(update) => update.written.delta.join(&written.delta),
+            None => updates.push(KeyUpdate { key: key.as_bytes().to_vec(), slot: 7, written }),
         }
     }
     let stamps = || writes.iter().map(|(_, number, _)| nth(*number));
     let (Some(first), Some(last)) = (stamps().min(), stamps().max()) else {
-        return story.history.idle(at(1), &command);
+        return scenario.history.idle(at(1), &command);
     };
     let entry = Entry { index: 3, first, last, clock: last.clock };
-    Ok(story.history.own(at(1), &entry, told, Some(&command))?.expect("a command has a reply"))
+    Ok(scenario
+        .history
+        .own(at(1), &entry, updates, Some(&command))?
+        .expect("a command has a reply"))
 }
 
 fn error(code: &str) -> Answer {

@@ -4,26 +4,27 @@ mod compound;
 
 mod counters;
 
-mod ends;
+mod expiries;
 
 mod fields;
 
-mod floors;
+mod tombstones;
 
-mod full_state;
+mod full_sync;
 
 mod whole;
 
-use super::history::{At, Command, Entry, GroupIs, History, Told, Verdict};
+use super::history::{At, CheckResult, Command, Entry, GroupSpec, History, KeyUpdate};
 use super::judge::Written;
 use super::local::Answer;
 use super::plain::{
-    Claim, Counter, Element, Expiry, Floor, Key, Kind, Register, Reset, Stamp, Sum, Text,
+    Counter, CounterTotal, Element, Expiry, Key, KeyTombstone, Kind, Register, Reset, Stamp, Text,
+    TypeRegister,
 };
 use std::collections::BTreeSet;
 
 /// Clusters 1, 2 and 3, with one group each. A command gets the first timestamp of its millisecond.
-struct Story {
+struct Scenario {
     history: History,
     entries: u64,
 }
@@ -46,40 +47,46 @@ fn words(line: &str) -> Vec<Text> {
     line.split(' ').map(|word| word.into()).collect()
 }
 
-impl Story {
-    fn new() -> Story {
+impl Scenario {
+    fn new() -> Scenario {
         let mut history = History::default();
         for cluster in 1..=3 {
-            history.add(at(cluster), GroupIs { counter: counter(cluster), slots: ALL });
+            history.add(at(cluster), GroupSpec { counter: counter(cluster), slots: ALL });
         }
-        Story { history, entries: 0 }
+        Scenario { history, entries: 0 }
     }
 
     /// Judges a command whose entry has the delta `says`, in the notation of [`parse_delta`].
-    fn does(&mut self, cluster: u8, ms: u64, line: &str, says: &str) -> Verdict<Answer> {
-        self.does_at(cluster, stamp(ms, cluster), line, said(says, stamp(ms, cluster)))
+    fn does(&mut self, cluster: u8, ms: u64, line: &str, says: &str) -> CheckResult<Answer> {
+        self.does_at(cluster, stamp(ms, cluster), line, parse_delta(says, stamp(ms, cluster)))
     }
 
-    fn does_at(&mut self, cluster: u8, at_: Stamp, line: &str, says: Written) -> Verdict<Answer> {
+    fn does_at(
+        &mut self,
+        cluster: u8,
+        at_: Stamp,
+        line: &str,
+        says: Written,
+    ) -> CheckResult<Answer> {
         let command = Command { words: words(line), now: at_.ms(), before: None };
-        if says.said == Key::default() {
+        if says.delta == Key::default() {
             return self.history.idle(at(cluster), &command);
         }
         self.entries += 1;
         let entry = Entry { index: self.entries, first: at_, last: at_, clock: at_.clock };
-        let told = Told { key: command.words[1].clone(), slot: 7, written: says };
-        let answer = self.history.own(at(cluster), &entry, vec![told], Some(&command))?;
+        let update = KeyUpdate { key: command.words[1].clone(), slot: 7, written: says };
+        let answer = self.history.own(at(cluster), &entry, vec![update], Some(&command))?;
         Ok(answer.expect("an entry with a command has an answer"))
     }
 
     /// Like `does`, and expects the checker to accept the delta.
-    fn did(&mut self, cluster: u8, ms: u64, line: &str, says: &str) -> &mut Story {
+    fn did(&mut self, cluster: u8, ms: u64, line: &str, says: &str) -> &mut Scenario {
         self.does(cluster, ms, line, says).unwrap_or_else(|wrong| panic!("{line}: {wrong}"));
         self
     }
 
     /// Expects the checker to reject each of these deltas.
-    fn never(&mut self, cluster: u8, ms: u64, line: &str, says: &[&str]) -> &mut Story {
+    fn never(&mut self, cluster: u8, ms: u64, line: &str, says: &[&str]) -> &mut Scenario {
         for says in says {
             let verdict = self.does(cluster, ms, line, says);
             assert!(verdict.is_err(), "{line} at {ms} may say {says:?}: {verdict:?}");
@@ -88,28 +95,28 @@ impl Story {
     }
 
     /// Delivers all writes of `from` to `to`.
-    fn arrives(&mut self, from: u8, to: u8) -> &mut Story {
+    fn arrives(&mut self, from: u8, to: u8) -> &mut Scenario {
         let entry = Entry { index: 0, ..Entry::default() };
         self.history.arrives(at(to), &entry, at(from), self.entries);
         self
     }
 
-    fn all_arrives(&mut self) -> &mut Story {
+    fn all_arrives(&mut self) -> &mut Scenario {
         let pairs = (1..=3).flat_map(|from| (1..=3).map(move |to| (from, to)));
         pairs
             .filter(|(from, to)| from != to)
-            .fold(self, |story, (from, to)| story.arrives(from, to))
+            .fold(self, |scenario, (from, to)| scenario.arrives(from, to))
     }
 
     /// Asserts one cluster's view of a key.
-    fn shows(&mut self, cluster: u8, ms: u64, key: &str, want: &str) -> &mut Story {
+    fn shows(&mut self, cluster: u8, ms: u64, key: &str, want: &str) -> &mut Scenario {
         let shown = self.history.shows_at(at(cluster), key.as_bytes(), ms).join(" ");
         assert_eq!(shown, want, "{key} at {ms} in cluster {cluster}");
         self
     }
 
     /// Delivers all writes, and asserts every cluster's view of a key.
-    fn ends(&mut self, ms: u64, key: &str, want: &str) {
+    fn converges_to(&mut self, ms: u64, key: &str, want: &str) {
         self.all_arrives();
         assert_eq!(self.history.shows(key.as_bytes(), ms).join(" "), want, "{key} at {ms}");
         for cluster in 1..=3 {
@@ -127,7 +134,7 @@ impl Story {
 /// * `f sum 4 since 26`: a counter total.
 /// * `f takes 4@26.2`: absorbs the total of 4 that cluster 2 had at 26 ms.
 /// * `f keeps 2`: the row still holds cluster 2's total.
-fn said(text: &str, stamp: Stamp) -> Written {
+fn parse_delta(text: &str, stamp: Stamp) -> Written {
     let mut written = Written::default();
     let mut kind = Kind::Hash;
     for part in text.split(';').map(str::trim).filter(|part| !part.is_empty()) {
@@ -153,13 +160,13 @@ fn split(word: &str, by: char) -> (&str, &str) {
 }
 
 fn part_of(written: &mut Written, kind: Kind, words: &[&str], at: Stamp) {
-    let key = &mut written.said;
+    let key = &mut written.delta;
     match words {
-        ["hash" | "text"] => key.claim = Some(Claim { stamp: at, kind }),
-        ["floor"] => key.floor = Floor::below(at),
+        ["hash" | "text"] => key.claim = Some(TypeRegister { stamp: at, kind }),
+        ["floor"] => key.floor = KeyTombstone::below(at),
         ["over", of] => {
             let (ms, cluster) = split(of, '@');
-            key.floor = Floor::through(stamp(number(ms), number(cluster)));
+            key.floor = KeyTombstone::through(stamp(number(ms), number(cluster)));
         }
         ["ends", kind, end, rest @ ..] => {
             let low = rest.get(1).map_or(0, |low| number(low));
@@ -201,7 +208,7 @@ fn element_of(element: &mut Element, words: &[&str], at: Stamp) {
         ["gone"] => set(element, at, None),
         ["sum", sum, "since", start] => {
             let start = stamp(number(start), at.cluster);
-            let sum = Sum { start, stamp: at, sum: number(sum) };
+            let sum = CounterTotal { start, stamp: at, sum: number(sum) };
             element.sums.insert(counter(at.cluster), sum);
         }
         ["takes", what] => {

@@ -69,15 +69,15 @@ fn finds_rows_removed_by_an_expiry_of_another_type() {
     finds(Flaw::ExpiryAnyType);
 }
 
-fn heard(want: Option<Answer>, wrote: bool, outcome: Outcome) -> bool {
+fn is_violation(want: Option<Answer>, wrote: bool, outcome: Outcome) -> bool {
     let (answer, reply) = oneshot::channel();
     let mut checker = Checker::default();
     let command = Command { words: words("DEL h"), now: 1, before: None };
     checker.judged(&command, Some(reply), Ok(want), wrote);
-    checker.hear();
+    checker.check_replies();
     assert!(checker.found().is_ok(), "nothing was answered yet");
     assert!(answer.send(vec![outcome]).is_ok());
-    checker.hear();
+    checker.check_replies();
     checker.found().is_err()
 }
 
@@ -85,11 +85,14 @@ fn heard(want: Option<Answer>, wrote: bool, outcome: Outcome) -> bool {
 fn a_reply_is_valid_only_if_the_entries_that_it_saw_took_effect() {
     let done = |number| Outcome::Done(Reply::Int(number));
     let not = || Outcome::NotApplied { leader: None };
-    assert!(!heard(Some(Answer::Int(1)), true, done(1)));
-    assert!(heard(Some(Answer::Int(1)), true, done(0)), "another answer");
-    assert!(heard(None, false, done(0)), "it depends on an entry that was lost");
-    assert!(heard(Some(Answer::Int(1)), true, not()), "it is in the log");
-    assert!(!heard(None, false, not()));
-    assert!(!heard(Some(Answer::Int(0)), false, not()), "a no-op may be reported as not applied");
-    assert!(!heard(Some(Answer::Int(1)), true, Outcome::Unknown));
+    assert!(!is_violation(Some(Answer::Int(1)), true, done(1)));
+    assert!(is_violation(Some(Answer::Int(1)), true, done(0)), "another answer");
+    assert!(is_violation(None, false, done(0)), "it depends on an entry that was lost");
+    assert!(is_violation(Some(Answer::Int(1)), true, not()), "it is in the log");
+    assert!(!is_violation(None, false, not()));
+    assert!(
+        !is_violation(Some(Answer::Int(0)), false, not()),
+        "a no-op may be reported as not applied"
+    );
+    assert!(!is_violation(Some(Answer::Int(1)), true, Outcome::Unknown));
 }

@@ -7,26 +7,26 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The event log of one history.
 #[derive(Default)]
-pub struct Story {
+pub struct EventLog {
     lines: Vec<String>,
     /// The rows of each group as of the last line, by cluster and group index.
     rows: BTreeMap<(usize, usize), BTreeSet<String>>,
 }
 
-impl Story {
+impl EventLog {
     /// Logs the row changes since the last line, and then the new line.
-    pub(super) fn tell(&mut self, clusters: &[Vec<SimGroup>], what: String) {
-        self.look(clusters);
+    pub(super) fn log(&mut self, clusters: &[Vec<SimGroup>], what: String) {
+        self.inspect(clusters);
         self.lines.push(what);
     }
 
     /// Returns the complete log.
     pub(super) fn end(mut self, clusters: &[Vec<SimGroup>]) -> Vec<String> {
-        self.look(clusters);
+        self.inspect(clusters);
         self.lines
     }
 
-    fn look(&mut self, clusters: &[Vec<SimGroup>]) {
+    fn inspect(&mut self, clusters: &[Vec<SimGroup>]) {
         for (cluster, groups) in clusters.iter().enumerate() {
             for (place, group) in groups.iter().enumerate() {
                 let now: BTreeSet<String> = dump_rows(&group.state.rows).into_iter().collect();

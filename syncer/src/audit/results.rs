@@ -1,6 +1,6 @@
 //! Audit results for one group and peer, as reported to PD with the link status and as metrics.
 
-use super::pass::Found;
+use super::pass::SlotVerdict;
 use flotilla_topology::api::LinkAudit;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -14,7 +14,7 @@ const NAMED_MAX: usize = 8;
 
 /// Written by the audit task, and read for status reports and metrics.
 #[derive(Clone, Default)]
-pub struct Shown {
+pub struct AuditResults {
     /// `None` until the audit starts.
     findings: Arc<Mutex<Option<Findings>>>,
 }
@@ -30,7 +30,7 @@ struct Findings {
     waits_for: Option<String>,
 }
 
-impl Shown {
+impl AuditResults {
     /// Starts with no findings.
     pub fn begin(&self, now: Instant) {
         *self.findings.lock() = Some(Findings {
@@ -53,17 +53,17 @@ impl Shown {
     }
 
     /// Records decided slots. Returns those that are newly different, for the log.
-    pub fn decided(&self, decided: &[(Slot, Found)]) -> Vec<Slot> {
+    pub fn decided(&self, decided: &[(Slot, SlotVerdict)]) -> Vec<Slot> {
         let new = self.with(|now| {
             let mut new = Vec::new();
             for (slot, found) in decided {
                 now.compared += 1;
                 match found {
-                    Found::Equal => drop(now.different.remove(slot)),
-                    Found::Different if now.different.insert(*slot) => new.push(*slot),
-                    Found::Different => {}
+                    SlotVerdict::Equal => drop(now.different.remove(slot)),
+                    SlotVerdict::Different if now.different.insert(*slot) => new.push(*slot),
+                    SlotVerdict::Different => {}
                     // A slot that differed stays different until it is seen to be equal.
-                    Found::Undecided => now.undecided += 1,
+                    SlotVerdict::Undecided => now.undecided += 1,
                 }
             }
             now.waits_for = None;
@@ -78,7 +78,7 @@ impl Shown {
     }
 
     /// Discards the result of the last pass.
-    pub fn forget(&self) {
+    pub fn clear_last_pass(&self) {
         self.with(|now| now.last = None);
     }
 
@@ -147,30 +147,30 @@ mod tests {
 
     #[test]
     fn a_differing_slot_is_reported_until_it_is_seen_to_be_equal() {
-        let shown = Shown::default();
-        assert_eq!(shown.status(), None);
-        shown.begin(Instant::now());
-        shown.pass_begins();
-        let of = |slots: &[u16], found| -> Vec<(Slot, Found)> {
+        let results = AuditResults::default();
+        assert_eq!(results.status(), None);
+        results.begin(Instant::now());
+        results.pass_begins();
+        let of = |slots: &[u16], found| -> Vec<(Slot, SlotVerdict)> {
             slots.iter().map(|slot| (Slot(*slot), found)).collect()
         };
-        shown.decided(&of(&[1, 2], Found::Equal));
-        let found = of(&[5, 6, 9], Found::Different);
-        assert_eq!(shown.decided(&found), [Slot(5), Slot(6), Slot(9)]);
-        assert!(shown.decided(&found).is_empty(), "they are known");
-        assert_eq!(shown.status().unwrap().age_seconds, None);
-        shown.pass_ended(Instant::now());
-        shown.pass_begins();
-        shown.decided(&of(&[5, 7], Found::Undecided));
+        results.decided(&of(&[1, 2], SlotVerdict::Equal));
+        let found = of(&[5, 6, 9], SlotVerdict::Different);
+        assert_eq!(results.decided(&found), [Slot(5), Slot(6), Slot(9)]);
+        assert!(results.decided(&found).is_empty(), "they are known");
+        assert_eq!(results.status().unwrap().age_seconds, None);
+        results.pass_ended(Instant::now());
+        results.pass_begins();
+        results.decided(&of(&[5, 7], SlotVerdict::Undecided));
         let range = |first, last| SlotRange { first: Slot(first), last: Slot(last) };
-        assert_eq!(shown.different(), [range(5, 6), range(9, 9)]);
-        shown.decided(&of(&[6, 9], Found::Equal));
-        shown.waits("the link is down".into());
-        let status = shown.status().unwrap();
+        assert_eq!(results.different(), [range(5, 6), range(9, 9)]);
+        results.decided(&of(&[6, 9], SlotVerdict::Equal));
+        results.waits("the link is down".into());
+        let status = results.status().unwrap();
         assert_eq!((status.different_slots, status.first_slots), (1, vec![Slot(5)]));
         assert_eq!((status.compared_slots, status.undecided_slots), (8, 0), "of the whole pass");
         assert_eq!(status.waits_for.as_deref(), Some("the link is down"));
-        shown.end("west", GroupId(1));
-        assert_eq!(shown.status(), None);
+        results.end("west", GroupId(1));
+        assert_eq!(results.status(), None);
     }
 }

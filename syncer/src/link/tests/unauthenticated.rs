@@ -10,15 +10,15 @@ async fn first_packets(tls: &Tls, count: usize) -> Vec<Bytes> {
     let endpoint = transport::endpoint("127.0.0.1:0".parse().unwrap(), tls).unwrap();
     let config = transport::client_config(tls, Some(10.0), Arc::default()).unwrap();
     let (mut packets, mut seen, mut begun) = (Vec::new(), HashSet::new(), Vec::new());
-    let mut room = vec![0; 65_536];
+    let mut buffer = vec![0; 65_536];
     while packets.len() < count {
         let to = hole.local_addr().unwrap();
         begun.push(endpoint.connect_with(config.clone(), to, "flotilla").unwrap());
         loop {
-            let (len, _) = hole.recv_from(&mut room).await.unwrap();
+            let (len, _) = hole.recv_from(&mut buffer).await.unwrap();
             // A long header: flags, version, the length of the id, the id.
-            if seen.insert(room[6..6 + usize::from(room[5])].to_vec()) {
-                packets.push(Bytes::copy_from_slice(&room[..len]));
+            if seen.insert(buffer[6..6 + usize::from(buffer[5])].to_vec()) {
+                packets.push(Bytes::copy_from_slice(&buffer[..len]));
                 break;
             }
         }
@@ -36,15 +36,15 @@ async fn abandoned_handshakes_do_not_lock_out_a_peer() {
         CONNECTIONS_MAX + 40,
     )
     .await;
-    let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let rounds = Arc::new(AtomicUsize::new(0));
-    let told = Arc::clone(&rounds);
+    let sent_rounds = Arc::clone(&rounds);
     let flood = tokio::spawn(async move {
         loop {
             for packet in &packets {
-                stranger.send_to(packet, west).await.unwrap();
+                socket.send_to(packet, west).await.unwrap();
             }
-            told.fetch_add(1, Ordering::SeqCst);
+            sent_rounds.fetch_add(1, Ordering::SeqCst);
             sleep(Duration::from_millis(100)).await;
         }
     });

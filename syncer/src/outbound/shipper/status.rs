@@ -58,8 +58,8 @@ impl Shipper {
     }
 
     /// Whether the peer is detached: the entries that it lacks are no longer buffered.
-    pub fn is_shed(&self) -> bool {
-        self.shed
+    pub fn is_detached(&self) -> bool {
+        self.detached
     }
 
     /// Whether a stream is open and batches may be sent on it.
@@ -88,7 +88,7 @@ impl Shipper {
                     "the stream was reopened, but nothing has moved since",
                 );
             }
-            LinkState::Live if self.unsent().any(|entry| entry.news) => LinkState::CatchingUp,
+            LinkState::Live if self.unsent().any(|entry| entry.urgent) => LinkState::CatchingUp,
             state => state,
         };
         (state, &self.detail)

@@ -4,14 +4,14 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 /// The source of all random decisions in one history.
-pub struct Dice {
+pub struct SimRng {
     rng: SmallRng,
 }
 
-impl Dice {
+impl SimRng {
     /// The same seed gives the same decisions.
-    pub fn new(seed: u64) -> Dice {
-        Dice { rng: SmallRng::seed_from_u64(seed) }
+    pub fn new(seed: u64) -> SimRng {
+        SimRng { rng: SmallRng::seed_from_u64(seed) }
     }
 
     /// A number below `sides`.
