@@ -172,7 +172,8 @@ async fn serve(
                 let (send, receive) = stream.map_err(LinkError::lost)?;
                 let wire = Wire::accept(send, receive, theirs.newest >= HISTORY_VERSION);
                 // In a task of its own: a lost packet of one stream must not hold up the others.
-                tokio::spawn(dispatch(wire, origin, peer.clone(), connection.clone(), host.clone()));
+                let task = dispatch(wire, origin, peer.clone(), connection.clone(), host.clone());
+                tokio::spawn(task);
             }
         }
     }

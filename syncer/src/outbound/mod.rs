@@ -255,8 +255,12 @@ impl Outbound {
                     Some(event) => self.handle_learner_event(event),
                     None => return,
                 },
-                changed = self.link.changed() => if changed.is_err() { return self.discard_entries().await },
-                changed = self.record.changed() => if changed.is_err() { return self.discard_entries().await },
+                changed = self.link.changed() => if changed.is_err() {
+                    return self.discard_entries().await;
+                },
+                changed = self.record.changed() => if changed.is_err() {
+                    return self.discard_entries().await;
+                },
                 opened = opened(&mut self.opening) => self.opened(opened),
                 message = next(&mut self.wire) => self.message(message),
                 result = self.full_sync.ended() => self.full_sync_ended(result),

@@ -230,7 +230,7 @@ impl World {
         let refused = self.faulty(10);
         let again = self.faulty(5);
         if again {
-            self.targets[target].calls.push_back((0, round, Arc::clone(&batch))); // a late duplicate
+            self.targets[target].calls.push_back((0, round, Arc::clone(&batch))); // late duplicate
         }
         let verdict = (!refused).then(|| self.targets[target].merge(&batch));
         let known = self.stream.as_ref().is_some_and(|s| s.id == stream);
