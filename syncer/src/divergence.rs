@@ -14,7 +14,6 @@ use crate::link::LinkError;
 use crate::link::accept::AskedHistories;
 use crate::link::dial::Link;
 use crate::link::stream::Wire;
-use crate::local::UNSUPPORTED;
 use crate::local::leaders::{Leaders, MapWatch};
 use crate::route::Route;
 use crate::wire::{HISTORY_VERSION, Message};
@@ -22,6 +21,7 @@ use flotilla_group::sync::history::{History, HistoryRequest, Lost};
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::LinkReason;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
+use flotilla_topology::refusal::RefusalKind;
 use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -90,7 +90,7 @@ pub async fn local(
     let asked = leaders.ask_until_answered(group, kinds::LINK_HISTORY, payload, ASK_DEADLINE);
     match timeout(LEADER_TIMEOUT, asked).await {
         Ok(Ok(history)) => Ok(Some(history)),
-        Ok(Err(reason)) if reason == UNSUPPORTED => Ok(None),
+        Ok(Err(reason)) if RefusalKind::of(&reason) == Some(RefusalKind::NodeTooOld) => Ok(None),
         Ok(Err(reason)) => Err(reason),
         Err(_) => Err(format!("no leader of local group {group} answers")),
     }

@@ -13,7 +13,7 @@
 //! * A version that loses is kept until its origin has seen the winner, because until then the
 //!   origin may send a patch that wins.
 //! * A patch is applied only if the result has the sender's checksum. If a winning patch cannot be
-//!   applied, its batch is refused with [`NO_BASE`], and the sender starts a full sync.
+//!   applied, its batch is refused with `MissingPatchBase`, and the sender starts a full sync.
 //!
 //! Full syncs and digests see whole values and no versions.
 
@@ -36,8 +36,6 @@ pub const CHUNK_BYTES: usize = 4096;
 const INLINE_CHUNKS: usize = 8;
 /// No value of up to this size is stored in chunks.
 pub const INLINE_BYTES: usize = INLINE_CHUNKS * CHUNK_BYTES;
-/// Part of the reason with which a group refuses a patch that it cannot apply. Senders match on it.
-pub const NO_BASE: &str = "lacks the value that a patch changes";
 
 /// Up to this many chunks are read one by one, which needs no RocksDB snapshot.
 const POINT_READS_MAX: usize = 32;

@@ -25,7 +25,8 @@ pub fn read_directory(dir: &Path) -> io::Result<UserTable> {
     // The parser's error is dropped: it may quote a hash.
     let table = checked_json::verify(&bytes).ok().and_then(|_| serde_json::from_slice(&bytes).ok());
     table.ok_or_else(|| {
-        let line = format!("{} is damaged: see docs/operate/security.md on lock-outs", path.display());
+        let line =
+            format!("{} is damaged: see docs/operate/security.md on lock-outs", path.display());
         io::Error::new(io::ErrorKind::InvalidData, line)
     })
 }

@@ -2,9 +2,10 @@
 
 use super::Users;
 use super::edit::{Edit, EditError};
-use flotilla_net::pd_client::{PdClient, PdError, UNKNOWN_REQUEST};
+use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_protocol::acl::PasswordHash;
 use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse, UserTable};
+use flotilla_topology::refusal::RefusalKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,9 @@ async fn call(pd: &PdClient, request: PdRequest) -> Result<(Arc<UserTable>, bool
     match pd.call(request).await {
         Ok(PdResponse::Users { table, applied }) => Ok((table, applied)),
         Ok(_) => Err(PdError::Refused("unexpected response from PD".to_owned())),
-        Err(PdError::Refused(reason)) if reason.starts_with(UNKNOWN_REQUEST) => {
+        Err(PdError::Refused(reason))
+            if RefusalKind::of(&reason) == Some(RefusalKind::PdTooOld) =>
+        {
             let reason = "ACL users need format level 2: upgrade PD and all other members first";
             Err(PdError::Refused(reason.to_owned()))
         }

@@ -28,7 +28,7 @@ use flotilla_topology::refusal::RefusalKind;
 
 /// The parameters of a full sync.
 #[derive(Debug, Clone, Copy)]
-pub struct Order {
+pub struct FullSyncRequest {
     /// The peer has every log entry up to this one.
     pub after: LogId,
     /// The latest of this cluster's timestamps that the peer has, in milliseconds; 0 if unknown.
@@ -39,7 +39,7 @@ pub struct Order {
 
 /// Why a full sync did not complete.
 #[derive(Debug, Clone)]
-pub struct Unmerged {
+pub struct FullSyncError {
     /// The link's state until the next attempt.
     pub state: LinkState,
     pub reason: String,
@@ -47,31 +47,31 @@ pub struct Unmerged {
     pub diverged: Option<Diverged>,
 }
 
-impl From<Blocked> for Unmerged {
-    fn from(blocked: Blocked) -> Unmerged {
+impl From<Blocked> for FullSyncError {
+    fn from(blocked: Blocked) -> FullSyncError {
         match blocked {
             Blocked::Diverged(diverged) => {
                 let reason = diverged.evidence.clone();
-                Unmerged { diverged: Some(diverged), ..Unmerged::there(reason) }
+                FullSyncError { diverged: Some(diverged), ..FullSyncError::remote(reason) }
             }
-            Blocked::Refused(reason) => Unmerged::there(reason),
+            Blocked::Refused(reason) => FullSyncError::remote(reason),
             Blocked::Failed(reason) => {
-                Unmerged { state: LinkState::Stalled, reason, diverged: None }
+                FullSyncError { state: LinkState::Stalled, reason, diverged: None }
             }
         }
     }
 }
 
-impl Unmerged {
+impl FullSyncError {
     /// The peer refused the full sync, or the connection to it was lost.
-    pub fn there(reason: String) -> Unmerged {
-        Unmerged { state: LinkState::Refused, reason, diverged: None }
+    pub fn remote(reason: String) -> FullSyncError {
+        FullSyncError { state: LinkState::Refused, reason, diverged: None }
     }
 
     /// The local nodes did not provide the state. If they are only busy, the link stays `merging`.
-    pub fn here(reason: String) -> Unmerged {
+    pub fn local(reason: String) -> FullSyncError {
         let waits = RefusalKind::of(&reason) == Some(RefusalKind::Busy);
-        Unmerged {
+        FullSyncError {
             state: if waits { LinkState::Merging } else { LinkState::NeedsMerge },
             reason,
             diverged: None,

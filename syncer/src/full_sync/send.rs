@@ -1,7 +1,7 @@
 //! The sending side of a full sync: takes a sync snapshot on one of the group's replicas, compares
 //! digests with the peer, and sends what differs.
 
-use super::{Order, Unmerged, pin};
+use super::{FullSyncError, FullSyncRequest, pin};
 use crate::divergence;
 use crate::link::dial::Link;
 use crate::link::progress::Progress;
@@ -73,18 +73,18 @@ pub async fn run(
     route: Route,
     link: Arc<Link>,
     leaders: Leaders,
-    order: Order,
+    order: FullSyncRequest,
     progress: watch::Sender<FullSyncProgress>,
-) -> Result<(), Unmerged> {
-    route.check_shape(&link).map_err(Unmerged::there)?;
+) -> Result<(), FullSyncError> {
+    route.check_shape(&link).map_err(FullSyncError::remote)?;
     divergence::check(&link, &route, &leaders).await?;
     let mut after = order.after;
     for _ in 0..SNAPSHOT_TRIES {
         let cut = take_snapshot(&leaders, &route, after, true).await;
-        let (node, cut, state) = cut.map_err(Unmerged::here)?;
+        let (node, cut, state) = cut.map_err(FullSyncError::local)?;
         let kept = SnapshotGuard { leaders: leaders.clone(), node, cut };
         let acked = pin::position(&state, route.peer, order.had_ms);
-        let wire = open(&link, &route).await.map_err(Unmerged::there)?;
+        let wire = open(&link, &route).await.map_err(FullSyncError::remote)?;
         let (route, link, progress) = (&route, &link, &progress);
         let (in_flight, taken, rejoining, touched) = (0, None, false, Instant::now());
         let sending =
@@ -92,15 +92,15 @@ pub async fn run(
         match sending.run(state, &acked).await {
             Ok(()) => {
                 let done = LinkFloor { merged: Some(order.request), ..acked };
-                return write(&leaders, &done).await.map_err(Unmerged::here);
+                return write(&leaders, &done).await.map_err(FullSyncError::local);
             }
             Err(SendError::Older(cursor)) => after = cursor,
-            Err(SendError::Local(reason)) => return Err(Unmerged::here(reason)),
-            Err(SendError::Remote(reason)) => return Err(Unmerged::there(reason)),
+            Err(SendError::Local(reason)) => return Err(FullSyncError::local(reason)),
+            Err(SendError::Remote(reason)) => return Err(FullSyncError::remote(reason)),
         }
         sleep(SNAPSHOT_PAUSE).await;
     }
-    Err(Unmerged::here("the peer is ahead of every snapshot taken here".into()))
+    Err(FullSyncError::local("the peer is ahead of every snapshot taken here".into()))
 }
 
 /// A sync snapshot that a replica keeps for this full sync. It is released on drop, because a

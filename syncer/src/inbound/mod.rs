@@ -86,12 +86,9 @@ fn targets(
     slots: SlotRange,
 ) -> Result<Vec<(GroupId, SlotRange)>, String> {
     let info = map.namespaces.iter().find(|info| info.spec.name == namespace);
-    let info = info.ok_or_else(|| format!("no namespace `{namespace}` here: create it first"))?;
+    let info = info.ok_or_else(|| flotilla_topology::refusal::no_namespace(namespace))?;
     if !info.spec.synced {
-        return Err(format!(
-            "namespace `{namespace}` is not synced here: run `flotilla namespace sync {namespace}` \
-             on the receiving cluster"
-        ));
+        return Err(flotilla_topology::refusal::namespace_not_synced(namespace));
     }
     let mine = |group: &&flotilla_topology::api::GroupInfo| {
         group.namespace == info.id && group.slots.intersects(&slots)

@@ -4,7 +4,7 @@
 use super::accept::{self, Host, Opened};
 use super::dial::{Dialer, Link, LinkStatus};
 use super::transport;
-use crate::full_sync::Unmerged;
+use crate::full_sync::FullSyncError;
 use crate::learner::backpressure::BacklogCounter;
 use crate::learner::learned::{Learned, Position};
 use crate::learner::{LearnerEvent, PeerQueues};
@@ -418,6 +418,8 @@ async fn what_was_learned_is_merged_once_over_a_path_that_is_cut_and_heals() {
 /// A runner for tests that need no full sync. It always fails.
 fn failing_runner() -> crate::outbound::FullSyncRunner {
     std::sync::Arc::new(|_, _, _, _| {
-        Box::pin(async { Err(Unmerged::there("these tests have no state to merge".to_owned())) })
+        Box::pin(async {
+            Err(FullSyncError::remote("these tests have no state to merge".to_owned()))
+        })
     })
 }

@@ -11,9 +11,6 @@ pub const RETRY_FIRST: Duration = Duration::from_millis(20);
 /// The longest backoff pause after a leader could not be reached. An election takes about a second.
 pub const RETRY_LAST: Duration = Duration::from_millis(320);
 
-/// The reason of a [`Failure::Refused`] from a node that does not know the kind of request.
-pub const UNSUPPORTED: &str = "the node runs an earlier release";
-
 /// Why a request to a leader failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {

@@ -8,7 +8,7 @@
 
 use super::Outbound;
 use crate::full_sync::send::FullSyncProgress;
-use crate::full_sync::{Order, Unmerged};
+use crate::full_sync::{FullSyncError, FullSyncRequest};
 use crate::link::dial::Link;
 use crate::outbound::shipper::Event;
 use crate::route::{FullSyncPermits, Route, permits};
@@ -31,9 +31,9 @@ pub type FullSyncRunner = Arc<
     dyn Fn(
             Route,
             Arc<Link>,
-            Order,
+            FullSyncRequest,
             watch::Sender<FullSyncProgress>,
-        ) -> BoxFuture<'static, Result<(), Unmerged>>
+        ) -> BoxFuture<'static, Result<(), FullSyncError>>
         + Send
         + Sync,
 >;
@@ -88,7 +88,7 @@ impl Drop for Counted {
 
 /// A running full sync.
 struct RunningSync {
-    task: JoinHandle<Result<(), Unmerged>>,
+    task: JoinHandle<Result<(), FullSyncError>>,
     _counted: Counted,
     _permit: OwnedSemaphorePermit,
 }
@@ -112,7 +112,7 @@ pub struct FullSyncScheduler {
     /// Other groups hold all of the peer's permits.
     waits: bool,
     /// Why the last attempt failed. Cleared by a successful one.
-    failed: Option<Unmerged>,
+    failed: Option<FullSyncError>,
     /// Set while the peer is served from the log.
     served: Option<Counted>,
 }
@@ -234,17 +234,17 @@ impl FullSyncScheduler {
         let (reporter, progress) = watch::channel(FullSyncProgress::default());
         self.progress = progress;
         self.running_request = self.requested;
-        let order = Order { after, had_ms, request: self.running_request };
+        let order = FullSyncRequest { after, had_ms, request: self.running_request };
         let task = tokio::spawn((self.full_syncs.runner)(route, link, order, reporter));
         let counted = Counted::by(&self.full_syncs.running);
         self.running = Some(RunningSync { task, _counted: counted, _permit: permit });
     }
 
     /// Waits for the running full sync to end. Never resolves if none is running.
-    pub async fn ended(&mut self) -> Result<(), Unmerged> {
+    pub async fn ended(&mut self) -> Result<(), FullSyncError> {
         let Some(running) = &mut self.running else { return std::future::pending().await };
         let ended = (&mut running.task).await;
-        let ended = ended.unwrap_or_else(|error| Err(Unmerged::there(error.to_string())));
+        let ended = ended.unwrap_or_else(|error| Err(FullSyncError::remote(error.to_string())));
         self.running = None;
         self.failed = ended.clone().err().filter(|failed| failed.diverged.is_none());
         match &ended {
@@ -304,7 +304,7 @@ impl Outbound {
         self.full_sync.begin(permit, self.route.clone(), link, has);
     }
 
-    pub(super) fn full_sync_ended(&mut self, ended: Result<(), Unmerged>) {
+    pub(super) fn full_sync_ended(&mut self, ended: Result<(), FullSyncError>) {
         let (group, peer) = (self.route.group, &self.route.peer_name);
         let progress = self.full_sync.progress();
         match ended {
@@ -315,8 +315,8 @@ impl Outbound {
                 self.reopen_at = Instant::now();
                 self.reopen_backoff.reset();
             }
-            Err(Unmerged { diverged: Some(diverged), .. }) => self.diverge(diverged),
-            Err(Unmerged { reason, .. }) => {
+            Err(FullSyncError { diverged: Some(diverged), .. }) => self.diverge(diverged),
+            Err(FullSyncError { reason, .. }) => {
                 tracing::warn!(%group, %peer, %reason, "outgoing full sync failed: retrying");
             }
         }

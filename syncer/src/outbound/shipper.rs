@@ -22,6 +22,7 @@ use crate::learner::learned::{Learned, Position};
 use flotilla_group::messages::sync::RemoteEffect;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
+use flotilla_topology::refusal::RefusalKind;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -213,7 +214,9 @@ impl Shipper {
                 self.detail =
                     format!("our timestamps are {ahead_ms} ms ahead of the receiver's clock");
             }
-            Event::Refused(reason) if reason.contains(flotilla_model::chunks::NO_BASE) => {
+            Event::Refused(reason)
+                if RefusalKind::of(&reason) == Some(RefusalKind::MissingPatchBase) =>
+            {
                 self.stop(LinkState::NeedsMerge, reason);
             }
             Event::Refused(reason) => self.stop(LinkState::Refused, reason),

@@ -7,7 +7,7 @@
 
 use crate::audit::Audits;
 use crate::audit::run::{Audit, run as run_audit};
-use crate::full_sync::{Unmerged, pin, send};
+use crate::full_sync::{FullSyncError, pin, send};
 use crate::learner::backpressure::{AppendThrottle, BacklogCounter};
 use crate::learner::following::Following;
 use crate::learner::learned::Position;
@@ -218,7 +218,7 @@ fn runner(context: &Context) -> FullSyncRunner {
         if (returns || order.after.index == 0)
             && let Some(reason) = mesh::waits_for_mesh(&peers.seen(), route.peer)
         {
-            return Box::pin(std::future::ready(Err(Unmerged::here(reason))));
+            return Box::pin(std::future::ready(Err(FullSyncError::local(reason))));
         }
         Box::pin(send::run(route, link, leaders.clone(), order, progress))
     })

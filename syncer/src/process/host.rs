@@ -12,9 +12,6 @@ use flotilla_topology::policy::FormatLevel;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// How the refusal of a fenced cluster begins. That cluster recognises the fence by it.
-pub(super) const FENCED_YOURS: &str = "this cluster has fenced yours";
-
 impl Host for Shared {
     fn hello(&self) -> Hello {
         let map = self.map.borrow();
@@ -32,9 +29,7 @@ impl Host for Shared {
         let found = map.as_ref().and_then(|map| map.peers.iter().find(|peer| peer.id == cluster));
         match found.map(|peer| peer.standing) {
             Some(Standing::Live | Standing::Returning) => Ok(()),
-            Some(Standing::Fenced) => {
-                Err(format!("{FENCED_YOURS}: yours must rejoin (flotilla link rejoin)"))
-            }
+            Some(Standing::Fenced) => Err(flotilla_topology::refusal::fenced()),
             None => Err(format!("cluster {cluster} is not a peer of this cluster")),
         }
     }

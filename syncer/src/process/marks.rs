@@ -3,13 +3,11 @@
 //! group), and serves those of its own cluster.
 
 use super::Shared;
-use super::host::FENCED_YOURS;
 use super::ports::RpcDoor;
 use crate::inbound::owners;
 use crate::link::accept::AskedMarks;
 use crate::link::dial::{Link, LinkStatus as Connection};
 use crate::link::stream::Wire;
-use crate::local::UNSUPPORTED;
 use crate::local::leaders::{Leaders, MapWatch};
 use crate::wire::{MARKS_VERSION, Message};
 use bytes::Bytes;
@@ -20,6 +18,7 @@ use flotilla_group::messages::sync::{Answer, LeaderIs};
 use flotilla_group::messages::token::Mark;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
 use flotilla_topology::ids::{ClusterId, Identity, Origin};
+use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 use futures::future::{select_all, try_join_all};
@@ -86,7 +85,9 @@ impl Shared {
         let connection = peer.map(|peer| peer.link.borrow().clone());
         let link = match connection {
             Some(Connection::Up(link)) => link,
-            Some(Connection::Down(why)) if why.contains(FENCED_YOURS) => return Probe::Fenced,
+            Some(Connection::Down(why)) if RefusalKind::of(&why) == Some(RefusalKind::Fenced) => {
+                return Probe::Fenced;
+            }
             Some(Connection::Down(why)) => return Probe::Unreachable(why),
             None => return Probe::Unreachable("the syncer does not know the peer yet".into()),
         };
@@ -150,7 +151,7 @@ pub(super) async fn serve(asked: AskedMarks, leaders: Leaders, map: MapWatch) {
     let answer = tokio::select! {
         marks = marks => match marks {
             Ok(marks) => Message::Marks(marks),
-            Err(reason) if reason == UNSUPPORTED => Message::Refused { reason },
+            Err(reason) if RefusalKind::of(&reason) == Some(RefusalKind::NodeTooOld) => Message::Refused { reason },
             Err(_rejoining) => Message::Marks(Vec::new()),
         },
         _ = wire.next() => return,

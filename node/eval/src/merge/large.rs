@@ -4,7 +4,7 @@
 use crate::txn::strings::{Chunk, chunk_hash, large_inline, list, split};
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
-use flotilla_model::chunks::{self, NO_BASE, Role, Version};
+use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::{Effect, Head, Parts};
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ impl MissingBase {
 
 impl fmt::Display for MissingBase {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the receiver {NO_BASE}: it needs a full sync")
+        f.write_str(&flotilla_topology::refusal::missing_patch_base())
     }
 }
 

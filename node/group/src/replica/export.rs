@@ -62,7 +62,7 @@ pub struct Cuts {
 pub type SourceRefusal = String;
 
 /// The suffix of a refusal that only means that the node is busy. Syncers match on this text.
-pub const LATER: &str = "ask again later";
+pub const LATER: &str = flotilla_topology::refusal::RefusalKind::Busy.marker();
 
 fn unreadable(error: &io::Error) -> SourceRefusal {
     format!("cannot read: {error}")
@@ -102,9 +102,7 @@ impl Cuts {
         self.drop_idle();
         let mut kept = self.kept.lock();
         if kept.len() >= SNAPSHOTS_MAX {
-            return Err(format!(
-                "{SNAPSHOTS_MAX} sync snapshots are already being read here: {LATER}"
-            ));
+            return Err(flotilla_topology::refusal::too_many_snapshots(SNAPSHOTS_MAX));
         }
         // The id includes the time, so that it differs from the ids issued before a restart.
         let cut = flotilla_base::clock::wall_ms() << 20

@@ -239,11 +239,7 @@ pub(crate) fn refusal(
     slots: SlotRange,
 ) -> Option<String> {
     if !synced.is_on() {
-        return Some(format!(
-            "group {} is not synced here: enable sync with `flotilla namespace sync`; if you \
-             already have, the group's leader will apply it shortly",
-            context.group
-        ));
+        return Some(flotilla_topology::refusal::group_not_synced(context.group));
     }
     if origin.cluster == context.origin.cluster {
         return Some(format!("the batch names this cluster ({origin}) as its origin"));

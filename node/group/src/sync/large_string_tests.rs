@@ -3,10 +3,10 @@
 use crate::leader::Work;
 use crate::messages::sync::{RemoteBatch, RemoteEffect};
 use crate::testing::{GROUP, HOME, Solo};
-use flotilla_model::chunks::NO_BASE;
 use flotilla_model::entry::Fence;
 use flotilla_model::full_state::encode_effect;
 use flotilla_topology::ids::{ClusterId, LogId, Origin};
+use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
@@ -55,6 +55,6 @@ fn a_batch_with_a_patch_that_lacks_its_base_is_refused_and_writes_nothing() {
     target.submit(Work::Remote { batch, answer });
     target.land();
     let answer = answered.try_recv().unwrap();
-    assert!(format!("{answer:?}").contains(NO_BASE), "{answer:?}");
+    assert!(format!("{answer:?}").contains(RefusalKind::MissingPatchBase.marker()), "{answer:?}");
     assert_eq!(target.line("EXISTS a k z"), ":0");
 }

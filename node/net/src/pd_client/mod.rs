@@ -49,9 +49,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Older ones are useless where PDs get a new address at each start.
 const REDIRECTS_MAX: usize = 2;
 
-/// How the reason of [`PdError::Refused`] begins if PD is older than the request.
-pub const UNKNOWN_REQUEST: &str = "PD cannot read the request";
-
 /// The code with which every release of PD refuses a request that it cannot read.
 const MALFORMED: u16 = crate::transport::RpcRefused::FIRST_FREE + 1;
 
@@ -305,7 +302,7 @@ impl Core {
                 ),
             },
             Err(RpcError::Refused(refused)) if refused.code == MALFORMED => {
-                let reason = format!("{UNKNOWN_REQUEST}: {}", refused.message);
+                let reason = flotilla_topology::refusal::pd_too_old(&refused.message);
                 Try::Answer(PdResponse::Refused { reason })
             }
             Err(RpcError::Refused(refused)) => Try::Elsewhere(None, format!("{addr}: {refused}")),

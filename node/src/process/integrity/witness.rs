@@ -8,11 +8,12 @@
 use super::{Integrity, stores};
 use crate::router::Places;
 use flotilla_base::threads::may_block;
-use flotilla_net::pd_client::{PdClient, PdError, UNKNOWN_REQUEST};
+use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_topology::api::{
     ClusterMap, PdRequest, PdResponse, ReplicaInfo, StorageReport, StorageVerdict,
 };
 use flotilla_topology::ids::ReplicaId;
+use flotilla_topology::refusal::RefusalKind;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,7 +85,9 @@ impl Reporter {
                         Err(error) => tracing::warn!(%error, "cannot update the data directory"),
                     }
                 }
-                Err(PdError::Refused(reason)) if reason.starts_with(UNKNOWN_REQUEST) => {
+                Err(PdError::Refused(reason))
+                    if RefusalKind::of(&reason) == Some(RefusalKind::PdTooOld) =>
+                {
                     // An older PD cannot detect a rollback. Nor does it rebuild lost replicas.
                     if let Err(error) = self.accept_copy() {
                         tracing::warn!(%error, "cannot update the data directory");

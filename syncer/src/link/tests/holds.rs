@@ -296,7 +296,7 @@ async fn a_queued_full_sync_neither_stops_shipping_nor_shows_as_refused() {
     ends.add_permits(1);
     rig.until("the queued full sync starts", |_| *begun.lock() == [1, 2]).await;
 
-    let full = || Unmerged::here(format!("16 cuts are being read here already: {LATER}"));
+    let full = || FullSyncError::local(format!("16 cuts are being read here already: {LATER}"));
     let runner: FullSyncRunner = Arc::new(move |_, _, _, _| Box::pin(async move { Err(full()) }));
     let (node, west, _keep_too) = super::west(&ca).await;
     let rig = Rig::with(&ca, node, west, GroupFullSyncs::new(runner), (1, 0));

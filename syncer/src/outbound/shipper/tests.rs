@@ -211,7 +211,7 @@ fn a_skip_in_the_log_restarts_the_learner_for_a_connected_peer() {
 fn a_patch_without_its_base_leads_to_a_full_sync() {
     let mut rig = Rig::new();
     rig.step(Event::LinkUp(id(0)));
-    rig.step(Event::Refused(format!("the receiver {}", flotilla_model::chunks::NO_BASE)));
+    rig.step(Event::Refused(flotilla_topology::refusal::missing_patch_base()));
     rig.step(Event::LinkDown("closed".into()));
     assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
 }
